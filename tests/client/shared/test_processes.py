@@ -82,6 +82,10 @@ async def test_client_opens_on_first_use_and_shares_its_objects(tmp_path: Path) 
         await asyncio.to_thread(use, blocking.client(cluster.addresses[0]))
 
 
+class Interrupted(BaseException):
+    """Like `gevent.Timeout`, it is not an OSError, which asyncio ignores while waking a loop."""
+
+
 def test_result_that_an_interrupted_caller_misses_is_undone() -> None:
     """Otherwise a lock that is granted just as `gevent.Timeout` fires would be held forever."""
     signals: list[int] = []  # `Event.set` takes a lock, on which a nested handler would deadlock
@@ -99,12 +103,12 @@ def test_result_that_an_interrupted_caller_misses_is_undone() -> None:
     def interrupt(number: int, _frame: object) -> None:
         if not signals:
             signals.append(number)
-            raise InterruptedError
+            raise Interrupted
 
     previous = signal.signal(signal.SIGUSR1, interrupt)
     try:
         with closing(LoopThread()) as loop:
-            with pytest.raises(InterruptedError):
+            with pytest.raises(Interrupted):
                 loop.run(acquire, undo=lambda result: result == "lock" and undone.set())
             assert undone.wait(60)
     finally:
