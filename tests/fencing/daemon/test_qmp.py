@@ -32,6 +32,8 @@ print("ready", flush=True)
 os.read(0, 1)
 os._exit(0)
 """
+SENT = {"status": "completed", "total-time": 34}
+RECEIVED = {"status": "completed"}
 Start = Callable[..., "FakeQemu"]
 
 
@@ -47,6 +49,7 @@ class FakeQemu:
         self._path, self.mode = path, mode
         self.name, self.uuid = "web", UUID
         self.mode_after_reset = ""
+        self.last_migration: dict[str, object] = {}
         self.commands: list[str] = []
         self._loop = asyncio.get_running_loop()
         self._connections: list[socket.socket] = []
@@ -99,6 +102,7 @@ class FakeQemu:
         results = {
             "query-name": {"name": self.name},
             "query-uuid": {"UUID": self.uuid},
+            "query-migrate": self.last_migration,
             "query-status": {"running": False, "status": self.mode},
         }
         self._send(connection, {"event": "POWERDOWN"})
@@ -232,18 +236,34 @@ async def test_discard_spares_a_destination_that_takes_over(
     assert qemu.process.poll() == status
 
 
-@pytest.mark.parametrize(
-    ("before", "after", "is_resumed"),
-    [("running", "postmigrate", False), ("running", "prelaunch", False),
-     ("paused", "postmigrate", False), ("paused", "prelaunch", True)],
-)  # fmt: skip
+@pytest.mark.parametrize("before", ["running", "paused"])
+@pytest.mark.parametrize("after", ["postmigrate", "prelaunch"])
 async def test_reboot_does_not_resume_a_vm_that_migrated_during_the_reset(
-    start: Start, backend: LocalBackend, before: str, after: str, is_resumed: bool
+    start: Start, backend: LocalBackend, before: str, after: str
 ) -> None:
     qemu = start("web.sock", before)
-    qemu.mode_after_reset = after
-    result = await backend.execute(REBOOT, UUID)
-    assert ("cont" in qemu.commands) == (result.outcome is Outcome.DONE) == is_resumed
+    qemu.mode_after_reset, qemu.last_migration = after, SENT
+    assert await backend.execute(REBOOT, UUID) == Result(Outcome.UNKNOWN, MIGRATED)
+    assert "cont" not in qemu.commands
+    assert (await backend.execute(STATUS, UUID)).outcome is Outcome.FAILED
+
+
+@pytest.mark.parametrize("migration", [{}, RECEIVED, SENT | {"status": "cancelled"}])
+async def test_reboot_resumes_a_paused_vm(
+    start: Start, backend: LocalBackend, migration: dict[str, object]
+) -> None:
+    qemu = start("web.sock", "paused")
+    qemu.mode_after_reset, qemu.last_migration = "prelaunch", migration
+    assert (await backend.execute(REBOOT, UUID)).outcome is Outcome.DONE
+    assert "cont" in qemu.commands
+
+
+async def test_migration_source_that_was_reset_is_not_reported_off(
+    start: Start, backend: LocalBackend
+) -> None:
+    start("web.sock", "prelaunch").last_migration = SENT
+    assert (await backend.inventory()).migrating == {UUID}
+    assert await backend.execute(OFF, UUID) == Result(Outcome.UNKNOWN, MIGRATED)
 
 
 async def test_process_in_an_unknown_state_is_not_listed_as_running_the_vm(

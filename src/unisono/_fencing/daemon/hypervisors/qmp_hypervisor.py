@@ -370,17 +370,15 @@ async def _await_handover(monitor: Qmp) -> object:
 
 async def _reset(monitor: Qmp) -> bool:
     """Reset the VM and let it run; return False if it has migrated away."""
-    before = await _await_handover(monitor)
-    if before in MIGRATED_STATES:
+    if await _await_handover(monitor) in MIGRATED_STATES:
         return False
     await monitor.execute("system_reset")
     await monitor.await_event("RESET")
-    after = await _await_handover(monitor)  # a migration may have started in the meantime
-    if after == "running":
-        return True
-    if after in MIGRATED_STATES or (before, after) == ("running", "prelaunch"):
-        return False  # a reset turns postmigrate into prelaunch
-    await monitor.execute("cont")  # it was paused or had panicked
+    state = await _await_handover(monitor)  # a migration may have started in the meantime
+    if state in MIGRATED_STATES:
+        return False
+    if state != "running":
+        await monitor.execute("cont")  # it was paused or had panicked
     return True
 
 
@@ -392,7 +390,17 @@ async def _is_migrating(process: _Process) -> bool:
 
 
 async def _run_state(monitor: Qmp) -> object:
-    return (await monitor.execute("query-status")).get("status")
+    """Return QEMU's run state, or "postmigrate" for a migration source that has since been reset.
+
+    A reset turns every stopped state into "prelaunch", and only the record of the last migration
+    then distinguishes a source from a paused VM. The destination's record has no statistics.
+    """
+    state = (await monitor.execute("query-status")).get("status")
+    if state == "prelaunch":
+        migration = await monitor.execute("query-migrate")
+        if migration.get("status") == "completed" and "total-time" in migration:
+            return "postmigrate"
+    return state
 
 
 async def _identify(path: Path) -> _Process:
