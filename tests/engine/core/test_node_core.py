@@ -65,6 +65,11 @@ class Ring:
         self.taken.append(request)
         return SubmitResult.ACCEPTED
 
+    def try_submit_all(self, group: bytes, payloads: Any, now: Nanos) -> bool:
+        if not self.is_full:
+            self.taken += payloads
+        return not self.is_full
+
     def try_fast_send(self, group: bytes, payload: Any, now: Nanos) -> None: ...
     def try_fast_receive(self, datagram: Any, source: Any, now: Nanos) -> None: ...
     def expire(self, now: Nanos) -> None: ...
@@ -92,6 +97,9 @@ class Services:
     def receive_all(self, messages: list[Delivered], now: Nanos) -> None:
         for message in messages:
             self.receive(message, now)
+
+    def encode_run(self, client: ClientId, messages: Any) -> list[bytes]:
+        return list(map(bytes, messages))
 
     def submit(self, request: ClientConnected | ReadersBehind, now: Nanos) -> None:
         if isinstance(request, ReadersBehind):
@@ -255,3 +263,34 @@ def test_client_polling_is_rate_limited() -> None:
         if due is not None and due <= moment:
             core.expire(Nanos(moment))
     assert 2 <= len(polls) <= 5
+
+
+def test_run_neither_overtakes_nor_exceeds_the_clients_share() -> None:
+    ring, services = Ring(), Services()
+    core = NodeCore(ring, services)
+
+    def submit_run() -> int:
+        return core.submit_run(CLIENT, [memoryview(b"a"), memoryview(b"b")], Nanos(0))
+
+    assert submit_run() == 0, "clients are paused until the first sync"
+    run_once(core)
+    submit_request(core, 1)
+    assert submit_run() == 0, "the earlier request is still with the services"
+    run_once(core)
+    ring.queue_level = 0.3
+    assert submit_run() == 0, "the ring has its share"
+    services.effects.append(Multicast(b"g", b"waiting", client=CLIENT))
+    run_once(core)
+    ring.queue_level = 0
+    assert submit_run() == 0, "an earlier message is in the fair queue"
+    run_once(core)
+    ring.is_full = True
+    assert submit_run() == 0
+    ring.is_full = False
+    assert submit_run() == 2
+    assert [getattr(item, "payload", item) for item in ring.taken] == [
+        b"\1",
+        b"waiting",
+        b"a",
+        b"b",
+    ]

@@ -65,6 +65,9 @@ class LocalCpg:
 
     # -- Handler ---------------------------------------------------------------------------------
 
+    def submit_run(self, client: object, messages: object) -> int:
+        return 0
+
     def end_batch(self) -> None:
         pass
 

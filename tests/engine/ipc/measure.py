@@ -36,6 +36,9 @@ class Loop:
         self.headers = cpg.DeliverHeaders(NAME)
         self.deliver = True
 
+    def submit_run(self, client: object, messages: object) -> int:
+        return 0
+
     def end_batch(self) -> None:
         pass
 

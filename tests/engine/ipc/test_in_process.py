@@ -44,6 +44,9 @@ class RecordingHandler:
         else:
             self.received.append(type(request))
 
+    def submit_run(self, client: object, messages: object) -> int:
+        return 0
+
     def end_batch(self) -> None:
         pass
 

@@ -62,6 +62,9 @@ class CountingHandler:
         self.gone = 0
         self.requests = 0
 
+    def submit_run(self, client: object, messages: object) -> int:
+        return 0
+
     def end_batch(self) -> None:
         pass
 

@@ -33,6 +33,9 @@ class Recorder:
         self.requests += isinstance(request, ClientRequest)
         self.is_disconnected |= isinstance(request, ClientDisconnected)
 
+    def submit_run(self, client: object, messages: object) -> int:
+        return 0
+
     def end_batch(self) -> None: ...
 
 

@@ -52,6 +52,9 @@ class Echo:
     def on_log(self, entry: Log) -> None:
         self.log_events.append(entry.event)
 
+    def submit_run(self, client: object, messages: object) -> int:
+        return 0
+
     def end_batch(self) -> None:
         pass
 

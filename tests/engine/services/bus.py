@@ -237,6 +237,12 @@ class Node:
             (self.urgent if self.is_syncing else self.queue).append(kept)
         return SubmitResult.ACCEPTED
 
+    def try_submit_all(self, group: bytes, payloads: Any, now: Nanos) -> bool:
+        return all(
+            self.submit(Multicast(group, payload), now) is SubmitResult.ACCEPTED
+            for payload in payloads
+        )
+
     def drain(self, now: Nanos | None = None) -> list[Any]:
         events, self._events = self._events, []
         return events

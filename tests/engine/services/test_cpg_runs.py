@@ -1,4 +1,4 @@
-"""Tests that delivering CPG messages in runs is equivalent to delivering them one by one."""
+"""Tests that sending and delivering CPG messages in runs is equivalent to doing so one by one."""
 
 from random import Random
 
@@ -7,8 +7,10 @@ from tests.support.cases import in_one_test
 from unisono._base.ids import NodeId, Seq
 from unisono._base.ipc_interface import NotifyAll
 from unisono._base.ring_interface import Delivered
+from unisono._base.wire.ipc import cpg as ipc
 from unisono._base.wire.service import cpg as wire
 from unisono._base.wire.service.header import GROUP_SERVICES
+from unisono._engine.services.cpg.service import Cpg
 
 
 def with_groups() -> Bus:
@@ -73,3 +75,32 @@ def test_run_is_one_effect_per_client() -> None:
     node.engine.receive_all(messages, NOW)
     effects = node.engine.drain()
     assert [len(effect.events) for effect in effects if isinstance(effect, NotifyAll)] == [4, 4]
+
+
+@in_one_test(
+    "other",
+    [ipc.encode_mcast(b"safe", ipc.GUARANTEE_SAFE), ipc.encode_mcast(b"short")[:-1], bytes(3)],
+)
+def test_run_of_requests_ends_before_anything_but_an_agreed_multicast(other: bytes) -> None:
+    bus = cluster(2)
+    sender, receiver = bus.libcpg(1), bus.libcpg(2)
+    for client in (sender, receiver):
+        client.join(b"a")
+    bus.settle()
+    payloads = [b"one", b"", b"three"]
+    requests = [*map(ipc.encode_mcast, payloads), other, ipc.encode_mcast(b"later")]
+    assert bus.nodes[NodeId(1)].core.submit_run(sender.id, map(memoryview, requests), NOW) == 3
+    bus.settle()
+    assert sender.messages == receiver.messages == [(*sender.key, data) for data in payloads]
+
+
+def test_run_of_requests_needs_a_member_of_a_group_that_is_not_held() -> None:
+    bus = cluster(2)
+    node, client = bus.nodes[NodeId(1)], bus.libcpg(1)
+    requests = [memoryview(ipc.encode_mcast(b"text"))] * 2
+    assert node.core.submit_run(client.id, requests, NOW) == 0
+    client.join(b"a")
+    bus.settle()
+    assert node.core.submit_run(client.id, requests, NOW) == 2
+    node.engine._context.find(Cpg).held.names = frozenset([b"a"])
+    assert node.core.submit_run(client.id, requests, NOW) == 0

@@ -64,6 +64,19 @@ def test_packing_round_trip(sizes: list[int], mtu: int, dense: bool) -> None:
     assert queue.bytes_waiting == 0
 
 
+def test_run_of_messages_is_queued_completely_or_not_at_all() -> None:
+    singly, together = SendQueue(CAPACITY), SendQueue(CAPACITY)
+    messages = [payload(number, size) for number, size in enumerate((0, 64, 3000))]
+    for message in messages:
+        singly.push(b"a", message, safe=False)
+    assert together.try_push_all(b"a", messages)
+    assert not together.try_push_all(b"a", [b"", bytes(MULTICAST_BYTES_MAX + 1)])
+    assert together.bytes_waiting == singly.bytes_waiting
+    assert packets_of(together) == packets_of(singly)
+    together.push(b"a", bytes(SEND_QUEUE_BYTES_MAX - 1000), safe=False)
+    assert not together.try_push_all(b"a", messages)
+
+
 @given(st.lists(SIZES, min_size=1, max_size=6), st.booleans(), st.data())
 def test_orphan_fragments_are_dropped(sizes: list[int], dense: bool, data: st.DataObject) -> None:
     """A new member receives the tail of a message that began before it joined."""

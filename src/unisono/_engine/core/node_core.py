@@ -10,7 +10,7 @@ control in exec/ipc_glue.c.
 """
 
 from collections import deque
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, Final, Protocol
 
 from unisono._base.config.reload_interface import (
@@ -48,6 +48,7 @@ from unisono._base.ring_interface import (
     SubmitResult,
     SyncFinished,
 )
+from unisono._base.wire.service.header import GROUP_SERVICES
 from unisono._engine.core.fair_queue import FairQueue
 from unisono._engine.core.membership_log import format_members, format_membership
 from unisono._engine.limits import (
@@ -98,6 +99,9 @@ class Ring(Protocol):
 
     def submit(self, request: Any, now: Nanos) -> SubmitResult:
         """Process a request. Only a `Multicast` can be refused."""
+
+    def try_submit_all(self, group: bytes, payloads: Sequence[Buffer], now: Nanos) -> bool:
+        """Queue several agreed messages, or queue none and return False."""
 
     def try_fast_send(self, group: bytes, payload: Buffer, now: Nanos) -> list[Any] | None:
         """Send an agreed message now and return its effects, or None if it must be queued."""
@@ -163,6 +167,9 @@ class Services(Protocol):
         self, client: ClientId, message: memoryview, try_fast_send: Any, now: Nanos
     ) -> list[Any] | None:
         """Send a client's message on the fast path and return the effects, or return None."""
+
+    def encode_run(self, client: ClientId, messages: Iterable[memoryview]) -> list[bytes]:
+        """Return the ring messages for the leading requests that do nothing but multicast."""
 
     def expire(self, now: Nanos) -> None:
         """Handle all timers that are due."""
@@ -302,6 +309,28 @@ class NodeCore:
             self._emit_if_observed(effects[0])
         self._effects += effects[1:]
         return True
+
+    def submit_run(self, client: ClientId, messages: Iterable[memoryview], now: Nanos) -> int:
+        """Queue a client's leading multicasts in one pass, and return how many were taken.
+
+        The caller must `submit` the other requests. None is taken if it could overtake an earlier
+        message, or if it would have to wait in the fair queue.
+        """
+        if (
+            self.paused
+            or self._has_service_work
+            or self._refused
+            or self.fair_queue.bytes_waiting
+            or self._ring.queue_level >= self._share_level
+        ):
+            return 0
+        payloads = self._services.encode_run(client, messages)
+        if not (payloads and self._ring.try_submit_all(GROUP_SERVICES, payloads, now)):
+            return 0
+        self._has_ring_work = True
+        if Multicast in self._observed:
+            self._effects += [Multicast(GROUP_SERVICES, data, client=client) for data in payloads]
+        return len(payloads)
 
     def expire(self, now: Nanos) -> None:
         """Handle all timers that are due."""

@@ -89,7 +89,7 @@ class Node:
         "_absent_nodes", "_core", "_driver", "_exit_status", "_host", "_ipc", "_leaving", "_log",
         "_loop", "_network", "_observer", "_pauses", "_reloader", "_ring_seq", "_services",
         "_settings", "_name_retries", "_totem", "_votes_file", "blackbox", "counters", "end_batch",
-        "_status_socket", "formed", "on_log", "status_line", "stopped", "submit",
+        "_status_socket", "formed", "on_log", "status_line", "stopped", "submit", "submit_run",
     )  # fmt: skip
 
     def __init__(
@@ -192,6 +192,7 @@ class Node:
         self._services.cmap.provide(RESOURCES, self._host.monitor.cmap_keys)
         # Implement `Handler` with the driver's bound methods, which saves a call per message.
         self.submit = self._driver.submit_client_event
+        self.submit_run = self._driver.submit_client_run
         self.end_batch = self._driver.end_batch
         self._driver.register_handler(self._on_end, Left, ShutDown)
         self._driver.register_handler(self._ring_seq.store, StoreRingSeq)

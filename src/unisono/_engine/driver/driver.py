@@ -7,10 +7,10 @@ be inconsistent. The counterpart in Corosync is exec/main.c.
 
 import asyncio
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
-from unisono._base.ids import SECOND, Nanos, NodeId
+from unisono._base.ids import SECOND, ClientId, Nanos, NodeId
 from unisono._base.ipc_interface import (
     ClientBehind,
     ClientConnected,
@@ -175,6 +175,17 @@ class NodeDriver:
             self._is_batch_open = True  # `end_batch` will follow
         else:
             self._schedule()
+
+    def submit_client_run(self, client: ClientId, messages: Iterable[memoryview]) -> int:
+        """Process a client's leading multicasts and return their number. `end_batch` follows."""
+        if self._is_stopped:
+            return 0
+        self._is_batch_open = True
+        try:
+            return self._core.submit_run(client, messages, Nanos(self._clock()))
+        except Exception as error:  # noqa: BLE001  the core may be inconsistent
+            self._fail(error)
+            return 0
 
     def end_batch(self) -> None:
         """Run the submitted requests now if the node was idle, or batch them with later ones."""

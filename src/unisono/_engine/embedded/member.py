@@ -99,6 +99,7 @@ class Member:
         self._reloader = components.reloader
         # Implement `Handler` with the driver's bound methods, which saves a call per message.
         self.submit = self._driver.submit_client_event
+        self.submit_run = self._driver.submit_client_run
         self.end_batch = self._driver.end_batch
         self._driver.register_handler(self._on_end, Left, ShutDown)
         self._driver.register_handler(

@@ -4,8 +4,10 @@ It corresponds to libqb's struct qb_ipcs_service_handlers. Each `ClientConnected
 `ClientDisconnected`.
 """
 
+from collections.abc import Iterable
 from typing import Protocol
 
+from unisono._base.ids import ClientId
 from unisono._base.ipc_interface import (
     ClientBehind,
     ClientConnected,
@@ -28,6 +30,13 @@ class Handler(Protocol):
         self, request: ClientConnected | ClientRequest | ClientDisconnected | ClientBehind
     ) -> None:
         """Process one request. This may call back into the server for any client."""
+        ...
+
+    def submit_run(self, client: ClientId, messages: Iterable[memoryview]) -> int:
+        """Process any number of the leading requests at once, and return that number.
+
+        Their headers have not been validated. The server passes the other requests to `submit`.
+        """
         ...
 
     def end_batch(self) -> None:

@@ -194,6 +194,10 @@ class ShmConnection(QbConnection):
                     self._announced -= len(pending)
                     if is_clocked:
                         self._credit_bytes -= sum(map(len, pending))
+                    if len(pending) > 1:
+                        for _ in range(owner.handler.submit_run(self.client, pending)):
+                            pending.popleft()
+                        continue
                 request = pending.popleft()
                 self.submit(request, has_more=bool(pending or self._announced))
         except WireError as error:

@@ -7,7 +7,7 @@ and the ring must accept every Multicast effect.
 See deliver_fn and confchg_fn in Corosync's exec/main.c, and exec/service.c and exec/ipc_glue.c.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from struct import error as StructError
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
@@ -43,7 +43,9 @@ from unisono._base.wire.service import extension, header
 from unisono._engine.services.cfg import Cfg
 from unisono._engine.services.cmap import Cmap
 from unisono._engine.services.cpg import Cpg
+from unisono._engine.services.cpg.client import CpgClient
 from unisono._engine.services.cpg.member import LocalMember
+from unisono._engine.services.cpg.runs import encode_run
 from unisono._engine.services.quorum import Quorum
 from unisono._engine.services.readers import Reader
 from unisono._engine.services.service import Connection, Effect, FastSend, Service, ServiceContext
@@ -208,6 +210,15 @@ class ServiceManager:
         if connection is None or self._context.effects:
             return None
         return connection.service.relay(connection, message, try_fast_send, now)
+
+    def encode_run(self, client: ClientId, messages: Iterable[memoryview]) -> list[bytes]:
+        """Return the ring messages for a libcpg client's leading multicasts, without effects."""
+        connection = self._connections.get(client)
+        if not (isinstance(connection, CpgClient) and self.accepting):
+            return []
+        if connection.headers is None or connection.name in self._context.find(Cpg).held.names:
+            return []
+        return encode_run(connection.headers, messages)
 
     def expire(self, now: Nanos) -> None:
         """Run the timers that are due at `now`."""

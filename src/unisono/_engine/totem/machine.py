@@ -4,7 +4,7 @@ Input arrives through `receive`, `submit` and `expire`. All output leaves throug
 state change goes through the transition table in `ring`.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import TypeAlias
 
 from unisono._base.config.settings import RingSettings
@@ -175,6 +175,18 @@ class Totem:
         if self._context.to_self:
             self._run_to_self(now)
         return SubmitResult.ACCEPTED
+
+    def try_submit_all(self, group: bytes, payloads: Sequence[Buffer], now: Nanos) -> bool:
+        """Queue agreed messages as `submit` would one by one, or queue none and return False."""
+        queue = self._queue_for_new()
+        is_first = not queue.bytes_waiting
+        if self._is_closed() or not queue.try_push_all(group, payloads):
+            return False
+        if is_first:
+            self._visit.request_token(now)
+        if self._context.to_self:
+            self._run_to_self(now)
+        return True
 
     def confirm_reservation(self, reserved: int) -> None:
         """Record that the value of a `StoreRingSeq` effect is on disk. This causes no effects."""

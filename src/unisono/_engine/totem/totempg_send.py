@@ -6,10 +6,11 @@ knows nothing about rings or sequence numbers.
 """
 
 from collections import deque
+from collections.abc import Sequence
 from typing import Final
 
 from unisono._base.ring_interface import Buffer
-from unisono._engine.limits import SEND_QUEUE_BYTES_MAX
+from unisono._engine.limits import MULTICAST_BYTES_MAX, SEND_QUEUE_BYTES_MAX
 from unisono._engine.totem.wire.pg import (
     LENGTH_BYTES,
     PACKET_HEADER_BYTES,
@@ -105,11 +106,23 @@ class SendQueue:
 
     def push(self, group: bytes, payload: Buffer, *, safe: bool) -> None:
         """Queue a message. The payload must not be modified afterwards."""
-        prefix = self._prefixes.get(group)
-        if prefix is None:
-            prefix = self._prefixes[group] = encode_prefix(group)
+        prefix = self._prefixes.get(group) or self._new_prefix(group)
         self._messages.append(_QueuedMessage(group, prefix, payload, safe))
         self.bytes_waiting += len(payload) + MESSAGE_OVERHEAD_BYTES
+
+    def try_push_all(self, group: bytes, payloads: Sequence[Buffer]) -> bool:
+        """Queue agreed messages and return True, or queue none if they do not all fit."""
+        charge = sum(map(len, payloads)) + len(payloads) * MESSAGE_OVERHEAD_BYTES
+        if charge > min(SEND_QUEUE_BYTES_MAX - self.bytes_waiting, MULTICAST_BYTES_MAX):
+            return False
+        prefix = self._prefixes.get(group) or self._new_prefix(group)
+        self._messages += [_QueuedMessage(group, prefix, payload, False) for payload in payloads]
+        self.bytes_waiting += charge
+        return True
+
+    def _new_prefix(self, group: bytes) -> bytes:
+        prefix = self._prefixes[group] = encode_prefix(group)
+        return prefix
 
     def restart_partial(self) -> None:
         """Restart the partially sent message from its first byte."""

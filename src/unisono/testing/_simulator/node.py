@@ -588,7 +588,10 @@ class SimulatedNode:
         used_fast_path = (
             isinstance(request, ClientRequest)
             and self.world.uses_core_fast_path()
-            and core.relay(request.client, request.message, now)
+            and (
+                core.relay(request.client, request.message, now)
+                or core.submit_run(request.client, [request.message], now)
+            )
         )
         if not used_fast_path:
             core.submit(request, now)

@@ -93,6 +93,10 @@ class StubServices:
     def relay(self, *_request: object) -> None:
         """Decline the fast path for every request."""
 
+    def encode_run(self, *_request: object) -> list[bytes]:
+        """Return no messages, because the stub has no clients."""
+        return []
+
     def submit(self, request: object, now: int) -> None:
         """Forward `Leave` to the ring and ignore all other requests."""
         if isinstance(request, Leave):

@@ -1,15 +1,29 @@
-"""Conversion of consecutive CPG multicasts into DELIVER events, in one pass.
+"""Conversion of consecutive CPG multicasts in one pass, from requests and into DELIVER events.
 
-A packet from a busy libcpg client holds hundreds of messages. Dispatching each of them through the
-services and the IPC layer would cost more than everything else that a receiver does.
+A busy libcpg client's messages arrive by the hundred. Dispatching each of them through the IPC
+layer, the core and the services would cost more than everything else that a daemon does.
 """
+
+from collections.abc import Iterable
 
 from unisono._base.errors import WireError
 from unisono._base.ring_interface import Buffer, Delivered
+from unisono._base.wire.ipc.cpg import agreed_payload
 from unisono._base.wire.service import cpg as wire
 from unisono._base.wire.service.cpg import MCAST_BYTES
 from unisono._base.wire.service.header import GROUP_SERVICES, ID
 from unisono._engine.services.cpg.groups import Group, Groups
+
+
+def encode_run(headers: wire.McastHeaders, requests: Iterable[memoryview]) -> list[bytes]:
+    """Return the ring messages for `requests`, up to the first that is not an agreed multicast."""
+    messages = []
+    for request in requests:
+        payload = agreed_payload(request)
+        if payload is None:
+            break
+        messages.append(headers.header(len(payload)) + payload)
+    return messages
 
 
 def find_run(
