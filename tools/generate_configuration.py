@@ -43,7 +43,8 @@ namespace {
 * `unisono-aisd -t` validates a file. Run it as the user that owns the key.
 * SIGHUP or `systemctl reload unisono-aisd` reloads the file
   atomically. Only changes to `key_file`, `allow_insecure_ring`, `instance`, `group`, `nodes` and
-  the `node` sections require a restart.
+  the `node` sections require a restart. `systemctl reload` fails if the file is invalid. If a
+  valid file cannot be applied, only the log reports it.
 """
 FENCING_HEADER = """\
 <!-- Written by tools/generate_configuration.py from the schema; do not edit. -->
@@ -73,7 +74,9 @@ backends {
   for example in `listener`.
 * The `logging` section has [the same keys](configuration.md#logging) as for `unisonod`.
 * `unisono-fenced -t` validates a file. SIGHUP or `systemctl reload unisono-fenced` reloads it
-  atomically. Only changes to `state_dir` and `foreground` require a restart.
+  atomically. Only changes to `state_dir`, `foreground` and `cluster` require a restart.
+  `systemctl reload` fails if the file is invalid. If a valid file cannot be applied, for example
+  because a port is in use, only the log reports it.
 
 ## Key rotation
 

@@ -75,13 +75,36 @@ def test_unit_serves_restarts_after_a_crash_and_stops(host, unit):
     lines = journal(host, show(host, "InvocationID", unit))
     assert len([line for line in lines if "starting up" in line]) <= 1
     assert not [line for line in lines if "Traceback" in line or "not permitted" in line]
-    if show(host, "CanReload", unit) == "yes":
-        host.check(f"systemctl reload {unit}")
     host.check(f"systemctl kill --kill-whom=main --signal=KILL {unit}")
     wait_for(host, "NRestarts", "1", unit)
     host.wait_until(PROBES[unit])
     host.check(f"systemctl stop {unit}")
     assert outcome(host, unit) == ("success", 0)
+
+
+@pytest.mark.parametrize(
+    ("unit", "file"),
+    [("unisono-aisd", "/etc/unisono-aisd.conf"), ("unisono-fenced", "/etc/fence_virt.conf")],
+)
+def test_reload_of_an_invalid_file_fails(host, unit, file):
+    host.check(f"systemctl start corosync; systemctl start {unit}; cp -p {file} /run/saved")
+    run = show(host, "InvocationID", unit)
+    append(host, "logging {", file)
+    status, _ = host.run(f"systemctl reload {unit}")
+    host.check(f"cp -p /run/saved {file}; systemctl reload {unit}")
+    host.wait_until(f"journalctl _SYSTEMD_INVOCATION_ID={run} | grep 'Configuration reloaded'")
+    assert status == 1
+    assert show(host, "InvocationID", unit) == run
+    host.check(f"{PROBES[unit]}; systemctl stop {unit}")
+
+
+def test_ring_unit_creates_its_directories_and_keeps_their_modes(host):
+    directories = "/var/lib/corosync /var/log/corosync"
+    host.check(f"rm -r {directories}; systemctl start unisono; ls /var/lib/corosync/ringid_1")
+    host.wait_until("test -s /var/log/corosync/corosync.log")
+    host.check(f"chmod 750 {directories}; systemctl restart unisono")
+    assert host.check(f"stat -c %a {directories}; chmod 755 {directories}").split() == ["750"] * 2
+    host.check("systemctl stop unisono")
 
 
 def test_doctor_names_the_unit_that_runs_the_daemon(host):
