@@ -59,6 +59,10 @@ done
 systemctl daemon-reload
 systemctl -q enable sbd
 """
+SLOW_STOP = """
+mkdir /etc/systemd/system/pacemaker.service.d
+printf '[Service]\\nExecStop=sleep 3\\n' >/etc/systemd/system/pacemaker.service.d/test.conf
+"""
 CONFIGURE_DAEMONS = """
 for user in aisd member metrics; do
   printf 'uidgid {\\n uid: unisono-%s\\n}\\n' $user >/etc/corosync/uidgid.d/$user
@@ -187,11 +191,15 @@ def test_moves_and_purges_keep_files_and_boot_state(
 
 
 def test_moves_stop_resources_before_the_watchdog(node: Container) -> None:
-    node.check(f"{CONFIGURE}\nsystemctl -q enable corosync")
+    """Our package also makes dlm.service wait for Pacemaker. Debian's package does not."""
+    node.check(f"{CONFIGURE}{SLOW_STOP}\nsystemctl -q enable corosync")
     start_resource(node)
-    for argument, new in (("/debs/*.deb", "unisono-corosync"), ("corosync", "corosync")):
+    for argument, new, stopped in (
+        ("/debs/*.deb", "unisono-corosync", "dlm /run/resource\nsbd"),
+        ("corosync", "corosync", "dlm\nsbd"),
+    ):
         apt(node, f"install {argument}")
-        assert sorted(node.check("cat /run/stopped; rm /run/stopped").split()) == ["dlm", "sbd"]
+        assert node.check("cat /run/stopped; rm /run/stopped") == stopped
         assert (software(node), states(node, "corosync sbd")) == (new, {"active"})
         node.check("test ! -e /run/resource; systemctl start pacemaker dlm")
         node.wait_until("test -e /run/resource")
@@ -208,9 +216,17 @@ def test_move_back_is_refused_while_something_needs_the_watchdog(node: Container
         assert (software(node), states(node, "sbd dlm")) == ("unisono-corosync", {"active"})
         node.check("test -L /usr/sbin/corosync")
 
-    node.check("crm_attribute -n maintenance-mode -v true")
-    check_refusal("unmanaged resources")
-    node.check("test -e /run/resource; crm_attribute -n maintenance-mode -D")
+    node.check("mount --bind /usr/bin/false /usr/sbin/crm_mon")
+    check_refusal("crm_mon cannot report")
+    node.check("umount /usr/sbin/crm_mon")
+    for attribute in ("--name maintenance-mode", "--node one --name maintenance"):
+        node.check(f"crm_attribute {attribute} --update true")
+        check_refusal("unmanaged resources would")
+        node.check("systemctl stop pacemaker")
+        check_refusal("unmanaged resources would")
+        node.check("test -e /run/resource; systemctl start pacemaker")
+        node.wait_until("crmadmin --status one | grep S_IDLE")
+        node.check(f"crm_attribute {attribute} --delete")
     node.check("""units=/run/systemd/system; mkdir -p $units/pacemaker.service.d
         printf '[Service]\\nExecStopPost=false\\n' >$units/pacemaker.service.d/fail.conf
         systemctl daemon-reload""")
