@@ -59,3 +59,28 @@ def test_rolling_upgrade(lab: Lab, resume: cluster.Resume, next_debs: list[Path]
         assert _runs(lab, "writer", guest) == runs
         _cycle(lab, guest, "systemctl stop pacemaker corosync")
         assert cluster.running_release(guest) == release
+
+
+@pytest.mark.parametrize("daemon", ["unisono"])
+def test_switch_to_the_secure_transport(lab: Lab, resume: cluster.Resume) -> None:
+    """Step 2 of the migration guide. sbd must not reset a node whose resource keeps running."""
+    resume("disk")
+    runs = _runs(lab, "job", lab.one)
+    storage = "crm_resource --resource everywhere --meta --set-parameter target-role -v"
+    maintenance = "crm_attribute --type crm_config --name maintenance-mode"
+    lab.one.run(f"{storage} Stopped; crm_resource --wait; {maintenance} --update true")
+    for guest in lab.guests:
+        guest.run("systemctl stop pacemaker corosync")
+    for guest in lab.guests:
+        guest.run("""sed -i 's/transport: knet/transport: ust/' /etc/corosync/corosync.conf
+            systemctl start --no-block corosync pacemaker""")
+    online = "crm_mon -1 2>&1 | grep 'Online: . one two .' || true"
+    lab.wait_until("both nodes are online", lambda: lab.one.run(f"sleep 5; {online}"))
+    lab.one.run(f"{maintenance} --delete; {storage} Started")
+    cluster.wait_for_progress(lab, job=lab.one, writers=lab.guests)
+    assert (_runs(lab, "job", lab.one), _runs(lab, "job", lab.two)) == (runs, set())
+    for guest in lab.guests:
+        assert guest.run("corosync-cmapctl -g totem.transport").endswith("= ust")
+        assert guest.run("cat /sys/class/watchdog/watchdog0/state") == "active"
+    cluster.assert_never_fenced(lab.one)
+    cluster.assert_safe(lab, reader=lab.two)
