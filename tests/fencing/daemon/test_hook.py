@@ -58,6 +58,15 @@ def test_hook_obeys_the_daemon(tmp_path: Path, reply: bytes, status: int) -> Non
     assert called.result().returncode == status
 
 
+def test_hook_status_ignores_keys_of_a_later_release(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reply = {"is_active": True, "problem": "", "added": 1}
+    monkeypatch.setattr(hook, "HOOK", tmp_path)
+    monkeypatch.setattr(hook, "send_command", lambda *_: reply)
+    assert hook.status(None).is_active
+
+
 def test_hook_is_not_removed_behind_the_clusters_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

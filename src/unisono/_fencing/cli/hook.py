@@ -42,9 +42,10 @@ def status(directory: Path | None) -> HookState:
     if not HOOK.exists():
         return HookState(False, False, "it is not installed")
     try:
-        return HookState(True, **send_command(directory, "hook status"))
+        reply = send_command(directory, "hook status")
     except ControlError as reason:
         return HookState(True, False, f"{reason}; until then, the hook refuses all VMs")
+    return HookState(True, reply["is_active"], reply["problem"])
 
 
 def install(directory: Path | None) -> HookState:
