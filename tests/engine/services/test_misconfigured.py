@@ -2,10 +2,13 @@
 
 from dataclasses import replace
 
+import pytest
+
 from tests.engine.services.bus import Bus, Node, settings
 from unisono._base.config.settings import Settings
 from unisono._base.ids import NodeId
 from unisono._base.log_events import LogEvent
+from unisono._base.wire.service import extension
 from unisono._engine.services import ServiceManager
 
 
@@ -18,10 +21,14 @@ def start(*files: Settings) -> Bus:
     return Bus(Node(file.node_id, ServiceManager(file)) for file in files)
 
 
-def test_newcomer_cannot_claim_more_votes_than_the_nodelist_gives_it() -> None:
+def start_with_excess_votes_on_node_3() -> Bus:
     stale = settings(3, 3)
     stale = replace(stale, nodes=(*stale.nodes[:2], replace(stale.nodes[2], votes=9)))
-    bus = start(settings(1, 3), settings(2, 3), stale)
+    return start(settings(1, 3), settings(2, 3), stale)
+
+
+def test_newcomer_cannot_claim_more_votes_than_the_nodelist_gives_it() -> None:
+    bus = start_with_excess_votes_on_node_3()
     form(bus, 1, 2)
     form(bus, 1, 2, 3)
     for node in bus.nodes.values():
@@ -30,6 +37,16 @@ def test_newcomer_cannot_claim_more_votes_than_the_nodelist_gives_it() -> None:
     assert [entry.a for entry in first.logged(LogEvent.NODE_MISCONFIGURED)] == [3]
     form(bus, 1, 2)
     assert first.engine.status()["votes"] == {"expected": 3, "total": 2, "quorum": 2}
+
+
+def test_votes_are_not_overruled_beside_a_build_that_has_counted_them(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(extension, "encode_announcement", lambda _: b"")  # as before 0.2.0
+    bus = start_with_excess_votes_on_node_3()
+    form(bus, 1, 2)
+    form(bus, 1, 2, 3)
+    assert bus.nodes[NodeId(1)].engine.status()["votes"]["total"] == 11
 
 
 def test_one_newer_file_does_not_stop_a_node_that_rejoins_the_majority() -> None:
