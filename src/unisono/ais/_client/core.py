@@ -10,7 +10,7 @@ from collections import deque
 from typing import Any, Final
 
 from unisono._base.errors import ClusterError, ClusterTimeout, ConnectionLost, CsError, WireError
-from unisono._base.levels import Levels, describe_mismatch
+from unisono._base.levels import UNVERSIONED, Levels, describe_mismatch
 from unisono._base.ring_interface import Buffer
 from unisono._client.core import cs_error
 from unisono._client.receive_buffer import ReceiveBuffer
@@ -343,18 +343,19 @@ class Core:
             case FrameKind.NOTICE:
                 self._on_notification(value)
             case FrameKind.GOODBYE:
-                self.fail(goodbye_error(value))
+                self._on_goodbye(value)
             case _:
                 raise WireError(f"unexpected frame kind {frame.kind} from the daemon")
 
     def _on_welcome(self, welcome: Welcome) -> None:
         if not CLIENT_LEVELS.supports(welcome.version):
-            theirs = Levels(welcome.version, welcome.version)
-            text = describe_mismatch(
-                "AIS client protocol", "unisono-aisd", theirs=theirs, ours=CLIENT_LEVELS
-            )
-            self.fail(ClusterError(CsError.VERSION, text))
+            self.fail(_version_error(Levels(welcome.version, welcome.version)))
         self.welcome = welcome
+
+    def _on_goodbye(self, goodbye: Goodbye) -> None:
+        # Only a build before 0.2.0 cannot parse our HELLO.
+        is_unversioned = self.welcome is None and goodbye.code == CsError.MESSAGE_ERROR
+        self.fail(_version_error(UNVERSIONED) if is_unversioned else goodbye_error(goodbye))
 
     def _on_response(self, number: int, response: Response) -> None:
         request = self._pending.pop(number, None)
@@ -466,6 +467,13 @@ def goodbye_error(goodbye: Goodbye) -> ClusterError:
     """Return the error for a GOODBYE frame: ConnectionLost if reconnecting may help."""
     code, text = cs_error(goodbye.code), _decode_text(goodbye.reason)
     return ClusterError(code, text) if code in _FATAL_ERRORS else ConnectionLost(text)
+
+
+def _version_error(theirs: Levels) -> ClusterError:
+    text = describe_mismatch(
+        "AIS client protocol", "unisono-aisd", theirs=theirs, ours=CLIENT_LEVELS
+    )
+    return ClusterError(CsError.VERSION, text)
 
 
 def _decode_text(reason: bytes) -> str:
