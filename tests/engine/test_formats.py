@@ -3,6 +3,8 @@
 import pytest
 
 from tests.engine.formats import EXTENSIBLE, GOLDEN, LAYOUTS
+from unisono._base.wire.announcement import RING_LEVELS
+from unisono._base.wire.stream_protocol import STREAM_LEVELS
 
 ADVICE = (
     "a format has changed: raise its level (see docs/decisions/0022), and record that with "
@@ -18,3 +20,9 @@ def test_layout_is_unchanged(name: str) -> None:
 @pytest.mark.parametrize("name", EXTENSIBLE)
 def test_no_key_is_removed(name: str) -> None:
     assert not set((GOLDEN / name).read_text().splitlines()) - set(EXTENSIBLE[name]()), ADVICE
+
+
+def test_every_supported_level_is_compared() -> None:
+    """Rolling upgrades run at the lower level, so a second level needs a description of its own."""
+    for kind, (low, high) in {"ring": RING_LEVELS, "stream": STREAM_LEVELS}.items():
+        assert {f"{kind}-level-{level}.txt" for level in range(low, high + 1)} <= LAYOUTS.keys()
