@@ -34,6 +34,7 @@ os._exit(0)
 """
 SENT = {"status": "completed", "total-time": 34}
 RECEIVED = {"status": "completed"}
+SNAPSHOT_TAKEN = {"status": "completed", "total-time": 0}
 Start = Callable[..., "FakeQemu"]
 
 
@@ -248,7 +249,7 @@ async def test_reboot_does_not_resume_a_vm_that_migrated_during_the_reset(
     assert (await backend.execute(STATUS, UUID)).outcome is Outcome.FAILED
 
 
-@pytest.mark.parametrize("migration", [{}, RECEIVED, SENT | {"status": "cancelled"}])
+@pytest.mark.parametrize("migration", [{}, RECEIVED, SNAPSHOT_TAKEN, SENT | {"status": "cancelled"}])
 async def test_reboot_resumes_a_paused_vm(
     start: Start, backend: LocalBackend, migration: dict[str, object]
 ) -> None:

@@ -393,12 +393,13 @@ async def _run_state(monitor: Qmp) -> object:
     """Return QEMU's run state, or "postmigrate" for a migration source that has since been reset.
 
     A reset turns every stopped state into "prelaunch", and only the record of the last migration
-    then distinguishes a source from a paused VM. The destination's record has no statistics.
+    then distinguishes a source from a paused VM. A destination's record has no duration, and a
+    snapshot leaves one with a duration of zero.
     """
     state = (await monitor.execute("query-status")).get("status")
     if state == "prelaunch":
         migration = await monitor.execute("query-migrate")
-        if migration.get("status") == "completed" and "total-time" in migration:
+        if migration.get("status") == "completed" and migration.get("total-time"):
             return "postmigrate"
     return state
 
