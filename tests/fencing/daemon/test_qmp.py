@@ -249,7 +249,9 @@ async def test_reboot_does_not_resume_a_vm_that_migrated_during_the_reset(
     assert (await backend.execute(STATUS, UUID)).outcome is Outcome.FAILED
 
 
-@pytest.mark.parametrize("migration", [{}, RECEIVED, SNAPSHOT_TAKEN, SENT | {"status": "cancelled"}])
+@pytest.mark.parametrize(
+    "migration", [{}, RECEIVED, SNAPSHOT_TAKEN, SENT | {"status": "cancelled"}]
+)
 async def test_reboot_resumes_a_paused_vm(
     start: Start, backend: LocalBackend, migration: dict[str, object]
 ) -> None:
