@@ -98,7 +98,7 @@ def override(host: Container, unit: str, text: str) -> None:
     """Add settings to a unit until the next `reset`."""
     directory = f"/run/systemd/system/{unit}.service.d"
     host.check(f"mkdir -p {directory}")
-    append(host, text, f"{directory}/test.conf")
+    append(host, text, f"{directory}/z-test.conf")  # drop-ins apply in alphabetical order
     host.check("systemctl daemon-reload")
 
 
