@@ -74,6 +74,8 @@ def test_switch_to_the_secure_transport(lab: Lab, resume: cluster.Resume) -> Non
     for guest in lab.guests:
         guest.run("""sed -i 's/transport: knet/transport: ust/' /etc/corosync/corosync.conf
             systemctl start --no-block corosync pacemaker""")
+    for guest in lab.guests:
+        guest.run("systemctl start pacemaker")
     online = "crm_mon -1 2>&1 | grep 'Online: . one two .' || true"
     lab.wait_until("both nodes are online", lambda: lab.one.run(f"sleep 5; {online}"))
     lab.one.run(f"{maintenance} --delete; {storage} Started")

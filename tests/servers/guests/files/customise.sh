@@ -32,9 +32,10 @@ rm -f /etc/hostname /etc/resolv.conf
 echo '/dev/vda / ext4 defaults 0 0' >/etc/fstab
 printf '127.0.0.1 localhost\n192.0.2.1 one\n192.0.2.2 two\n' >/etc/hosts
 printf '%s\n' virtio_net virtio_rng i6300esb >/etc/modules-load.d/guest.conf
-mkdir -p /etc/systemd/journald.conf.d /etc/systemd/system.conf.d /mnt/shared
+mkdir -p /etc/systemd/journald.conf.d /etc/systemd/system.conf.d /etc/systemd/system/corosync.service.d /mnt/shared
 printf '[Journal]\nStorage=volatile\nForwardToConsole=yes\nTTYPath=/dev/hvc0\n' >/etc/systemd/journald.conf.d/guest.conf
 printf '[Manager]\nDefaultTimeoutStartSec=10min\n' >/etc/systemd/system.conf.d/guest.conf
+printf '[Service]\nTimeoutStartSec=10min\n' >/etc/systemd/system/corosync.service.d/guest.conf
 
 # Start nothing but the control service. Most of the masked units only cost time.
 rm -rf /etc/systemd/system/*.wants /etc/systemd/system/*.requires /etc/rc?.d/S*
