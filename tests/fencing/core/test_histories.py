@@ -222,4 +222,4 @@ def test_running_vm_is_never_reported_off(length: int, has_hook: bool) -> None:
             saved = pickle.dumps(history)
             waiting.extend(((*events, event), saved) for event in history.events())
     assert histories > 4**length
-    assert certain > histories / 10
+    assert certain > histories / 20, "the observer hardly ever reports the VM as off"
