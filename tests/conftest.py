@@ -128,7 +128,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         if directory == "interop":
             item.add_marker(pytest.mark.interop)
         if not item.get_closest_marker("timeout"):
-            if directory in DAEMON_DIRECTORIES or item.get_closest_marker("long"):
+            is_long = any(map(item.get_closest_marker, ("long", "slow")))
+            if is_long or directory in DAEMON_DIRECTORIES:
                 item.add_marker(pytest.mark.timeout(LONG_SECONDS_MAX))
         if reason := selection.skip_reason(item, directory):
             item.add_marker(pytest.mark.skip(reason=reason))

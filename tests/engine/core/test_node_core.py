@@ -265,7 +265,7 @@ def test_client_polling_is_rate_limited() -> None:
     assert 2 <= len(polls) <= 5
 
 
-def test_run_neither_overtakes_nor_exceeds_the_clients_share() -> None:
+def test_run_is_refused_behind_earlier_requests_or_a_busy_ring() -> None:
     ring, services = Ring(), Services()
     core = NodeCore(ring, services)
 
