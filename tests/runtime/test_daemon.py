@@ -69,3 +69,18 @@ def test_uncaught_exception_is_logged_and_exits_with_15(command: list[str], tmp_
     result = subprocess.run([*command, "-f"], capture_output=True, text=True, timeout=SECONDS_MAX)
     assert result.returncode == 15
     assert "ZeroDivisionError: division by zero" in result.stderr
+
+
+def test_state_directory_may_be_created_concurrently(command: list[str]) -> None:
+    """Each `mkdir` finds that another process has just created the directory."""
+    start = """
+    mkdir = os.mkdir
+    os.mkdir = lambda path, mode: [mkdir(path, mode) for _ in range(2)]
+    daemon.detach(sys.argv[1] + "-state")
+    return 0
+"""
+    program = DAEMON.replace("\n    daemon.detach(sys.argv[1])\n", start)
+    Path(command[1]).write_text("import os" + program)
+    result = subprocess.run([*command, "-f"], capture_output=True, text=True, timeout=SECONDS_MAX)
+    assert (result.returncode, result.stderr) == (0, "")
+    assert Path(command[2] + "-state").is_dir()

@@ -263,8 +263,7 @@ class Daemon:
             text = f"instance directory {self.instance.directory}: {errno_hint(error)}"
             raise StartupError(text, STATUS_NO_STATE_DIR) from error
         try:
-            if not directory.is_dir():
-                directory.mkdir(mode=STATE_DIR_MODE)
+            directory.mkdir(mode=STATE_DIR_MODE, exist_ok=True)
         except OSError as error:
             text = (
                 f"state directory {directory} cannot be created ({error.strerror}); "
