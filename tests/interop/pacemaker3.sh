@@ -159,7 +159,7 @@ hypervisor() { # executes requests from fence_lab
 }
 fenced() { # HOST: start unisono-fenced in cluster mode with a simulated VM
   cat >"$folder/fence$1.conf" <<END
-fence_virtd { listener = "tcp"; backend = "null"; }
+fence_virtd { listener = "tcp"; backend = "null"; state_dir = "$folder/disk$1/fenced"; }
 listeners { tcp { key_file = "$folder/authkey"; address = "10.79.0.$1"; } }
 backends { null { machines = "vm$1"; } }
 cluster { }
@@ -181,6 +181,7 @@ within() { # SECONDS WHAT COMMAND...: repeat the command until it succeeds
     if [ $(($(date +%s%N) - begin)) -gt "${seconds}000000000" ]; then
       log "FAIL: timed out after $seconds s waiting for: $what"
       on 1 crm_mon -1 -r
+      tail -n 4 "$folder"/disk?/var/log/fenced.log
       exit 1
     fi
     sleep 0.2

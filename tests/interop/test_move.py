@@ -23,7 +23,7 @@ PAGE: Final = Path(__file__).parents[2] / "docs" / "how-to" / "move-from-corosyn
 BIN: Final = Path(sys.executable).parent
 TOOLS: Final = ("corosync", "pacemakerd", "crm_mon", "crm_attribute", "cibadmin", "unshare")
 NODES: Final = (1, 2, 3)
-BLOCK: Final = re.compile(r"([^\n]*)\n\n```console\n(.*?)```", re.DOTALL)
+BLOCK: Final = re.compile(r"((?:[^\n]+\n)+)\n```console\n(.*?)```", re.DOTALL)
 RING: Final = """totem {{
     version: 2
     cluster_name: trio
@@ -224,9 +224,9 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 def blocks(section: str) -> list[tuple[str, list[str]]]:
-    """Return each console block's introductory line and commands."""
+    """Return each console block's introductory paragraph and commands."""
     return [
-        (intro, re.findall(r"^# (.*)$", text, re.MULTILINE))
+        (" ".join(intro.split()), re.findall(r"^# (.*)$", text, re.MULTILINE))
         for intro, text in BLOCK.findall(section)
     ]
 
