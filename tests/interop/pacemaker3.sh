@@ -140,7 +140,9 @@ boot() { # HOST: namespaces, network, ring daemon, Pacemaker
   on "$1" sh -c 'cd /; setsid pacemakerd -f >/var/log/pcmk.log 2>&1 </dev/null & echo $! >/run/pcmk.pid'
 }
 switch_off() { # HOST
+  [ -e "$folder/pid$1" ] || return 0
   kill -9 "$(cat "$folder/pid$1")"
+  rm "$folder/pid$1" # the pid may be reused before the host boots again
   while ip -n "$net" link show "port$1" >/dev/null 2>&1; do sleep 0.05; done
 }
 hypervisor() { # executes requests from fence_lab
@@ -181,7 +183,7 @@ within() { # SECONDS WHAT COMMAND...: repeat the command until it succeeds
     if [ $(($(date +%s%N) - begin)) -gt "${seconds}000000000" ]; then
       log "FAIL: timed out after $seconds s waiting for: $what"
       on 1 crm_mon -1 -r
-      tail -n 4 "$folder"/disk?/var/log/fenced.log
+      tail -n 4 "$folder"/disk?/var/log/{ring.log,pacemaker/pacemaker.log,fenced.log}
       exit 1
     fi
     sleep 0.2

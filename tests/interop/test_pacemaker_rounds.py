@@ -34,4 +34,4 @@ def test_resource_fails_over_ten_times(
     )
     record_property("kinds", kinds)
     record_property("rounds", done.stdout.count(": SIGKILL"))
-    assert done.returncode == 0, done.stdout[-3_000:]
+    assert done.returncode == 0, done.stdout[-10_000:]
