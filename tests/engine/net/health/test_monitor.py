@@ -1,9 +1,12 @@
 """Tests of the health monitor in simulated clusters with production settings."""
 
+from typing import Any
+
 import pytest
 
 from unisono._base.ids import MS, NodeId
 from unisono._base.status import TransportStatus
+from unisono._engine.net.knet.wire.packets import Ping, encode_clock, encode_packet
 from unisono.testing._simulator.checkers import Liveness
 from unisono.testing._simulator.gray.cluster import GrayCluster, gray_cluster
 from unisono.testing._simulator.gray.deployment import Deployment
@@ -207,6 +210,29 @@ def test_pauses_that_break_the_ring_are_tolerated_only_if_they_are_apart(
     cluster.degrade(f"stutter 3 1500 {period_ms}")
     cluster.wait(8)
     assert (seen(cluster).members, seen(cluster).quorum_losses) == (members, 0)
+
+
+def test_reboot_of_a_corosync_node_clears_its_record() -> None:
+    """The only sign of the reboot is a ping with sequence number 0, which may also be a replay."""
+    cluster = formed(3, TOLERANT)
+
+    def exclusions_after_ping(seq: int) -> int:
+        transport: Any = cluster.nodes[NodeId(1)].transport
+        ping = encode_packet(Ping(NodeId(3), 0, encode_clock(cluster.now), seq))
+        transport.receive([transport._slots.seal.seal(ping)], "node 3", NodeId(3), 0, cluster.now)
+        return sum(peer["exclusions"] for peer in status(cluster, 1)["health"])
+
+    cluster.degrade("cut 3")
+    cluster.wait(5)
+    assert exclusions_after_ping(7) == 1
+    cluster.restore()
+    cluster.wait(3)
+    assert seen(cluster).members == (1, 2, 3)
+    assert exclusions_after_ping(0) == 1, "a member has not rebooted"
+    cluster.degrade("cut 3")
+    cluster.wait(5)
+    assert exclusions_after_ping(7) == 2
+    assert exclusions_after_ping(0) == 0
 
 
 @pytest.mark.parametrize("failure", ["stop 2", "crash 2", "cut 2"])

@@ -142,6 +142,16 @@ class HealthMonitor:
         self._gossip.resend(now)
         self._request_evaluation(now)
 
+    def on_starting(self, node: NodeId, now: Nanos) -> None:
+        """Record that a Corosync peer, which reports no incarnation, has sent no message yet.
+
+        Any exclusions then belong to an earlier incarnation. The claim is ignored for a member,
+        because knet does not protect pings against replay.
+        """
+        peer = self._peers[node]
+        if peer.quarantine.exclusions and not peer.is_member:
+            self.on_restart(node, now)
+
     def on_report(self, sender: NodeId, payload: bytes, now: Nanos) -> None:
         """Process a report from `sender`, which may be relaying it for another node."""
         try:

@@ -413,6 +413,8 @@ class KnetTransport:
         """Answer a ping or an MTU probe, or tell an incompatible host which release this is."""
         if isinstance(packet, Ping):
             host.control.on_ping(packet.clock)
+            if not host.is_unisono and not packet.seq:
+                self._health.on_starting(host.node, now)
         if host.control.is_incompatible:
             self._dropped["incompatible"] += 1
             announcement = encode_announcement(self._context.announcement)
