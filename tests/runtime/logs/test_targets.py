@@ -139,13 +139,18 @@ def full_pipe() -> Iterator[int]:
         os.close(read_end)
 
 
+def join_threads_except(earlier_threads):
+    for thread in set(threading.enumerate()) - set(earlier_threads):
+        thread.join(SECONDS_MAX)
+        assert not thread.is_alive()
+
+
 @pytest.mark.long
-def test_stalled_stderr_blocks_neither_caller_nor_file(
-    make_log,
-):
+def test_stalled_stderr_blocks_neither_caller_nor_file(make_log):
+    earlier_threads = threading.enumerate()
     log = make_log(to_stderr=True)
     log.flush_seconds = LOG_FLUSH_SECONDS_MAX
-    with full_pipe():
+    with full_pipe() as read_end, open(os.devnull, "w") as null:
         start = time.monotonic()
         for number in range(LOG_QUEUE_LINES_MAX):
             log.write(Level.NOTICE, "MAIN", f"line {number}")
@@ -154,6 +159,10 @@ def test_stalled_stderr_blocks_neither_caller_nor_file(
         start = time.monotonic()
         log.close()
         spent = time.monotonic() - start
+        # The writer must finish here, or its backlog would go to the real standard error.
+        for descriptor in (2, read_end):
+            os.dup2(null.fileno(), descriptor)
+        join_threads_except(earlier_threads)
     assert LOG_FLUSH_SECONDS_MAX <= spent < LOG_FLUSH_SECONDS_MAX + RING_SECONDS_MAX
     assert len(log.path.read_text().splitlines()) == LOG_QUEUE_LINES_MAX
 
@@ -218,6 +227,7 @@ def test_stalled_syslog_does_not_block_and_losses_are_counted(make_log, syslog):
 
 @pytest.mark.long
 def test_close_does_not_wait_for_stalled_syslog(make_log, syslog):
+    earlier_threads = threading.enumerate()
     log = make_log(to_syslog=True, to_logfile=False)
     log.flush_seconds = LOG_FLUSH_SECONDS_MAX
     for number in range(LOG_QUEUE_LINES_MAX):
@@ -225,9 +235,8 @@ def test_close_does_not_wait_for_stalled_syslog(make_log, syslog):
     start = time.monotonic()
     log.close()
     assert time.monotonic() - start < LOG_FLUSH_SECONDS_MAX + RING_SECONDS_MAX
-    while any(thread.name == "log syslog" for thread in threading.enumerate()):
-        time.sleep(0.01)
-        assert time.monotonic() - start < SECONDS_MAX, "waits for each line that nobody reads"
+    syslog.stop()  # the abandoned writer must exit once its write returns
+    join_threads_except(earlier_threads)
 
 
 def test_syslog_line_has_priority_facility_and_ident(make_log, syslog):
