@@ -233,6 +233,8 @@ def test_reboot_of_a_corosync_node_clears_its_record() -> None:
     cluster.wait(5)
     assert exclusions_after_ping(7) == 2
     assert exclusions_after_ping(0) == 0
+    waits_ms = [peer["quarantine_ms"] for peer in status(cluster, 1)["health"]]
+    assert waits_ms == [0, 625], "it must wait like any other daemon that starts"
 
 
 @pytest.mark.parametrize("failure", ["stop 2", "crash 2", "cut 2"])

@@ -143,14 +143,25 @@ class HealthMonitor:
         self._request_evaluation(now)
 
     def on_starting(self, node: NodeId, now: Nanos) -> None:
-        """Record that a Corosync peer, which reports no incarnation, has sent no message yet.
+        """Clear the record of a Corosync peer whose ping shows that it has sent no message yet.
 
-        Any exclusions then belong to an earlier incarnation. The claim is ignored for a member,
-        because knet does not protect pings against replay.
+        Corosync reports no incarnation, but any exclusions must then belong to an earlier one.
+        knet does not protect pings against replay, so a member is never affected; a replayed ping
+        can end a quarantine early.
         """
         peer = self._peers[node]
         if peer.quarantine.exclusions and not peer.is_member:
             self.on_restart(node, now)
+            self._delay_admission(peer)
+
+    def _delay_admission(self, peer: PeerHealth) -> None:
+        """Make a daemon that has just started wait as long as libknet needs for a link.
+
+        Being quicker would let in stuttering nodes that Corosync keeps out, and then Corosync's
+        timers would protect them.
+        """
+        if self._is_knet and not self._timing.is_fast and self._gossip.own.quorate_ring:
+            peer.quarantine.begin(self._timing.token_ns * 5 // 8)
 
     def on_report(self, sender: NodeId, payload: bytes, now: Nanos) -> None:
         """Process a report from `sender`, which may be relaying it for another node."""
@@ -204,10 +215,8 @@ class HealthMonitor:
             self._gossip.resend(now)
             if state is not Verdict.ABSENT:
                 self._exclusions.postpone(Nanos(now + self._timing.settle_ns))
-            elif self._is_knet and not self._timing.is_fast and self._gossip.own.quorate_ring:
-                # libknet needs about this long for a link. Being quicker would let in stuttering
-                # nodes that Corosync keeps out, and then Corosync's timers would protect them.
-                peer.quarantine.begin(self._timing.token_ns * 5 // 8)
+            else:
+                self._delay_admission(peer)
         if peer.quarantine.is_active and self._is_jittery_outlier(peer, now):
             peer.quarantine.restart(now)
         if peer.quarantine.try_end(now):
