@@ -73,6 +73,11 @@ def test_knet_fault_profile_violates_no_property(seed: int) -> None:
     run_seeds([seed], "knet")
 
 
+def test_switch_from_plaintext_to_hmac_loses_no_message() -> None:
+    """With this seed, the others switch before node 5 has applied the reload."""
+    run_seeds([335])
+
+
 def test_key_change_causes_no_view_change_or_duplicate(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -1,8 +1,8 @@
 """The events that services and the daemon exchange during a reload.
 
-Services emit the effects `ReadConfiguration`, `SettingsChanged` and `CryptoStepDue`, and receive
-the requests `ConfigurationRead`, `ReloadRequested` and `NamesResolvable`. Services make all
-decisions about a reload, and the daemon does all file I/O.
+Services emit the effects `ReadConfiguration`, `CryptoProposed`, `SettingsChanged` and
+`CryptoStepDue`, and receive the requests `ConfigurationRead`, `ReloadRequested` and
+`NamesResolvable`. Services make all decisions about a reload, and the daemon does all file I/O.
 """
 
 from collections.abc import Mapping
@@ -10,7 +10,7 @@ from dataclasses import field
 from enum import IntEnum
 
 from unisono._base.config.changes import Changes
-from unisono._base.config.settings import Settings
+from unisono._base.config.settings import KnetSettings, Settings
 from unisono._base.event import event
 
 
@@ -68,11 +68,21 @@ class FailoverSuspended:
     is_suspended: bool
 
 
+@event
+class CryptoProposed:
+    """An effect that announces the knet settings in the file before this node votes for a reload.
+
+    Another member can apply the reload and switch to them before this node has applied it.
+    """
+
+    knet: KnetSettings
+
+
 class CryptoStep(IntEnum):
     """A cluster-wide step in changing the key or cipher of knet after a reload."""
 
     SWITCH = 1
-    """Start sending with the new configuration. At this point, all nodes accept both."""
+    """Start sending with the new configuration. Slower nodes may not have applied it yet."""
     FINISH = 2
     """Discard the old configuration, which no node uses for sending any more."""
 

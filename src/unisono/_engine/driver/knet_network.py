@@ -15,6 +15,7 @@ from typing import Final
 from unisono._base.config.directive import U8, U32, U64
 from unisono._base.config.reload_interface import (
     ConfigurationRead,
+    CryptoProposed,
     CryptoStep,
     CryptoStepDue,
     ReadConfiguration,
@@ -26,7 +27,13 @@ from unisono._base.ring_interface import Log, NodeDown
 from unisono._engine.driver.config_reloader import ConfigReloader, Load
 from unisono._engine.driver.driver import NodeDriver
 from unisono._engine.net.knet.context import KnetContext
-from unisono._engine.net.knet.events import CryptoDiffers, FinishCrypto, PrepareCrypto, SwitchCrypto
+from unisono._engine.net.knet.events import (
+    CryptoDiffers,
+    ExpectCrypto,
+    FinishCrypto,
+    PrepareCrypto,
+    SwitchCrypto,
+)
 from unisono._engine.net.knet.machine import KnetTransport
 from unisono._engine.net.knet.packet_seal import PacketCrypto
 from unisono._engine.net.knet.statistics import (
@@ -96,6 +103,7 @@ class KnetNetwork:
         )
         self.transport.register_handler(self._on_crypto_mismatch, CryptoDiffers)
         self.transport.register_handler(self._on_log, Log)
+        driver.register_handler(self._on_proposed, CryptoProposed)
         driver.register_handler(self._on_step, CryptoStepDue)
 
     def reconfigure(self, settings: Settings, knet: KnetSettings) -> None:
@@ -130,6 +138,9 @@ class KnetNetwork:
         # That requires an explicit reload.
         if knet is not None and knet.needs_key:
             self.transport.submit(PrepareCrypto(PacketCrypto(*knet.crypto)))
+
+    def _on_proposed(self, effect: CryptoProposed) -> None:
+        self.transport.submit(ExpectCrypto(PacketCrypto(*effect.knet.crypto)))
 
     def _on_step(self, effect: CryptoStepDue) -> None:
         is_switch = effect.step is CryptoStep.SWITCH

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, Protocol, Ty
 
 from unisono._base.config.changes import fingerprint
 from unisono._base.config.reload_interface import (
+    CryptoProposed,
     CryptoStepDue,
     FailoverSuspended,
     ReadConfiguration,
@@ -82,6 +83,7 @@ Effect: TypeAlias = (
     | ReadConfiguration
     | SettingsChanged
     | FailoverSuspended
+    | CryptoProposed
     | CryptoStepDue
 )
 EXIT_KILLED: Final = 255

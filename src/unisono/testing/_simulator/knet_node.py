@@ -8,10 +8,21 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Any
 
-from unisono._base.config.reload_interface import CryptoStep, CryptoStepDue, SettingsChanged
+from unisono._base.config.reload_interface import (
+    CryptoProposed,
+    CryptoStep,
+    CryptoStepDue,
+    SettingsChanged,
+)
 from unisono._base.config.settings import KNET, KnetSettings, TransportSettings
 from unisono._engine.net.knet.context import KnetContext
-from unisono._engine.net.knet.events import CryptoDiffers, FinishCrypto, PrepareCrypto, SwitchCrypto
+from unisono._engine.net.knet.events import (
+    CryptoDiffers,
+    ExpectCrypto,
+    FinishCrypto,
+    PrepareCrypto,
+    SwitchCrypto,
+)
 from unisono._engine.net.knet.machine import KnetTransport
 from unisono._engine.net.knet.packet_seal import PacketCrypto
 from unisono._engine.net.links.link_config import Compression, LinkConfig
@@ -45,7 +56,11 @@ class KnetNode(LinkedNode):
     """The crypto settings that the daemon last applied."""
 
     def _extra_handlers(self) -> dict[type, Callable[[Any], None]]:
-        return {CryptoStepDue: self._crypto_step, CryptoDiffers: self._read_crypto}
+        return {
+            CryptoProposed: self._expect_crypto,
+            CryptoStepDue: self._crypto_step,
+            CryptoDiffers: self._read_crypto,
+        }
 
     def write_crypto(self, crypto: PacketCrypto) -> None:
         """Write new crypto settings to the node's configuration file."""
@@ -89,6 +104,9 @@ class KnetNode(LinkedNode):
                 self.submit_to_transport(PrepareCrypto(self._file_crypto()))
 
         self.world.scheduler.after(READING_NS, read)
+
+    def _expect_crypto(self, effect: CryptoProposed) -> None:
+        self.submit_to_transport(ExpectCrypto(PacketCrypto(*effect.knet.crypto)))
 
     def _crypto_step(self, effect: CryptoStepDue) -> None:
         if effect.step is CryptoStep.SWITCH:

@@ -12,6 +12,7 @@ from typing import Any, Final, Protocol, TypeAlias
 
 from unisono._base.config.reload_interface import (
     ConfigurationRead,
+    CryptoProposed,
     CryptoStepDue,
     ReadConfiguration,
     ReloadRequested,
@@ -243,6 +244,7 @@ class SimulatedNode:
             StoreExpectedVotes: self._store_expected_votes,
             ReadConfiguration: self._read_configuration,
             SettingsChanged: self._settings_changed,
+            CryptoProposed: self._ignore,
             CryptoStepDue: self._ignore,
         }
         world.network.attach(node, self.arrive)

@@ -70,6 +70,22 @@ def test_preparing_active_settings_cancels_change() -> None:
     assert key_slots.switch() and key_slots.crypto == A and accepted_by(key_slots) == {A, B}
 
 
+def test_expected_hmac_is_not_mistaken_for_data() -> None:
+    hmac_only = PacketCrypto("none", "sha256", KEY)
+    key_slots = slots(CLEAR)
+    key_slots.expect(hmac_only)
+    key_slots.finish()  # of an earlier change
+    assert key_slots.open(sealed(hmac_only)) == key_slots.open(PACKET) == PACKET
+    assert not key_slots.peer_has_switched and not key_slots.switch()
+
+
+def test_expected_settings_never_weaken_a_protected_node() -> None:
+    key_slots = slots()
+    for crypto in (B, CLEAR):
+        key_slots.expect(crypto)
+        assert accepted_by(key_slots) == {A}
+
+
 def test_number_of_slots_is_bounded() -> None:
     key_slots = slots()
     for number in range(10):

@@ -17,6 +17,13 @@ from unisono._engine.net.links.events import CommonEffect, CommonRequest
 
 
 @event
+class ExpectCrypto:
+    """Request not to mistake packets under the settings of a proposed reload for plaintext."""
+
+    crypto: PacketCrypto
+
+
+@event
 class PrepareCrypto:
     """Request to also accept packets under newly loaded crypto settings.
 
@@ -36,7 +43,7 @@ class FinishCrypto:
     """Request to stop accepting the previous crypto settings (phase 2)."""
 
 
-Request: TypeAlias = CommonRequest | PrepareCrypto | SwitchCrypto | FinishCrypto
+Request: TypeAlias = CommonRequest | ExpectCrypto | PrepareCrypto | SwitchCrypto | FinishCrypto
 
 # -- effects ------------------------------------------------------------------------------------
 

@@ -24,7 +24,7 @@ class KeySlots:
     """The crypto settings with which one node sends and receives."""
 
     __slots__ = (
-        "_batch_readers", "_entropy", "_others", "_prepared", "_readers", "crypto",
+        "_batch_readers", "_entropy", "_expected", "_others", "_prepared", "_readers", "crypto",
         "peer_has_switched", "seal",
     )  # fmt: skip
 
@@ -37,13 +37,28 @@ class KeySlots:
         """The other accepted settings, oldest first."""
         self._prepared: _Slot | None = None
         """The entry of `_others` that the next `switch` activates."""
+        self._expected: _Slot | None = None
+        """The settings of the latest proposed reload, until they are prepared."""
         self.peer_has_switched = False
         self._readers: tuple[Seal, ...] = (self.seal,)
         self._batch_readers: tuple[Seal, ...] = self._readers
         """The seals that may be used to decrypt a whole batch."""
 
+    def expect(self, crypto: PacketCrypto) -> None:
+        """Also accept packets under `crypto`, but only while plaintext is accepted.
+
+        A packet with an HMAC and no cipher would otherwise pass as plaintext, and its HMAC would
+        become part of the message.
+        """
+        self._expected = (
+            None if crypto.is_clear else _Slot(crypto, make_seal(crypto, self._entropy))
+        )
+        self._rebuild_readers()
+
     def prepare(self, crypto: PacketCrypto) -> None:
         """Also accept packets under `crypto`; passing the active settings cancels a change."""
+        if self._expected is not None and self._expected.crypto == crypto:
+            self._expected = None
         previous, self._prepared = self._prepared, None
         if crypto != self.crypto:
             known = [slot for slot in self._others if slot.crypto == crypto]
@@ -74,6 +89,8 @@ class KeySlots:
     def _rebuild_readers(self) -> None:
         """Rebuild the list of seals to try, with plaintext last because it accepts anything."""
         slots = [_Slot(self.crypto, self.seal), *reversed(self._others)]
+        if self._expected is not None and any(slot.crypto.is_clear for slot in slots):
+            slots.append(self._expected)
         slots.sort(key=lambda slot: slot.crypto.is_clear)
         self._readers = tuple([slot.seal for slot in slots])
         # A batch that spans a switch to plaintext would be accepted whole by the plaintext seal.

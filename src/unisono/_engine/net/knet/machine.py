@@ -21,6 +21,7 @@ from unisono._engine.net.knet.control import ControlChannel
 from unisono._engine.net.knet.events import (
     CryptoDiffers,
     Effect,
+    ExpectCrypto,
     FinishCrypto,
     PrepareCrypto,
     Request,
@@ -162,6 +163,8 @@ class KnetTransport:
             case Reconfigure():
                 self._flush_statistics()  # before any links are removed
                 self._reconfigure(request.config, now)
+            case ExpectCrypto():
+                self._slots.expect(request.crypto)
             case PrepareCrypto():
                 self._slots.prepare(request.crypto)
             case SwitchCrypto():

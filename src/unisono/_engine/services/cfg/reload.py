@@ -21,6 +21,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from unisono._base.config.changes import Changes, compare, fingerprint
 from unisono._base.config.reload_interface import (
     ConfigurationRead,
+    CryptoProposed,
     CryptoStep,
     ReadConfiguration,
     SettingsChanged,
@@ -351,6 +352,8 @@ class Reload:
         if is_write:
             self._finish_write(result)
             return
+        if matching and result.changes and (knet := result.changes.settings.transport.knet):
+            self._context.effects.append(CryptoProposed(knet))
         for leader, proposal in matching:
             proposal.changes = result.changes
             self._multicast(
