@@ -212,6 +212,17 @@ def test_pauses_that_break_the_ring_are_tolerated_only_if_they_are_apart(
     assert (seen(cluster).members, seen(cluster).quorum_losses) == (members, 0)
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("token_ms", [1_000, 3_000])
+def test_one_short_outage_excludes_no_one(token_ms: int) -> None:
+    """An outage that costs only five or six pings is hard to tell from the start of heavy loss."""
+    for outage_ms in range(500, 1_000, 100):
+        cluster = formed(3, Deployment("knet", token_ms=token_ms))
+        cluster.stop_probes()
+        play(cluster, 1, "cut 3", outage_ms / 1_000, "-cut 3", 2 * token_ms / 1_000)
+        assert [peer["exclusions"] for peer in status(cluster, 1)["health"]] == [0, 0], outage_ms
+
+
 def test_reboot_of_a_corosync_node_clears_its_record() -> None:
     """The only sign of the reboot is a ping with sequence number 0, which may also be a replay."""
     cluster = formed(3, TOLERANT)

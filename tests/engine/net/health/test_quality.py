@@ -25,6 +25,18 @@ def test_continuing_loss_degrades_a_peer() -> None:
     assert measured("x." * 10).degradation is Verdict.LOSSY
 
 
+def test_loss_that_ends_at_the_threshold_does_not_degrade_a_peer() -> None:
+    for burst in ("xxxxx", "xxxxxx", "x..xxxx", "x." + "x" * 20):
+        for answers in range(1, PINGS_MIN):
+            quality = measured("..." + burst + "." * answers)
+            assert quality.degradation is None, (burst, answers)
+        assert measured("..." + burst + ".").severity[Verdict.LOSSY] > 1
+
+
+def test_degradation_outlasts_the_loss() -> None:
+    assert measured("x." * 10 + "." * 10).degradation is Verdict.LOSSY
+
+
 def test_long_run_of_answers_ends_the_degradation() -> None:
     assert measured("x." * 20 + "." * PINGS_MIN).degradation is None
 

@@ -28,8 +28,8 @@ class Quality:
     """Recent measurements for one peer, over whichever of its links answers first."""
 
     __slots__ = (
-        "_bad_since", "_newest", "_outage_end", "_pauses", "_peaks", "_pings", "_round_trips",
-        "_stalls", "_streak", "degradation", "severity",
+        "_bad_since", "_loss_end", "_newest", "_outage_end", "_pauses", "_peaks", "_pings",
+        "_round_trips", "_stalls", "_streak", "degradation", "severity",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -40,6 +40,8 @@ class Quality:
         """When the newest answered ping was sent."""
         self._streak = STEADY_ANSWERS
         """The number of consecutive answers up to that one."""
+        self._loss_end = Nanos(0)
+        """The time up to which loss is taken to have continued."""
         self._outage_end: Nanos | None = None
         """When the last long outage ended."""
         self._pauses: deque[tuple[Nanos, Nanos]] = deque(maxlen=2)
@@ -107,6 +109,10 @@ class Quality:
         if is_outage and not self._record_outage(missed[0], sent, timing):
             for time in missed:
                 del self._pings[time]
+        elif missed:
+            # A flapping path has already failed twice, so do not wait for its next outage.
+            margin_ns = timing.sustain_ns if is_outage else 0
+            self._loss_end = Nanos(max(self._loss_end, sent + margin_ns))
         self._streak = 1 if missed else self._streak + 1
         self._newest = sent
         if self._streak == PINGS_MIN:  # the loss is over, so do not wait for the window to pass
@@ -163,14 +169,20 @@ class Quality:
         }
         for kind in self._bad_since:
             self._record_peak(kind, timing, now)
-        sustain_ns = {
-            Verdict.SLOW: timing.sustain_ns,
-            # Heavier loss is less likely to be chance, and stalls the ring while we wait.
-            Verdict.LOSSY: timing.sustain_ns / max(1, self.severity[Verdict.LOSSY]),
-            Verdict.STUTTERING: 0,
-        }
-        sustained = (k for k, since in self._bad_since.items() if now - since >= sustain_ns[k])
+        sustained = (kind for kind in self._bad_since if self._is_sustained(kind, timing, now))
         self.degradation = next(sustained, None)
+
+    def _is_sustained(self, kind: Verdict, timing: Timing, now: Nanos) -> bool:
+        """Return True if a measurement has been above its threshold for long enough to count."""
+        since = self._bad_since[kind]
+        if kind is Verdict.STUTTERING or kind is self.degradation:
+            return True
+        if kind is Verdict.SLOW:
+            return now - since >= timing.sustain_ns
+        # A burst of loss stays in the window long after it has ended, and that time must not count.
+        lasted_ns = min(now, self._loss_end) - since
+        # Heavier loss is less likely to be chance, and stalls the ring while we wait.
+        return lasted_ns >= timing.sustain_ns / self.severity[kind]
 
     def _loss(self) -> float:
         """Return the share of the pings that were overtaken by a later ping's answer."""
