@@ -215,7 +215,7 @@ class HealthMonitor:
             self._gossip.resend(now)
             if state is not Verdict.ABSENT:
                 self._exclusions.postpone(Nanos(now + self._timing.settle_ns))
-            else:
+            elif not peer.is_member:  # the ring can admit a peer before its first pong arrives
                 self._delay_admission(peer)
         if peer.quarantine.is_active and self._is_jittery_outlier(peer, now):
             peer.quarantine.restart(now)
