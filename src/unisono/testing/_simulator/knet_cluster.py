@@ -148,7 +148,10 @@ class KnetCluster(LinkedCluster):
 
     def clear_faults(self, options: NetworkOptions) -> int:
         """End all faults, and restart any node that missed a key change."""
-        for host in self.nodes.values():
-            if host.running and not host.is_up_to_date:
-                host.crash()
+        stale = [host for host in self.nodes.values() if host.running and not host.is_up_to_date]
+        for host in stale:
+            host.crash()
+        if stale:
+            # A node that restarts without an HMAC would take that of a packet in flight for data.
+            self.run_until(max(self.now, self.network.last_arrival))
         return super().clear_faults(options)
