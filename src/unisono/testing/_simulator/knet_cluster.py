@@ -152,6 +152,6 @@ class KnetCluster(LinkedCluster):
         for host in stale:
             host.crash()
         if stale:
-            # A node that restarts without an HMAC would take that of a packet in flight for data.
+            # A node that restarts without an HMAC would read the HMAC of a late packet as payload.
             self.run_until(max(self.now, self.network.last_arrival))
         return super().clear_faults(options)

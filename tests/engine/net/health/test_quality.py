@@ -26,11 +26,16 @@ def test_continuing_loss_degrades_a_peer() -> None:
 
 
 def test_loss_that_ends_at_the_threshold_does_not_degrade_a_peer() -> None:
-    for burst in ("xxxxx", "xxxxxx", "x..xxxx", "x." + "x" * 20):
+    for burst in ("xxxx.x", "x..xxxx", "x." + "x" * 20):
         for answers in range(1, PINGS_MIN):
             quality = measured("..." + burst + "." * answers)
             assert quality.degradation is None, (burst, answers)
         assert measured("..." + burst + ".").severity[Verdict.LOSSY] > 1
+
+
+def test_stray_loss_after_an_outage_does_not_degrade_a_peer() -> None:
+    for length in range(1, 10):
+        assert measured("..." + "x" * length + "." * 10 + "x.").degradation is None, length
 
 
 def test_degradation_outlasts_the_loss() -> None:

@@ -13,12 +13,12 @@ ROUND_TRIPS: Final = 8
 PINGS: Final = 64
 """The number of pings in the loss window."""
 PINGS_MIN: Final = 24
-LOSS_RUN_MAX: Final = 6
-"""The most consecutive losses that count as such. A longer run is an outage."""
-STEADY_ANSWERS: Final = 3
-"""The consecutive answers that must precede an outage. Without them, it is just very heavy loss."""
 LOSSY: Final = 0.17
 """The round-trip loss at which a peer becomes lossy. It recovers at half of that."""
+LOSS_RUN_MAX: Final = int(LOSSY * PINGS_MIN)
+"""The most consecutive losses that stay below the threshold. A longer run is an outage."""
+STEADY_ANSWERS: Final = 3
+"""The consecutive answers that must precede an outage. Without them, it is just very heavy loss."""
 STALL_WINDOW_TIMEOUTS: Final = 6
 STUTTERING: Final = 0.4
 """The share of the window that a stuttering peer spends in stalls. It recovers at half of that."""
