@@ -195,8 +195,10 @@ class Selection:
     def _find_sick(self) -> set[NodeId]:
         sick = set(self.degraded)
         for author, report in self._reports.items():
-            # A node outside the main ring must not impose its old quarantines on that ring.
-            if author in self.authorities or (author == self._me and report.quorate_ring):
+            # A node outside the main ring must not impose its old quarantines on that ring. Nor
+            # must a degraded member, which quarantines the first nodes that exclude it.
+            is_inside = author in self.authorities or (author == self._me and report.quorate_ring)
+            if is_inside and author not in self.degraded:
                 sick |= report.quarantined
         return (sick & self.live) - self._exempt
 
