@@ -69,6 +69,22 @@ async def test_reload_changes_keys_without_reforming_the_ring(
     )
 
 
+async def test_reload_reverts_a_key_that_was_adopted_from_peers(ring: Ring) -> None:
+    """Node 3 has missed the reload that enabled encryption, so disabling it changes no setting."""
+    plaintext = {"cipher": "none", "hash": "none", "secret": b""}
+    for number in (1, 2):
+        ring.make(number, transport=knet_transport(number), ring=LONG_TIMEOUTS).start()
+    late = ring.make(3, transport=knet_transport(3, **plaintext), ring=LONG_TIMEOUTS)
+    set_reload(ring, lambda old: replace(old, transport=knet_transport(old.node_id)))
+    late.start()
+    await ring.until_agreed(1, 2, 3)
+    assert late.status_report()["transport"]["crypto"] == "aes256/sha256"
+
+    set_reload(ring, lambda old: replace(old, transport=knet_transport(old.node_id, **plaintext)))
+    await reload(ring)
+    await ring.until(lambda: late.status_report()["transport"]["crypto"] == "none")
+
+
 async def test_reload_adds_and_removes_links(
     ring: Ring,
 ) -> None:

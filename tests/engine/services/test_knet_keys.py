@@ -5,9 +5,11 @@ from pathlib import Path
 
 from tests.cli.simulated_daemon import read_keys
 from tests.engine.services.bus import Bus, Node, cluster
+from tests.engine.services.test_cmap import MapClient
 from unisono._base.config.changes import compare
 from unisono._base.config.reload_interface import (
     ConfigurationRead,
+    CryptoReloaded,
     CryptoStep,
     CryptoStepDue,
     ReloadRequested,
@@ -23,7 +25,7 @@ from unisono._base.errors import CsError
 from unisono._base.ids import MS
 from unisono._base.log_events import LogEvent
 from unisono._base.wire import stream_protocol as stream
-from unisono._base.wire.ipc.cmap import encode_value
+from unisono._base.wire.ipc.cmap import ValueType, encode_set, encode_value
 
 VECTORS = Path(__file__).parents[2] / "vectors"
 
@@ -103,6 +105,21 @@ def test_unrelated_reload_does_not_switch_keys() -> None:
         read(node, replace(running, ring=ring))
     bus.settle()
     assert all(steps(node) == [] and len(node.changed) == 1 for node in bus.nodes.values())
+
+
+def test_only_a_reload_passes_unchanged_keys_to_the_transport() -> None:
+    """A write to CMAP starts from the running settings, whose key may have been replaced."""
+    bus = knet_cluster(1)
+    (node,) = bus.nodes.values()
+    MapClient(bus).ask(encode_set(b"totem.token", ValueType.UINT32, (2000).to_bytes(4, "little")))
+    read(node, node.engine.settings)
+    assert len(node.changed) == 1
+    assert not any(isinstance(effect, CryptoReloaded) for effect in node.effects)
+    node.tell(ReloadRequested())
+    bus.settle()
+    read(node, node.engine.settings)
+    bus.settle()
+    assert any(isinstance(effect, CryptoReloaded) for effect in node.effects)
 
 
 def test_cmap_knet_keys_match_corosync() -> None:

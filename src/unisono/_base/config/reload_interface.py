@@ -1,7 +1,7 @@
 """The events that services and the daemon exchange during a reload.
 
-Services emit the effects `ReadConfiguration`, `CryptoProposed`, `SettingsChanged` and
-`CryptoStepDue`, and receive the requests `ConfigurationRead`, `ReloadRequested` and
+Services emit the effects `ReadConfiguration`, `CryptoProposed`, `SettingsChanged`, `CryptoReloaded`
+and `CryptoStepDue`, and receive the requests `ConfigurationRead`, `ReloadRequested` and
 `NamesResolvable`. Services make all decisions about a reload, and the daemon does all file I/O.
 """
 
@@ -73,6 +73,17 @@ class CryptoProposed:
     """An effect that announces the knet settings in the file before this node votes for a reload.
 
     Another member can apply the reload and switch to them before this node has applied it.
+    """
+
+    knet: KnetSettings
+
+
+@event
+class CryptoReloaded:
+    """An effect that announces the knet settings in the file once a reload has been applied.
+
+    They may differ from the transport's even if the reload changed nothing, because a node that
+    misses a reload adopts the new key from its file without changing its settings.
     """
 
     knet: KnetSettings

@@ -16,6 +16,7 @@ from unisono._base.config.directive import U8, U32, U64
 from unisono._base.config.reload_interface import (
     ConfigurationRead,
     CryptoProposed,
+    CryptoReloaded,
     CryptoStep,
     CryptoStepDue,
     ReadConfiguration,
@@ -66,7 +67,7 @@ _GAUGES: Final = frozenset(
 class KnetNetwork:
     """The knet sockets and keys of one node."""
 
-    __slots__ = ("_crypto", "_machine", "_reloader", "_settings", "statistics", "transport")
+    __slots__ = ("_machine", "_reloader", "_settings", "statistics", "transport")
 
     def __init__(
         self,
@@ -84,7 +85,6 @@ class KnetNetwork:
 
         `load` is used to reread the configuration when peers use different keys.
         """
-        self._crypto = knet.crypto
         self._settings = settings
         self._reloader = ConfigReloader(load, lambda: self._settings, self._on_read, loop=loop)
         context = KnetContext(settings.node_id, PacketCrypto(*knet.crypto), os.urandom)
@@ -104,14 +104,12 @@ class KnetNetwork:
         self.transport.register_handler(self._on_crypto_mismatch, CryptoDiffers)
         self.transport.register_handler(self._on_log, Log)
         driver.register_handler(self._on_proposed, CryptoProposed)
+        driver.register_handler(self._on_reloaded, CryptoReloaded)
         driver.register_handler(self._on_step, CryptoStepDue)
 
-    def reconfigure(self, settings: Settings, knet: KnetSettings) -> None:
-        """Apply new settings. If the keys have changed, start accepting the new ones as well."""
+    def reconfigure(self, settings: Settings) -> None:
+        """Record the settings with which a reread configuration is compared."""
         self._settings = settings
-        if knet.crypto != self._crypto:
-            self._crypto = knet.crypto
-            self.transport.submit(PrepareCrypto(PacketCrypto(*knet.crypto)))
 
     def link_states(self) -> dict[tuple[NodeId, int], LinkState]:
         """Return the state of each link, keyed by peer and link number."""
@@ -141,6 +139,9 @@ class KnetNetwork:
 
     def _on_proposed(self, effect: CryptoProposed) -> None:
         self.transport.submit(ExpectCrypto(PacketCrypto(*effect.knet.crypto)))
+
+    def _on_reloaded(self, effect: CryptoReloaded) -> None:
+        self.transport.submit(PrepareCrypto(PacketCrypto(*effect.knet.crypto)))
 
     def _on_step(self, effect: CryptoStepDue) -> None:
         is_switch = effect.step is CryptoStep.SWITCH

@@ -155,11 +155,11 @@ class Network:
         """Apply changed nodes, addresses, link priorities and timeouts."""
         if self.transport is None:
             return
-        secure, knet = settings.transport.secure, settings.transport.knet
+        secure = settings.transport.secure
         if secure is not None and self._secure is not None:
             self._secure.reconfigure(settings, secure)
-        if knet is not None and self._knet is not None:
-            self._knet.reconfigure(settings, knet)
+        if self._knet is not None:
+            self._knet.reconfigure(settings)
         self.transport.reconfigure(settings)
         self._restart_resolver(settings, self.transport)
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, Protocol, Ty
 from unisono._base.config.changes import fingerprint
 from unisono._base.config.reload_interface import (
     CryptoProposed,
+    CryptoReloaded,
     CryptoStepDue,
     FailoverSuspended,
     ReadConfiguration,
@@ -84,6 +85,7 @@ Effect: TypeAlias = (
     | SettingsChanged
     | FailoverSuspended
     | CryptoProposed
+    | CryptoReloaded
     | CryptoStepDue
 )
 EXIT_KILLED: Final = 255

@@ -10,9 +10,9 @@ from typing import Any
 
 from unisono._base.config.reload_interface import (
     CryptoProposed,
+    CryptoReloaded,
     CryptoStep,
     CryptoStepDue,
-    SettingsChanged,
 )
 from unisono._base.config.settings import KNET, KnetSettings, TransportSettings
 from unisono._engine.net.knet.context import KnetContext
@@ -58,6 +58,7 @@ class KnetNode(LinkedNode):
     def _extra_handlers(self) -> dict[type, Callable[[Any], None]]:
         return {
             CryptoProposed: self._expect_crypto,
+            CryptoReloaded: self._prepare_crypto,
             CryptoStepDue: self._crypto_step,
             CryptoDiffers: self._read_crypto,
         }
@@ -74,7 +75,8 @@ class KnetNode(LinkedNode):
 
     def _file_crypto(self) -> PacketCrypto:
         assert self.file.transport is not None
-        return _crypto_of(self.file.transport)
+        assert self.file.transport.knet is not None
+        return PacketCrypto(*self.file.transport.knet.crypto)
 
     def _create_transport(
         self, process: trace.Process, plan: LinkConfig, random: Random
@@ -87,13 +89,11 @@ class KnetNode(LinkedNode):
         compression = Compression(self.link_options.compression, level=6)
         return KnetTransport(replace(plan, compression=compression), context, self._clock.now)
 
-    def _settings_changed(self, effect: SettingsChanged) -> None:
-        super()._settings_changed(effect)
-        crypto = _crypto_of(effect.changes.settings.transport)
-        if crypto != self._crypto:
-            self._crypto = crypto
-            self.is_changing = True
-            self.submit_to_transport(PrepareCrypto(crypto))
+    def _prepare_crypto(self, effect: CryptoReloaded) -> None:
+        crypto = PacketCrypto(*effect.knet.crypto)
+        self.is_changing |= crypto != self._crypto
+        self._crypto = crypto
+        self.submit_to_transport(PrepareCrypto(crypto))
 
     def _read_crypto(self, _effect: CryptoDiffers) -> None:
         """Reread the file, which may hold the settings of a reload that this node missed."""
@@ -114,8 +114,3 @@ class KnetNode(LinkedNode):
         else:
             self.is_changing = False
             self.submit_to_transport(FinishCrypto())
-
-
-def _crypto_of(transport: TransportSettings) -> PacketCrypto:
-    assert transport.knet is not None
-    return PacketCrypto(*transport.knet.crypto)

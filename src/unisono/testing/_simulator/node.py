@@ -13,6 +13,7 @@ from typing import Any, Final, Protocol, TypeAlias
 from unisono._base.config.reload_interface import (
     ConfigurationRead,
     CryptoProposed,
+    CryptoReloaded,
     CryptoStepDue,
     ReadConfiguration,
     ReloadRequested,
@@ -245,6 +246,7 @@ class SimulatedNode:
             ReadConfiguration: self._read_configuration,
             SettingsChanged: self._settings_changed,
             CryptoProposed: self._ignore,
+            CryptoReloaded: self._ignore,
             CryptoStepDue: self._ignore,
         }
         world.network.attach(node, self.arrive)

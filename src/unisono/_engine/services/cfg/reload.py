@@ -22,6 +22,7 @@ from unisono._base.config.changes import Changes, compare, fingerprint
 from unisono._base.config.reload_interface import (
     ConfigurationRead,
     CryptoProposed,
+    CryptoReloaded,
     CryptoStep,
     ReadConfiguration,
     SettingsChanged,
@@ -397,6 +398,8 @@ class Reload:
         for service in self._context.services:
             service.reconfigure()
         self._context.effects.append(SettingsChanged(changes))
+        if knet is not None and overrides is None:  # a write to CMAP does not read the file
+            self._context.effects.append(CryptoReloaded(knet))
         if previous is not None and knet is not None and previous.crypto != knet.crypto:
             self._context.multicast(encode_crypto_reconfig(CryptoStep.SWITCH), Guarantee.SAFE)
         if self._write_ticket:  # that read used the old overrides, so repeat it
