@@ -94,32 +94,54 @@ def test_nodes_switch_independently_in_mixed_ring() -> None:
     assert steps(first) == []  # it has not read its file yet
 
 
-def test_unrelated_reload_does_not_switch_keys() -> None:
+def with_other_token(settings: Settings) -> Settings:
+    return replace(settings, ring=replace(settings.ring, token_timeout_ns=700 * MS))
+
+
+def reloaded_keys(node: Node) -> list[bytes]:
+    return [effect.knet.secret for effect in node.effects if isinstance(effect, CryptoReloaded)]
+
+
+def test_every_reload_switches_to_the_key_in_the_file() -> None:
+    """The transport may have adopted another key from its peers."""
     bus = knet_cluster()
     first = next(iter(bus.nodes.values()))
     first.tell(ReloadRequested())
     bus.settle()
     for node in bus.nodes.values():
-        running = node.engine.settings
-        ring = replace(running.ring, token_timeout_ns=700 * MS)
-        read(node, replace(running, ring=ring))
+        read(node, with_other_token(node.engine.settings))
     bus.settle()
-    assert all(steps(node) == [] and len(node.changed) == 1 for node in bus.nodes.values())
+    for node in bus.nodes.values():
+        assert reloaded_keys(node) == [b"former"]
+        assert steps(node) == [CryptoStep.SWITCH, CryptoStep.FINISH]
 
 
-def test_only_a_reload_passes_unchanged_keys_to_the_transport() -> None:
-    """A write to CMAP starts from the running settings, whose key may have been replaced."""
+def test_write_to_cmap_does_not_restore_an_old_key() -> None:
     bus = knet_cluster(1)
     (node,) = bus.nodes.values()
-    MapClient(bus).ask(encode_set(b"totem.token", ValueType.UINT32, (2000).to_bytes(4, "little")))
-    read(node, node.engine.settings)
-    assert len(node.changed) == 1
-    assert not any(isinstance(effect, CryptoReloaded) for effect in node.effects)
-    node.tell(ReloadRequested())
+    MapClient(bus).ask(encode_set(b"totem.token", ValueType.UINT32, (700).to_bytes(4, "little")))
+    read(node, with_other_token(node.engine.settings))
     bus.settle()
-    read(node, node.engine.settings)
+    assert (len(node.changed), reloaded_keys(node), steps(node)) == (1, [], [])
+
+
+def test_interrupted_reload_does_not_restore_an_old_key() -> None:
+    """Node 3 completes the reload after a partition, during which the key may have changed."""
+    bus = knet_cluster(3)
+    first, second, third = bus.nodes.values()
+    first.tell(ReloadRequested())
     bus.settle()
-    assert any(isinstance(effect, CryptoReloaded) for effect in node.effects)
+    for node in bus.nodes.values():
+        read(node, with_other_token(node.engine.settings))
+    bus.form((1, 2), (3,))
+    bus.settle()
+    for node in (first, second):
+        read(node, with_other_token(node.engine.settings))
+    bus.settle()
+    assert third.changed == []
+    bus.form((1, 2, 3))
+    bus.settle()
+    assert (len(third.changed), reloaded_keys(third), steps(third)) == (1, [], [])
 
 
 def test_cmap_knet_keys_match_corosync() -> None:

@@ -104,11 +104,10 @@ def test_only_as_many_sick_nodes_return_as_quorum_needs() -> None:
 def test_degraded_member_cannot_quarantine_healthy_nodes() -> None:
     """Node 3 has retaliated against the first two nodes that excluded it."""
     entries = {author: {3: LOSSY} for author in (1, 4, 5)}
-    entries[3] = {4: QUARANTINED, 5: QUARANTINED}
+    entries[3] = dict.fromkeys((4, 5), Entry(Verdict.HEALTHY, is_quarantined=True))
     for me in range(1, 6):
         selection = select(5, entries, me=me)
-        assert selection.sick == {3}
-        assert selection.best >= {1, 2, 4, 5}
+        assert (selection.sick, selection.best) == ({3}, {1, 2, 4, 5})
 
 
 def test_nobody_is_kept_out_while_no_ring_has_quorum() -> None:

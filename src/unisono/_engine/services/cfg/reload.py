@@ -292,7 +292,7 @@ class Reload:
         if node_id in decision.removed:
             self._leave()
         elif proposal.changes is not None:
-            self._apply(proposal.changes)
+            self._apply(proposal.changes, is_fresh=True)
             self._compare_reports(proposal.reports, decision.removed)
         if is_own and request is not None:
             self._finish(request, CsError.OK, "", decision)
@@ -363,7 +363,7 @@ class Reload:
         if ticket in self._uncoordinated_reads:
             self._uncoordinated_reads.remove(ticket)
             if result.changes is not None:
-                self._apply(result.changes)
+                self._apply(result.changes, is_fresh=True)
             elif result.is_unlisted:
                 self._leave()
             self._finish_uncoordinated(result)
@@ -385,7 +385,14 @@ class Reload:
             request, CsError.OK if valid else CsError.INVALID_PARAM, text, Decision({}, removed)
         )
 
-    def _apply(self, changes: Changes, overrides: dict[str, str | None] | None = None) -> None:
+    def _apply(
+        self,
+        changes: Changes,
+        overrides: dict[str, str | None] | None = None,
+        *,
+        is_fresh: bool = False,
+    ) -> None:
+        """Apply `changes`. `is_fresh` tells whether they come from a file that was just read."""
         # Recompute the difference: a client may have changed settings since the read.
         result = compare(self._context.settings, changes.settings)
         changes = replace(result, refused=changes.refused)
@@ -398,9 +405,9 @@ class Reload:
         for service in self._context.services:
             service.reconfigure()
         self._context.effects.append(SettingsChanged(changes))
-        if knet is not None and overrides is None:  # a write to CMAP does not read the file
+        # The transport may have adopted a newer key, which only the current file may replace.
+        if previous and knet and (is_fresh or previous.crypto != knet.crypto):
             self._context.effects.append(CryptoReloaded(knet))
-        if previous is not None and knet is not None and previous.crypto != knet.crypto:
             self._context.multicast(encode_crypto_reconfig(CryptoStep.SWITCH), Guarantee.SAFE)
         if self._write_ticket:  # that read used the old overrides, so repeat it
             self._write_ticket = 0
