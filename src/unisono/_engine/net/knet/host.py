@@ -206,8 +206,7 @@ class Host:
         unsolicited_pongs, was_up = self.links.unsolicited_pongs, self.links.any_up
         self.links.on_pong(link, time_ns, now)
         if self.links.any_up and not was_up:
-            # the host's counter may have wrapped while it was unreachable
-            self._window.reset()
+            self._window.on_reachable(now)
         if self.links.unsolicited_pongs == unsolicited_pongs and isinstance(packet, Ping):
             self.statistics[link].record_latency(max(0, now - time_ns) // 1_000)
             self.links.ping_soon(link, now)

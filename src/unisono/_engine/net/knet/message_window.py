@@ -63,9 +63,14 @@ class MessageWindow:
             self._highest = number
         return window.accept(number)
 
-    def reset(self) -> None:
-        """Reset the window, so that the next message determines its position."""
-        self._window = None
+    def on_reachable(self, now: Nanos) -> None:
+        """Reset the window, since the counter may have wrapped while the host was unreachable.
+
+        A window that has only just been positioned is kept: the host's messages can arrive before
+        its pong does, and their duplicates on other links after it.
+        """
+        if now - self._first_message_at >= REORDER_NS:
+            self._window = None
 
     def on_ping(self, seq: int, clock_ns: int, now: Nanos) -> None:
         """Resynchronise with a ping, which carries the host's sequence number and timestamp."""
