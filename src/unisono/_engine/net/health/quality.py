@@ -41,7 +41,7 @@ class Quality:
         self._streak = STEADY_ANSWERS
         """The number of consecutive answers up to that one."""
         self._loss_end = Nanos(0)
-        """The time up to which loss is taken to have continued."""
+        """The time up to which loss is known, or in a flapping path expected, to continue."""
         self._outage_end: Nanos | None = None
         """When the last long outage ended."""
         self._pauses: deque[tuple[Nanos, Nanos]] = deque(maxlen=2)
@@ -110,7 +110,7 @@ class Quality:
             for time in missed:
                 del self._pings[time]
         elif missed:
-            # A flapping path has already failed twice, so do not wait for its next outage.
+            # A flapping path has failed twice already, which is evidence enough.
             margin_ns = timing.sustain_ns if is_outage else 0
             self._loss_end = Nanos(max(self._loss_end, sent + margin_ns))
         self._streak = 1 if missed else self._streak + 1
@@ -180,7 +180,7 @@ class Quality:
         if kind is Verdict.SLOW:
             return now - since >= timing.sustain_ns
         # A burst of loss stays in the window long after it has ended, and that time must not count.
-        lasted_ns = min(now, self._loss_end) - since
+        lasted_ns = self._loss_end - since
         # Heavier loss is less likely to be chance, and stalls the ring while we wait.
         return lasted_ns >= timing.sustain_ns / self.severity[kind]
 
