@@ -40,6 +40,11 @@ def test_at_most_one_partition_is_quorate_over_many_seeds(
     judge(FIRST_SEED + SHORT_SEEDS, LONG_SEEDS, record_property)
 
 
+def test_leave_immediately_after_a_sync_is_not_a_miscount() -> None:
+    outcome = run_votes(voting_plan(10_802))
+    assert outcome.ok, outcome.text
+
+
 def test_plans_cover_all_quorum_options() -> None:
     drawn = [draw_plan(Request(seed, stack=SERVICES)).quorum for seed in range(100)]
     for name in ("wait_for_all", "last_man_standing", "auto_tie_breaker", "allow_downscale"):

@@ -10,9 +10,11 @@ from typing import Final
 
 from unisono._base.ids import NO_RING, NodeId, RingId, RingSeq
 from unisono._base.ring_interface import Buffer
+from unisono._base.wire.ipc.votequorum import NodeState
 from unisono._base.wire.service import votequorum
 from unisono._base.wire.service.header import GROUP_SERVICES, GROUP_SYNC, ID
 from unisono._engine.services import ServiceManager
+from unisono._engine.services.votequorum import Votequorum
 from unisono._engine.totem.wire import srp
 from unisono.testing._simulator import trace
 from unisono.testing._simulator.scheduler import Scheduler
@@ -192,7 +194,8 @@ class PacketObserver:
             return
         status = group.status()
         votes = status.get("votes")
-        if votes is not None:
+        # The services may be further on in the same read, past a member's announcement to leave.
+        if votes is not None and not _has_leaving_member(group):
             total, expected, quorum = votes["total"], votes["expected"], votes["quorum"]
             now, quorate = self._scheduler.now, group.quorate or group.is_quorum_withheld
             fact = trace.QuorumEvaluated(now, self.process, quorate, total, expected, quorum)
@@ -215,6 +218,11 @@ class PacketObserver:
         )
         for listener in self._vote_listeners:
             listener(fact)
+
+
+def _has_leaving_member(services: ServiceManager) -> bool:
+    voters = services._context.find(Votequorum).state.voters
+    return any(voter.state is NodeState.LEAVING for voter in voters.values())
 
 
 def _round_of(group: bytes, payload: Buffer) -> tuple[int, int] | None:
