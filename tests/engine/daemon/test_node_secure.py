@@ -140,10 +140,10 @@ async def test_start_without_a_key_file_fails(ring):
         node.start()
 
 
-async def test_transport_exception_stops_the_node(ring):
+async def test_transport_exception_stops_the_node(ring, monkeypatch):
     ring.start(1, 2)
     await ring.until_agreed(1, 2)
     node = ring.nodes[1]
-    node._network.transport._machine = None  # the next packet raises
+    monkeypatch.setattr(node._network.transport, "_receive", None)  # the next frame raises
     async with asyncio.timeout(SECONDS_MAX):
         assert await node.stopped == 15

@@ -1,9 +1,11 @@
 """Tests of embedded members on real sockets, through the public API."""
 
 import asyncio
+import errno
 import logging
 from pathlib import Path
 from typing import cast
+from unittest.mock import Mock
 
 import pytest
 
@@ -18,9 +20,14 @@ from tests.engine.embedded.cluster import (
 )
 from tests.support import forked
 from unisono._base.errors import ConfigError, UsageError
+from unisono._base.ids import NodeId
 from unisono._base.values import Reason
+from unisono._engine.core import NodeCore
+from unisono._engine.diagnosis import Observer
 from unisono._engine.embedded import names
 from unisono._engine.embedded.node import EmbeddedNode
+from unisono._engine.embedded.peer_table import PeerTable
+from unisono._engine.embedded.running_member import _MemberHandle
 from unisono.replicated import Dict
 
 PROGRAM = """
@@ -191,6 +198,32 @@ async def test_objects_fail_instead_of_hanging_after_member_stops() -> None:
         with pytest.raises((unisono.ConnectionLost, unisono.CommitUnknown)):
             async with asyncio.timeout(SECONDS_MAX):
                 await carts.set("ann", 1)
+
+
+@pytest.mark.parametrize(
+    ("component", "method"),
+    [(Observer, "expire"), (PeerTable, "expire"), (NodeCore, "submit")],
+)
+async def test_exception_in_background_work_stops_the_member(
+    monkeypatch: pytest.MonkeyPatch, component: type, method: str
+) -> None:
+    """Unlike a daemon, a member cannot rely on the event loop's exception handler."""
+    async with unisono.embedded("test", listen=unique_addresses(1)[0]) as node:
+        member = cast(_MemberHandle, cast(EmbeddedNode, node)._ring_member)._member
+        assert member is not None
+        monkeypatch.setattr(component, method, Mock(side_effect=KeyError("injected")))
+        asyncio.get_running_loop().call_soon(member.stop_waiting_for, NodeId(1))
+        async with asyncio.timeout(SECONDS_MAX):
+            assert "injected" in await asyncio.shield(member.stopped)
+
+
+async def test_peer_refresh_survives_running_out_of_descriptors(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with unisono.embedded("test", listen=unique_addresses(1)[0]) as node:
+        resolve = Mock(side_effect=OSError(errno.EMFILE, "Too many open files"))
+        monkeypatch.setattr(names, "replace_loopback_addresses", resolve)
+        await until(node, lambda _: resolve.call_count >= 2)
 
 
 async def test_listen_address_must_be_one_of_the_peers(tmp_path: Path) -> None:

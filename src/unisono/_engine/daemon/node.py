@@ -139,7 +139,7 @@ class Node:
         handler = self.blackbox.fast_listener(
             self.counters.counts, log.enabled_events, self._record_and_log
         )
-        self._observer = ObserverDriver(settings.node_id, clock)
+        self._observer = ObserverDriver(settings.node_id, clock, self._on_failure)
         handler = self._observer.tap(handler)
         self.on_log = handler if listener is None else _with_listener(listener, handler)
         """The handler that counts, records and logs each log event."""

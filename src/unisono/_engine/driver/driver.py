@@ -202,7 +202,10 @@ class NodeDriver:
         """Submit a request from the node itself. Its effects run in the next loop iteration."""
         if self._is_stopped:
             return
-        self._core.submit(request, Nanos(self._clock()))
+        try:
+            self._core.submit(request, Nanos(self._clock()))
+        except Exception as error:  # noqa: BLE001  the core may be inconsistent
+            self._fail(error)
         self._schedule()
 
     def run(self) -> None:

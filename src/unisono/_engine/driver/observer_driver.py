@@ -18,10 +18,16 @@ if TYPE_CHECKING:
 class ObserverDriver:
     """Feeds an `Observer`. It exists before the other components, so that it sees their log."""
 
-    __slots__ = ("_armed_ns", "_clock", "_loop", "_observer", "_timer", "read", "send")
+    __slots__ = (
+        "_armed_ns", "_clock", "_loop", "_observer", "_on_failure", "_timer", "read", "send",
+    )  # fmt: skip
 
-    def __init__(self, node: NodeId, clock: Callable[[], int]) -> None:
+    def __init__(
+        self, node: NodeId, clock: Callable[[], int], on_failure: Callable[[Exception], None]
+    ) -> None:
+        """Create the observer. `on_failure` receives any exception raised by a timed reading."""
         self._clock = clock
+        self._on_failure = on_failure
         self._loop = asyncio.get_running_loop()
         self.read: Callable[[], Reading] = lambda: Reading((), {})
         self.send: Callable[[SendControl], None] = lambda _: None
@@ -44,7 +50,7 @@ class ObserverDriver:
 
     def start(self) -> None:
         """Start taking readings."""
-        self._on_timer()
+        self._expire()
 
     def close(self) -> None:
         """Stop taking readings. This is idempotent."""
@@ -72,6 +78,13 @@ class ObserverDriver:
         return self.read()
 
     def _on_timer(self) -> None:
+        try:
+            self._expire()
+        except Exception as error:  # noqa: BLE001  the diagnosis would silently go stale
+            self.close()
+            self._on_failure(error)
+
+    def _expire(self) -> None:
         self._observer.expire(Nanos(self._clock()))
         self._arm()
         self._flush()

@@ -69,7 +69,7 @@ class Member:
         log.peers = {node.node_id: node.name for node in settings.nodes}
         self._loop = loop = asyncio.get_running_loop()
         self._created_at = time.monotonic()
-        self._observer = ObserverDriver(settings.node_id, clock)
+        self._observer = ObserverDriver(settings.node_id, clock, self.fail)
         self._on_log = self._observer.tap(self._write_log)
         self.clients = Clients()
         self._server = InProcessServer(self, self.clients, log_events=self._on_log)
@@ -87,7 +87,7 @@ class Member:
             ring_seq=first_ring_seq(),
             get_status=self._status_report,
             on_log=self._on_log,
-            on_failure=self._on_failure,
+            on_failure=self.fail,
             clock=clock,
             has_external_clients=False,
         )
@@ -153,6 +153,11 @@ class Member:
         self._network.close()
         if not self.stopped.done():
             self.stopped.set_result(reason)
+
+    def fail(self, error: Exception) -> None:
+        """Log an unexpected exception and stop this member."""
+        self._log.failure(error)
+        self.close(failure_text(error))
 
     def disown(self) -> None:
         """Stop the member in a forked child, without affecting the parent."""
@@ -257,8 +262,3 @@ class Member:
             self.formed.set_result(None)
         if entry.event is not LogEvent.PAUSE_DETECTED or self._has_peers():
             self._log.on_log(entry)
-
-    def _on_failure(self, error: Exception) -> None:
-        """Log an unexpected exception and stop this member."""
-        self._log.failure(error)
-        self.close(failure_text(error))

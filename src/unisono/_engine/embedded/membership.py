@@ -7,7 +7,7 @@ contrast, resolves names only at start-up and on reload (exec/totemconfig.c).
 
 import asyncio
 import ipaddress
-from collections.abc import Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final
@@ -56,11 +56,18 @@ class PeerTracker:
         register(self._on_peers, PeersReceived)
         register(self._on_session, SessionEstablished)
         register(lambda effect: members.mark_disconnected(effect.node, self._loop.time()), PeerGone)
-        self._start(self._skip_unconnected_members())
-        self._start(self._refresh_periodically())
+        self._start(self._skip_unconnected_members)
+        self._start(self._refresh_periodically)
 
-    def _start(self, coroutine: Coroutine[None, None, None]) -> None:
-        self._tasks.append(self._loop.create_task(coroutine, name="unisono-members"))
+    def _start(self, work: Callable[[], Awaitable[None]]) -> None:
+        async def supervise() -> None:
+            try:
+                await work()
+            except Exception as error:  # noqa: BLE001  the member would never find a moved peer
+                if not self._member.stopped.done():
+                    self._member.fail(error)
+
+        self._tasks.append(self._loop.create_task(supervise(), name="unisono-members"))
 
     async def close(self) -> None:
         """Cancel the background tasks and wait for them."""
@@ -93,7 +100,11 @@ class PeerTracker:
             self._members.update_reachability(self._responsive_peers(), self._loop.time())
             self._members.expire(self._loop.time())
             self._send_gossip(self._members.gossip())
-            self._update_peers(await self._resolver.resolve_all())
+            try:
+                addresses = await self._resolver.resolve_all()
+            except OSError:  # the application is out of descriptors; retry at the next refresh
+                addresses = None
+            self._update_peers(addresses)
 
     def _responsive_peers(self) -> set[NodeId]:
         """Return the peers that have at least one link up."""
