@@ -271,6 +271,11 @@ class ServiceManager:
         return self._context.find(Cmap)
 
     @property
+    def votequorum(self) -> Votequorum:
+        """The votequorum service."""
+        return self._context.find(Votequorum)
+
+    @property
     def access(self) -> AccessSettings:
         """The uids and gids that are currently allowed to connect."""
         return self._context.access

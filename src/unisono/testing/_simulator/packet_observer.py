@@ -10,11 +10,9 @@ from typing import Final
 
 from unisono._base.ids import NO_RING, NodeId, RingId, RingSeq
 from unisono._base.ring_interface import Buffer
-from unisono._base.wire.ipc.votequorum import NodeState
 from unisono._base.wire.service import votequorum
 from unisono._base.wire.service.header import GROUP_SERVICES, GROUP_SYNC, ID
 from unisono._engine.services import ServiceManager
-from unisono._engine.services.votequorum import Votequorum
 from unisono._engine.totem.wire import srp
 from unisono.testing._simulator import trace
 from unisono.testing._simulator.scheduler import Scheduler
@@ -221,8 +219,9 @@ class PacketObserver:
 
 
 def _has_leaving_member(services: ServiceManager) -> bool:
-    voters = services._context.find(Votequorum).state.voters
-    return any(voter.state is NodeState.LEAVING for voter in voters.values())
+    state = services.votequorum.state
+    members = state.members & state.voters.keys()
+    return any(state.voters[node].flags & votequorum.NodeFlag.LEAVING for node in members)
 
 
 def _round_of(group: bytes, payload: Buffer) -> tuple[int, int] | None:
