@@ -290,6 +290,20 @@ def test_node_that_stutters_from_its_start_is_kept_out(fault: str) -> None:
     assert seen(cluster).members == (1, 2, 3)
 
 
+def test_late_first_pong_does_not_quarantine_a_member() -> None:
+    cluster = gray_cluster(3, Deployment("knet", token_ms=5_000), checkers=[Liveness()])
+    for node in (1, 2, 3):
+        cluster.start(NodeId(node))
+    links = cluster.nodes[NodeId(1)].transport._health._peers[NodeId(3)].links
+    on_answer, links.on_answer = links.on_answer, lambda *_: None
+    cluster.wait(2)
+    assert seen(cluster).members == (1, 2, 3)
+    links.on_answer = on_answer
+    cluster.meter.reset()
+    cluster.wait(8)
+    assert (seen(cluster).members, seen(cluster).ring_changes) == ((1, 2, 3), 0)
+
+
 def test_partly_reachable_newcomer_does_not_disturb_the_ring() -> None:
     cluster = gray_cluster(3, FAST, checkers=[Liveness()])
     cluster.form([2, 3])

@@ -9,15 +9,15 @@ TIMING = Timing.derive(400 * MS, SECOND, SECOND)
 ROUND_TRIPS_NS = {".": MS, "m": 300 * MS, "s": SECOND}
 
 
-def measured(pings: str) -> Quality:
+def measured(pings: str, timing: Timing = TIMING) -> Quality:
     """Replay one ping per heartbeat: `x` is lost, and the others are keys of `ROUND_TRIPS_NS`."""
     quality = Quality()
     for number, fate in enumerate(pings):
-        now = Nanos(number * TIMING.heartbeat_ns)
+        now = Nanos(number * timing.heartbeat_ns)
         quality.on_ping(now)
         if fate != "x":
-            quality.on_pong(now, ROUND_TRIPS_NS[fate], TIMING)
-            quality.update(TIMING, now)
+            quality.on_pong(now, ROUND_TRIPS_NS[fate], timing)
+            quality.update(timing, now)
     return quality
 
 
@@ -36,6 +36,14 @@ def test_loss_that_ends_at_the_threshold_does_not_degrade_a_peer() -> None:
 def test_stray_loss_after_an_outage_does_not_degrade_a_peer() -> None:
     for length in range(1, 10):
         assert measured("..." + "x" * length + "." * 10 + "x.").degradation is None, length
+
+
+def test_flapping_peer_is_degraded_as_soon_as_its_second_outage_ends() -> None:
+    """Any later, and the ring would readmit the peer only to exclude it again."""
+    tolerant = Timing.derive(0, 5 * SECOND, 5 * SECOND)
+    flap = "." * 12 + "x" * 14
+    assert measured(flap + ".", tolerant).degradation is None
+    assert measured(flap * 2 + ".", tolerant).degradation is Verdict.LOSSY
 
 
 def test_degradation_outlasts_the_loss() -> None:

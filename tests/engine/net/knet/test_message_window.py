@@ -42,6 +42,18 @@ def test_first_message_positions_window() -> None:
         assert accept(window, (first - 2) % 65_536) and not accept(window, (first - 2) % 65_536)
 
 
+def test_first_message_is_remembered_when_its_link_comes_up() -> None:
+    window = after(1)
+    window.on_reachable(Nanos(NOW + REORDER_NS - 1))
+    assert not accept(window, 1)
+
+
+def test_window_is_reset_when_a_host_becomes_reachable_again() -> None:
+    window = after(1)
+    window.on_reachable(Nanos(NOW + REORDER_NS))
+    assert accept(window, 1)
+
+
 def test_window_survives_wraparound() -> None:
     window = after(65_534, 65_535, 1, 2)
     assert window.has_seen(65_535) and not accept(window, 1)
