@@ -80,10 +80,11 @@ class CryptoProposed:
 
 @event
 class CryptoReloaded:
-    """An effect that announces the knet settings in the file once a reload has been applied.
+    """An effect that announces the knet settings of a reload once it has been applied.
 
     They may differ from the transport's even if the reload changed nothing, because a node that
-    misses a reload adopts the new key from its file without changing its settings.
+    misses a reload adopts the new key from its file without changing its settings. If a partition
+    interrupted the reload, they are those that were read before the interruption.
     """
 
     knet: KnetSettings
