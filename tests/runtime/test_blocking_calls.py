@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from unittest.mock import patch
 
 import pytest
 
@@ -15,6 +16,17 @@ async def test_run_returns_result_or_raises() -> None:
         await calls.run(divmod, 7, 0)
     assert await asyncio.gather(*(calls.run(abs, -n) for n in range(100))) == list(range(100))
     calls.close()
+
+
+async def test_call_that_found_no_thread_does_not_run_later() -> None:
+    calls = BlockingCalls("test", 1)
+    executed: list[str] = []
+    with patch.object(threading.Thread, "start", side_effect=RuntimeError("no more threads")):
+        with pytest.raises(RuntimeError, match="no more threads"):
+            await calls.run(executed.append, "failed")
+    await calls.run(executed.append, "next")
+    calls.close()
+    assert executed == ["next"]
 
 
 async def test_hung_call_does_not_block_others_and_queue_is_bounded() -> None:

@@ -43,6 +43,7 @@ class BlockingCalls:
 
         Raises:
             TooManyCalls: If the queue of pending calls is full.
+            RuntimeError: If the call needs a new thread and none can be started.
         """
         if run_inline.get():
             return function(*arguments)
@@ -52,13 +53,14 @@ class BlockingCalls:
                 raise TooManyCalls(
                     f"{self._name}: too many pending calls (maximum {self._waiting_max})"
                 )
-            self._calls.append(partial(self._call, future, function, arguments))
-            if self._idle >= len(self._calls):
+            if self._idle > len(self._calls):
                 self._condition.notify()
             elif self._threads < self._threads_max:
                 # Use a daemon thread, because an executor's threads are joined at exit.
                 threading.Thread(target=self._worker, name=self._name, daemon=True).start()
                 self._threads += 1
+            # This comes last, so that a call which is reported as failed never runs later.
+            self._calls.append(partial(self._call, future, function, arguments))
         return await future
 
     def close(self) -> None:
