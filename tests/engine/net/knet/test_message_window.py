@@ -48,6 +48,13 @@ def test_first_message_is_remembered_when_its_link_comes_up() -> None:
     assert not accept(window, 1)
 
 
+def test_recent_message_is_remembered_when_a_link_recovers_from_one_way_loss() -> None:
+    window, later = after(1), Nanos(NOW + SECOND)
+    assert accept(window, 2, later)
+    window.on_reachable(later)
+    assert not accept(window, 2, later)
+
+
 def test_window_is_reset_when_a_host_becomes_reachable_again() -> None:
     window = after(1)
     window.on_reachable(Nanos(NOW + REORDER_NS))

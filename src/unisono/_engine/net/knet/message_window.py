@@ -25,7 +25,10 @@ _WRAP: Final = 1 << 16
 class MessageWindow:
     """A sliding window of the sequence numbers received from one host."""
 
-    __slots__ = ("_consistent_at", "_first_message_at", "_last_active_clock", "_highest", "_window")
+    __slots__ = (
+        "_consistent_at", "_first_message_at", "_last_active_clock", "_highest",
+        "_newest_message_at", "_window",
+    )  # fmt: skip
 
     def __init__(self) -> None:
         self._window: ReplayWindow | None = None
@@ -35,6 +38,8 @@ class MessageWindow:
         self._consistent_at = Nanos(0)
         self._first_message_at = Nanos(0)
         """When the first message arrived."""
+        self._newest_message_at = Nanos(0)
+        """When a message last positioned or advanced the window."""
         self._last_active_clock = 0
         """The host's timestamp in its newest ping with a non-zero sequence number."""
 
@@ -55,21 +60,22 @@ class MessageWindow:
         if window is None:
             window = self._window = ReplayWindow(WINDOW)
             self._highest = _WRAP + seq
-            self._first_message_at = now
+            self._first_message_at = self._newest_message_at = now
         number = self._unwrap(seq)
         if number > self._highest:
             if number - self._highest > AHEAD_MAX:
                 return False
             self._highest = number
+            self._newest_message_at = now
         return window.accept(number)
 
     def on_reachable(self, now: Nanos) -> None:
         """Reset the window, since the counter may have wrapped while the host was unreachable.
 
-        A window that has only just been positioned is kept: the host's messages can arrive before
-        its pong does, and their duplicates on other links after it.
+        A window that a message has just moved is kept: the host's messages can arrive before its
+        pong does, and their duplicates on other links after it.
         """
-        if now - self._first_message_at >= REORDER_NS:
+        if now - self._newest_message_at >= REORDER_NS:
             self._window = None
 
     def on_ping(self, seq: int, clock_ns: int, now: Nanos) -> None:
