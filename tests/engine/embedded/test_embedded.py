@@ -24,10 +24,12 @@ from unisono._base.ids import NodeId
 from unisono._base.values import Reason
 from unisono._engine.core import NodeCore
 from unisono._engine.diagnosis import Observer
-from unisono._engine.embedded import names
+from unisono._engine.embedded import membership, names
 from unisono._engine.embedded.node import EmbeddedNode
 from unisono._engine.embedded.peer_table import PeerTable
 from unisono._engine.embedded.running_member import _MemberHandle
+from unisono._engine.net.ust.events import PeersReceived
+from unisono._engine.net.ust.wire.records import Peers
 from unisono.replicated import Dict
 
 PROGRAM = """
@@ -215,6 +217,20 @@ async def test_exception_in_background_work_stops_the_member(
         asyncio.get_running_loop().call_soon(member.stop_waiting_for, NodeId(1))
         async with asyncio.timeout(SECONDS_MAX):
             assert "injected" in await asyncio.shield(member.stopped)
+
+
+async def test_exception_in_a_deferred_peer_update_stops_the_member(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(membership, "COMPLETE_REFRESH_SECONDS", 2 * SECONDS_MAX)
+    monkeypatch.setattr(membership, "INCOMPLETE_REFRESH_SECONDS", 2 * SECONDS_MAX)
+    async with unisono.embedded("test", listen=unique_addresses(1)[0]) as node:
+        handle = cast(_MemberHandle, cast(EmbeddedNode, node)._ring_member)
+        assert handle._member is not None and handle._tracker is not None
+        monkeypatch.setattr(PeerTable, "nodes", Mock(side_effect=KeyError("injected")))
+        handle._tracker._on_peers(PeersReceived(NodeId(1), Peers(((bytes([127, 0, 0, 9]), 1),))))
+        async with asyncio.timeout(SECONDS_MAX):
+            assert "injected" in await asyncio.shield(handle._member.stopped)
 
 
 async def test_peer_refresh_survives_running_out_of_descriptors(

@@ -7,8 +7,8 @@ contrast, resolves names only at start-up and on reload (exec/totemconfig.c).
 
 import asyncio
 import ipaddress
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import Final
 
@@ -61,13 +61,25 @@ class PeerTracker:
 
     def _start(self, work: Callable[[], Awaitable[None]]) -> None:
         async def supervise() -> None:
-            try:
+            with self._stopping_member_on_error():
                 await work()
-            except Exception as error:  # noqa: BLE001  the member would never find a moved peer
-                if not self._member.stopped.done():
-                    self._member.fail(error)
 
         self._tasks.append(self._loop.create_task(supervise(), name="unisono-members"))
+
+    def _defer(self, work: Callable[[], None]) -> None:
+        def supervise() -> None:
+            with self._stopping_member_on_error():
+                work()
+
+        self._loop.call_soon(supervise)
+
+    @contextmanager
+    def _stopping_member_on_error(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:  # noqa: BLE001  the member would look healthy but miss peers
+            if not self._member.stopped.done():
+                self._member.fail(error)
 
     async def close(self) -> None:
         """Cancel the background tasks and wait for them."""
@@ -124,7 +136,7 @@ class PeerTracker:
         host, _, port = effect.source.rpartition(":")
         source = Peer(host.strip("[]"), int(port))
         if self._members.add_unknown_peer(effect.node, source, self._loop.time()):
-            self._loop.call_soon(self._update_peers)
+            self._defer(self._update_peers)
 
     def _on_peers(self, effect: PeersReceived) -> None:
         addresses = [
@@ -132,11 +144,11 @@ class PeerTracker:
             for packed, port in effect.record.addresses
         ]
         if self._members.learn(addresses, self._loop.time()):
-            self._loop.call_soon(self._update_peers)
+            self._defer(self._update_peers)
 
     def _on_session(self, effect: SessionEstablished) -> None:
         if gossip := self._members.mark_connected(effect.node):
-            self._loop.call_soon(self._send_gossip, gossip)
+            self._defer(lambda: self._send_gossip(gossip))
 
     def _send_gossip(self, gossip: Mapping[NodeId, Sequence[Peer]]) -> None:
         """Send each member the addresses that `gossip` lists for it."""

@@ -167,6 +167,8 @@ class LinkedTransport:
 
     def watch(self, node: NodeId, *, is_present: bool) -> None:
         """Start or stop watching for the exit of a node's daemon."""
+        if self._closed:  # by an earlier effect of the same batch
+            return
         for link in self._links.values():  # links opened later start with the next session
             link.watch(node, is_present=is_present)
 
