@@ -21,6 +21,8 @@ export TREE={directory}
 trap '' TERM HUP INT
 (setsid sleep 100 &)
 sleep 100 &
+# /proc shows the marker only once a process has executed a new program.
+while kill -0 $! && ! grep -qszx TREE={directory} /proc/$!/environ; do :; done
 echo $$ $PPID ${{UNISONO_LOCK_TOKEN:-0}} >>runs
 {last}
 """
