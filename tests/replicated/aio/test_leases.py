@@ -1,12 +1,14 @@
 """Tests of the lease rules, on a model of the log."""
 
 import asyncio
+import errno
 import sys
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from random import Random
 from types import FrameType
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from msgspec.structs import replace
@@ -23,7 +25,8 @@ from unisono import ClusterTimeout
 from unisono.replicated import LockLost
 from unisono.replicated._aio import lease_expiry
 from unisono.replicated._aio.coordinator import Claim
-from unisono.replicated._aio.leases import LeaseSession
+from unisono.replicated._aio.leases import LeaseSession, default_lease
+from unisono.replicated._aio.lock_client import FAILURE_DETECTION_SECONDS
 from unisono.replicated._core.lock_messages import Break, Mode
 from unisono.replicated._core.lock_records import LockQueue
 from unisono.replicated._core.lock_table import LockTable
@@ -206,6 +209,26 @@ def test_forced_view_delays_grants_but_keeps_known_holders() -> None:
             async with member.lock("job", grace=30):
                 assert loop.time() - began == pytest.approx((LEASE + 30) * 1.1, abs=0.1)
                 assert kept.is_held
+
+    run(main())
+
+
+@pytest.mark.parametrize(
+    "error", [RuntimeError("can't start new thread"), OSError(errno.EMFILE, "Too many open files")]
+)
+def test_lock_delay_ends_even_if_the_daemon_cannot_be_queried(
+    monkeypatch: pytest.MonkeyPatch, error: Exception
+) -> None:
+    monkeypatch.setattr(ModelProcess, "_query_timeout", AsyncMock(side_effect=[1.0, error]))
+
+    async def main() -> None:
+        loop, log = asyncio.get_running_loop(), ModelLog()
+        member = ModelMember(log)
+        async with member.lock("kept"):
+            log.lose_entries(member)
+            began = loop.time()
+            async with asyncio.timeout(600), member.lock("job"):
+                assert loop.time() - began > default_lease(FAILURE_DETECTION_SECONDS)
 
     run(main())
 

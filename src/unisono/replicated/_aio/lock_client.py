@@ -41,9 +41,10 @@ class LockClient:
         self._started_at = self._loop.time()
 
     async def query_lease(self) -> float:
-        """Return the default lease for the ring as it is now."""
+        """Return the ring's default lease, or a fixed one if the daemon cannot be queried."""
         seconds = FAILURE_DETECTION_SECONDS
-        with suppress(UnisonoError, TimeoutError):
+        # Over libqb, the query needs a new connection and may need a new thread (RuntimeError).
+        with suppress(UnisonoError, OSError, RuntimeError):
             async with asyncio.timeout(FAILURE_DETECTION_SECONDS):
                 seconds = await self._query_timeout() or seconds
         return default_lease(seconds)
