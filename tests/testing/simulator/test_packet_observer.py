@@ -1,6 +1,7 @@
 """Tests for the packet observer and the idle check."""
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 
 import pytest
 
@@ -109,6 +110,22 @@ def test_votes_and_quorum_decision_are_reported() -> None:
     last = verdicts[-1]
     assert isinstance(last, trace.QuorumEvaluated)
     assert (last.quorate, last.total, last.expected, last.quorum) == (True, 3, 3, 2)
+
+
+def test_votes_are_still_sampled_after_a_member_has_left() -> None:
+    """Only with `allow_downscale` does a member announce that it is leaving."""
+
+    def downscaling_engine(node: NodeId, ring: RingSettings) -> Services:
+        settings = engine_settings(node, NODES, ring, votequorum=True)
+        quorum = replace(settings.quorum, allow_downscale=True)
+        return ServiceManager(replace(settings, quorum=quorum))
+
+    cluster = build(downscaling_engine)
+    settle(cluster)
+    verdicts = collect(cluster, trace.QuorumEvaluated)
+    cluster.leave(NODES[-1])
+    cluster.run_until(3 * SECOND)
+    assert [fact.total for fact in verdicts if isinstance(fact, trace.QuorumEvaluated)] == [2, 2]
 
 
 def test_listeners_do_not_affect_trace_hash() -> None:

@@ -114,7 +114,7 @@ class PeerTracker:
             self._send_gossip(self._members.gossip())
             try:
                 addresses = await self._resolver.resolve_all()
-            except OSError:  # the application is out of descriptors; retry at the next refresh
+            except OSError:  # no socket for the route lookup; keep the known addresses for now
                 addresses = None
             self._update_peers(addresses)
 

@@ -581,6 +581,14 @@ async def test_nothing_is_submitted_after_close():
         assert a.machine.requests[-1] == Shutdown()
 
 
+async def test_closed_transport_does_not_start_watching_a_peer():
+    with open_nodes(*LOOPBACK[:2]) as (a, _):
+        a.transport.watch(NodeId(2), is_present=False)
+        a.transport.close()
+        a.transport.watch(NodeId(2), is_present=True)
+        assert not a.transport._links[0]._failure_detector._watching
+
+
 async def test_timer_follows_machine_deadline():
     with open_nodes(*LOOPBACK[:2]) as (a, _):
         a.machine.due = Nanos(time.monotonic_ns() + 3_600_000 * MS)
