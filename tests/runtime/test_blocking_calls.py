@@ -22,7 +22,7 @@ async def test_call_that_found_no_thread_does_not_run_later() -> None:
     calls = BlockingCalls("test", 1)
     executed: list[str] = []
     with patch.object(threading.Thread, "start", side_effect=RuntimeError("no more threads")):
-        with pytest.raises(RuntimeError, match="no more threads"):
+        with pytest.raises(TooManyCalls, match="no more threads"):
             await calls.run(executed.append, "failed")
     await calls.run(executed.append, "next")
     calls.close()

@@ -19,7 +19,7 @@ _Result = TypeVar("_Result")
 
 
 class TooManyCalls(UnisonoError):
-    """All worker threads are busy and the queue of pending calls is full."""
+    """A call was refused, because the queue is full or no thread can be started for it."""
 
 
 class BlockingCalls:
@@ -42,8 +42,8 @@ class BlockingCalls:
         Cancelling the caller does not cancel the call.
 
         Raises:
-            TooManyCalls: If the queue of pending calls is full.
-            RuntimeError: If the call needs a new thread and none can be started.
+            TooManyCalls: If the queue of pending calls is full, or if the call needs a new thread
+                and none can be started.
         """
         if run_inline.get():
             return function(*arguments)
@@ -56,9 +56,7 @@ class BlockingCalls:
             if self._idle > len(self._calls):
                 self._condition.notify()
             elif self._threads < self._threads_max:
-                # Use a daemon thread, because an executor's threads are joined at exit.
-                threading.Thread(target=self._worker, name=self._name, daemon=True).start()
-                self._threads += 1
+                self._start_worker()
             # This comes last, so that a call which is reported as failed never runs later.
             self._calls.append(partial(self._call, future, function, arguments))
         return await future
@@ -71,6 +69,14 @@ class BlockingCalls:
             self._condition.notify_all()
 
     # -- worker threads ----------------------------------------------------------------------------
+
+    def _start_worker(self) -> None:
+        try:
+            # Use a daemon thread, because an executor's threads are joined at exit.
+            threading.Thread(target=self._worker, name=self._name, daemon=True).start()
+        except RuntimeError as error:
+            raise TooManyCalls(f"{self._name}: {error}") from error
+        self._threads += 1
 
     def _worker(self) -> None:
         while True:

@@ -14,7 +14,7 @@ from unisono._engine.driver.peer_resolver import look_up
 from unisono._engine.embedded.addresses import Addresses, Peer
 from unisono._engine.limits import CONCURRENT_LOOKUPS_MAX
 from unisono._linux.sockets import family_of, source_address_for
-from unisono._runtime.blocking_calls import BlockingCalls
+from unisono._runtime.blocking_calls import BlockingCalls, TooManyCalls
 
 LOOKUP_TIMEOUT_SECONDS: Final = 5.0
 ROUTE_PROBE_ADDRESSES: Final = {socket.AF_INET: "192.0.2.1", socket.AF_INET6: "2001:db8::1"}
@@ -57,7 +57,7 @@ class NameResolver:
                 answer = await self._calls.run(self._resolve_blocking, peer)
         except (OSError, UnicodeError):  # includes TimeoutError
             return ()
-        except RuntimeError:  # cannot create another thread
+        except TooManyCalls:
             self._pending.discard(peer)
             return ()
         return tuple(dict.fromkeys(answer))

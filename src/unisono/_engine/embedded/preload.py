@@ -9,7 +9,7 @@ from contextlib import suppress
 from importlib import import_module
 from typing import Final
 
-from unisono._runtime.blocking_calls import BlockingCalls
+from unisono._runtime.blocking_calls import BlockingCalls, TooManyCalls
 
 MEMBER_MODULES: Final = (
     "unisono._engine.driver.secure_network",
@@ -40,7 +40,7 @@ async def preload(*modules: str) -> None:
         return
     calls = BlockingCalls("unisono-import", 1)
     try:
-        with suppress(ImportError, RuntimeError):  # RuntimeError: cannot create another thread
+        with suppress(ImportError, TooManyCalls):
             for module in modules:
                 await calls.run(import_module, module)
     finally:
