@@ -13,6 +13,7 @@ from datetime import UTC, datetime
 from itertools import count
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -157,6 +158,18 @@ async def test_revocation_disconnects_and_refuses(
         await until(lambda: not client.is_synced)
         await assert_refused(site.client(), CsError.ACCESS, "'web' have been revoked")
         assert not gateway.connections
+
+
+async def test_revocation_list_is_still_followed_after_a_lack_of_threads(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "REVOCATION_POLL_SECONDS", 0.01)
+    async with site.serve(), site.client() as client:
+        await client.replicated("visits", Counter)
+        with patch("asyncio.to_thread", side_effect=RuntimeError("can't start new thread")) as call:
+            await until(lambda: call.called)
+        assert await asyncio.to_thread(site.run, "web", "--revoke") == 0
+        await until(lambda: not client.is_synced)
 
 
 async def test_expiry_ends_a_connection_and_renewal_resumes_it(

@@ -179,7 +179,7 @@ class _TlsDoor:
             await asyncio.sleep(limits.REVOCATION_POLL_SECONDS)
             try:
                 revoked = await asyncio.to_thread(access.read_revoked, path)
-            except ConfigError as error:
+            except (ConfigError, RuntimeError) as error:  # RuntimeError: no thread can start
                 if problem != (problem := str(error)):
                     LOG.warning("Keeping the previous list of revoked clients: %s", error)
                 continue
