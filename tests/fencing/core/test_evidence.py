@@ -1,15 +1,17 @@
 """Scripted situations on a simulated cluster. `Simulation` also checks every response."""
 
 import asyncio
+import errno
 from collections.abc import Awaitable, Callable, Collection
+from unittest.mock import patch
 
 import pytest
 
 from tests.fencing.core.machines import VirtualMachine
 from tests.fencing.core.simulation import CONFIRMATION_SECONDS, Simulation
-from unisono._fencing.core.backend import Outcome
-from unisono._fencing.daemon.confirmation import Confirmer
-from unisono._fencing.wire.protocol import OFF, ON, REBOOT
+from unisono._fencing.core.backend import Outcome, Result
+from unisono._fencing.daemon.confirmation import CHECK_SECONDS, Confirmer
+from unisono._fencing.wire.protocol import OFF, ON, REBOOT, STATUS
 
 pytestmark = pytest.mark.long
 ALL = (1, 2, 3)
@@ -98,6 +100,23 @@ def test_confirmation_ends_when_the_host_is_reachable_again() -> None:
         s.world.firewalled.add(2)
         await asyncio.sleep(3)  # the fencing history is read again
         assert await s.status() is Outcome.FAILED
+
+    play(script)
+
+
+@pytest.mark.parametrize(
+    "error", [OSError(errno.EMFILE, "Too many open files"), RuntimeError("can't start new thread")]
+)
+def test_confirmation_is_not_used_while_the_host_cannot_be_probed(error: Exception) -> None:
+    async def script(s: Script) -> None:
+        s.fence(2)
+        assert await s.ask(OFF) is Outcome.DONE
+        with patch.object(s.confirmer, "_probe", side_effect=error):
+            await asyncio.sleep(CHECK_SECONDS)
+            assert s.hosts[1].backend is not None
+            result = await s.hosts[1].backend.execute(STATUS, "vm1")
+            assert result == Result(Outcome.SILENT, f"cannot check whether node 2 is up: {error}")
+        assert await s.status() is Outcome.IS_OFF
 
     play(script)
 

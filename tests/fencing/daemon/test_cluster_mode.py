@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -38,6 +39,7 @@ from unisono._fencing.daemon import (
     host_group,
 )
 from unisono._fencing.daemon.cluster import ClusterBackend
+from unisono._fencing.daemon.cluster_mode import ClusterMode
 from unisono._fencing.daemon.confirmation import Confirmer
 from unisono._fencing.daemon.control_server import ControlServer
 from unisono._fencing.daemon.fencing_sources import Command, PacemakerHistory
@@ -325,6 +327,24 @@ async def test_host_is_unavailable_if_cluster_daemon_goes_silent(
     assert group.is_available
     monkeypatch.setattr(host_group, "SILENT_SECONDS", 0)
     assert not group.is_available
+
+
+async def test_failed_component_is_reported_to_the_event_loop(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The daemon's exception handler then stops it with a failure status."""
+    monkeypatch.setattr(HostGroup, "run", AsyncMock())
+    monkeypatch.setattr(Confirmer, "run", AsyncMock(side_effect=KeyError("injected")))
+    reports: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
+    monkeypatch.setattr(asyncio.get_running_loop(), "call_exception_handler", reports.put_nowait)
+    settings = ClusterSettings(host_name="host1")
+    mode = ClusterMode(LocalBackend(()), settings, tmp_path / "control", tmp_path, print)
+    mode.start()
+    try:
+        async with asyncio.timeout(60):
+            assert (await reports.get())["exception"].args == ("injected",)
+    finally:
+        await mode.close()
 
 
 # -- Configuration ---------------------------------------------------------------------------------

@@ -13,11 +13,12 @@ from typing import Any
 
 import pytest
 
+from tests.support.descriptors import descriptors_left
 from unisono._fencing.cli import hook
 from unisono._fencing.cli.command import run
 from unisono._fencing.core.hook_script import render_hook
 from unisono._fencing.core.versions import CONTROL_HEADER
-from unisono._fencing.daemon import hook_monitor
+from unisono._fencing.daemon import hook_monitor, link_probe
 from unisono._fencing.daemon.hook_monitor import HookMonitor
 from unisono._fencing.daemon.hypervisors.null_hypervisor import NullHypervisor
 from unisono._fencing.daemon.local_backend import LocalBackend
@@ -139,3 +140,11 @@ async def test_placement_file_round_trips_and_tolerates_damage(tmp_path: Path) -
 async def test_refused_connection_shows_that_a_host_is_up() -> None:
     assert await is_reachable(["127.0.0.9"])
     assert not await is_reachable(["224.0.0.1"])
+
+
+async def test_lack_of_descriptors_does_not_make_a_host_unreachable(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(link_probe, "local_addresses", list)  # it would fail before any probe
+    with pytest.raises(OSError, match="Too many open files"), descriptors_left(0):
+        await is_reachable(["127.0.0.9"])

@@ -15,6 +15,7 @@ from uuid import uuid4
 
 import pytest
 
+from tests.support.descriptors import descriptors_left
 from unisono._fencing.core.backend import DISCARD, Outcome, Result
 from unisono._fencing.daemon.hypervisors import qemu_processes, qmp_hypervisor
 from unisono._fencing.daemon.hypervisors.qmp_hypervisor import QmpHypervisor
@@ -324,6 +325,22 @@ async def test_process_without_socket_is_found_and_killed(
     assert process.poll() == -signal.SIGKILL
 
 
+@pytest.mark.parametrize("count", [0, 1])
+async def test_lack_of_descriptors_does_not_hide_a_process(
+    start: Start, backend: LocalBackend, tmp_path: Path, count: int
+) -> None:
+    uuid = str(uuid4())
+    start("web.sock").uuid = uuid
+    assert (await backend.execute(OFF, uuid)).outcome is Outcome.DONE
+    start("web.sock", "", "-uuid", uuid)
+    (tmp_path / "web.sock").unlink()
+    with descriptors_left(count):
+        result = await backend.execute(STATUS, uuid)
+    assert result.outcome is Outcome.FAILED
+    assert "Too many open files" in result.reason
+    assert (await backend.execute(STATUS, uuid)).outcome is Outcome.DONE
+
+
 async def test_unrelated_process_with_the_same_name_is_left_alone(
     start: Start, backend: LocalBackend, tmp_path: Path
 ) -> None:
@@ -354,6 +371,10 @@ async def test_process_of_another_user_counts_only_if_it_could_have_had_a_socket
     start("web.sock", "", "-qmp", f"unix:{tmp_path}/web.sock,server=on")
     (tmp_path / "web.sock").unlink()
     assert bool((await backend.inventory()).machines) == is_vm
+
+
+def test_process_of_a_trusted_user_counts_after_its_directory_is_removed(tmp_path: Path) -> None:
+    assert qemu_processes.is_authorised(os.getpid(), {os.getuid()}, tmp_path / "removed")
 
 
 async def test_bad_sockets_are_reported_without_blocking_others(

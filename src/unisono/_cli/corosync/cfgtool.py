@@ -11,7 +11,6 @@ from typing import Any, Final
 from unisono._base.config.directive import U32_MAX
 from unisono._base.errors import ClusterError, UnisonoError
 from unisono._base.wire.ipc import cfg, cfg_status, qb
-from unisono._cli.corosync.nodelist import node_addresses
 from unisono._cli.corosync.options import (
     SelectAction,
     add_common_options,
@@ -21,6 +20,7 @@ from unisono._cli.corosync.options import (
     tool_parser,
 )
 from unisono._client.cmap_client import CmapClient
+from unisono._client.nodelist import node_addresses
 from unisono._client.service import (
     VOTE_SECONDS_MAX,
     Service,

@@ -10,8 +10,8 @@ from typing import Any
 
 from unisono._base.errors import ClusterError, CsError, UnisonoError, UsageError
 from unisono._base.wire.ipc import cpg
-from unisono._cli.corosync.nodelist import node_addresses
 from unisono._cli.corosync.options import add_common_options, escape, fail, print_json, tool_parser
+from unisono._client.nodelist import node_addresses
 from unisono._client.service import Service, check, error_number
 from unisono._runtime.cli_arguments import CommandParser
 

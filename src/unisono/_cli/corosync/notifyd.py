@@ -19,9 +19,9 @@ from typing import Final, NoReturn
 from unisono._base.errors import ClusterError, UnisonoError, UsageError
 from unisono._base.wire.ipc import cfg, cmap, quorum
 from unisono._cli.corosync.cmapctl import format_value
-from unisono._cli.corosync.nodelist import node_name
 from unisono._cli.corosync.options import add_common_options, fail, print_json, tool_parser
 from unisono._client.cmap_client import CmapClient, Value
+from unisono._client.nodelist import node_name
 from unisono._client.service import Service, error_name
 from unisono._linux.notify import Notifier
 from unisono._runtime.cli_arguments import CommandParser

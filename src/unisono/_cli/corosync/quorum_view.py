@@ -15,8 +15,8 @@ from unisono._base.errors import ClusterError, UsageError
 from unisono._base.event import event
 from unisono._base.ids import RingId
 from unisono._base.wire.ipc import cfg, qb, quorum, votequorum
-from unisono._cli.corosync.nodelist import node_addresses, node_name
 from unisono._client.cmap_client import CmapClient
+from unisono._client.nodelist import node_addresses, node_name
 from unisono._client.service import CALL_SECONDS_MAX, Service, report_errors_as
 
 VOTES_PROVIDER: Final = "corosync_votequorum"

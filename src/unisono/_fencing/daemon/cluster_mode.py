@@ -7,7 +7,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from unisono._base.errors import UnisonoError
 from unisono._fencing.core.decision import Presence
 from unisono._fencing.core.settings import ClusterSettings
 from unisono._fencing.daemon.cluster import ClusterBackend
@@ -130,9 +129,10 @@ class ClusterMode:
         }
 
     def _on_end(self, task: "asyncio.Task[None]") -> None:
+        """Stop the daemon if a component has failed, so that the service manager restarts it."""
         if not task.cancelled() and (error := task.exception()) is not None:
-            text = str(error) if isinstance(error, UnisonoError) else repr(error)
-            self._log_message(f"cluster mode failed; restart the daemon: {text}")
+            context = {"message": "cluster mode failed", "exception": error}
+            task.get_loop().call_exception_handler(context)
 
 
 def _make_sources(settings: ClusterSettings) -> list[Source]:

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Final, Protocol
 
-from unisono._base.errors import CommitUnknown, UsageError
+from unisono._base.errors import CommitUnknown, UnisonoError, UsageError
 from unisono._base.ids import SECOND
 from unisono._fencing.core.heartbeats import is_after_heartbeat
 from unisono._fencing.core.operations import ConfirmationEnded, HostFenced, HostRetired
@@ -50,7 +50,7 @@ class Confirmer:
     ) -> None:
         """Create a confirmer. `seconds` is the validity; `is_reachable` takes a node ID."""
         self._seconds = seconds
-        self._is_reachable = is_reachable
+        self._probe = is_reachable
         self._group = group
         self._sources = sources
         self._known: dict[tuple[str, int], int] = {}
@@ -58,6 +58,7 @@ class Confirmer:
         invalidated.
         """
         self._errors: dict[str, str] = {}
+        self._probe_errors: dict[int, str] = {}
 
     async def run(self) -> None:
         """Poll the sources and the confirmed hosts until cancelled."""
@@ -101,7 +102,11 @@ class Confirmer:
         return f"{name} is retired until it rejoins the cluster"
 
     async def check_for_returns(self) -> None:
-        """End the confirmation of each unguarded host that has become reachable again."""
+        """End the confirmation of each unguarded host that has become reachable again.
+
+        Raises:
+            UsageError: If such a host cannot be probed, so that its confirmation is in doubt.
+        """
         cluster = self._group.cluster
         reports = [
             ConfirmationEnded(host.node, host.fenced, is_up=True)
@@ -114,6 +119,18 @@ class Confirmer:
             await self._group.commit(*returned)
             for report in returned:
                 self._group.log(f"node {report.node} responds again: its confirmation has ended")
+
+    async def _is_reachable(self, node: int) -> bool:
+        try:
+            is_up = await self._probe(node)
+        except (UnisonoError, OSError, RuntimeError) as reason:  # RuntimeError: no thread can start
+            text = f"cannot check whether node {node} is up: {reason}"
+            if self._probe_errors.get(node) != text:
+                self._probe_errors[node] = text
+                self._group.log(text)
+            raise UsageError(text) from reason
+        self._probe_errors.pop(node, None)
+        return is_up
 
     async def _fenced(self, host: HostRecord, seconds: float) -> HostFenced:
         loss = host.node, host.incarnation, host.lost_at  # the record may change during the probe
@@ -201,7 +218,7 @@ class Confirmer:
     async def _query(self, source: Source, host: HostRecord) -> float | None:
         try:
             found = await source.find_last(host.name, host.node)
-        except OSError as reason:
+        except (OSError, RuntimeError) as reason:  # on Python 3.11, a subprocess needs a thread
             if self._errors.get(source.name) != str(reason):
                 self._group.log(
                     f"cannot read the fencing history of {host.name} from {source.name}: {reason}"

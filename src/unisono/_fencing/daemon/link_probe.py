@@ -13,6 +13,7 @@ from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_interface
 from typing import Final
 
+from unisono._fencing.daemon.exhaustion import suppress_unless_exhausted
 from unisono._linux.interfaces import LocalAddress, local_addresses
 
 ATTEMPTS: Final = 4
@@ -54,7 +55,7 @@ async def is_on_link(address: str) -> bool:
 
 async def _probe(target: IPv4Address | IPv6Address, local: LocalAddress) -> bool:
     with (
-        suppress(OSError),  # the interface is down, or the capability is missing
+        suppress_unless_exhausted(),  # the interface is down, or the capability is missing
         socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as link,
     ):
         interface = socket.if_indextoname(local.interface_index)  # without an address label

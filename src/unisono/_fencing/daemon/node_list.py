@@ -1,23 +1,45 @@
 """Reads the configured nodes of the ring, any of which may be a host that runs VMs."""
 
 import asyncio
-from typing import Any
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, TypeVar
 
 import unisono
-from unisono._base.errors import ClusterError, UsageError
+from unisono._base.errors import ClusterError, CsError
 from unisono._client.cmap_settings import read_node_addresses
+from unisono._client.nodelist import node_addresses
+from unisono._client.service import Service, ServiceError
+
+_Result = TypeVar("_Result")
 
 
 async def read_node_ids(node: unisono.Node, instance: Any) -> frozenset[int]:
     """Return the IDs in the node list; raise ClusterError if the daemon does not respond."""
     if node.protocol == "qb":
-        return frozenset(await asyncio.to_thread(read_node_addresses, instance))
+        return frozenset(await _in_thread(read_node_addresses, instance))
     return frozenset((await node.status())["nodes"])
 
 
 async def read_addresses(node_id: int, instance: str | None) -> list[str]:
-    """Return the ring addresses of a node, or nothing if they cannot be read."""
+    """Return a node's ring addresses; raise ClusterError if the daemon does not respond."""
+    return await _in_thread(_read_addresses, node_id, instance)
+
+
+def _read_addresses(node_id: int, instance: str | None) -> list[str]:
+    """Combine the node list's entries with the addresses that the daemon has resolved them to.
+
+    A name alone is useless while the name server is down, and it may have run on the lost host.
+    The daemon's reply alone is incomplete, because it holds only one address family.
+    """
+    addresses = read_node_addresses(instance).get(node_id, [])
+    with Service("cfg", instance) as cfg, suppress(ServiceError):  # it has no address for the node
+        addresses += node_addresses(cfg, node_id)
+    return list(dict.fromkeys(addresses))
+
+
+async def _in_thread(function: Callable[..., _Result], *arguments: object) -> _Result:
     try:
-        return (await asyncio.to_thread(read_node_addresses, instance)).get(node_id, [])
-    except (ClusterError, UsageError):
-        return []
+        return await asyncio.to_thread(function, *arguments)
+    except RuntimeError as error:  # no thread can start
+        raise ClusterError(CsError.NO_RESOURCES, f"cannot read the node list: {error}") from error

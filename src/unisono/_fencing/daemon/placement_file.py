@@ -44,7 +44,7 @@ class PlacementFile:
             data = json.dumps(claims).encode()
             try:
                 await asyncio.to_thread(write_atomically, self._path, data, mode=0o600)
-            except OSError as reason:
+            except (OSError, RuntimeError) as reason:  # RuntimeError: no thread can start
                 self._group.log(f"cannot write {self._path}: {reason}")
                 return False
             self._stored = claims

@@ -12,6 +12,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final
 
+from unisono._fencing.daemon.exhaustion import suppress_unless_exhausted
 from unisono._fencing.daemon.link_probe import is_on_link
 
 PORTS: Final = (22, 16509, 16514)
@@ -21,7 +22,7 @@ CONNECT_SECONDS_MAX: Final = 1.2
 
 
 async def is_reachable(addresses: Iterable[str]) -> bool:
-    """Return True if a host responds at any of the addresses."""
+    """Return True if a host responds at any of the addresses; raise OSError if probing fails."""
     return any(await asyncio.gather(*map(_probe, addresses)))
 
 
@@ -35,7 +36,7 @@ async def _probe(host: str) -> bool:
 async def _resolve(host: str) -> set[str]:
     with suppress(ValueError):
         return {str(ip_address(host))}
-    with suppress(OSError, UnicodeError):
+    with suppress_unless_exhausted(), suppress(UnicodeError):
         async with asyncio.timeout(CONNECT_SECONDS_MAX):
             found = await asyncio.get_running_loop().getaddrinfo(host, 0, type=socket.SOCK_STREAM)
         return {str(address[0]) for *_, address in found}
@@ -44,7 +45,7 @@ async def _resolve(host: str) -> set[str]:
 
 async def _responds(address: str, port: int) -> bool:
     loop = asyncio.get_running_loop()
-    with suppress(OSError):
+    with suppress_unless_exhausted():
         try:
             async with asyncio.timeout(CONNECT_SECONDS_MAX):
                 transport, _ = await loop.create_connection(asyncio.Protocol, address, port)

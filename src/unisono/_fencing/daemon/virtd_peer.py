@@ -73,13 +73,15 @@ class VirtdPeer:
     async def run(self, instance: str | None, backend: Backend) -> None:
         """Participate in the group until cancelled, and pass its requests to `backend`."""
         while True:
-            with suppress(ClusterError):
+            try:
                 async with unisono.connect(instance, reconnect=True) as node:
                     self._hosts = VirtdHosts(node.node_id)
                     async with node.group(self._name) as self._group, asyncio.TaskGroup() as tasks:
                         self._tasks = tasks
                         self._spawn(self._poll_inventory())
                         await self._receive(self._group, backend)
+            except* ClusterError:  # before Python 3.12, `suppress` misses exception groups
+                pass
             self._hosts.on_view(())
             await asyncio.sleep(RETRY_SECONDS)
 

@@ -3,8 +3,6 @@
 import asyncio
 import contextlib
 import errno
-import os
-import resource
 import select
 import socket
 import time
@@ -14,6 +12,7 @@ import pytest
 from tests.engine.net.sockets.conftest import make_device
 from tests.engine.net.sockets.stub_machine import ENVELOPE, StubMachine, secure_transport
 from tests.engine.net.sockets.test_contract import Inbox, Ring, check_transport, run
+from tests.support.descriptors import descriptors_left
 from tests.support.loopback import LOOP
 from unisono._base.config.settings import NodeSettings, Settings
 from unisono._base.errors import ConfigError
@@ -677,23 +676,10 @@ async def test_interface_mtu_is_polled(monkeypatch):
         await a.until(lambda: polls == [PathLimit(0, LOOPBACK_PAYLOAD)])
 
 
-@contextlib.contextmanager
-def no_descriptor_left():
-    """Lower the descriptor limit so that no further file can be opened."""
-    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with open(os.devnull, "rb") as file:
-        lowest = file.fileno()
-    resource.setrlimit(resource.RLIMIT_NOFILE, (lowest, limits[1]))
-    try:
-        yield
-    finally:
-        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
-
-
 async def test_watch_is_retried_after_emfile():
     with open_nodes(*LOOPBACK[:2]) as (a, _):
         a.transport.watch(NodeId(2), is_present=False)
-        with no_descriptor_left():
+        with descriptors_left(0):
             a.machine.effects.append(SessionEstablished(NodeId(2), b"", is_new_incarnation=True))
             a.transport.submit(KeysChanged())
             await run_loop()

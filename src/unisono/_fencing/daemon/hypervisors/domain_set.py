@@ -3,6 +3,8 @@
 from contextlib import suppress
 from pathlib import Path
 
+from unisono._fencing.daemon.exhaustion import suppress_unless_exhausted
+
 
 class DomainSet:
     """A set of domains, with a file for each UUID. It works from memory if files cannot be written.
@@ -16,9 +18,11 @@ class DomainSet:
         self._directory = directory
         self.names: dict[str, str] = {}
         if directory is not None:
-            with suppress(OSError):
+            with suppress_unless_exhausted():
                 for path in directory.iterdir():
-                    self.names[path.name] = path.read_bytes().decode(errors="replace")
+                    self.names[path.name] = path.name  # in case the name cannot be read
+                    with suppress_unless_exhausted():
+                        self.names[path.name] = path.read_bytes().decode(errors="replace")
 
     def __contains__(self, uuid: str) -> bool:
         return uuid in self.names

@@ -14,6 +14,7 @@ from types import ModuleType
 from typing import Any, Final, NamedTuple
 
 from unisono._fencing.core.backend import Machine
+from unisono._fencing.daemon.exhaustion import suppress_unless_exhausted
 from unisono._fencing.daemon.hypervisors.qemu_processes import read_command_line
 from unisono._fencing.limits import FENCING_POWER_SECONDS_MAX
 
@@ -124,10 +125,9 @@ def _find_off_without_image(connection: Any, libvirt: ModuleType) -> set[str]:
 
 
 def _has_process(pid_file: Path, uuid: str) -> bool:
-    try:
+    with suppress_unless_exhausted(), suppress(ValueError):
         return read_command_line(int(pid_file.read_text())).machine.uuid == uuid
-    except (OSError, ValueError):
-        return False
+    return False
 
 
 def describe_active(connection: Any, libvirt: ModuleType) -> list[tuple[str, str]]:

@@ -257,6 +257,8 @@ class LibvirtHypervisor:
             return await calls.run(function, connection, *arguments)
         except TooManyCalls as error:
             raise HypervisorError(f"{self.location} is not responding: {error}") from error
+        except OSError as error:
+            raise HypervisorError(f"{self.location}: {error}") from error
         except self._libvirt.libvirtError as error:
             if not connection.isAlive():
                 self._on_connection_lost(connection, _error_message(error))

@@ -4,12 +4,12 @@ import os
 import re
 import stat
 from collections.abc import Collection, Iterator
-from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
 from unisono._fencing.core.backend import Machine
+from unisono._fencing.daemon.exhaustion import suppress_unless_exhausted
 
 
 class CommandLine(NamedTuple):
@@ -64,10 +64,10 @@ def read_command_line(pid: int) -> CommandLine:
 
 
 def qemu_processes() -> Iterator[CommandLine]:
-    """Yield the QEMU processes that this process can see."""
+    """Yield the QEMU processes that this process can see; raise OSError if it cannot look."""
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
-            with suppress(OSError):
+            with suppress_unless_exhausted():
                 if (command := read_command_line(int(entry.name))).is_qemu:
                     yield command
 
@@ -77,13 +77,14 @@ def is_authorised(pid: int, users: Collection[int], directory: Path) -> bool:
 
     Any user can choose any command line, so a command line alone says nothing about a VM.
     """
-    try:
+    with suppress_unless_exhausted():
         uid, groups = read_credentials(pid)
+        if uid in users:  # even if the directory has been removed
+            return True
         status = directory.stat()
-    except OSError:
-        return False
-    writers = stat.S_IWOTH | (stat.S_IWGRP if status.st_gid in groups else 0)
-    return uid in users or uid == status.st_uid or bool(status.st_mode & writers)
+        writers = stat.S_IWOTH | (stat.S_IWGRP if status.st_gid in groups else 0)
+        return uid == status.st_uid or bool(status.st_mode & writers)
+    return False
 
 
 def read_credentials(pid: int) -> tuple[int, set[int]]:

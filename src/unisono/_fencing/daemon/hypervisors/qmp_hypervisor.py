@@ -11,12 +11,13 @@ import os
 import select
 import signal
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from unisono._fencing.core.backend import Inventory, Machine
+from unisono._fencing.daemon.exhaustion import suppress_unless_exhausted
 from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError, Stopped
 from unisono._fencing.daemon.hypervisors.qemu_processes import (
     CommandLine,
@@ -95,6 +96,12 @@ class QmpHypervisor:
 
     async def inventory(self) -> Inventory:
         """Return the VMs behind the current sockets, and known VMs that have since exited."""
+        try:
+            return await self._scan()
+        except OSError as error:
+            raise HypervisorError(f"{self.location}: {error}") from error
+
+    async def _scan(self) -> Inventory:
         sockets, pids = list(self._sockets()), self._running_pids()
         self._identified = {
             path: self._identified[path] for path in sockets if self._is_identified(path, pids)
@@ -191,9 +198,11 @@ class QmpHypervisor:
             self._unresponsive[path] = str(error)
             return
         self._unresponsive.pop(path, None)
-        with suppress(OSError):  # QEMU may have changed its user since it created the socket
-            self._users.add(read_credentials(process.command.pid)[0])
         self._remember(process)
+        with (
+            suppress_unless_exhausted()
+        ):  # QEMU may have changed its user since creating the socket
+            self._users.add(read_credentials(process.command.pid)[0])
         self._identified[path] = socket_id, process.command.pid
 
     async def _find_migrating(self) -> frozenset[str]:
@@ -239,13 +248,13 @@ class QmpHypervisor:
                 self._adopt(machine, command)
 
     def _adopt(self, machine: Machine, command: CommandLine) -> None:
-        with suppress(ProcessLookupError):
+        with suppress(ProcessLookupError), ExitStack() as unused:
             process = _Process(machine, None, pidfd_open(command.pid), command)
-            with suppress(OSError):
+            unused.callback(os.close, process.descriptor)
+            with suppress_unless_exhausted():
                 if read_command_line(command.pid) == command:  # the pid has not been reused
+                    unused.pop_all()
                     self._remember(process)
-                    return
-            os.close(process.descriptor)
 
     def _remember(self, process: _Process) -> None:
         """Watch a process, and forget the exited processes of the same VM."""
@@ -265,7 +274,8 @@ class QmpHypervisor:
 
     async def _retry_unresponsive(self) -> None:
         await asyncio.sleep(RETRY_SECONDS)
-        await asyncio.gather(*map(self._probe, list(self._unresponsive)))
+        with suppress(OSError):  # the socket is not marked as identified, so a scan asks again
+            await asyncio.gather(*map(self._probe, list(self._unresponsive)))
 
     def _on_exit(self, descriptor: int) -> None:
         self._loop.remove_reader(descriptor)
