@@ -8,7 +8,8 @@ import sys
 
 import pytest
 
-from unisono._linux.peer import Peer, describe_peer, maps_all_uids
+from tests.support.descriptors import descriptors_left
+from unisono._linux.peer import Peer, describe_peer, is_running, maps_all_uids
 
 CLIENT = """
 import os, socket, sys
@@ -66,3 +67,12 @@ def test_reports_credentials_and_groups_of_another_user() -> None:
     assert second[1:5] == (1234, 99, (), True)
     assert isinstance(first, Peer)
     assert first.process != second.process
+
+
+def test_process_is_not_taken_for_dead_for_lack_of_descriptors() -> None:
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        peer = describe_peer(ours)
+    assert not is_running(peer.pid, peer.process + 1)
+    with descriptors_left(0):
+        assert is_running(peer.pid, peer.process)

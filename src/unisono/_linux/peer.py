@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from unisono._base.limits import AIS_GROUPS_MAX
 from unisono._linux.credentials import peer_credentials
 from unisono._linux.syscalls import pidfd_open
+from unisono._os.exhaustion import suppress_unless_exhausted
 from unisono._os.process_identity import start_ticks
 
 SO_PEERSEC: Final = 31
@@ -86,17 +87,23 @@ def _process(stream: socket.socket, pid: int) -> int:
 
 
 def is_running(pid: int, process: int) -> bool:
-    """Return True if the process with this `Peer.pid` and `Peer.process` still exists."""
+    """Return True if the process with this `Peer.pid` and `Peer.process` may still exist."""
     if not (pid and process):
         return False
-    with suppress(OSError):
+    try:
+        return _pidfd_inode(pid) == process or start_ticks(pid) == process
+    except OSError:  # no descriptor is left to check with
+        return True
+
+
+def _pidfd_inode(pid: int) -> int | None:
+    with suppress_unless_exhausted():
         descriptor = pidfd_open(pid)
         try:
-            if os.fstat(descriptor).st_ino == process:
-                return True
+            return os.fstat(descriptor).st_ino
         finally:
             os.close(descriptor)
-    return start_ticks(pid) == process
+    return None
 
 
 def _anonymous_device() -> int:

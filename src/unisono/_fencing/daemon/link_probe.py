@@ -13,8 +13,8 @@ from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_interface
 from typing import Final
 
-from unisono._fencing.daemon.exhaustion import suppress_unless_exhausted
 from unisono._linux.interfaces import LocalAddress, local_addresses
+from unisono._os.exhaustion import suppress_unless_exhausted
 
 ATTEMPTS: Final = 4
 ATTEMPT_SECONDS: Final = 0.3

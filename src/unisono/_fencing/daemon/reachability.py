@@ -12,8 +12,8 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final
 
-from unisono._fencing.daemon.exhaustion import suppress_unless_exhausted
 from unisono._fencing.daemon.link_probe import is_on_link
+from unisono._os.exhaustion import suppress_unless_exhausted
 
 PORTS: Final = (22, 16509, 16514)
 """The ports of SSH and libvirtd, which a host's firewall is least likely to drop."""

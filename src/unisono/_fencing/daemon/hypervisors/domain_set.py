@@ -3,7 +3,7 @@
 from contextlib import suppress
 from pathlib import Path
 
-from unisono._fencing.daemon.exhaustion import suppress_unless_exhausted
+from unisono._os.exhaustion import suppress_unless_exhausted
 
 
 class DomainSet:

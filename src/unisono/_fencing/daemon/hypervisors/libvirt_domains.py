@@ -14,9 +14,9 @@ from types import ModuleType
 from typing import Any, Final, NamedTuple
 
 from unisono._fencing.core.backend import Machine
-from unisono._fencing.daemon.exhaustion import suppress_unless_exhausted
 from unisono._fencing.daemon.hypervisors.qemu_processes import read_command_line
 from unisono._fencing.limits import FENCING_POWER_SECONDS_MAX
+from unisono._os.exhaustion import suppress_unless_exhausted
 
 MIGRATION_POLL_SECONDS: Final = 0.1
 """Interval between checks of whether an aborted migration has ended."""

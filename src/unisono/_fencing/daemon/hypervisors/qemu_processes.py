@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from unisono._fencing.core.backend import Machine
-from unisono._fencing.daemon.exhaustion import suppress_unless_exhausted
+from unisono._os.exhaustion import suppress_unless_exhausted
 
 
 class CommandLine(NamedTuple):

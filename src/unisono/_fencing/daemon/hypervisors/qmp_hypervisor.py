@@ -17,7 +17,6 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from unisono._fencing.core.backend import Inventory, Machine
-from unisono._fencing.daemon.exhaustion import suppress_unless_exhausted
 from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError, Stopped
 from unisono._fencing.daemon.hypervisors.qemu_processes import (
     CommandLine,
@@ -32,6 +31,7 @@ from unisono._fencing.daemon.hypervisors.qemu_processes import (
 from unisono._fencing.daemon.hypervisors.qmp import MonitorAbsent, Qmp
 from unisono._fencing.limits import FENCING_MACHINES_MAX
 from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
+from unisono._os.exhaustion import suppress_unless_exhausted
 
 RETRY_SECONDS: Final = 2.0
 """Delay before an unresponsive socket is probed again."""
