@@ -5,6 +5,7 @@ import struct
 
 import pytest
 
+from unisono._base.errors import StorageError
 from unisono._base.ipc_interface import ExpectedVotesStored, StoreExpectedVotes
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
@@ -40,6 +41,13 @@ async def test_corrupt_file_is_logged_and_ignored(tmp_path, content):
     file.path.write_bytes(content)
     assert file.load() == 0
     assert [log.event for log in file.logged] == [LogEvent.EXPECTED_VOTES_FILE]
+
+
+async def test_unreadable_file_is_an_error(tmp_path):
+    file = Observed(tmp_path)
+    file.path.mkdir()
+    with pytest.raises(StorageError, match=r"cannot read .*ev_tracking"):
+        file.load()
 
 
 async def test_write_failure_is_logged_and_does_not_withhold_quorum(tmp_path):

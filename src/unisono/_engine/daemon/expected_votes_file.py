@@ -1,8 +1,8 @@
 """Persistent storage of the highest expected votes, for `expected_votes_tracking`.
 
 The file `ev_tracking` in the state directory holds 4 bytes in host byte order and is replaced
-atomically in the background. I/O errors are logged but never stop the daemon. See votequorum(5) and
-load_ev_tracking_barrier in Corosync's exec/votequorum.c.
+atomically in the background. Write errors are logged but never stop the daemon. See votequorum(5)
+and load_ev_tracking_barrier in Corosync's exec/votequorum.c.
 """
 
 import struct
@@ -10,6 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from unisono._base.errors import StorageError
 from unisono._base.ipc_interface import ExpectedVotesStored, StoreExpectedVotes
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
@@ -43,14 +44,18 @@ class ExpectedVotesFile:
         )
 
     def load(self) -> int:
-        """Return the stored votes, or 0 if the file is missing or unreadable. Errors are logged."""
+        """Return the stored votes, or 0 if the file is missing or corrupt, which is logged.
+
+        Raises:
+            StorageError: If the file exists but cannot be read. Without it, a node with an outdated
+                configuration could be quorate in a minority.
+        """
         try:
             content = self.path.read_bytes()
         except FileNotFoundError:
             return 0
         except OSError as error:
-            self._log_read_error(errno_hint(error))
-            return 0
+            raise StorageError(f"cannot read {self.path}: {errno_hint(error)}") from error
         if len(content) != LAYOUT.size:
             self._log_read_error(f"file has {len(content)} bytes, expected {LAYOUT.size}")
             return 0

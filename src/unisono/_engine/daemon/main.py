@@ -15,7 +15,7 @@ from typing import Final
 
 from unisono._base.config.load import LoadedConfig
 from unisono._base.config.settings import KNET, UDP, UDPU, UST, TransportSettings
-from unisono._base.errors import ConfigError
+from unisono._base.errors import ConfigError, StorageError
 from unisono._base.version import VERSION
 from unisono._engine.daemon.node import EXIT_RING_ID_FILE, Node
 from unisono._engine.daemon.ring_id_file import RingIdFileError
@@ -58,7 +58,7 @@ EXIT_STATUSES: Final = exit_statuses(
     {
         EXIT_COROSYNC_CONFIG: "with --corosync: invalid configuration",
         EXIT_FATAL_ERROR: "unexpected error; see the log for details",
-        EXIT_RING_ID_FILE: "the ring sequence cannot be stored in the state directory",
+        EXIT_RING_ID_FILE: "a file in the state directory cannot be read or written",
         STATUS_TRY_AGAIN: "an address or port is unavailable; a retry may succeed",
         EXIT_KILLED: "killed from another node, or config_version is older than the cluster's",
     },
@@ -160,7 +160,7 @@ async def _serve(
 
     Raises:
         ConfigError: If the sockets or keys cannot be opened.
-        StartupError: If the ring sequence cannot be stored.
+        StartupError: If a file in the state directory cannot be used.
     """
     settings, log = loaded.settings, running.log
     if settings.transport.linked is not None and (error_text := disable_core_dumps()):
@@ -177,7 +177,7 @@ async def _serve(
     log.write(Level.NOTICE, "TOTEM", f"Using transport {_describe(settings.transport)}")
     try:
         node = Node(settings, instance, log, config_file=files[0], load=files[1])
-    except RingIdFileError as error:
+    except (RingIdFileError, StorageError) as error:
         raise StartupError(str(error), EXIT_RING_ID_FILE) from error
     node.status_line.on_change = running.readiness.update
     node.status_line.on_stopping = running.readiness.stopping

@@ -69,7 +69,7 @@ BACKLOG_REPORT_CLIENTS_MAX: Final = 16
 DEPARTURE_SECONDS: Final = 1.0
 """The time that a member has to leave after a reload has removed it."""
 EXIT_RING_ID_FILE = 21
-"""Exit status if the ring sequence cannot be stored at start-up. It matches Corosync's."""
+"""Exit status if a state file is unusable at start-up. Corosync uses it for the ring sequence."""
 
 
 def _with_listener(
@@ -116,6 +116,7 @@ class Node:
 
         Raises:
             RingIdFileError: If the ring sequence cannot be read or stored.
+            StorageError: If the tracked expected votes cannot be read.
         """
         self._settings = settings
         self._log = log
