@@ -1,13 +1,15 @@
 """Locks of remote clients when a cluster without a store restarts, or does not answer."""
 
+import errno
 import time
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 import unisono
 from tests.client.remote.lab import members
-from unisono.replicated._aio import driver
+from unisono.replicated._aio import driver, lease_horizon
 
 
 async def test_successors_wait_for_a_holder_that_has_not_reconnected(
@@ -33,6 +35,27 @@ async def test_successors_wait_for_a_holder_that_has_not_reconnected(
                 time.CLOCK_BOOTTIME
             )
             assert counters.token >= held.token
+
+
+@pytest.mark.long
+async def test_failure_to_read_the_record_or_the_boot_id_does_not_free_a_lock(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    link = tmp_path / "link"
+    link.symlink_to("0.sock")
+    async with members(tmp_path) as cluster, unisono.client(f"unix:{link}") as old:
+        await old.lock("job", lease=60).acquire()
+        link.unlink()
+        await cluster.stop()
+        error = OSError(errno.EIO, "Input/output error")
+        with patch.object(lease_horizon.LeaseHorizon, "_adjust", side_effect=error):
+            with pytest.raises(unisono.ConfigError, match=r"0\.sock\.leases: Input/output error"):
+                await cluster.start(0)
+        await cluster.stop()
+        monkeypatch.setattr(lease_horizon, "boot_id", lambda: bytes(16))
+        await cluster.start(0)
+        async with unisono.client(*cluster.addresses) as new:
+            assert not await new.lock("job").acquire(wait=False)
 
 
 @pytest.mark.long

@@ -8,12 +8,15 @@ because it only has to outlive the process.
 """
 
 import asyncio
+import errno
 import os
 import struct
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from unisono._base.errors import ConfigError
+from unisono._os.exhaustion import EXHAUSTED
 from unisono._os.lease_host import lease_host
 from unisono._os.process_identity import boot_id
 from unisono.replicated._aio.leases import CLOCK_RATE_RATIO_MAX
@@ -30,6 +33,7 @@ DELAY_SECONDS_MAX: Final = REMOTE_LEASE_SECONDS_MAX * CLOCK_RATE_RATIO_MAX + SLA
 TOKEN_MAX: Final = 2**62
 _LAYOUT: Final = struct.Struct("<33p33pdQ")
 _FLAGS: Final = os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK
+_TRANSIENT_ERRORS: Final = EXHAUSTED | {errno.EIO}
 
 
 class _Record(NamedTuple):
@@ -44,7 +48,11 @@ class LeaseHorizon:
     """Passes the predecessor's record on to the lock table, and keeps one for the successor."""
 
     def __init__(self, session: Session, path: Path) -> None:
-        """Read the file. Create this before the member accepts clients, and `close` it later."""
+        """Read the file. Create this before the member accepts clients, and `close` it later.
+
+        Raises:
+            ConfigError: If the file may hold a record but cannot be read at the moment.
+        """
         self._session = session
         self._table = session.catalog.locks
         self._path = path.absolute()
@@ -121,12 +129,16 @@ class LeaseHorizon:
                 if data := os.pread(self._descriptor, _LAYOUT.size, 0):
                     return self._adjust(_Record(*_LAYOUT.unpack(data)))
         except (OSError, struct.error) as error:
-            self._warn(error)
+            if isinstance(error, OSError) and error.errno in _TRANSIENT_ERRORS:
+                self.close()
+                raise ConfigError(f"cannot read {self._path}: {error.strerror}") from error
+            self._warn(error)  # a file that another user has planted must not keep the member down
         return _Record()
 
     def _adjust(self, record: _Record) -> _Record:
-        """Bound what was read. Local clients have not survived a reboot."""
-        is_running = record.boot == self._boot and record.ends_at > self._now()
+        """Bound what was read. Local clients have not survived a reboot, if that is known."""
+        is_same_boot = record.boot == self._boot or not (any(record.boot) and any(self._boot))
+        is_running = is_same_boot and record.ends_at > self._now()
         ends_at = min(record.ends_at, self._now() + DELAY_SECONDS_MAX) if is_running else 0.0
         return record._replace(ends_at=ends_at, token=record.token * (record.token < TOKEN_MAX))
 
