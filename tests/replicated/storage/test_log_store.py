@@ -282,3 +282,14 @@ def test_commits_are_synchronous(tmp_path: Path) -> None:
         assert isinstance(store._database, sqlite3.Connection)
         assert store._database.execute("PRAGMA journal_mode").fetchone() == (b"wal",)
         assert store._database.execute("PRAGMA synchronous").fetchone() == (2,)
+
+
+def test_database_that_cannot_be_examined_is_not_taken_for_missing(tmp_path: Path) -> None:
+    """A loop of links makes stat(2) fail, as an I/O error would."""
+    create(tmp_path)
+    database = LogFiles(tmp_path).database
+    database.unlink()
+    database.symlink_to(database)
+    with pytest.raises(StorageError, match="Too many levels of symbolic links"):
+        load(tmp_path)
+    assert database.is_symlink()

@@ -65,7 +65,7 @@ class LogFiles(NamedTuple):
         )
         numbers = sorted(int(suffix) for suffix in suffixes if suffix.isdecimal())
         self.wal_index.unlink(missing_ok=True)
-        paths = [path for path in (self.database, self.wal) if path.exists()]
+        paths = [path for path in (self.database, self.wal) if exists(path)]
         if not paths:
             return 0
         number = max(numbers, default=0) + 1
@@ -78,6 +78,15 @@ class LogFiles(NamedTuple):
         for old in numbers[: 1 - SET_ASIDE_MAX]:
             shutil.rmtree(self.damaged(old).directory)
         return number
+
+
+def exists(path: Path) -> bool:
+    """Return whether a file exists, or raise OSError. `Path.exists` hides EIO in Python 3.14."""
+    try:
+        path.stat()
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    return True
 
 
 def list_logs(directory: Path) -> list[LogFiles]:
@@ -104,7 +113,7 @@ def create_directory(directory: Path) -> None:
 
 def check_restore_is_complete(directory: Path) -> None:
     """Raise StorageError if `directory` holds the remains of an interrupted restore."""
-    if (directory / RESTORE_MARKER).exists():
+    if exists(directory / RESTORE_MARKER):
         raise StorageError(f"the restore into {directory} has not finished: empty it and try again")
 
 

@@ -18,7 +18,7 @@ from unisono.replicated._protocol.log import ORIGIN, Entry, Position, follows
 from unisono.replicated._protocol.snapshot import SnapshotHeader
 from unisono.replicated._protocol.storage import Contents
 from unisono.replicated._storage.database import APPLICATION_ID, SCHEMA, TABLES, WAL_FORMAT
-from unisono.replicated._storage.layout import LogFiles
+from unisono.replicated._storage.layout import LogFiles, exists
 from unisono.replicated._storage.object_files import SQLITE_MAGIC, read_start, refuse_object_file
 from unisono.replicated._storage.records import (
     Extent,
@@ -93,9 +93,9 @@ class StoredLog:
     def check_file(self) -> bool:
         """Return True if the database is fit for SQLite, which deletes the WAL of an empty file."""
         files = self.files
-        if not files.database.exists():
+        if not exists(files.database):
             is_new = self.witness is None or (self.witnessed and not self.witnessed.sequence)
-            if files.wal.exists() or not is_new:
+            if exists(files.wal) or not is_new:
                 self.new_damage = f"{files.database.name} is missing"
             return False
         if self.witness is None:
