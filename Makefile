@@ -3,7 +3,7 @@
 #   make demo        replicate a store across three local processes, and kill and restart one of them
 #   make check       check formatting, lint, types, layering, spelling and conventions (under a minute)
 #   make test        run the tests that need neither root nor external programs
-#   make test-all    run the remaining tests: root, interoperability, browser and long (15 minutes)
+#   make test-all    run the remaining tests: root, interoperability, browser and long (20 minutes)
 #   make acceptance  run the acceptance tests (hours) and record the results in build/acceptance.jsonl
 #   make sim         simulate the ring with SEEDS seeds, starting at FIRST
 #   make mutants     inject each known bug and find a seed for which a checker detects it
@@ -72,7 +72,7 @@ test: dev
 	@UNISONO_EXAMPLES=25 $(PYTEST) --ignore tests/tidy -m "not (root or interop or long or slow)" $(PYTEST_ARGS)
 
 test-all: setup
-	@echo 'about 15 minutes on two idle cores; failures are reported immediately'
+	@echo 'about 20 minutes on two idle cores; failures are reported immediately'
 	@$(PYTEST) -m "(root or interop or long or hypothesis) and not slow" $(PYTEST_ARGS)
 
 acceptance: setup
