@@ -7,6 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from unisono._base.errors import StorageError
 from unisono._fencing.core.announcements import HOST_ID_BYTES
 from unisono._fencing.limits import FENCING_HOSTS_MAX
 
@@ -20,10 +21,14 @@ class Neighbours:
     """
 
     def __init__(self, state_dir: Path, on_found: Callable[[], None]) -> None:
-        """Load the stored state. `on_found` is called when the first other host appears."""
+        """Load the stored state. `on_found` is called when the first other host appears.
+
+        Raises:
+            StorageError: If an I/O error hides whether other hosts have been seen.
+        """
         self.host_id = _host_id(state_dir)
         self._file = state_dir / FILE_NAME
-        self.exist = self._file.exists()
+        self.exist = _exists(self._file)
         self._on_found = on_found
         self._heard: set[bytes] = set()
 
@@ -38,6 +43,16 @@ class Neighbours:
                 self._file.write_text(f"{address}\n")
             self._on_found()
         return True
+
+
+def _exists(path: Path) -> bool:
+    try:
+        path.stat()  # `Path.exists` returns False for some errors, and for all in Python 3.14
+    except FileNotFoundError:
+        return False
+    except OSError as error:
+        raise StorageError(f"cannot read {path}: {error.strerror}") from error
+    return True
 
 
 def _host_id(state_dir: Path) -> bytes:
