@@ -44,7 +44,7 @@ class ExpectedVotesFile:
         )
 
     def load(self) -> int:
-        """Return the stored votes, or 0 if the file is missing or corrupt, which is logged.
+        """Return the stored votes, or 0 if the file is missing or corrupt. Corruption is logged.
 
         Raises:
             StorageError: If the file exists but cannot be read. Without it, a node with an outdated

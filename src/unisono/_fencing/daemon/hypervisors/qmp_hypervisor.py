@@ -199,9 +199,8 @@ class QmpHypervisor:
             return
         self._unresponsive.pop(path, None)
         self._remember(process)
-        with (
-            suppress_unless_exhausted()
-        ):  # QEMU may have changed its user since creating the socket
+        # QEMU may have changed its user since creating the socket.
+        with suppress_unless_exhausted():
             self._users.add(read_credentials(process.command.pid)[0])
         self._identified[path] = socket_id, process.command.pid
 
