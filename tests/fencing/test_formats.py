@@ -24,7 +24,8 @@ from unisono._fencing.core.records import Records
 from unisono._fencing.core.replays import FINGERPRINT_BYTES
 from unisono._fencing.core.versions import GROUP_LEVELS, STATE_LEVELS, HostVersion
 from unisono._fencing.daemon import replay_file
-from unisono._fencing.daemon.hypervisors.libvirt_hypervisor import _load_set
+from unisono._fencing.daemon.hypervisors.domain_set import DomainSet
+from unisono._fencing.daemon.hypervisors.libvirt_hypervisor import _set_directory
 from unisono._fencing.daemon.neighbours import Neighbours
 from unisono._fencing.daemon.placement_file import PlacementFile
 from unisono._fencing.daemon.state_format import check_state_format
@@ -67,7 +68,9 @@ async def test_state_directory_is_unchanged(tmp_path: Path) -> None:
     def write() -> None:
         check_state_format(tmp_path)
         Neighbours(tmp_path, lambda: None).add(b"other", "192.0.2.1")
-        _load_set(tmp_path, "saved-domains", "qemu:///system").add(WEB.uuid, WEB.name)
+        saved = DomainSet(_set_directory(tmp_path, "saved-domains", "qemu:///system"), pytest.fail)
+        saved.load()
+        saved.add(WEB.uuid, WEB.name)
 
     def read() -> None:
         files = sorted(path for path in tmp_path.rglob("*") if path.is_file())

@@ -2,7 +2,7 @@
 
 import shutil
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from pathlib import Path
 from uuid import uuid4
 
@@ -11,6 +11,7 @@ import pytest
 from tests.interop.fencing_host import OURS, FencingHost
 from tests.interop.libvirt_host import TOOLS, URI, Libvirtd, processes_of
 from tests.interop.netns import Network
+from unisono._fencing.daemon.hypervisors.libvirt_hypervisor import _set_directory
 
 CONFIGURATION = f"""fence_virtd {{ listener = "multicast"; backend = "libvirt"; }}
 listeners {{ multicast {{ key_file = "{{key}}"; interface = "eth0"; }} }}
@@ -41,6 +42,33 @@ class Guest:
         """Send requests with Debian's agent and return its exit statuses."""
         argv = "fence_xvm", "-k", "{key}", "-t", str(timeout), "-n", self.name, "-o"
         return [self.host.agent(*argv, action).returncode for action in actions]
+
+    def save_transient(self) -> str:
+        """Start the VM without a definition, save it, and return the path of its image."""
+        image = str(self.file.with_suffix(".img"))
+        self.virsh("create", str(self.file), "--paused")
+        self.virsh("save", self.name, image)
+        return image
+
+    @property
+    def records(self) -> Path:
+        """The directory in which the daemon records saved VMs."""
+        directory = _set_directory(self.host.directory / "instance", "saved-domains", URI)
+        assert directory is not None
+        return directory
+
+
+@contextmanager
+def inaccessible(directory: Path) -> Iterator[None]:
+    """Replace a directory with a symbolic link to itself, since permissions do not stop root."""
+    directory.mkdir(exist_ok=True)
+    moved = directory.rename(directory.with_name("moved"))
+    directory.symlink_to(directory)
+    try:
+        yield
+    finally:
+        directory.unlink()
+        moved.rename(directory)
 
 
 @pytest.fixture(scope="module")
@@ -119,9 +147,7 @@ def test_vm_saved_to_file_is_not_off(guest: Guest) -> None:
 
 
 def test_transient_vm_saved_to_file_is_not_off(guest: Guest) -> None:
-    image = str(guest.file.with_suffix(".img"))
-    guest.virsh("create", str(guest.file), "--paused")
-    guest.virsh("save", guest.name, image)
+    image = guest.save_transient()
     assert guest.name not in guest.virsh("list", "--all")
     assert guest.fence("status", "off") == [ON, FAILED]
     guest.host.stop()
@@ -131,9 +157,59 @@ def test_transient_vm_saved_to_file_is_not_off(guest: Guest) -> None:
     assert guest.fence("off", "status") == [0, OFF]
 
 
-def test_new_vm_takes_over_name_of_saved_transient_vm(guest: Guest) -> None:
+def test_saved_vm_is_not_off_while_its_record_is_unreadable(guest: Guest) -> None:
+    image = str(guest.file.with_suffix(".img"))
     guest.virsh("create", str(guest.file), "--paused")
-    guest.virsh("save", guest.name, str(guest.file.with_suffix(".img")))
+    guest.file.write_text(guest.virsh("dumpxml", "--inactive", guest.name))  # with its UUID
+    guest.virsh("save", guest.name, image)
+    assert guest.fence("status") == [ON]
+    guest.host.stop()
+    guest.virsh("define", str(guest.file))  # libvirt reports it as shut off
+    with inaccessible(guest.records):
+        guest.host.start()
+        assert guest.fence("status", "off", timeout=2) == [FAILED, FAILED]
+        guest.host.wait_for(f"cannot read {guest.records}")
+        offset = guest.host.log.stat().st_size
+    guest.host.wait_for(": connected", offset)
+    assert guest.fence("status", "off") == [ON, FAILED]
+    guest.virsh("restore", image)
+    assert guest.fence("off", "status") == [0, OFF]
+
+
+@pytest.mark.parametrize("retry", ["request", "shutdown"])
+def test_failed_write_of_a_record_is_retried(guest: Guest, retry: str) -> None:
+    offset = guest.host.log.stat().st_size
+    with inaccessible(guest.records):
+        image = guest.save_transient()
+        assert guest.fence("status") == [ON]
+        guest.host.wait_for(f"cannot update {guest.records}", offset)
+    if retry == "request":
+        assert guest.fence("status") == [ON]
+        guest.host.wait_for("is up to date again", offset)
+    guest.host.stop()
+    guest.host.start()
+    assert guest.fence("status", "off") == [ON, FAILED]
+    guest.virsh("restore", image)
+    assert guest.fence("off") == [0]
+
+
+def test_unknown_names_are_not_off_if_a_record_has_lost_its_name(guest: Guest) -> None:
+    image = guest.save_transient()
+    assert guest.fence("status") == [ON]
+    guest.host.stop()
+    (record,) = (path for path in guest.records.iterdir() if path.read_text() == guest.name)
+    record.write_text("")  # as after a write to a full disk
+    guest.host.start()
+    try:
+        assert guest.fence("status", "off", timeout=2) == [FAILED, FAILED]
+        guest.host.wait_for(f"the name of the saved domain {record.name} has been lost")
+    finally:
+        guest.virsh("restore", image)
+    assert guest.fence("off", "status") == [0, OFF]
+
+
+def test_new_vm_takes_over_name_of_saved_transient_vm(guest: Guest) -> None:
+    guest.save_transient()
     assert guest.fence("status") == [ON]
     guest.virsh("create", str(guest.file), "--paused")  # with a new UUID
     assert guest.fence("off", "status") == [0, OFF]

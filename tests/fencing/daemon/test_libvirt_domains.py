@@ -2,12 +2,14 @@
 
 import errno
 import os
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from tests.support.descriptors import descriptors_left
 from unisono._fencing.daemon.hypervisors.domain_set import DomainSet
+from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError
 from unisono._fencing.daemon.hypervisors.libvirt_domains import _has_process
 
 UUID = "6f1d0e0c-3a55-4d0b-9b0e-0d6a4c1f2b77"
@@ -21,7 +23,51 @@ def test_unreadable_pid_file_does_not_show_that_qemu_has_exited(tmp_path: Path) 
         _has_process(pid_file, UUID)
 
 
-def test_saved_domain_with_an_unreadable_name_is_remembered(tmp_path: Path) -> None:
-    DomainSet(tmp_path).add("other", "web")
+def load(directory: Path, log: Callable[[str], None] = pytest.fail) -> DomainSet:
+    domains = DomainSet(directory, log)
+    domains.load()
+    return domains
+
+
+def test_unreadable_name_fails_the_load(tmp_path: Path) -> None:
     (tmp_path / UUID).mkdir()
-    assert DomainSet(tmp_path).names == {"other": "web", UUID: UUID}
+    with pytest.raises(HypervisorError, match=f"cannot read .*{UUID}"):
+        load(tmp_path)
+
+
+def test_only_a_missing_directory_loads_as_an_empty_set(tmp_path: Path) -> None:
+    directory = tmp_path / "saved"
+    assert not load(directory).names
+    directory.symlink_to(directory)
+    with pytest.raises(HypervisorError, match=f"cannot read .*saved: {os.strerror(errno.ELOOP)}"):
+        load(directory)
+
+
+def test_failed_writes_are_logged_once_and_retried(tmp_path: Path) -> None:
+    directory, moved = tmp_path / "saved", tmp_path / "moved"
+    lines: list[str] = []
+    domains = load(directory, lines.append)
+    domains.add("old", "db")
+    directory.rename(moved)
+    directory.symlink_to(directory)
+    domains.add(UUID, "web")
+    domains.discard("old")
+    directory.unlink()
+    moved.rename(directory)
+
+    domains.load()  # as after a reconnection
+    domains.retry_writes()
+
+    assert domains.names == load(directory).names == {UUID: "web"}
+    assert [line.partition(":")[0] for line in lines] == [
+        f"cannot update {directory}",
+        f"{directory} is up to date again",
+    ]
+
+
+def test_partial_file_is_removed_with_its_domain(tmp_path: Path) -> None:
+    domains = load(tmp_path, lambda _: None)
+    (tmp_path / UUID).symlink_to("/dev/full")
+    domains.add(UUID, "web")
+    domains.discard(UUID)
+    assert not list(tmp_path.iterdir())

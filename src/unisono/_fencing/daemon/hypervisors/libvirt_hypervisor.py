@@ -45,6 +45,11 @@ _OBSTACLES: Final = {
     Condition.ORPHANED: "libvirtd reports {0} as shut off, but its QEMU process is alive; kill it",
 }
 """Why a domain that libvirt cannot destroy is nevertheless not off."""
+_NAME_LOST: Final = (
+    "the name of the saved domain {0} has been lost; restore the domain, or delete its image and "
+    "the empty file {0} below the state directory and restart the daemon"
+)
+"""An inventory error, because a request for any unknown name may refer to that domain."""
 
 
 class LibvirtHypervisor:
@@ -63,12 +68,12 @@ class LibvirtHypervisor:
         self._events = -1
         """ID of the registered lifecycle event callback."""
         self._error_message = "not connected yet"
-        self._discarded = _load_set(state_dir, "discarded-images", uri)
+        self._discarded = DomainSet(_set_directory(state_dir, "discarded-images", uri), log)
         """The domains whose saved memory has been removed, or superseded on another host.
 
         They are off, although libvirt reports them as saved until their next start.
         """
-        self._saved_to_file = _load_set(state_dir, "saved-domains", uri)
+        self._saved_to_file = DomainSet(_set_directory(state_dir, "saved-domains", uri), log)
         """The domains that are saved without a managed image.
 
         libvirtd forgets that when it restarts, and it forgets a transient domain altogether.
@@ -84,8 +89,6 @@ class LibvirtHypervisor:
         self._scan: asyncio.Task[Inventory] | None = None
         self._scan_started_at = 0.0
         self._lost = asyncio.Event()
-        self.first_attempt_done = asyncio.Event()
-        """Set once the first connection attempt has succeeded or failed."""
         self._connect_task = asyncio.create_task(self._keep_connected())
 
     # -- Hypervisor interface ----------------------------------------------------------------------
@@ -172,6 +175,7 @@ class LibvirtHypervisor:
         connection, self._connection = self._connection, None
         if connection is not None:
             await self._disconnect(connection)
+        self._retry_writes()
         self._queries.close()
         self._power_calls.close()
 
@@ -194,12 +198,17 @@ class LibvirtHypervisor:
             self._saved_to_file.discard(uuid)
         for uuid in were_discarded - saved.keys():
             self._discarded.discard(uuid)
+        self._retry_writes()
         return [
             domain._replace(condition=Condition.OFF)
             if domain.uuid in self._discarded and domain.uuid in saved
             else domain
             for domain in found
         ]
+
+    def _retry_writes(self) -> None:
+        self._saved_to_file.retry_writes()
+        self._discarded.retry_writes()
 
     def _find_unlisted(self, listed: list[Domain]) -> list[Domain]:
         """Return the saved domains that have no definition, and that libvirt could still restore.
@@ -219,7 +228,10 @@ class LibvirtHypervisor:
         found = await self._list()
         saved = Condition.MANAGED_SAVE, Condition.SAVED
         return Inventory(
-            tuple(Machine(d.name, d.uuid, d.condition is not Condition.OFF) for d in found),
+            tuple(
+                Machine(d.name or d.uuid, d.uuid, d.condition is not Condition.OFF) for d in found
+            ),
+            tuple(_NAME_LOST.format(d.uuid) for d in found if not d.name),
             saved=frozenset(d.uuid for d in found if d.condition in saved),
             migrating=frozenset(d.uuid for d in found if d.is_migrating) - self._restored,
         )
@@ -240,7 +252,7 @@ class LibvirtHypervisor:
     async def _check_is_off(self, machine: Machine) -> None:
         for domain in await self._list():
             if domain.uuid == machine.uuid and domain.condition in _OBSTACLES:
-                raise HypervisorError(_OBSTACLES[domain.condition].format(domain.name))
+                raise HypervisorError(_OBSTACLES[domain.condition].format(machine.name))
 
     async def _power(self, function: Callable[..., _Result], *arguments: Any) -> _Result:
         return await self._call(self._power_calls, function, self._libvirt, *arguments)
@@ -281,19 +293,20 @@ class LibvirtHypervisor:
         delay, last_logged = BACKOFF_SECONDS_MIN, ""
         while True:
             try:
+                # libvirt alone cannot tell which inactive domains can still be resumed.
+                self._saved_to_file.load()
+                self._discarded.load()
                 self._connection = await self._queries.run(self._open)
-            except (self._libvirt.libvirtError, TooManyCalls) as error:
+            except (self._libvirt.libvirtError, TooManyCalls, HypervisorError) as error:
                 self._error_message = f"cannot connect: {_error_message(error)}"
                 if last_logged != self._error_message:
                     last_logged = self._error_message
                     self._log_message(f"{self.location}: {last_logged}; retrying in the background")
-                self.first_attempt_done.set()
                 await asyncio.sleep(delay)
                 delay = min(2 * delay, BACKOFF_SECONDS_MAX)
                 continue
             delay, last_logged = BACKOFF_SECONDS_MIN, ""
             self._log_message(f"{self.location}: connected")
-            self.first_attempt_done.set()
             self._changed()
             connection = self._connection
             await self._lost.wait()
@@ -357,8 +370,8 @@ class LibvirtHypervisor:
         self._rescan.add_done_callback(_retrieve_exception)
 
 
-def _load_set(state_dir: Path | None, name: str, uri: str) -> DomainSet:
-    return DomainSet(state_dir / f"{name}-{crc32(uri.encode()):08x}" if state_dir else None)
+def _set_directory(state_dir: Path | None, name: str, uri: str) -> Path | None:
+    return state_dir / f"{name}-{crc32(uri.encode()):08x}" if state_dir else None
 
 
 def _retrieve_exception(scan: "asyncio.Task[Any]") -> None:
