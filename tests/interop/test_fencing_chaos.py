@@ -133,11 +133,13 @@ def broken_rules(
     after: tuple[Process, ...],
     answer: Answer = Answer.DONE,
     images: tuple[File, ...] = (),
+    last_host: int = 2,
+    raced_hosts: frozenset[int] = frozenset(),
 ) -> list[str]:
     later = Evidence(after, images, DEFINITIONS)
     seen = oracle.Observation(
         Mode.CLUSTER, Request(operation, VM, "vm1"), answer, Evidence(before, images, DEFINITIONS),
-        later, later, last_hosts=frozenset({2}),
+        later, later, last_hosts=raced_hosts | {last_host}, raced_hosts=raced_hosts,
     )  # fmt: skip
     return [violation.rule for violation in oracle.judge(seen)]
 
@@ -165,6 +167,14 @@ def test_oracle_rejects_wrong_starts_and_failures() -> None:
     assert broken_rules("on", (), (NEW._replace(host=1),)) == [oracle.WRONG_HOST]
     assert broken_rules("status", (), ()) == [oracle.FALSE_ON]
     assert broken_rules("off", (OLD,), (OLD,), Answer.SILENT) == [oracle.NOT_SERVED]
+
+
+def test_oracle_does_not_assume_that_a_raced_migration_has_arrived() -> None:
+    """Hosts 1 and 2 define the guest, and host 3 does not."""
+    on_host_1 = (NEW._replace(host=1),)
+    assert not broken_rules("on", (), on_host_1, last_host=3, raced_hosts=frozenset({2}))
+    rules = broken_rules("on", (), on_host_1, last_host=2, raced_hosts=frozenset({3}))
+    assert rules == [oracle.WRONG_HOST]
 
 
 def test_logged_steps_can_be_read_back() -> None:

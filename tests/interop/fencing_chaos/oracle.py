@@ -36,6 +36,8 @@ class Observation(NamedTuple):
     """Collected once a racing migration has ended."""
     last_hosts: frozenset[int] = frozenset()
     """Where the guest last ran; empty if it never ran, or if the daemons could not see it."""
+    raced_hosts: frozenset[int] = frozenset()
+    """The subset of `last_hosts` that the guest may never have reached before it was stopped."""
     faults: Mapping[int, str] = {}
     is_healthy: bool = True
     is_saved_to_file: bool = False
@@ -122,9 +124,11 @@ def _judge_running(seen: Observation) -> Iterator[Violation]:
         hosts |= {image.host for image in before.images}
     if request.migration is not None:
         hosts.add(request.migration.destination)
-    # A guest cannot return to a host that is gone or has forgotten it.
+    # A guest cannot return to a host that is gone or has forgotten it. If a stopped guest ran on
+    # several hosts at once, any of them can count as the last.
     defined = {item.host for item in before.items if not seen.faults.get(item.host)}
-    if hosts & defined and any(process.host not in hosts for process in after.processes):
+    must_return = hosts & defined and (before.live or hosts - seen.raced_hosts <= defined)
+    if must_return and any(process.host not in hosts for process in after.processes):
         yield Violation(WRONG_HOST, situation)
 
 

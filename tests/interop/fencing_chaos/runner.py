@@ -71,6 +71,7 @@ class History:
     """What the current evidence does not show about a guest. None of it can excuse a false off."""
 
     last_hosts: frozenset[int] = frozenset()
+    raced_hosts: frozenset[int] = frozenset()
     is_saved_to_file: bool = False
     disturbed_until: float = 0.0
     processes: frozenset[tuple[int, int, int]] = frozenset()
@@ -80,6 +81,7 @@ class History:
         hosts = frozenset(process.host for process in guest.processes)
         if hosts and hosts != self.last_hosts:
             self.last_hosts = hosts if is_healthy else frozenset()
+            self.raced_hosts = frozenset()
         processes = frozenset(process.identity for process in guest.processes)
         if is_healthy and processes - self.processes:
             self.is_saved_to_file = False
@@ -176,6 +178,7 @@ class Runner:
         seen = Observation(
             site.mode, request, Answer.SILENT, before, Evidence(), Evidence(),
             last_hosts=history.last_hosts,
+            raced_hosts=history.raced_hosts,
             faults={n: site.fault_of(n) for n in HOSTS},
             is_healthy=site.is_healthy,
             is_saved_to_file=history.is_saved_to_file,
@@ -195,7 +198,8 @@ class Runner:
         if request.migration is not None:
             migration.result()
             if history.last_hosts:  # it may have run on the destination for an instant
-                history.last_hosts |= {request.migration.destination}
+                history.raced_hosts |= {request.migration.destination} - history.last_hosts
+                history.last_hosts |= history.raced_hosts
         if site.mode is Mode.QMP and request.operation == "reboot" and answer is Answer.DONE:
             self._await_new_boot_id(before.of(request.uuid), request.uuid)
         after = site.evidence()
