@@ -325,6 +325,20 @@ async def test_process_without_socket_is_found_and_killed(
     assert process.poll() == -signal.SIGKILL
 
 
+async def test_process_without_socket_is_found_after_another_vm_has_taken_its_name(
+    start: Start, backend: LocalBackend, tmp_path: Path
+) -> None:
+    uuid = str(uuid4())
+    start("web.sock").uuid = uuid
+    assert (await backend.execute(OFF, uuid)).outcome is Outcome.DONE
+    start("web.sock")
+    assert (await backend.execute(STATUS, "web")).outcome is Outcome.DONE
+    process = start("old.sock", "", "-uuid", uuid).process
+    (tmp_path / "old.sock").unlink()
+    assert (await backend.execute(OFF, uuid)).outcome is Outcome.DONE
+    assert process.poll() == -signal.SIGKILL
+
+
 @pytest.mark.parametrize("count", [0, 1])
 async def test_lack_of_descriptors_does_not_hide_a_process(
     start: Start, backend: LocalBackend, tmp_path: Path, count: int

@@ -10,6 +10,7 @@ import asyncio
 import os
 import select
 import signal
+from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import ExitStack, asynccontextmanager, suppress
 from functools import partial
@@ -75,6 +76,8 @@ class QmpHypervisor:
         self._all_locations = all_locations
         self._known: dict[int, _Process] = {}
         """The running processes and the last process of each VM that is off, by pidfd."""
+        self._superseded: deque[str] = deque(maxlen=FENCING_MACHINES_MAX)
+        """The UUIDs of exited VMs whose names were reused. A request can still address them."""
         self._identified: dict[Path, tuple[_SocketId, int]] = {}
         """The pid behind each socket, which is asked again only if the socket is replaced."""
         self._unresponsive: dict[Path, str] = {}
@@ -230,6 +233,7 @@ class QmpHypervisor:
         """Watch QEMU processes that run a known VM, or whose socket in `location` is gone."""
         pids = self._running_pids()
         known = {process.machine.identity for process in self._known.values()}
+        known.update(self._superseded)
         location = Path(self.location)
         directory = location if location.is_dir() else location.parent
         for command in qemu_processes():
@@ -256,7 +260,7 @@ class QmpHypervisor:
                     self._remember(process)
 
     def _remember(self, process: _Process) -> None:
-        """Watch a process, and forget the exited processes of the same VM."""
+        """Watch a process, and forget any exited process with its name or UUID."""
         for other in list(self._known.values()):
             if other.is_running:
                 if other.command.pid == process.command.pid:
@@ -265,6 +269,8 @@ class QmpHypervisor:
                     return
             elif _may_be_same(other.machine, process.machine):
                 self._forget(other)
+                if other.machine.uuid not in ("", process.machine.uuid):
+                    self._superseded.append(other.machine.uuid)
         self._known[process.descriptor] = process
         self._loop.add_reader(process.descriptor, self._on_exit, process.descriptor)
         if len(self._known) > FENCING_MACHINES_MAX:
