@@ -84,6 +84,18 @@ def test_vm_restored_on_another_host_can_be_fenced(verbs: tuple[str, ...], tmp_p
 
 
 @pytest.mark.usefixtures("tools")
+def test_name_of_an_exited_qemu_can_be_reused_on_another_host(tmp_path: Path) -> None:
+    other = GUESTS[1]
+    steps: list[Step] = [GuestAction("create", VM, 2, "web"), Batch((Request("off", VM, "web"),))]
+    steps += [Batch((Request("status", VM, "web"),)), GuestAction("create", other, 1, "web")]
+    steps += [Batch((Request(operation, other, "web"),)) for operation in ("off", "status")]
+    steps += [Batch((Request("status", VM, VM),))]
+    summary = run(Mode.QMP, 5, Settings(Path(sys.executable).parent, tmp_path), print, steps)
+    assert summary.answers == {"healthy off: done": 2, "healthy status: is off": 3}
+    assert not summary.violations
+
+
+@pytest.mark.usefixtures("tools")
 @pytest.mark.slow
 def test_vm_that_migrates_just_after_its_reset_survives(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

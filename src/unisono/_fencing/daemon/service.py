@@ -305,7 +305,7 @@ class FencingService:
         if kind == "libvirt":
             return LibvirtHypervisor(location, self._log_message, self._state_dir)
         if kind == "qmp":
-            return QmpHypervisor(location, self._qmp_locations)
+            return QmpHypervisor(location, self._qmp_locations, lists_exited=self._cluster is None)
         return NullHypervisor(location)
 
     def _qmp_locations(self) -> list[str]:

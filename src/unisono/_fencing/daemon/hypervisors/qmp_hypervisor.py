@@ -70,10 +70,22 @@ class _Process(NamedTuple):
 class QmpHypervisor:
     """Controls the VMs behind one QMP socket or one directory of sockets."""
 
-    def __init__(self, location: str, all_locations: Callable[[], Iterable[str]] = tuple) -> None:
-        """Create the driver. It leaves processes with a socket in `all_locations` to others."""
+    def __init__(
+        self,
+        location: str,
+        all_locations: Callable[[], Iterable[str]] = tuple,
+        *,
+        lists_exited: bool = True,
+    ) -> None:
+        """Create the driver. It leaves processes with a socket in `all_locations` to others.
+
+        With `lists_exited`, a VM whose process has exited is listed as off. Cluster mode keeps its
+        own record of such VMs, and would treat a listed VM as defined on this host. The name would
+        then be ambiguous as soon as another host ran a different VM under it.
+        """
         self.location = location
         self._all_locations = all_locations
+        self._lists_exited = lists_exited
         self._known: dict[int, _Process] = {}
         """The running processes and the last process of each VM that is off, by pidfd."""
         self._superseded: deque[str] = deque(maxlen=FENCING_MACHINES_MAX)
@@ -98,7 +110,7 @@ class QmpHypervisor:
         return "; ".join(self._unresponsive.values())
 
     async def inventory(self) -> Inventory:
-        """Return the VMs behind the current sockets, and known VMs that have since exited."""
+        """Return the running VMs and, with `lists_exited`, known VMs that have since exited."""
         try:
             return await self._scan()
         except OSError as error:
@@ -120,11 +132,9 @@ class QmpHypervisor:
             self._retries = asyncio.create_task(self._retry_unresponsive())
         self._adopt_processes_without_socket()
         migrating = await self._find_migrating()
-        machines = (
-            candidate.machine._replace(is_on=candidate.is_running)
-            for candidate in self._known.values()
-        )
-        return Inventory(tuple(machines), tuple(self._unresponsive.values()), migrating=migrating)
+        known = (each.machine._replace(is_on=each.is_running) for each in self._known.values())
+        machines = tuple(machine for machine in known if machine.is_on or self._lists_exited)
+        return Inventory(machines, tuple(self._unresponsive.values()), migrating=migrating)
 
     async def stop(self, machine: Machine) -> Stopped:
         """End all of the VM's processes; there are two during a migration within the host."""
