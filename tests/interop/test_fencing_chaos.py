@@ -96,6 +96,18 @@ def test_name_of_an_exited_qemu_can_be_reused_on_another_host(tmp_path: Path) ->
 
 
 @pytest.mark.usefixtures("tools")
+def test_guarded_host_starts_its_vm_after_libvirtd_has_restarted(tmp_path: Path) -> None:
+    """The site is not healthy until the host's daemon has reconnected to libvirtd."""
+    steps: list[Step] = [GuestAction(verb, VM, 1, "vm1") for verb in ("define", "start")]
+    steps += [Batch((Request("off", VM, VM),)), HostAction("stop", 1, "libvirtd")]
+    steps += [HostAction("start", 1, "libvirtd"), HostAction("settle")]
+    steps += [Batch((Request("on", VM, VM),))]
+    summary = run(Mode.HOOK, 2, Settings(Path(sys.executable).parent, tmp_path), print, steps)
+    assert summary.answers == {"healthy off: done": 1, "healthy on: done": 1}
+    assert not summary.violations
+
+
+@pytest.mark.usefixtures("tools")
 @pytest.mark.slow
 def test_vm_that_migrates_just_after_its_reset_survives(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -23,7 +23,7 @@ CONFIRM_SECONDS_MAX: Final = 6
 """How long to retry a confirmation, which is refused until the loss has been detected."""
 PROBE_SECONDS: Final = 5
 WITNESS: Final = str(UUID(int=1))
-"""A guest that is defined everywhere and never runs. All hosts must report for it to be off."""
+"""A guest that is defined everywhere and never runs. It is off once all unguarded hosts report."""
 FENCE_VIRT_CONF: Final = """
 fence_virtd {{ listener = "multicast, tcp"; backend = "{backend}"; unknown = "{unknown}"; }}
 listeners {{ multicast {{ interface = "eth0"; }} tcp {{ address = "{address}"; }} }}
@@ -144,10 +144,13 @@ class Site:
         self.is_healthy = True
 
     def _is_serving(self, n: int) -> bool:
-        if self.mode in (Mode.CLUSTER, Mode.HOOK):
-            probe = Request("status", WITNESS, WITNESS, "tcp", n)
-            return self.agents.send(probe, PROBE_SECONDS) is Answer.IS_OFF
-        return self.agents.send(Request("monitor", "", "", "tcp", n), PROBE_SECONDS) is Answer.DONE
+        """Return True if a host reaches its hypervisor and, in a libvirt cluster, its peers."""
+        if self.agents.send(Request("monitor", "", "", "tcp", n), PROBE_SECONDS) is not Answer.DONE:
+            return False
+        if self.mode not in (Mode.CLUSTER, Mode.HOOK):
+            return True
+        probe = Request("status", WITNESS, WITNESS, "tcp", n)
+        return self.agents.send(probe, PROBE_SECONDS) is Answer.IS_OFF
 
 
 def _succeeds(host: Host, *argv: str) -> bool:
