@@ -99,7 +99,7 @@ esac
 """
 APT: Final = """#!/bin/sh
 # tests/servers/test_packages.py tests the real packages.
-systemctl stop corosync
+systemctl stop pacemaker corosync
 touch /run/replaced
 """
 

@@ -13,6 +13,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(1800)]
 
 OTHER_DAEMONS = "unisono-aisd unisono-fenced unisono-member unisono-metrics"
 STACK = "corosync sbd dlm pacemaker"
+MOVES = {"unisono-corosync": "/debs/*.deb", "corosync": "corosync"}  # arguments of apt install
 NEED_PACEMAKER = "pcs pacemaker-cli-utils"  # if they stayed, apt would fetch pacemaker-remote
 CONFIGURE = """
 cat >/etc/corosync/corosync.conf <<END
@@ -62,6 +63,15 @@ systemctl -q enable sbd
 SLOW_STOP = """
 mkdir /etc/systemd/system/pacemaker.service.d
 printf '[Service]\\nExecStop=sleep 3\\n' >/etc/systemd/system/pacemaker.service.d/test.conf
+"""
+# Remove a package named unisono-corosync from a second root directory.
+OTHER_ROOT = """
+mkdir -p /srv/root/var/{lib/dpkg,cache/apt,log/apt} /srv/root/etc/apt /run/empty/DEBIAN
+dpkg-deb --field /debs/unisono-corosync_*.deb Package Version Architecture Maintainer Description \\
+    >/run/empty/DEBIAN/control
+dpkg-deb --build /run/empty; dpkg --root=/srv/root --install /run/empty.deb
+apt-get -y -o Dir=/srv/root -o Dir::State::status=/srv/root/var/lib/dpkg/status \\
+    -o DPkg::Options::=--root=/srv/root remove unisono-corosync | grep '^Removing'
 """
 CONFIGURE_DAEMONS = """
 for user in aisd member metrics; do
@@ -142,6 +152,16 @@ def start_resource(node: Container) -> None:
     node.wait_until("test -e /run/resource")
 
 
+def check_refusal(node: Container, command: str, reason: str) -> None:
+    """Check that `command` fails for `reason`, removes no package and leaves sbd running."""
+    packages = "dpkg-query -W -f '${Package} ${db:Status-Status}\\n'"
+    before = node.check(packages)
+    status, output = node.run(command)
+    assert status != 0 and reason in output, output
+    assert states(node, "sbd") == {"active"}
+    assert node.check(packages) == before
+
+
 def start_other_daemons(node: Container) -> None:
     node.check(f"systemctl start {OTHER_DAEMONS}")
     node.wait_until(USE_DAEMONS)
@@ -191,52 +211,91 @@ def test_moves_and_purges_keep_files_and_boot_state(
 
 
 def test_moves_stop_resources_before_the_watchdog(node: Container) -> None:
-    """Our package also makes dlm.service wait for Pacemaker. Debian's package does not."""
+    apt(node, "install /debs/unisono_*.deb")
     node.check(f"{CONFIGURE}{SLOW_STOP}\nsystemctl -q enable corosync")
     start_resource(node)
-    for argument, new, stopped in (
-        ("/debs/*.deb", "unisono-corosync", "dlm /run/resource\nsbd"),
-        ("corosync", "corosync", "dlm\nsbd"),
-    ):
+    node.check("crm_attribute --node one --name standby --update off")  # as crmsh leaves it
+    for new, argument in MOVES.items():
         apt(node, f"install {argument}")
-        assert node.check("cat /run/stopped; rm /run/stopped") == stopped
+        assert node.check("cat /run/stopped; rm /run/stopped") == "dlm\nsbd"
         assert (software(node), states(node, "corosync sbd")) == (new, {"active"})
         node.check("test ! -e /run/resource; systemctl start pacemaker dlm")
         node.wait_until("test -e /run/resource")
 
 
-def test_move_back_is_refused_while_something_needs_the_watchdog(node: Container) -> None:
+@pytest.mark.parametrize("new", MOVES)
+def test_move_is_refused_while_something_needs_the_watchdog(node: Container, new: str) -> None:
+    apt(node, "install /debs/*.deb" if new == "corosync" else "install /debs/unisono_*.deb")
+    node.check(CONFIGURE)
+    start_resource(node)
+    move = f"apt-get -y install {MOVES[new]}"
+
+    for attribute in ("--name maintenance-mode", "--node one --name maintenance"):
+        node.check(f"crm_attribute {attribute} --update true")
+        check_refusal(node, move, "in maintenance mode: work")
+        node.check(f"crm_attribute {attribute} --delete")
+    node.check("mount --bind /usr/bin/false /usr/sbin/crm_resource")
+    check_refusal(node, move, "has not settled")
+    node.check("umount /usr/sbin/crm_resource")
+    node.check("mount -t tmpfs tmpfs /sys/kernel; mkdir -p /sys/kernel/dlm/shared")
+    check_refusal(node, move, "DLM lockspaces")
+    node.check("umount /sys/kernel")
+    node.wait_until("test -e /run/resource")  # the node has left standby again
+    assert states(node, STACK) == {"active"}
+    node.check(f"PATH=/usr/bin {move}")
+
+
+def test_move_is_refused_if_a_resource_fails_to_stop(node: Container) -> None:
     apt(node, "install /debs/*.deb")
     node.check(CONFIGURE)
     start_resource(node)
+    node.check("""pcs resource update work op stop on-fail=block
+        sed -i 's/^dummy_stop() {/& return 1/' /usr/lib/ocf/resource.d/pacemaker/Dummy""")
+    check_refusal(node, "apt-get -y install corosync", "still running: work")
 
-    def check_refusal(reason: str) -> None:
-        status, output = node.run("apt-get -y install corosync")
-        assert status != 0 and reason in output, output
-        assert (software(node), states(node, "sbd dlm")) == ("unisono-corosync", {"active"})
-        node.check("test -L /usr/sbin/corosync")
 
-    node.check("mount --bind /usr/bin/false /usr/sbin/crm_mon")
-    check_refusal("crm_mon cannot report")
-    node.check("umount /usr/sbin/crm_mon")
-    for attribute in ("--name maintenance-mode", "--node one --name maintenance"):
-        node.check(f"crm_attribute {attribute} --update true")
-        check_refusal("unmanaged resources would")
-        node.check("systemctl stop pacemaker")
-        check_refusal("unmanaged resources would")
-        node.check("test -e /run/resource; systemctl start pacemaker")
-        node.wait_until("crmadmin --status one | grep S_IDLE")
-        node.check(f"crm_attribute {attribute} --delete")
-    node.check("""units=/run/systemd/system; mkdir -p $units/pacemaker.service.d
-        printf '[Service]\\nExecStopPost=false\\n' >$units/pacemaker.service.d/fail.conf
-        systemctl daemon-reload""")
-    for _ in range(2):  # the second attempt finds Pacemaker already failed
-        check_refusal("not stopped cleanly")
-    node.check("systemctl reset-failed pacemaker")
-    node.check("mount -t tmpfs tmpfs /sys/kernel; mkdir -p /sys/kernel/dlm/shared")
-    check_refusal("DLM lockspaces")
-    node.check("umount /sys/kernel")
-    apt(node, "install corosync")
+@pytest.mark.parametrize("unit", ["corosync", "pacemaker"])
+def test_move_is_refused_after_a_crash(node: Container, unit: str) -> None:
+    """Either crash leaves the resource running, and Pacemaker's unit does not show a failure."""
+    apt(node, "install /debs/*.deb")
+    node.check(CONFIGURE)
+    start_resource(node)
+    node.check(f"systemctl kill --signal KILL {unit}; systemctl stop pacemaker")
+    node.check("systemctl reset-failed pacemaker; test -e /run/resource")
+    move = "apt-get -y install corosync"
+    check_refusal(node, move, "may have left resources")
+    node.check("systemctl restart corosync; rm /run/stopped")
+    for command in (move, "dpkg --remove --force-depends unisono-corosync"):
+        check_refusal(node, command, "may have left resources")
+    node.check(f"systemctl start pacemaker dlm; {move}")  # Pacemaker has yet to probe the resource
+    assert node.check("cat /run/stopped") == "dlm\nsbd"
+
+
+def test_apt_hook_ignores_other_transactions(node: Container) -> None:
+    apt(node, "install /debs/*.deb")
+    node.check(CONFIGURE)
+    start_resource(node)
+    node.check(OTHER_ROOT)
+    apt(node, "install --simulate corosync")
+    apt(node, "purge corosync")
+    node.check("rm /usr/libexec/unisono/apt-hook")
+    apt(node, "install --reinstall /debs/*.deb")
+    node.check("test -e /run/resource; test ! -e /run/stopped")
+    assert states(node, STACK) == {"active"}
+
+
+def test_removal_stops_resources_before_the_watchdog(node: Container) -> None:
+    """apt removes Pacemaker and its tools first, which is too late to ask them anything."""
+    apt(node, "install /debs/*.deb")
+    node.check(f"{CONFIGURE}{SLOW_STOP}")
+    start_resource(node)
+    purge = f"purge unisono unisono-corosync {NEED_PACEMAKER}"
+    node.check("crm_attribute --name maintenance-mode --update true")
+    check_refusal(node, f"apt-get -y {purge}", "in maintenance mode: work")
+    node.check("crm_attribute --name maintenance-mode --delete")
+    apt(node, purge)
+    assert node.check("cat /run/stopped") == "dlm\nsbd"
+    assert states(node, STACK) == {"inactive"}
 
 
 def test_upgrade_and_downgrade_restart_nothing(node: Container) -> None:
@@ -319,6 +378,7 @@ def test_removal_leaves_nothing_running(node: Container, engine: str) -> None:
     apt(node, f"remove unisono unisono-corosync {NEED_PACEMAKER}")
     assert node.run("pgrep -af '[u]nisono|[c]orosync'") == (1, "")
     assert states(node, f"{engine} {OTHER_DAEMONS}") == {"inactive"}
+    assert "unisono" not in node.check("apt-config dump; ls /etc/apt/apt.conf.d")
     apt(node, "purge unisono unisono-corosync")
     node.check("test ! -e /usr/lib/python3/dist-packages/unisono")
     assert node.check("find /etc/systemd -name 'unisono*'; dpkg-divert --list '*corosync*'") == ""

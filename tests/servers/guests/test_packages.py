@@ -39,6 +39,8 @@ def test_rolling_move_there_and_back(lab: Lab, resume: cluster.Resume, debs: lis
     """apt is run on a node that is running resources, so the packages have to stop them."""
     resume("disk")
     lab.deliver({deb.name: deb for deb in debs})
+    for guest in lab.guests:
+        guest.run(f"{INSTALL} /srv/unisono_*.deb")
     for daemon, files in (("unisono", "/srv/*.deb"), ("corosync", "/root/corosync_*.deb")):
         for guest in lab.guests:
             _cycle(lab, guest, f"{INSTALL} {files}")
