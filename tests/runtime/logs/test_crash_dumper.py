@@ -1,7 +1,9 @@
 """Tests for the crash dumper: BB7 and BB8 (dump after a crash), BB11 and its life cycle."""
 
+import itertools
 import mmap
 import os
+import random
 import select
 import signal
 import socket
@@ -23,7 +25,11 @@ from unisono._runtime.blackbox.crash_dumper import CrashDumper, DumpFailed, Dump
 from unisono._runtime.blackbox.formatting import format_records
 from unisono._runtime.blackbox.recorder import Blackbox
 from unisono._runtime.blackbox.wire.dump import Dump, decode_dump
-from unisono._runtime.blackbox.wire.dump_file import CELL_BYTES, DIED, REQUESTED, RING_HEADER_BYTES
+from unisono._runtime.blackbox.wire.dump_file import (
+    DIED,
+    REQUESTED,
+    encode_dump,
+)
 from unisono._runtime.blackbox.wire.libqb import decode_libqb
 from unisono._runtime.limits import BLACKBOX_CELLS
 
@@ -424,14 +430,36 @@ def test_crash_is_detected_despite_surviving_child(
             os.close(descriptor)
 
 
-def test_bb11_cells_that_change_during_read_are_zeroed(
-    monkeypatch: pytest.MonkeyPatch,
+@pytest.mark.parametrize("seed", range(40))
+def test_bb11_snapshot_has_no_gaps_when_the_writer_overtakes_the_reader(
+    recorder: Blackbox, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    header, cell = b"h" * RING_HEADER_BYTES, bytes(range(CELL_BYTES))
-    stable = header + cell * 8
-    torn = header + cell * 3 + cell[:20] + bytes(20) + cell * 4
-    lapped = header + bytes(CELL_BYTES) * 8
-    readings = iter([lapped, stable, torn, stable])
-    monkeypatch.setattr(crash_dumper_process, "_read", lambda _size: next(readings))
-    snapshot = crash_dumper_process._read_consistent(len(stable))
-    assert snapshot == header + cell * 3 + bytes(CELL_BYTES) + cell * 4
+    """The reader is preempted in mid-cell. With an odd seed, it is also lapped once."""
+    rng = random.Random(seed)
+    numbers = itertools.count()
+    reads = itertools.count()
+
+    def write(records: int) -> None:
+        for number in itertools.islice(numbers, records):
+            recorder.record(201, 7, number, "text" * 20 if number % 7 == 0 else "")
+
+    def read(ring_bytes: int) -> bytes:
+        lapped = next(reads) == 1 and seed % 2
+        cuts = [0, *sorted(rng.sample(range(ring_bytes), 20)), ring_bytes]
+        ring = b""
+        for start, end in itertools.pairwise(cuts):
+            ring += os.pread(recorder.descriptor, end - start, start)
+            write(CELLS // 20 if lapped else rng.choice((0, 0, 0, 0, 0, 0, 0, 0, 1, 30)))
+        return ring
+
+    monkeypatch.setattr(crash_dumper_process, "_read", read)
+    write(rng.randrange(CELLS, 3 * CELLS))
+    for _ in range(3):
+        requested_after = next(numbers)
+        recorder.record(201, 7, requested_after)
+        snapshot = crash_dumper_process._read_consistent(recorder.ring_bytes)
+        dump = decode_dump(encode_dump(snapshot, REQUESTED, 0, 0))
+        assert dump.damage.lines() == []
+        kept = [record.b for record in dump.records]
+        assert kept == list(range(kept[0], kept[-1] + 1))
+        assert kept[-1] >= requested_after and len(kept) > CELLS // 3

@@ -28,7 +28,8 @@ from unisono._runtime.blackbox.wire.dump_file import (
     encode_dump,
 )
 from unisono._runtime.blackbox.wire.libqb import encode_libqb
-from unisono._runtime.limits import BLACKBOX_FOR_LIBQB_BYTES_MAX
+from unisono._runtime.blackbox.wire.ring import TEXT_CELLS_MAX, next_cell_number
+from unisono._runtime.limits import BLACKBOX_FOR_LIBQB_BYTES_MAX, FAULT_REPORT_BYTES
 
 RING: Final = 3
 SOCKET: Final = 4
@@ -187,28 +188,31 @@ def _read(ring_bytes: int) -> bytes:
 
 
 def _read_consistent(ring_bytes: int) -> bytes:
-    """Return a consistent snapshot of the ring buffer while the daemon is writing to it.
-
-    The buffer is read twice, and cells that differ are zeroed. A cell is written once per lap, so
-    one that was torn in the first read is complete in the second. If many cells differ, the daemon
-    may have lapped the reader, so the read is retried.
-    """
-    changed_max = (ring_bytes - RING_HEADER_BYTES) // CELL_BYTES // 4
-    snapshot = bytearray()
+    """Return a snapshot of a ring buffer that is in use, retrying if over a quarter is lost."""
+    count = (ring_bytes - RING_HEADER_BYTES - FAULT_REPORT_BYTES) // CELL_BYTES
+    snapshot = b""
     for _ in range(READ_ATTEMPTS_MAX):
-        snapshot, second_read = bytearray(_read(ring_bytes)), _read(ring_bytes)
-        if _clear_changed(snapshot, second_read) <= changed_max:
+        snapshot, lost = _take_snapshot(ring_bytes, count)
+        if lost <= count // 4:
             break
-    return bytes(snapshot)
+    return snapshot
 
 
-def _clear_changed(first: bytearray, second: bytes) -> int:
-    """Zero the cells of `first` that differ in `second`, and return their number."""
-    if first == second:
-        return 0
-    changed = 0
-    for offset in range(RING_HEADER_BYTES, len(first), CELL_BYTES):
-        if first[offset : offset + CELL_BYTES] != second[offset : offset + CELL_BYTES]:
-            first[offset : offset + CELL_BYTES] = bytes(CELL_BYTES)
-            changed += 1
-    return changed
+def _take_snapshot(ring_bytes: int, count: int) -> tuple[bytes, int]:
+    """Return a copy of a ring of `count` cells that has no gaps, and the number of cells lost.
+
+    As with a seqlock, the writer's position is sampled before and after the copy. The cells between
+    the two positions are zeroed, because the writer may have overtaken the reader there.
+    """
+    before, copy, after = (_read(ring_bytes) for _ in range(3))
+    if copy == after:
+        return copy, 0
+    first = next_cell_number(before[RING_HEADER_BYTES:], count)
+    # A record that is still being written does not show in the position yet.
+    end = next_cell_number(after[RING_HEADER_BYTES:], count) + TEXT_CELLS_MAX
+    lost = range(first, end)[:count]
+    snapshot = bytearray(copy)
+    for number in lost:
+        offset = RING_HEADER_BYTES + number % count * CELL_BYTES
+        snapshot[offset : offset + CELL_BYTES] = bytes(CELL_BYTES)
+    return bytes(snapshot), len(lost)

@@ -5,6 +5,7 @@ indexes. Each cell instead stores its sequence number in its first and last fiel
 index n modulo the number of cells. A torn, stale or misplaced cell is therefore detectable.
 """
 
+from collections.abc import Iterator
 from struct import Struct
 from typing import Final
 from zlib import crc32
@@ -176,16 +177,14 @@ def _truncate(text: str, bytes_max: int) -> bytes:
 _Cell = tuple[int, int, int, int, int, int, int, int]
 
 
+def next_cell_number(cells: bytes, count: int) -> int:
+    """Return the sequence number that follows the newest record in a ring of `count` cells."""
+    return max((cell[0] + cell[6] for cell in _first_cells(cells, count)), default=0)
+
+
 def decode_cells(cells: bytes, count: int, damage: DamageReport) -> list[BlackboxRecord]:
     """Return the valid records in a ring of `count` cells, oldest first. Gaps go to `damage`."""
-    valid: list[_Cell] = [
-        cell
-        for index, cell in enumerate(CELL_LAYOUT.iter_unpack(cells[: count * CELL_BYTES]))
-        if cell[0] == cell[7] < CONTINUED
-        and cell[0] % count == index
-        and _is_well_formed(cell, count)
-    ]
-    valid.sort()
+    valid = sorted(_first_cells(cells, count))
     if not valid:
         return []
     oldest = valid[-1][0] + valid[-1][6] - count
@@ -204,6 +203,17 @@ def decode_cells(cells: bytes, count: int, damage: DamageReport) -> list[Blackbo
         if record is not None:
             records.append(record)
     return records
+
+
+def _first_cells(cells: bytes, count: int) -> Iterator[_Cell]:
+    """Return the cells that are a valid start of a record."""
+    return (
+        cell
+        for index, cell in enumerate(CELL_LAYOUT.iter_unpack(cells[: count * CELL_BYTES]))
+        if cell[0] == cell[7] < CONTINUED
+        and cell[0] % count == index
+        and _is_well_formed(cell, count)
+    )
 
 
 def _is_well_formed(cell: _Cell, count: int) -> bool:
