@@ -234,7 +234,11 @@ def test_move_is_refused_while_something_needs_the_watchdog(node: Container, new
         node.check(f"crm_attribute {attribute} --update true")
         check_refusal(node, move, "in maintenance mode: work")
         node.check(f"crm_attribute {attribute} --delete")
-    node.check("mount --bind /usr/bin/false /usr/sbin/crm_resource")
+    node.check("""printf '#!/bin/sh\\ncase $* in *resources*) exit 1;; esac; /opt/crm_mon "$@"' \\
+        >/opt/broken; chmod +x /opt/broken; cp /usr/sbin/crm_mon /opt
+        mount --bind /opt/broken /usr/sbin/crm_mon""")
+    check_refusal(node, move, "crm_mon cannot report")
+    node.check("umount /usr/sbin/crm_mon; mount --bind /usr/bin/false /usr/sbin/crm_resource")
     check_refusal(node, move, "has not settled")
     node.check("umount /usr/sbin/crm_resource")
     node.check("mount -t tmpfs tmpfs /sys/kernel; mkdir -p /sys/kernel/dlm/shared")
@@ -243,6 +247,20 @@ def test_move_is_refused_while_something_needs_the_watchdog(node: Container, new
     node.wait_until("test -e /run/resource")  # the node has left standby again
     assert states(node, STACK) == {"active"}
     node.check(f"PATH=/usr/bin {move}")
+
+
+def test_move_is_refused_if_pacemaker_fails_without_sbd(node: Container) -> None:
+    apt(node, "install /debs/*.deb")
+    node.check(f"""{CONFIGURE}units=/run/systemd/system; mkdir -p $units/pacemaker.service.d
+        printf '[Service]\\nExecStopPost=false\\n' >$units/pacemaker.service.d/fail.conf
+        systemctl daemon-reload; systemctl start pacemaker""")
+    node.wait_until("crmadmin --status one | grep S_IDLE")
+    for _ in range(2):  # the second attempt finds Pacemaker already failed
+        status, output = node.run("apt-get -y install corosync")
+        assert status != 0 and "not stopped cleanly" in output, output
+        assert software(node) == "unisono-corosync"
+    node.check("systemctl stop corosync")
+    apt(node, "install corosync")
 
 
 def test_move_is_refused_if_a_resource_fails_to_stop(node: Container) -> None:
@@ -256,7 +274,7 @@ def test_move_is_refused_if_a_resource_fails_to_stop(node: Container) -> None:
 
 @pytest.mark.parametrize("unit", ["corosync", "pacemaker"])
 def test_move_is_refused_after_a_crash(node: Container, unit: str) -> None:
-    """Either crash leaves the resource running, and Pacemaker's unit does not show a failure."""
+    """Either crash leaves the resource running. The refusal must not rely on the unit's state."""
     apt(node, "install /debs/*.deb")
     node.check(CONFIGURE)
     start_resource(node)

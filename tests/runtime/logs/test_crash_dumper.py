@@ -25,11 +25,7 @@ from unisono._runtime.blackbox.crash_dumper import CrashDumper, DumpFailed, Dump
 from unisono._runtime.blackbox.formatting import format_records
 from unisono._runtime.blackbox.recorder import Blackbox
 from unisono._runtime.blackbox.wire.dump import Dump, decode_dump
-from unisono._runtime.blackbox.wire.dump_file import (
-    DIED,
-    REQUESTED,
-    encode_dump,
-)
+from unisono._runtime.blackbox.wire.dump_file import DIED, REQUESTED, encode_dump
 from unisono._runtime.blackbox.wire.libqb import decode_libqb
 from unisono._runtime.limits import BLACKBOX_CELLS
 
