@@ -20,6 +20,8 @@ class AgentClock:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now = 0.0
+        self.timeouts = 0
+        """How many polls have timed out. Unlike `now`, this ignores waits for a free port."""
         self.is_frozen: Callable[[], bool] = is_host_running
         """Returns True while the agent must wait for real I/O."""
         # The wall clock selects the callback port; parallel test processes get different ones.
@@ -55,5 +57,6 @@ class _Poll:
             assert time.monotonic() < hang_deadline, "the host never called back"
         events = self._poll.poll(0)
         if not events:
+            self._clock.timeouts += 1
             self._clock.advance(timeout_ms / 1000 + 1e-6)  # round up, as poll(2) does
         return events

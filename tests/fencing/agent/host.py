@@ -5,7 +5,7 @@ import select
 import socket
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import Any
 
 from unisono._fencing.wire import protocol as fv
@@ -68,14 +68,34 @@ def is_host_running() -> bool:
     return bool(_hosts_running)
 
 
+def _bind_free_port() -> tuple[socket.socket, socket.socket]:
+    """Return a UDP socket for the group, and a TCP socket that reserves the same port number.
+
+    The agent listens on that TCP port as a fallback. SO_REUSEADDR lets it do so, while the kernel
+    no longer picks the port for other sockets.
+    """
+    for _ in range(100):
+        with ExitStack() as stack:
+            udp = stack.enter_context(socket.socket(socket.AF_INET, socket.SOCK_DGRAM))
+            tcp = stack.enter_context(socket.socket())
+            tcp.bind(("", 0))
+            tcp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            try:
+                udp.bind((GROUP, tcp.getsockname()[1]))
+            except OSError:
+                continue
+            stack.pop_all()
+            return udp, tcp
+    raise OSError("no port is free for both UDP and TCP")
+
+
 class MulticastHost:
     """Receives multicast requests on the loopback interface and records them in `requests`."""
 
     def __init__(self) -> None:
         self.requests: list[fv.Request] = []
         self.datagrams: list[tuple[bytes, tuple[str, int]]] = []
-        self._socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-        self._socket.bind((GROUP, 0))
+        self._socket, self._reservation = _bind_free_port()
         here = socket.inet_aton(GROUP) + socket.inet_aton("127.0.0.1")
         self._socket.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, here)
         self._socket.settimeout(HANG_SECONDS)
@@ -83,6 +103,7 @@ class MulticastHost:
 
     def close(self) -> None:
         self._socket.close()
+        self._reservation.close()
 
     def receive_request(self) -> fv.Request:
         """Wait for the next request and return it."""

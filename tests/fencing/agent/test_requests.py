@@ -209,7 +209,7 @@ def test_first_callback_on_fallback_port_is_reset(
             assert authenticate(connection)
             connection.sendall(DONE)
 
-    clock.is_frozen = lambda: clock.now > 0  # after the first retransmission
+    clock.is_frozen = lambda: clock.timeouts > 0  # after the first retransmission
     with running(serve_backlog):
         assert run(*xvm(host, "-o", "off", "-n", "vm", "-r", "1"))[0] == 0
 
