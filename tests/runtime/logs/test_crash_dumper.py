@@ -459,3 +459,21 @@ def test_bb11_snapshot_has_no_gaps_when_the_writer_overtakes_the_reader(
         kept = [record.b for record in dump.records]
         assert kept == list(range(kept[0], kept[-1] + 1))
         assert kept[-1] >= requested_after and len(kept) > CELLS // 3
+
+
+def test_bb11_most_complete_snapshot_is_kept_if_every_attempt_is_overtaken(
+    recorder: Blackbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reads = itertools.count()
+
+    def read(ring_bytes: int) -> bytes:
+        ring = os.pread(recorder.descriptor, ring_bytes, 0)
+        attempt, step = divmod(next(reads), 3)
+        if step == 1:
+            for _ in range(CELLS // 3 if attempt == 1 else CELLS):
+                recorder.record(201, 7)
+        return ring
+
+    monkeypatch.setattr(crash_dumper_process, "_read", read)
+    snapshot = crash_dumper_process._read_consistent(recorder.ring_bytes)
+    assert len(decode_dump(encode_dump(snapshot, REQUESTED, 0, 0)).records) > CELLS // 2

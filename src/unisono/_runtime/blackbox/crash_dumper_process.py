@@ -190,12 +190,14 @@ def _read(ring_bytes: int) -> bytes:
 def _read_consistent(ring_bytes: int) -> bytes:
     """Return a snapshot of a ring buffer that is in use, retrying if over a quarter is lost."""
     count = (ring_bytes - RING_HEADER_BYTES - FAULT_REPORT_BYTES) // CELL_BYTES
-    snapshot = b""
+    best, least_lost = b"", count
     for _ in range(READ_ATTEMPTS_MAX):
         snapshot, lost = _take_snapshot(ring_bytes, count)
+        if lost <= least_lost:
+            best, least_lost = snapshot, lost
         if lost <= count // 4:
             break
-    return snapshot
+    return best
 
 
 def _take_snapshot(ring_bytes: int, count: int) -> tuple[bytes, int]:
