@@ -58,7 +58,7 @@ ExecStop=sh -c 'echo %N \\$(ls /run/resource 2>/dev/null) >>/run/stopped'
 END
 done
 systemctl daemon-reload
-systemctl -q enable sbd
+systemctl -q disable sbd
 """
 SLOW_STOP = """
 mkdir /etc/systemd/system/pacemaker.service.d
@@ -145,21 +145,24 @@ def shared_files(node: Container) -> str:
     )
 
 
-def start_resource(node: Container) -> None:
-    node.check(f"{STAND_INS}\nsystemctl start pacemaker dlm")
+def start_resource(node: Container, *, with_sbd: bool = True) -> None:
+    node.check(STAND_INS)
+    if with_sbd:
+        node.check("systemctl -q enable sbd")
+    node.check("systemctl start pacemaker dlm")
+    assert states(node, "sbd") == {"active" if with_sbd else "inactive"}
     node.wait_until("crm_attribute -n stonith-enabled -v false")
     node.check("pcs resource create work ocf:pacemaker:Dummy state=/run/resource")
     node.wait_until("test -e /run/resource")
 
 
 def check_refusal(node: Container, command: str, reason: str) -> None:
-    """Check that `command` fails for `reason`, removes no package and leaves sbd running."""
+    """Check that `command` fails for `reason`, removes no package and does not stop sbd."""
     packages = "dpkg-query -W -f '${Package} ${db:Status-Status}\\n'"
-    before = node.check(packages)
+    before = node.check(packages), states(node, "sbd")
     status, output = node.run(command)
     assert status != 0 and reason in output, output
-    assert states(node, "sbd") == {"active"}
-    assert node.check(packages) == before
+    assert (node.check(packages), states(node, "sbd")) == before
 
 
 def start_other_daemons(node: Container) -> None:
@@ -249,6 +252,21 @@ def test_move_is_refused_while_something_needs_the_watchdog(node: Container, new
     node.check(f"PATH=/usr/bin {move}")
 
 
+def test_node_without_sbd_is_drained_too(node: Container) -> None:
+    apt(node, "install /debs/*.deb")
+    node.check(CONFIGURE)
+    start_resource(node, with_sbd=False)
+    move = "apt-get -y install corosync"
+    node.check("mount -t tmpfs tmpfs /sys/kernel; mkdir -p /sys/kernel/dlm/shared")
+    check_refusal(node, move, "DLM lockspaces")
+    assert states(node, "corosync dlm pacemaker") == {"active"}
+    node.wait_until("test -e /run/resource")
+    node.check("umount /sys/kernel; crm_attribute --name maintenance-mode --update true")
+    check_refusal(node, move, "in maintenance mode: work")
+    node.check(f"crm_attribute --name maintenance-mode --delete; {move}")
+    assert node.check("cat /run/stopped") == "dlm"
+
+
 def test_move_is_refused_if_pacemaker_fails_without_sbd(node: Container) -> None:
     apt(node, "install /debs/*.deb")
     node.check(f"""{CONFIGURE}units=/run/systemd/system; mkdir -p $units/pacemaker.service.d
@@ -280,6 +298,7 @@ def test_move_is_refused_after_a_crash(node: Container, unit: str) -> None:
     start_resource(node)
     node.check(f"systemctl kill --signal KILL {unit}; systemctl stop pacemaker")
     node.check("systemctl reset-failed pacemaker; test -e /run/resource")
+    assert states(node, "sbd") == {"active"}
     move = "apt-get -y install corosync"
     check_refusal(node, move, "may have left resources")
     node.check("systemctl restart corosync; rm /run/stopped")
@@ -295,6 +314,8 @@ def test_apt_hook_ignores_other_transactions(node: Container) -> None:
     start_resource(node)
     node.check(OTHER_ROOT)
     apt(node, "install --simulate corosync")
+    # This fails at the end, because dpkg cannot configure a package that it has not unpacked.
+    assert "Would remove" in node.run("apt-get -y install -o DPkg::Options::=--dry-run corosync")[1]
     apt(node, "purge corosync")
     node.check("rm /usr/libexec/unisono/apt-hook")
     apt(node, "install --reinstall /debs/*.deb")
