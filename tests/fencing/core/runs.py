@@ -28,7 +28,8 @@ class Run(Simulation):
         """Play a few random scenarios, recover, and check safety and liveness."""
         self.install_hooks(self.random.choice(([], [], [*self.hosts], [*self.hosts], [1, 2])))
         self.repair()
-        await asyncio.sleep(2)
+        # A fencing counts only once the daemons have read the history, which takes a second poll.
+        await asyncio.sleep(self.random.choice((2, 5, 5)))
         scenarios = (
             self._lose,
             self._return,
@@ -44,6 +45,7 @@ class Run(Simulation):
             self._rename,
             self._save,
             self._restart_all,
+            self._return_unseen,
         )
         async with asyncio.TaskGroup() as tasks:
             first = scenarios[self.seed % len(scenarios)]  # consecutive seeds cover them all
@@ -88,6 +90,30 @@ class Run(Simulation):
         await self._pause(0.1, 4.0)
         self._ask(tasks, machine)
         await self._pause(1.0, 5.0)
+
+    async def _return_unseen(self, tasks: asyncio.TaskGroup) -> None:
+        """Restart a fenced host while another is away, and reboot every host that saw it return."""
+        machine, number = self._choose()
+        away = self._other_than(number)
+        self.fence(number)
+        await self._pause(2.0, 10.0)
+        self.isolate(away)
+        await self._pause(0.1, 2.0)
+        self.power_on(number)
+        self.world.firewalled.add(number)
+        self.start_daemon(number)
+        await asyncio.sleep(3)
+        await self._start(machine, number)
+        others = sorted(self.hosts.keys() - {number, away})
+        for other in others:
+            self.power_off(other)
+        self.cluster.heal()
+        self.isolate(number)
+        for other in others:
+            self.power_on(other)
+            self.start_daemon(other)
+        await asyncio.sleep(3)
+        await self.request(self.random.choice((OFF, STATUS)), machine.name, [away])
 
     async def _lose_migration_target(self, tasks: asyncio.TaskGroup) -> None:
         """Lose the destination of a migration around the switchover, and fence the source."""

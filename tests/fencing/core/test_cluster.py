@@ -157,6 +157,22 @@ def test_confirmation_of_unknown_age_has_expired() -> None:
         assert [*cluster.find_losses(seconds(5))] == ended
 
 
+def test_fencing_is_discarded_when_quorum_returns_to_the_same_ring() -> None:
+    """A quorum device may have voted for the fenced host in the meantime."""
+    cluster = make_state()
+    cluster.on_view((1,), (2,), seconds(1))
+    cluster.on_ring(2, (1,), seconds(1))
+    deliver(cluster, 1, *cluster.find_losses(seconds(1)))
+    deliver(cluster, 1, HostFenced(2, 20, cluster.records.hosts[2].lost_at, 60_000), 2)
+    cluster.on_available(seconds(3))
+    assert is_after_heartbeat(2, cluster.heartbeats.get(2))
+    assert not [*cluster.find_losses(seconds(3))]
+    cluster.on_quorum_loss()
+    cluster.on_available(seconds(9))
+    assert not is_after_heartbeat(8, cluster.heartbeats.get(2))
+    assert [*cluster.find_losses(seconds(9))] == [ConfirmationEnded(2, cluster.records.index)]
+
+
 @in_one_test(("size", "is_trusted"), [(3, True), (4, False), (0, False)])
 def test_hook_of_lost_host_counts_only_in_a_strict_majority(size: int, is_trusted: bool) -> None:
     """With `two_node` or without a quorum provider, the host may be quorate on its own."""
@@ -276,6 +292,17 @@ def test_failed_host_keeps_its_last_heartbeat() -> None:
     assert heartbeats.get(2) == seconds(5)
     assert is_after_heartbeat(6, heartbeats.get(2))
     assert not is_after_heartbeat(5, heartbeats.get(2))
+
+
+def test_messages_committed_after_a_failure_do_not_extend_life() -> None:
+    cluster = make_state()
+    for at in (4, 5):
+        deliver(cluster, 2, Heartbeat(1, []), at)
+    assert cluster.heartbeats.get(2) == seconds(4)
+    deliver(cluster, 2, Heartbeat(1, []), 11)  # recovered from the old ring
+    cluster.on_view((1,), (2,), seconds(11))
+    deliver(cluster, 2, StatusQuery(5, "key", "web"), 12)
+    assert cluster.heartbeats.get(2) == seconds(5)
 
 
 def test_host_counts_as_alive_while_a_snapshot_may_hide_its_heartbeats() -> None:

@@ -3,25 +3,32 @@
 import asyncio
 import errno
 from collections.abc import Awaitable, Callable, Collection
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
 from unittest.mock import patch
 
 import pytest
 
 from tests.fencing.core.machines import VirtualMachine
 from tests.fencing.core.simulation import CONFIRMATION_SECONDS, Simulation
+from unisono._base.errors import UsageError
 from unisono._fencing.core.backend import Outcome, Result
+from unisono._fencing.daemon.cluster import ClusterBackend
 from unisono._fencing.daemon.confirmation import CHECK_SECONDS, Confirmer
+from unisono._fencing.daemon.host_group import HEARTBEAT_INTERVAL_SECONDS
 from unisono._fencing.wire.protocol import OFF, ON, REBOOT, STATUS
+from unisono.testing._simulator.clients import engine_settings
 
 pytestmark = pytest.mark.long
 ALL = (1, 2, 3)
 
 
 class Script(Simulation):
-    """Three hosts with the VM `vm1`, which is defined on all and runs on host 2."""
+    """Hosts with the VM `vm1`, which is defined on the first three and runs on host 2."""
 
-    def __init__(self) -> None:
-        super().__init__(1, hosts=3, machines=2)
+    def __init__(self, hosts: int = 3) -> None:
+        super().__init__(1, hosts=hosts, machines=2)
         for machine in self.world.machines:
             machine.instances[0].host, machine.defined = 2, {*ALL}
         self.vm: VirtualMachine = self.world.machines[0]
@@ -49,9 +56,32 @@ class Script(Simulation):
         self.power_off(number)
         await asyncio.sleep(3)
 
+    def boot(self, number: int) -> None:
+        self.power_on(number)
+        self.start_daemon(number)
 
-def play(script: Callable[[Script], Awaitable[None]], hooks: Collection[int] = ()) -> None:
-    simulation = Script()
+    async def resume_vm_on_host_2(self) -> None:
+        """Boot host 2 so that probes do not find it, and start the VM there."""
+        self.world.firewalled.add(2)
+        self.boot(2)
+        await asyncio.sleep(3)
+        await self.world.start(self.vm, 2)
+        assert self.places == [2]
+
+    async def swap_host_2_for_3(self) -> None:
+        """Reboot host 3, which forgets all, into a partition with everything except host 2."""
+        self.power_off(3)
+        self.cluster.heal()
+        self.isolate(2)
+        self.boot(3)
+        await asyncio.sleep(3 + CHECK_SECONDS)
+        assert self.hosts[1].group is not None and self.hosts[1].group.is_available
+
+
+def play(
+    script: Callable[[Script], Awaitable[None]], hooks: Collection[int] = (), hosts: int = 3
+) -> None:
+    simulation = Script(hosts)
 
     async def main() -> None:
         simulation.install_hooks(hooks)
@@ -88,6 +118,152 @@ def test_confirmation_expires_unless_the_hook_guards_the_host(hooks: Collection[
         assert await s.status() is (Outcome.IS_OFF if hooks else Outcome.FAILED)
 
     play(script, hooks)
+
+
+@pytest.mark.parametrize("is_request", [False, True])
+def test_host_fenced_with_a_message_in_flight_is_confirmed(is_request: bool) -> None:
+    """The message commits only in the next view, which starts well after the fencing."""
+
+    async def script(s: Script) -> None:
+        s.world.delays[2] = 0
+        for delay_us in range(400, 1200, 50):
+            host = s.hosts[2]
+            assert host.group is not None and host.backend is not None
+            if is_request:
+                host.requests.add(asyncio.create_task(ask_status(host.backend)))
+            else:
+                host.group.local.is_stale.set()  # triggers a heartbeat
+            await asyncio.sleep(delay_us / 1e6)
+            s.fence(2)
+            await asyncio.sleep(3 + CHECK_SECONDS)
+            assert await s.status() is Outcome.IS_OFF, f"fenced after {delay_us} us"
+            s.repair()
+            await asyncio.sleep(3 + CHECK_SECONDS)
+
+    async def ask_status(backend: ClusterBackend) -> None:
+        await backend.execute(STATUS, "vm1")
+
+    play(script)
+
+
+@pytest.mark.parametrize("gap", [0.6, 0.9])
+def test_hosts_fenced_in_quick_succession_are_confirmed(gap: float) -> None:
+    """The second failure delays the new ring, and a view that still lists both comes first."""
+
+    async def script(s: Script) -> None:
+        s.fence(2)
+        await asyncio.sleep(gap)
+        s.fence(4)
+        await asyncio.sleep(5 + CHECK_SECONDS)
+        assert await s.status() is Outcome.IS_OFF
+
+    play(script, hosts=5)
+
+
+@pytest.mark.parametrize("hooks", [(), ALL])
+@pytest.mark.parametrize("confirmation", ["missing", "in flight", "committed"])
+def test_fencing_does_not_count_after_time_in_a_minority(
+    confirmation: str, hooks: Collection[int]
+) -> None:
+    """Host 2 returns and starts the VM while host 1 is away, and host 3 then forgets that."""
+
+    async def script(s: Script) -> None:
+        await s.lose(2)
+        s.fence(2)
+        if confirmation == "committed":
+            await asyncio.sleep(2 * CHECK_SECONDS)
+            assert await s.status() is Outcome.IS_OFF
+        s.isolate(1)
+        if confirmation == "in flight":
+            s.hosts[1].requests.add(asyncio.create_task(confirm(s)))
+        await asyncio.sleep(0.1)
+        await s.resume_vm_on_host_2()
+        await s.swap_host_2_for_3()
+        assert await s.status() is Outcome.FAILED
+        assert sum("host1: ignoring the last fencing of host2" in line for line in s.lines) == 1
+        s.fence(2)
+        await asyncio.sleep(2 * CHECK_SECONDS)
+        assert await s.status() is Outcome.IS_OFF
+
+    async def confirm(s: Script) -> None:
+        with suppress(TimeoutError, UsageError):
+            await s.confirmer.confirm("host2")
+
+    play(script, hooks)
+
+
+def test_fencing_does_not_count_after_time_in_a_majority_without_quorum() -> None:
+    """Host 3 has four of the eight votes."""
+
+    def weighted_settings(node: Any, *arguments: Any, **options: Any) -> object:
+        settings = engine_settings(node, *arguments, **options)
+        votes = {1: 1, 2: 1, 3: 4, 4: 1, 5: 1}
+        return replace(
+            settings,
+            nodes=tuple(replace(each, votes=votes[each.node_id]) for each in settings.nodes),
+            quorum=replace(settings.quorum, votes=votes[node], expected_votes=8),
+        )
+
+    async def script(s: Script) -> None:
+        s.fence(2)
+        await asyncio.sleep(3 + CHECK_SECONDS)
+        s.cluster.partition([1, 4, 5], [2, 3])
+        await asyncio.sleep(3)
+        await s.resume_vm_on_host_2()
+        await s.swap_host_2_for_3()
+        assert await s.status() is Outcome.FAILED
+
+    with patch("unisono.testing.cluster.engine_settings", weighted_settings):
+        play(script, hosts=5)
+
+
+def test_fencing_does_not_count_after_a_pause_that_looks_like_a_majority() -> None:
+    """Nodes 4 and 5 have no daemon, so nothing shows host 1 that they went on without it."""
+
+    async def script(s: Script) -> None:
+        for number in (4, 5):
+            await s.stop_daemon(number)
+        s.fence(2)
+        await asyncio.sleep(3 + CHECK_SECONDS)
+        s.cluster.pause(1)
+        await asyncio.sleep(2)
+        await s.resume_vm_on_host_2()
+        s.isolate(2)
+        await asyncio.sleep(2)
+        s.hosts[3].kill()
+        s.cluster.resume(1)
+        await asyncio.sleep(2)
+        for number in (3, 4, 5):
+            s.start_daemon(number)
+        await asyncio.sleep(3 + CHECK_SECONDS)
+        assert await s.status() is Outcome.FAILED
+
+    play(script, hooks=range(1, 6), hosts=5)
+
+
+def test_retirement_survives_time_in_a_minority() -> None:
+    async def script(s: Script) -> None:
+        await s.lose(2)
+        await s.confirmer.retire("host2")
+        s.isolate(1)
+        await asyncio.sleep(3)
+        s.cluster.heal()
+        await asyncio.sleep(3)
+        assert await s.status() is Outcome.IS_OFF
+
+    play(script)
+
+
+def test_fencing_does_not_count_if_the_host_outlives_it() -> None:
+    async def script(s: Script) -> None:
+        s.world.fencings[2] = s.cluster.now  # reported as a success, but without effect
+        await asyncio.sleep(2.1 * HEARTBEAT_INTERVAL_SECONDS)
+        s.world.firewalled.add(2)
+        s.isolate(2)
+        await asyncio.sleep(3 + CHECK_SECONDS)
+        assert await s.status() is Outcome.FAILED
+
+    play(script)
 
 
 def test_confirmation_ends_when_the_host_is_reachable_again() -> None:

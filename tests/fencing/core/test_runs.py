@@ -11,8 +11,8 @@ from tests.support.seeds import five_thousand_seeds
 from unisono._fencing.core.backend import Outcome
 from unisono._fencing.wire.protocol import OFF, REBOOT
 
-SEEDS = [pytest.param(seed, marks=pytest.mark.long if seed != 11 else ()) for seed in range(1, 15)]
-"""Seed 11 is the cheapest to run."""
+SEEDS = [pytest.param(seed, marks=pytest.mark.long if seed != 12 else ()) for seed in range(1, 16)]
+"""Seed 12 is the cheapest to run."""
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -281,7 +281,9 @@ async def test_old_fencing_is_ignored_after_clock_is_set_back(
     while manager.calls < 5 and not group.cluster.records.hosts[2].is_confirmed:
         await asyncio.sleep(0)
     assert not group.cluster.records.hosts[2].is_confirmed
-    assert group.last_logged == ["cannot read the fencing history of host2 from manager: busy"]
+    unreadable, ignored = group.last_logged
+    assert unreadable == "cannot read the fencing history of host2 from manager: busy"
+    assert ignored.startswith("ignoring the last fencing of host2 in manager")
     manager.fenced = 501
     while not group.cluster.records.hosts[2].is_confirmed:
         await asyncio.sleep(0)

@@ -1,9 +1,8 @@
 """Sans-I/O state machine of one host daemon in cluster mode.
 
-Group events enter through `on_view`, `on_ring` and `on_gap`, and log entries through `start_view`
-and `apply`. Work for the local
-hypervisors is appended to `jobs`, and `find_losses` yields what must be announced. Responses to
-agents are sent by `unisono._fencing.daemon.cluster`, after one more commit.
+Group events enter through the `on_` methods, and log entries through `start_view` and `apply`. Work
+for the local hypervisors is appended to `jobs`, and `find_losses` yields what must be announced.
+Responses to agents are sent by `unisono._fencing.daemon.cluster`, after one more commit.
 
 A power command is executed only if this host received the preceding status query recently and in
 the current view. A delayed command could otherwise hit a VM that has since been restarted. The
@@ -109,6 +108,10 @@ class Cluster:
         self.ring_nodes: frozenset[int] = frozenset()
         self._rejoined: dict[int, int] = {}
         """For each node that has rejoined the ring, the sequence number of that ring."""
+        self._blind_until = 0
+        """The first ring after the latest period in which a quorum may have existed unobserved."""
+        self._lacked_quorum = False
+        """Whether quorum was lost, so that earlier fencings must be discarded when it returns."""
         self._queries: dict[tuple[int, int], Nanos] = {}
         """Arrival times of the queries that may still be followed by a command."""
         self._is_participant = False
@@ -140,18 +143,44 @@ class Cluster:
         previous, self.ring, self.ring_nodes = self.ring_nodes, ring, frozenset(nodes)
         self.heartbeats.on_ring(self.ring_nodes, wall)
         hosts = self.records.hosts.values()
+        stayed = (previous & self.ring_nodes) - self._failed
+        if self._failed & self.ring_nodes:
+            # This node may be the one that was away. Only nodes with a daemon would show that.
+            stayed &= self.members
         if self._failed or any(not (host.is_present or host.has_stopped) for host in hosts):
-            self.witness.on_partition((previous & self.ring_nodes) - self._failed)
+            self.witness.on_partition(stayed)
+        is_merge = bool(previous) and self.ring_nodes != stayed
+        if is_merge and (self._lacked_quorum or not self.witness.is_majority(stayed)):
+            self._discard_fencings(wall)
+        # Quorum also lapses while a ring is slow to form, which hides nothing if it only shrinks.
+        self._lacked_quorum = False
         self._failed = frozenset()
         if previous:  # the first ring that we see does not show which nodes are new
             self._rejoined |= dict.fromkeys(self.ring_nodes - previous, ring)
 
+    def on_quorum_loss(self) -> None:
+        """Record that the current ring has no quorum, so another partition may have it."""
+        self.witness.reset()
+        self._lacked_quorum = True
+
+    def on_available(self, wall: Nanos) -> None:
+        """Record that this daemon is quorate and in sync, perhaps in a ring that was not before."""
+        if self._lacked_quorum:
+            self._lacked_quorum = False
+            self._discard_fencings(wall)
+
+    def _discard_fencings(self, wall: Nanos) -> None:
+        """Assume that every lost host has just been part of a quorum without this daemon."""
+        self.heartbeats.on_gap(wall)
+        self._expiry.clear()
+        self._blind_until = self.ring
+
     def on_gap(self, wall: Nanos) -> None:
         """Record that the connection to the cluster was lost and events may have been missed."""
         self.on_view((), (), wall)
-        self.heartbeats.on_gap(wall)
         self.witness.reset()
-        self._expiry.clear()
+        self._discard_fencings(wall)
+        self._blind_until = self.ring + 1  # the period lasts until the next ring is reported
 
     def on_synced(self) -> None:
         """Record that the replica has caught up, so that no heartbeat is missing."""
@@ -188,7 +217,6 @@ class Cluster:
         Raises:
             UnsupportedLevel: If this daemon cannot read what other daemons may have applied.
         """
-        self.heartbeats.record(node, wall)
         try:
             level, operation = decode_operation(data, self.roster.own.levels)
         except WireError:
@@ -199,6 +227,8 @@ class Cluster:
         if self._is_participant:
             self._observe(operation, node, now)
         match operation:
+            case Heartbeat():
+                self.heartbeats.on_heartbeat(node, wall)
             case ConfirmationEnded(other, _, is_up):
                 if is_up:  # the same entry of a fencing history must not confirm it again
                     self.heartbeats.record(other, wall)
@@ -236,7 +266,9 @@ class Cluster:
                 host = self.records.hosts.get(other)
                 if host is not None and host.fenced == self.records.index:
                     self._expiry[other] = Nanos(now + milliseconds * MS)
-                    self.witness.add([other])
+                    # Only the sender can tell whether a partition delayed the confirmation.
+                    if node == self.node and not self._may_have_returned(host):
+                        self.witness.add([other])
 
     def _on_query(self, query_id: int, key: str, identity: str, node: int, now: Nanos) -> None:
         if not self.records.is_coordinator(key, node):
@@ -258,12 +290,18 @@ class Cluster:
         for node, host in self.records.hosts.items():
             # A daemon that has just started cannot tell when a node joined its first ring.
             is_back = node in self.ring_nodes and host.is_confirmed and self.ring > host.ring
-            has_rejoined = is_back or self._rejoined.get(node, 0) > host.ring
+            has_rejoined = (
+                is_back or self._rejoined.get(node, 0) > host.ring or self._may_have_returned(host)
+            )
             is_change = host.is_present and self.ring >= host.ring
             if node not in self.members and (is_change or has_rejoined):
                 yield HostLost(node, host.incarnation, self.ring)
             elif host.is_confirmed and not host.is_retired and now >= self._expiry.get(node, 0):
                 yield ConfirmationEnded(node, host.fenced)
+
+    def _may_have_returned(self, host: HostRecord) -> bool:
+        """Return True if a lost host may since have been in a ring that this daemon did not see."""
+        return host.ring < self._blind_until <= self.ring and not host.is_retired
 
     @property
     def expected_nodes(self) -> frozenset[int]:

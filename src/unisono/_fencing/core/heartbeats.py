@@ -8,6 +8,10 @@ the entry and the time of the last heartbeat.
 The time at which the loss was detected would not do: detection takes seconds, and a host that is
 fenced while healthy is often off by then. Daemons therefore send a heartbeat every second.
 
+For the same reason, the time at which a message commits says nothing by itself. If its sender dies
+while it is in flight, it commits only after the loss has been detected. A daemon waits for each
+heartbeat to commit before it sends the next, so a heartbeat counts once its successor has arrived.
+
 Recorded times never decrease, even if the clock is set back.
 """
 
@@ -17,17 +21,19 @@ from unisono._base.ids import SECOND, Nanos
 
 
 class Heartbeats:
-    """The last heartbeat of each host, as wall-clock time in nanoseconds."""
+    """When each host was last known to be alive, as wall-clock time in nanoseconds."""
 
     def __init__(self, now: Nanos) -> None:
         self._start = now
         self._last: dict[int, Nanos] = {}
+        self._latest_commit: dict[int, Nanos] = {}
+        """When each host's latest heartbeat committed, which the host may not have lived to see."""
         self._ring: frozenset[int] = frozenset()
         self._daemons: frozenset[int] = frozenset()
         self._failed: frozenset[int] = frozenset()
 
     def get(self, node: int) -> Nanos:
-        """Return a host's last heartbeat, or the start of observation if there was none."""
+        """Return when a host was last known to be alive, or else the start of observation."""
         return self._last.get(node, self._start)
 
     def record(self, node: int, now: Nanos) -> None:
@@ -39,11 +45,18 @@ class Heartbeats:
         if fenced_seconds is not None:
             self.record(node, Nanos(int(fenced_seconds * SECOND)))
 
+    def on_heartbeat(self, node: int, now: Nanos) -> None:
+        """Handle a committed heartbeat, which shows that its sender outlived the previous one."""
+        if node in self._latest_commit:
+            self.record(node, self._latest_commit[node])
+        self._latest_commit[node] = now
+
     def on_view(self, daemons: Iterable[int], failed: Iterable[int], now: Nanos) -> None:
         """Install a new view. `failed` lists the daemons that left because their node went down."""
-        self._daemons = frozenset(daemons)
+        previous, self._daemons = self._daemons, frozenset(daemons)
         self._failed |= frozenset(failed)
-        for node in self._daemons:
+        # A view that only reports a change of quorum may still list hosts that have died.
+        for node in self._daemons - (previous - self._failed):
             self.record(node, now)
 
     def on_ring(self, nodes: Iterable[int], now: Nanos) -> None:

@@ -22,9 +22,13 @@ class Witness:
         """Record that nothing has been missed from these hosts so far."""
         self.nodes.update(nodes)
 
+    def is_majority(self, nodes: Collection[int]) -> bool:
+        """Return True if no quorum can exist without one of `nodes`."""
+        return 0 < self.cluster_size < 2 * len(nodes)
+
     def on_partition(self, remaining: Collection[int]) -> None:
         """Record that daemons may be running outside `remaining`, the nodes that stayed with us."""
-        if not 0 < self.cluster_size < 2 * len(remaining):
+        if not self.is_majority(remaining):
             self.reset()
 
     def reset(self) -> None:

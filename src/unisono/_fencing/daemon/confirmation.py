@@ -57,6 +57,8 @@ class Confirmer:
         """For each (source, node), the incarnation for which earlier fencings have been
         invalidated.
         """
+        self._outdated: dict[tuple[str, int], float] = {}
+        """For each (source, node), the time of the fencing that was last logged as too early."""
         self._errors: dict[str, str] = {}
         self._probe_errors: dict[int, str] = {}
 
@@ -187,7 +189,15 @@ class Confirmer:
             return False
         fenced = await self._query(source, host)
         heartbeat = cluster.heartbeats.get(host.node)
-        if fenced is None or not is_after_heartbeat(fenced, heartbeat):
+        if fenced is None:
+            return False
+        if not is_after_heartbeat(fenced, heartbeat):
+            if self._outdated.get((source.name, host.node)) != fenced:
+                self._outdated[source.name, host.node] = fenced
+                self._group.log(
+                    f"ignoring the last fencing of {host.name} in {source.name}: the host has been "
+                    "up since then, or may have returned while this host was partitioned"
+                )
             return False
         remaining = self._seconds - max(0, self._group.wall_time() / SECOND - fenced)
         if remaining <= 0 and not host.is_guarded:

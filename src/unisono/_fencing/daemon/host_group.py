@@ -117,15 +117,17 @@ class HostGroup:
         """The reason why this host cannot answer requests, or "" if it is in sync and quorate."""
         if self._error or self._replica is None:
             return self._error
-        if self._quorate is False:
+        if self._has_quorum is False:
             return NO_QUORUM
-        if self._quorate is None:
-            ring = self.cluster.ring
-            if self._quorum is None or not self._quorum.is_known(ring):
-                return SYNCHRONIZING
-            if not self._quorum.is_quorate(ring):
-                return NO_QUORUM
-        return "" if self._replica.is_synced else SYNCHRONIZING
+        return "" if self._has_quorum and self._replica.is_synced else SYNCHRONIZING
+
+    @property
+    def _has_quorum(self) -> bool | None:
+        """Whether the ring has quorum, or None until Corosync has reported that."""
+        ring = self.cluster.ring
+        if self._quorate is None and self._quorum is not None and self._quorum.is_known(ring):
+            return self._quorum.is_quorate(ring)
+        return self._quorate
 
     @property
     def is_available(self) -> bool:
@@ -210,6 +212,10 @@ class HostGroup:
 
     def _notify(self, *, is_change: bool) -> None:
         unavailable_reason = self.unavailable_reason
+        if self._has_quorum is False:
+            self.cluster.on_quorum_loss()
+        elif not unavailable_reason:
+            self.cluster.on_available(self.wall_time())
         if unavailable_reason not in (SYNCHRONIZING, self._last_logged):
             self.log(
                 f"not answering requests: {unavailable_reason}"
@@ -348,9 +354,6 @@ class HostGroup:
     def _on_quorum_change(self) -> None:
         """Handle a quorum notification from Corosync."""
         if self._quorum is not None:
-            ring = self.cluster.ring
-            if self._quorum.is_known(ring) and not self._quorum.is_quorate(ring):
-                self.cluster.witness.reset()
             self._check_provider(self._quorum.has_provider)
         self._notify(is_change=True)
 
@@ -425,8 +428,6 @@ class HostGroup:
                 )
                 self.cluster.roster.on_hosts(members)
                 self._quorate = quorate
-                if quorate is False:
-                    self.cluster.witness.reset()
                 self._error = ""
             case unisono.Ring(ring_id=ring_id, members=nodes):
                 self.cluster.on_ring(ring_id.seq, nodes, self.wall_time())
