@@ -136,6 +136,27 @@ def test_vm_that_migrates_just_after_its_reset_survives(
     assert (summary.answers, summary.violations) == ({"healthy reboot: done": 1}, {})
 
 
+@pytest.mark.usefixtures("tools")
+@pytest.mark.slow
+def test_paused_vm_survives_a_reboot_that_aborts_its_handover(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """QEMU leaves the source in "postmigrate", although the destination exits."""
+    send_memory = QmpManager._send_memory
+
+    def send_until_handover(self: QmpManager, action: GuestAction, uri: str) -> None:
+        hold = {"capabilities": [{"capability": "pause-before-switchover", "state": True}]}
+        self._execute(action.host, VM, "migrate-set-capabilities", hold)
+        send_memory(self, action, uri)
+
+    monkeypatch.setattr(QmpManager, "_send_memory", send_until_handover)
+    migration = GuestAction("migrate", VM, 1, "vm1", 3)
+    steps: list[Step] = [GuestAction(verb, VM, 1, "vm1") for verb in ("create", "pause")]
+    steps += [Batch((Request("reboot", VM, VM, migration=migration, delay_seconds=2),))]
+    summary = run(Mode.QMP, 1, Settings(Path(sys.executable).parent, tmp_path), print, steps)
+    assert (summary.answers, summary.violations) == ({"healthy reboot: done": 1}, {})
+
+
 def test_manager_removes_a_source_that_is_slow_to_end_its_migration(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

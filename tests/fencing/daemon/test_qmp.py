@@ -262,6 +262,26 @@ async def test_reboot_resumes_a_paused_vm(
     assert "cont" in qemu.commands
 
 
+@pytest.mark.parametrize("status", ["cancelling", "cancelled", "failed"])
+async def test_reboot_keeps_a_stopped_vm_whose_handover_was_aborted(
+    start: Start, backend: LocalBackend, status: str
+) -> None:
+    qemu = start("web.sock", "postmigrate")
+    qemu.mode_after_reset, qemu.last_migration = "prelaunch", {"status": status}
+    assert not (await backend.inventory()).migrating
+    assert (await backend.execute(REBOOT, UUID)).outcome is Outcome.DONE
+    assert "cont" in qemu.commands
+    assert qemu.process.poll() is None
+
+
+async def test_aborted_handover_does_not_prove_that_the_vm_is_off(
+    start: Start, backend: LocalBackend
+) -> None:
+    """The destination may have received all of the memory first."""
+    start("web.sock", "postmigrate").last_migration = {"status": "cancelled"}
+    assert await backend.execute(OFF, UUID) == Result(Outcome.UNKNOWN, MIGRATED)
+
+
 async def test_migration_source_that_was_reset_is_not_reported_off(
     start: Start, backend: LocalBackend
 ) -> None:

@@ -42,6 +42,9 @@ HANDOVER_STATES: Final = ("inmigrate", "finish-migrate")
 HANDOVER_SECONDS_MAX: Final = 2.0
 MIGRATED_STATES: Final = (*HANDOVER_STATES, "postmigrate")
 """QEMU run states in which the VM has migrated away or has not yet arrived."""
+ABORTED_MIGRATIONS: Final = ("cancelling", "cancelled", "failed")
+ABORTED: Final = "migration-aborted"
+"""Our run state for a stopped VM whose outgoing migration was aborted during the handover."""
 STATE_SECONDS_MAX: Final = 0.5
 """How long an inventory waits for run states, so that a hung VM does not block the others."""
 QUIT_SECONDS_MAX: Final = 5.0
@@ -341,7 +344,7 @@ async def _quit(process: _Process) -> bool:
     try:
         with suppress(HypervisorError):  # an unresponsive process is killed below
             async with _monitor(process) as monitor:
-                is_local = await _cancel_migration(monitor) not in MIGRATED_STATES
+                is_local = await _cancel_migration(monitor) not in (*MIGRATED_STATES, ABORTED)
                 with suppress(HypervisorError):  # QEMU may exit before it responds
                     await monitor.execute("quit")
             await _wait_for_exit(process)
@@ -415,17 +418,22 @@ async def _is_migrating(process: _Process) -> bool:
 
 
 async def _run_state(monitor: Qmp) -> object:
-    """Return QEMU's run state, or "postmigrate" for a migration source that has since been reset.
+    """Return QEMU's run state, corrected so that "postmigrate" means that the VM has migrated.
 
     A reset turns every stopped state into "prelaunch", and only the record of the last migration
     then distinguishes a source from a paused VM. A destination's record has no duration, and a
     snapshot leaves one with a duration of zero.
+
+    Conversely, an aborted handover leaves a stopped VM in "postmigrate", where QEMU would have
+    resumed a running one. Its process usually holds the only copy.
     """
     state = (await monitor.execute("query-status")).get("status")
-    if state == "prelaunch":
+    if state in ("prelaunch", "postmigrate"):
         migration = await monitor.execute("query-migrate")
         if migration.get("status") == "completed" and migration.get("total-time"):
             return "postmigrate"
+        if state == "postmigrate" and migration.get("status") in ABORTED_MIGRATIONS:
+            return ABORTED
     return state
 
 
