@@ -13,7 +13,7 @@ from tests.interop.fencing_chaos.agents import FENCE_XVM, Answer
 from tests.interop.fencing_chaos.evidence import Evidence, File, Process
 from tests.interop.fencing_chaos.host import wait_until
 from tests.interop.fencing_chaos.managers import QmpManager
-from tests.interop.fencing_chaos.runner import Settings, run
+from tests.interop.fencing_chaos.runner import History, Settings, run
 from tests.interop.fencing_chaos.site import FENCED
 from tests.interop.fencing_chaos.steps import (
     GUESTS,
@@ -220,6 +220,14 @@ def test_oracle_does_not_assume_that_a_raced_migration_has_arrived() -> None:
     assert not broken_rules("on", (), on_host_1, last_host=3, raced_hosts=frozenset({2}))
     rules = broken_rules("on", (), on_host_1, last_host=2, raced_hosts=frozenset({3}))
     assert rules == [oracle.WRONG_HOST]
+
+
+@pytest.mark.parametrize(("seconds", "hosts"), [(0.1, {1, 2}), (2, {2})])
+def test_either_instance_may_be_last_if_both_exit_together(seconds: float, hosts: set[int]) -> None:
+    history = History()
+    for now, processes in ((0, (OLD, OLD._replace(host=1))), (5, (OLD,)), (5 + seconds, ())):
+        history.update(Evidence(processes), now, is_healthy=True)
+    assert history.last_hosts == hosts
 
 
 def test_logged_steps_can_be_read_back() -> None:

@@ -3,7 +3,7 @@
 import json
 import re
 import time
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
@@ -34,6 +34,10 @@ PATIENT_SECONDS: Final = 60
 """The agent's timeout for a request that must succeed."""
 LATE_EFFECT_SECONDS: Final = 30
 """How long a daemon may go on executing a request that its agent has given up."""
+OVERLAP_SECONDS: Final = 1.0
+"""Time within which the daemons may see the exits of two instances of a guest in either order."""
+RECENT_STEPS: Final = 12
+"""Number of steps that are shown with a violation."""
 RESET_SECONDS_MAX: Final = 20
 PROGRESS_REQUESTS: Final = 50
 LOG_NAME: Final = "steps.jsonl"
@@ -75,10 +79,18 @@ class History:
     is_saved_to_file: bool = False
     disturbed_until: float = 0.0
     processes: frozenset[tuple[int, int, int]] = frozenset()
+    exits: dict[int, float] = field(default_factory=dict)
+    """For each host, when the guest stopped there while a second instance kept running."""
+    steps: deque[Step | Request] = field(default_factory=lambda: deque(maxlen=RECENT_STEPS))
 
-    def update(self, guest: Evidence, *, is_healthy: bool) -> None:
+    def update(self, guest: Evidence, now: float, *, is_healthy: bool) -> None:
         """Note where the guest runs, or forget it if the daemons may not see it there."""
         hosts = frozenset(process.host for process in guest.processes)
+        previous = {host for host, _, _ in self.processes}
+        if hosts & previous:
+            self.exits |= dict.fromkeys(previous - hosts, now)
+        elif not hosts and self.last_hosts:
+            self.last_hosts |= {n for n, at in self.exits.items() if now - at < OVERLAP_SECONDS}
         if hosts and hosts != self.last_hosts:
             self.last_hosts = hosts if is_healthy else frozenset()
             self.raced_hosts = frozenset()
@@ -160,12 +172,14 @@ class Runner:
             if isinstance(action, GuestAction) and action.verb == "save":
                 self._histories[action.uuid].is_saved_to_file = self._site.mode is not Mode.QMP
         self.summary.actions[kind] += 1
+        for uuid in [action.uuid] if isinstance(action, GuestAction) else GUESTS:
+            self._histories[uuid].steps.append(action)
 
     def _update_histories(self) -> None:
         site, evidence = self._site, self._site.evidence()
         is_blackout = not any(host.is_responsive(FENCED) for host in site.hosts.values())
         for uuid, history in self._histories.items():
-            history.update(evidence.of(uuid), is_healthy=site.is_healthy)
+            history.update(evidence.of(uuid), time.monotonic(), is_healthy=site.is_healthy)
             if is_blackout:
                 history.last_hosts = frozenset()
 
@@ -239,8 +253,10 @@ class Runner:
         health = "healthy" if seen.is_healthy else "faulty"
         summary.answers[f"{health} {request.operation}: {seen.answer}"] += 1
         self._log(request=summary.requests, sent=request[:3], answer=seen.answer)
+        steps = self._histories[request.uuid].steps
         for violation in judge(seen):
-            self._violate(violation, _describe(seen))
+            self._violate(violation, _describe(seen, steps))
+        steps.append(request)
         if seen.answer is Answer.ABANDONED and request.operation != "status":
             for uuid in seen.before.denoted_by(request.target) | {request.uuid}:
                 self._histories[uuid].disturbed_until = time.monotonic() + LATE_EFFECT_SECONDS
@@ -265,11 +281,12 @@ def _with_new_processes(first: Evidence, second: Evidence) -> Evidence:
     return first._replace(processes=(*first.processes, *new))
 
 
-def _describe(seen: Observation) -> str:
+def _describe(seen: Observation, steps: Iterable[Step | Request]) -> str:
     uuid = seen.request.uuid
     faults = {n: fault for n, fault in seen.faults.items() if fault}
+    earlier = "".join(f"  earlier: {step}\n" for step in steps)
     return (
-        f"  {seen.request} -> {seen.answer}\n"
+        f"{earlier}  {seen.request} -> {seen.answer}\n"
         f"  faults: {faults}, last ran on: {sorted(seen.last_hosts)}\n"
         f"  before: {seen.before.of(uuid)}\n  after: {seen.after.of(uuid)}"
     ).replace(f"uuid='{uuid}', ", "")
