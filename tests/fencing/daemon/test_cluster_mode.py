@@ -99,6 +99,20 @@ async def test_empty_pacemaker_history_returns_none(
     assert await PacemakerHistory().find_last("node2", 2) is None
 
 
+@pytest.mark.usefixtures("frozen_time")
+@pytest.mark.parametrize(
+    "history", [HISTORY[:400], HISTORY.format(newest="yesterday")], ids=["truncated", "date"]
+)
+async def test_invalid_pacemaker_history_confirms_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, history: str
+) -> None:
+    """The error also discards the valid entries that precede it."""
+    file = program(tmp_path, f"echo '{history}'")
+    monkeypatch.setattr(fencing_sources, "STONITH_ADMIN", str(file))
+    with pytest.raises(OSError, match="cannot parse the output"):
+        await PacemakerHistory().find_last("node2", 2)
+
+
 @pytest.mark.parametrize(
     ("script", "found"),
     [

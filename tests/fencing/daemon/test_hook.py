@@ -137,6 +137,20 @@ async def test_placement_file_round_trips_and_tolerates_damage(tmp_path: Path) -
 
 
 @pytest.mark.usefixtures("frozen_time")
+async def test_failed_write_of_placement_file_is_logged_and_retried(tmp_path: Path) -> None:
+    lines: list[str] = []
+    group: Any = SimpleNamespace(claims={}, log=lines.append)
+    file = PlacementFile(tmp_path, group)
+    (tmp_path / FILE_NAME).mkdir()
+    group.claims = {UUID: 3}
+    assert not await file.save()
+    assert "cannot write" in lines.pop()
+    (tmp_path / FILE_NAME).rmdir()
+    assert await file.save()
+    assert json.loads((tmp_path / FILE_NAME).read_text()) == {UUID: 3}
+
+
+@pytest.mark.usefixtures("frozen_time")
 async def test_refused_connection_shows_that_a_host_is_up() -> None:
     assert await is_reachable(["127.0.0.9"])
     assert not await is_reachable(["224.0.0.1"])
