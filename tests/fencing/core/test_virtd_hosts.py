@@ -33,7 +33,7 @@ WEB = Machine("web", "6695eb01-f6a4-8304-79aa-97f2502e193f", is_on=True)
 
 def make_state() -> VirtdHosts:
     """Return the state of node 3 in a group of three, with one local VM."""
-    hosts = VirtdHosts(3)
+    hosts = VirtdHosts(3, first_sequence=1)
     hosts.on_view((1, 2, 3))
     hosts.set_machines(Inventory((WEB,)))
     assert sent(hosts) == [VmAnnouncement(*WEB[:2], 3, 1)]
@@ -53,7 +53,7 @@ def find_owner(hosts: VirtdHosts, target: str) -> int | None:
 
 
 def test_owners_are_learned_from_captured_traffic() -> None:
-    hosts = VirtdHosts(3)
+    hosts = VirtdHosts(3, first_sequence=1)
     hosts.on_view((1, 2, 3))
     for line in CAPTURED.read_text().splitlines():
         vector = json.loads(line)
@@ -156,6 +156,44 @@ def test_forwarded_request_is_silent_if_owner_leaves() -> None:
     hosts = make_state()
     sequence = hosts.forward(1, OFF, "db")
     hosts.on_view((2, 3))
+    assert hosts.results[sequence].outcome is Outcome.SILENT
+
+
+RESTARTS = pytest.mark.parametrize(
+    "views",
+    [[((2, 3), ()), ((1, 2, 3), ())], [((1, 2, 3), (1,))]],
+    ids=["two views", "one view"],
+)
+"""The members and the departed nodes of each view in which node 1 restarts."""
+Views = list[tuple[tuple[int, ...], tuple[int, ...]]]
+
+
+@RESTARTS
+def test_restarted_host_gets_no_reply_to_its_earlier_request(views: Views) -> None:
+    hosts = make_state()
+    deliver(hosts, CpgRequest(1, "web", OFF, 0), 1)
+    for view in views:
+        hosts.on_view(*view)
+    deliver(hosts, CpgRequest(1, "web", OFF, 0), 1)
+    earlier, current = hosts.jobs
+    sent(hosts)
+    hosts.reply(earlier, Result(Outcome.DONE))
+    hosts.reply(current, Result(Outcome.FAILED))
+    assert sent(hosts) == [CpgRequest(1, "web", OFF, 0, FAIL, 1)]
+
+
+@RESTARTS
+def test_restart_of_owner_ends_forwarded_request_and_partial_list(views: Views) -> None:
+    hosts = make_state()
+    _, survey = hosts.start_survey()
+    deliver(hosts, sent(hosts)[0], 3)
+    sequence = hosts.forward(1, OFF, "b")
+    deliver(hosts, VmAnnouncement("a", "a", 1, 1), 1)
+    for view in views:
+        hosts.on_view(*view)
+    for name in "aba":
+        deliver(hosts, VmAnnouncement(name, name, 1, 1), 1)
+    assert [vm.name for vm in survey.complete[1]] == ["a", "b"]
     assert hosts.results[sequence].outcome is Outcome.SILENT
 
 

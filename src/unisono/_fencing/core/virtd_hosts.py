@@ -10,10 +10,10 @@ it reports a VM as off if it is merely defined, or unknown.
 Corresponds to cpg-virt.c and cpg.c in fence-agents' agents/virt/server.
 """
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterable
 from contextlib import suppress
-from itertools import count
+from itertools import count, product
 from typing import Final, NamedTuple
 
 from unisono._fencing.core.backend import Inventory, Machine, Outcome, Result, find
@@ -41,6 +41,8 @@ class Job(NamedTuple):
 
     node: int
     request: CpgRequest
+    departures: int
+    """How often the node had left the group when the request arrived."""
 
 
 class Survey:
@@ -68,11 +70,20 @@ class Survey:
         if is_repeated:
             self.complete[node] = list(known.values())
 
+    def discard_partial(self, node: int) -> None:
+        """Discard an interrupted list, which the start of the next one would seem to complete."""
+        self._partial.pop(node, None)
+
 
 class VirtdHosts:
     """This host's state in fence_virtd's process group."""
 
-    def __init__(self, node: int) -> None:
+    def __init__(self, node: int, first_sequence: int) -> None:
+        """Create the state, whose first request gets the number `first_sequence`.
+
+        A reply is matched by node and sequence number, and may arrive after the node has rejoined.
+        The caller must therefore avoid the numbers that it used on earlier connections.
+        """
         self.node = node
         self.members: frozenset[int] = frozenset()
         """All nodes in the group, including this one."""
@@ -85,17 +96,25 @@ class VirtdHosts:
         """Announced VMs by node, then by UUID (or by name if there is none)."""
         self._lost: set[int] = set()
         """Nodes that have left the group and may still be running VMs."""
+        self._departures: Counter[int] = Counter()
         self._pending: dict[int, int] = {}
         """The owner of each outstanding request, by sequence number."""
         self._surveys: dict[int, Survey] = {}
-        self._numbers = count(1)
+        self._numbers = count(first_sequence)
         self._output: deque[bytes] = deque()
 
     # -- Group events ------------------------------------------------------------------------------
 
-    def on_view(self, nodes: Iterable[int]) -> None:
-        """Install a new view and announce the local VMs again for the benefit of new members."""
+    def on_view(self, nodes: Iterable[int], left: Iterable[int] = ()) -> None:
+        """Install a new view and announce the local VMs again for the benefit of new members.
+
+        `left` names the nodes on which a process has left, even if another has taken its place.
+        """
         previous, self.members = self.members, frozenset(nodes)
+        departed = (previous - self.members).union(left)
+        self._departures.update(departed)
+        for survey, node in product(self._surveys.values(), departed):
+            survey.discard_partial(node)
         self._lost = (self._lost | previous) - self.members
         self._machines = {
             node: {key: vm._replace(is_on=False) for key, vm in known.items()}
@@ -103,7 +122,7 @@ class VirtdHosts:
             if node in self.members
         }
         for sequence, node in list(self._pending.items()):
-            if node not in self.members:
+            if node in departed or node not in self.members:
                 self._finish(sequence, Result(Outcome.SILENT, f"node {node} left the group"))
         self._announce()
 
@@ -136,12 +155,13 @@ class VirtdHosts:
         if request.machine == SURVEY_TARGET:
             return
         self._announce()
+        job = Job(node, request, self._departures[node])
         machine = find(self._local, request.machine)
         if isinstance(machine, Machine):
             if self._may_serve(machine, request) and len(self.jobs) < FENCING_PENDING_QUERIES_MAX:
-                self.jobs.append(Job(node, request))
+                self.jobs.append(job)
         elif self.node == max(self.members, default=0) and not self._find(request.machine):
-            self.reply(Job(node, request), Result(Outcome.FAILED))
+            self.reply(job, Result(Outcome.FAILED))
 
     def _may_serve(self, machine: Machine, request: CpgRequest) -> bool:
         """Return True if this host should serve a request for a VM that is defined here.
@@ -167,7 +187,13 @@ class VirtdHosts:
             self._announce()
 
     def reply(self, job: Job, result: Result) -> None:
-        """Queue the reply to a job."""
+        """Queue the reply to a job, unless the requester has left the group since.
+
+        A restarted fence_virtd reuses its sequence numbers, and would take the reply for the result
+        of another request.
+        """
+        if job.departures != self._departures[job.node]:
+            return
         sequence = RESULTS.get(result.outcome, FAIL)
         self._output.append(
             encode_message(job.request._replace(result=sequence, requester=job.node))

@@ -5,6 +5,7 @@ in fence-agents.
 """
 
 import asyncio
+import secrets
 from collections.abc import Collection, Coroutine
 from contextlib import suppress
 from typing import Any, Final
@@ -20,6 +21,8 @@ RETRY_SECONDS: Final = 1.0
 POLL_INTERVAL_SECONDS: Final = 2.0
 ACT_SECONDS_MAX: Final = 20.0
 SURVEY_SECONDS_MAX: Final = 2.0
+FIRST_SEQUENCE_MAX: Final = 2**31
+"""Each connection starts at a random number, which leaves half of the 32-bit range for requests."""
 
 
 class VirtdPeer:
@@ -30,7 +33,7 @@ class VirtdPeer:
         self._cluster = group.cluster
         self._name = name
         self._log_message = group.log
-        self._hosts = VirtdHosts(0)
+        self._hosts = VirtdHosts(node=0, first_sequence=1)
         self._group: unisono.Group | None = None
         self._tasks: asyncio.TaskGroup | None = None
         self._replied = asyncio.Event()
@@ -44,7 +47,7 @@ class VirtdPeer:
         """Return the current VMs of those of `nodes` that list them in time."""
         sequence, survey = self._hosts.start_survey()
         try:
-            with suppress(TimeoutError, ClusterError):
+            with suppress(TimeoutError, ClusterError, UsageError):
                 async with asyncio.timeout(SURVEY_SECONDS_MAX):
                     await self._send()
                     while not survey.complete.keys() >= {*nodes}:
@@ -54,7 +57,7 @@ class VirtdPeer:
         return {node: survey.complete[node] for node in nodes if node in survey.complete}
 
     async def execute(self, owner: int, action: int, target: str) -> Result:
-        """Forward a request to `owner` and wait for the result."""
+        """Forward a request to `owner` and return the result; SILENT means an unknown outcome."""
         sequence = self._hosts.forward(owner, action, target)
         try:
             async with asyncio.timeout(ACT_SECONDS_MAX):
@@ -67,6 +70,8 @@ class VirtdPeer:
                 Outcome.SILENT,
                 f"fence_virtd on node {owner} did not respond within {ACT_SECONDS_MAX:g} s",
             )
+        except (ClusterError, UsageError) as error:
+            return Result(Outcome.SILENT, f"cannot reach fence_virtd on node {owner}: {error}")
         finally:
             self._hosts.forget(sequence)
 
@@ -74,8 +79,10 @@ class VirtdPeer:
         """Participate in the group until cancelled, and pass its requests to `backend`."""
         while True:
             try:
-                async with unisono.connect(instance, reconnect=True) as node:
-                    self._hosts = VirtdHosts(node.node_id)
+                # Reconnecting transparently would carry requests and replies across missed views.
+                async with unisono.connect(instance) as node:
+                    first_sequence = secrets.randbelow(FIRST_SEQUENCE_MAX) + 1
+                    self._hosts = VirtdHosts(node.node_id, first_sequence)
                     async with node.group(self._name) as self._group, asyncio.TaskGroup() as tasks:
                         self._tasks = tasks
                         self._spawn(self._poll_inventory())
@@ -83,22 +90,28 @@ class VirtdPeer:
             except* ClusterError:  # before Python 3.12, `suppress` misses exception groups
                 pass
             self._hosts.on_view(())
+            self._wake_requests()
             await asyncio.sleep(RETRY_SECONDS)
 
     async def _receive(self, group: unisono.Group, backend: Backend) -> None:
         async for event in group:
             match event:
-                case unisono.View(members=members):
-                    self._hosts.on_view({member.node_id for member in members})
+                case unisono.View(members=members, left=left):
+                    self._hosts.on_view(
+                        (member.node_id for member in members), (member.node_id for member in left)
+                    )
                 case unisono.Message(sender=sender, data=data):
                     self._hosts.receive(data, sender.node_id)
-            while self._hosts.jobs:
-                job = self._hosts.jobs.popleft()
-                if job.node not in self._cluster.members:  # those are meant for fence_virtd
-                    self._spawn(self._execute_job(job, backend))
+                    while self._hosts.jobs:
+                        job = self._hosts.jobs.popleft()
+                        if job.node not in self._cluster.members:  # those are meant for fence_virtd
+                            self._spawn(self._execute_job(job, sender.pid, backend))
             await self._send()
-            self._replied.set()
-            self._replied.clear()
+            self._wake_requests()
+
+    def _wake_requests(self) -> None:
+        self._replied.set()
+        self._replied.clear()
 
     async def _poll_inventory(self) -> None:
         """Poll the local inventory and announce changes."""
@@ -108,10 +121,11 @@ class VirtdPeer:
                 await self._send()
             await asyncio.sleep(POLL_INTERVAL_SECONDS)
 
-    async def _execute_job(self, job: Job, backend: Backend) -> None:
+    async def _execute_job(self, job: Job, pid: int, backend: Backend) -> None:
         """Serve a request from a fence_virtd host under the same rules as one from an agent."""
         request = job.request
-        key = f"virtd/{job.node}/{request.sequence}/{request.action}/{request.machine}"
+        # All hosts must derive the same key, and a restarted fence_virtd must get a new one.
+        key = f"virtd/{job.node}/{pid}/{request.sequence}/{request.action}/{request.machine}"
         result = await backend.execute(request.action, request.machine, key)
         self._log_message(
             f"request for {job.request.machine} from fence_virtd on node {job.node}: "

@@ -30,7 +30,7 @@ class CpgRequest(NamedTuple):
     """A request for the host that has the VM or, if `requester` is set, the reply to one."""
 
     sequence: int
-    """The requesting host's sequence number, starting at 1."""
+    """The requesting host's sequence number, which the reply repeats."""
     machine: str
     action: int
     seqno: int
