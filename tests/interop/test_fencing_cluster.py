@@ -142,6 +142,27 @@ def test_mixed_cluster_with_fence_virtd_fences_both_ways(
         assert not cluster.runs("web2")
 
 
+@pytest.mark.slow
+def test_mixed_cluster_with_fence_virtd_recovers_from_restarts(
+    make_lab: Callable[..., Lab],
+) -> None:
+    if not shutil.which("fence_virtd"):
+        pytest.skip("make setup, as root; not installed: fence_virtd")
+    with FencingCluster(make_lab, "ccc", virtd=3) as cluster:
+        cluster.start_machine("web1", 1)
+        cluster.start_virtd()
+        cluster.lab.kill(1)
+        cluster.lab.start(1, client=False)
+        assert cluster.ask_one("status", "test", 1) == ON  # host 1 has rejoined both groups
+        cluster.daemons[3].kill()
+        cluster.daemons[3].wait()
+        cluster.start_virtd()
+        assert cluster.ask("off", "web1", key="/run/virtd_key") == 0
+        assert not cluster.runs("web1")
+        assert cluster.ask_one("off", "test", 1) == 0
+        assert cluster.ask("status", "test") == OFF
+
+
 def test_definition_on_fence_virtd_does_not_prove_vm_off(
     make_lab: Callable[..., Lab],
 ) -> None:
