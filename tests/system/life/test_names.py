@@ -15,12 +15,13 @@ from tests.system.life.squatting import KINDS, PATH_TEMPLATES, PROGRAMS, VICTIM,
 pytestmark = pytest.mark.root
 
 
-RANDOM = re.compile(r"-[0-9a-f]{16}\.dump$")
+TIME_AND_NONCE = re.compile(r"-\d{8}T\d{6}\.\d{6}Z-[0-9a-f]{16}(?=\.(dump|qb)$)")
+"""The part of a dump's name whose digits can equal a PID by chance."""
 
 
 def _named_after_a_pid(pids: set[int]) -> list[str]:
-    """Return the paths that contain one of `pids`, ignoring the random suffix of dump files."""
-    names = [RANDOM.sub("", path) for path in listing.files()]
+    """Return the paths that contain one of `pids`."""
+    names = [TIME_AND_NONCE.sub("", path) for path in listing.files()]
     return [name for name in names if {int(n) for n in re.findall(r"\d+", name)} & pids]
 
 
