@@ -69,7 +69,9 @@ class SimulatedStore(ThreadedStore):
     async def open(self) -> Contents:
         """Lock and verify the store, creating it if necessary. Raises StorageError."""
         await self._process.block_if_killed()
-        return await super().open()
+        contents = await super().open()
+        self._log.disable_fsync()
+        return contents
 
     async def write(self, transaction: Transaction) -> None:
         """Make a transaction durable. Raises StorageError if the disk is full."""

@@ -149,6 +149,11 @@ class LogStore:
         paths = self._files.database, self._files.witness
         return [path.stat().st_ino for path in paths if path.exists()]
 
+    def disable_fsync(self) -> None:
+        """Stop flushing commits to the disk. Only for simulations, which the kernel outlives."""
+        assert self._database is not None
+        self._database.execute("PRAGMA synchronous = OFF")
+
     def checkpoint_if_due(self) -> None:
         """Recycle the WAL if it is large. Call this after reporting the result of each write."""
         if self._writer is not None:
