@@ -7,7 +7,6 @@ import pytest
 
 from unisono._base.errors import StorageError
 from unisono._base.ipc_interface import ExpectedVotesStored, StoreExpectedVotes
-from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._engine.daemon.expected_votes_file import ExpectedVotesFile
 
@@ -36,11 +35,12 @@ async def test_votes_round_trip_in_corosync_format(tmp_path):
 
 
 @pytest.mark.parametrize("content", [b"", b"abc", bytes(5)])
-async def test_corrupt_file_is_logged_and_ignored(tmp_path, content):
+async def test_corrupt_file_is_an_error(tmp_path, content):
     file = Observed(tmp_path)
     file.path.write_bytes(content)
-    assert file.load() == 0
-    assert [log.event for log in file.logged] == [LogEvent.EXPECTED_VOTES_FILE]
+    with pytest.raises(StorageError, match=rf"ev_tracking is damaged: it has {len(content)} bytes"):
+        file.load()
+    assert file.path.read_bytes() == content
 
 
 async def test_unreadable_file_is_an_error(tmp_path):

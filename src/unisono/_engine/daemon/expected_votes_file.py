@@ -44,10 +44,10 @@ class ExpectedVotesFile:
         )
 
     def load(self) -> int:
-        """Return the stored votes, or 0 if the file is missing or corrupt. Corruption is logged.
+        """Return the stored votes, or 0 if the file is missing.
 
         Raises:
-            StorageError: If the file exists but cannot be read. Without it, a node with an outdated
+            StorageError: If the file is unreadable or damaged. Without it, a node with an outdated
                 configuration could be quorate in a minority.
         """
         try:
@@ -57,8 +57,10 @@ class ExpectedVotesFile:
         except OSError as error:
             raise StorageError(f"cannot read {self.path}: {errno_hint(error)}") from error
         if len(content) != LAYOUT.size:
-            self._log_read_error(f"file has {len(content)} bytes, expected {LAYOUT.size}")
-            return 0
+            raise StorageError(
+                f"{self.path} is damaged: it has {len(content)} bytes, expected {LAYOUT.size}; "
+                "copy it from another node, or delete it if this node's configuration is current"
+            )
         votes: int = LAYOUT.unpack(content)[0]
         return votes
 
@@ -74,7 +76,3 @@ class ExpectedVotesFile:
             text = f"Cannot store the expected votes: {error}"
             self._on_log(Log(LogEvent.EXPECTED_VOTES_FILE, text=text))
         self._on_stored(ExpectedVotesStored(votes))  # full disks must not cost a cluster its quorum
-
-    def _log_read_error(self, reason: str) -> None:
-        text = f"Cannot read the expected votes in {self.path}: {reason}"
-        self._on_log(Log(LogEvent.EXPECTED_VOTES_FILE, text=text))
