@@ -59,6 +59,20 @@ async def test_failure_to_read_the_record_or_the_boot_id_does_not_free_a_lock(
 
 
 @pytest.mark.long
+async def test_member_does_not_start_with_a_truncated_record(tmp_path: Path) -> None:
+    record = tmp_path / "0.sock.leases"
+    async with members(tmp_path) as cluster, unisono.client(*cluster.addresses) as old:
+        await old.lock("job", lease=60).acquire()
+        await cluster.stop()
+        record.write_bytes(record.read_bytes()[:40])
+        with pytest.raises(unisono.ConfigError, match="leases is damaged: it has 40 bytes"):
+            await cluster.start(0)
+        await cluster.stop()
+        record.unlink()
+        await cluster.start(0)
+
+
+@pytest.mark.long
 async def test_inherited_delay_ends(tmp_path: Path) -> None:
     async with members(tmp_path) as cluster, unisono.client(*cluster.addresses) as old:
         await old.lock("job", lease=1, grace=0).acquire()

@@ -51,7 +51,7 @@ class LeaseHorizon:
         """Read the file. Create this before the member accepts clients, and `close` it later.
 
         Raises:
-            ConfigError: If the file may hold a record but cannot be read at the moment.
+            ConfigError: If the file is truncated, or cannot be read at the moment.
         """
         self._session = session
         self._table = session.catalog.locks
@@ -123,13 +123,20 @@ class LeaseHorizon:
         self._descriptor = descriptor
 
     def _read(self) -> _Record:
+        data = b""
         try:
             with suppress(FileNotFoundError):
                 self._open(0)
                 if data := os.pread(self._descriptor, _LAYOUT.size, 0):
                     return self._adjust(_Record(*_LAYOUT.unpack(data)))
-        except (OSError, struct.error) as error:
-            if isinstance(error, OSError) and error.errno in _TRANSIENT_ERRORS:
+        except struct.error:
+            self.close()
+            raise ConfigError(
+                f"{self._path} is damaged: it has {len(data)} bytes, expected {_LAYOUT.size}; "
+                "stop the clients that hold locks, then delete it"
+            ) from None
+        except OSError as error:
+            if error.errno in _TRANSIENT_ERRORS:
                 self.close()
                 raise ConfigError(f"cannot read {self._path}: {error.strerror}") from error
             self._warn(error)  # a file that another user has planted must not keep the member down
