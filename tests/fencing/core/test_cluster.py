@@ -42,6 +42,8 @@ def make_state() -> Cluster:
     cluster.start_view([1, 2], is_participant=True)
     deliver(cluster, 1, HostInventory(10, 1, "host1", []))
     deliver(cluster, 2, HostInventory(20, 1, "host2", []))
+    for node in (1, 2, 1, 2):
+        deliver(cluster, node, Heartbeat(1, []))
     return cluster
 
 
@@ -171,6 +173,37 @@ def test_fencing_is_discarded_when_quorum_returns_to_the_same_ring() -> None:
     cluster.on_available(seconds(9))
     assert not is_after_heartbeat(8, cluster.heartbeats.get(2))
     assert [*cluster.find_losses(seconds(9))] == [ConfirmationEnded(2, cluster.records.index)]
+
+
+@pytest.mark.parametrize("sender", [1, 2])
+@pytest.mark.parametrize("commits_while_syncing", [False, True])
+def test_evidence_in_flight_during_a_lapse_of_quorum_is_ignored(
+    sender: int, commits_while_syncing: bool
+) -> None:
+    """The ring does not change while a quorum device votes for host 3."""
+    cluster = make_state()
+    deliver(cluster, 3, HostInventory(30, 1, "host3", [], is_guarded=True))
+    deliver(cluster, 1, *cluster.find_losses(seconds(0)))
+    host = cluster.records.hosts[3]
+
+    def send_evidence() -> None:
+        deliver(cluster, sender, Heartbeat(1, [3]), 9)
+        deliver(cluster, sender, HostFenced(3, 30, host.lost_at, 60_000), 9)
+
+    cluster.on_quorum_loss()
+    if not commits_while_syncing:
+        cluster.on_available(seconds(9))
+    send_evidence()
+    cluster.on_available(seconds(9))
+    assert not cluster.is_guarded(host)
+    (ended,) = cluster.find_losses(seconds(9))
+    deliver(cluster, 1, ended)
+    assert cluster.is_blocking(host)
+
+    deliver(cluster, sender, Heartbeat(1, []), 9)
+    send_evidence()
+    assert cluster.is_guarded(host) and host.is_confirmed
+    assert not [*cluster.find_losses(seconds(9))]
 
 
 @in_one_test(("size", "is_trusted"), [(3, True), (4, False), (0, False)])

@@ -10,7 +10,7 @@ arrival time of a query bounds the age of the command only because the command f
 reply. Queries from views without this daemon, which it replays to catch up, are therefore ignored.
 """
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Collection, Iterable, Iterator
 from itertools import count
 from typing import Final, NamedTuple, TypeAlias
@@ -112,6 +112,8 @@ class Cluster:
         """The first ring after the latest period in which a quorum may have existed unobserved."""
         self._lacked_quorum = False
         """Whether quorum was lost, so that earlier fencings must be discarded when it returns."""
+        self._heartbeat_counts: Counter[int] = Counter()
+        """The number of heartbeats from each daemon since fencings were last discarded."""
         self._queries: dict[tuple[int, int], Nanos] = {}
         """Arrival times of the queries that may still be followed by a command."""
         self._is_participant = False
@@ -173,7 +175,17 @@ class Cluster:
         """Assume that every lost host has just been part of a quorum without this daemon."""
         self.heartbeats.on_gap(wall)
         self._expiry.clear()
+        self._heartbeat_counts.clear()
         self._blind_until = self.ring
+
+    def accepts_evidence_from(self, node: int) -> bool:
+        """Return True if a daemon's further messages were sent after fencings were last discarded.
+
+        A message in flight when quorum is lost commits when it returns, and the ring number does
+        not reveal that if a quorum device has only moved its vote. A daemon's messages commit in
+        order, however, and it has at most one heartbeat in flight, so the second one is a barrier.
+        """
+        return not self._lacked_quorum and self._heartbeat_counts[node] >= 2
 
     def on_gap(self, wall: Nanos) -> None:
         """Record that the connection to the cluster was lost and events may have been missed."""
@@ -260,15 +272,25 @@ class Cluster:
                 self._on_query(query_id, key, identity, node, now)
             case HostInventory(ring=ring) if ring == self.ring and node in self.members:
                 self.witness.add([node])
-            case Heartbeat(ring, witnessed) if ring == self.ring and node in self.members:
-                self.witness.add(self.records.hosts.keys() & {node, *witnessed})
-            case HostFenced(node=other, milliseconds=milliseconds):
-                host = self.records.hosts.get(other)
-                if host is not None and host.fenced == self.records.index:
-                    self._expiry[other] = Nanos(now + milliseconds * MS)
-                    # Only the sender can tell whether a partition delayed the confirmation.
-                    if node == self.node and not self._may_have_returned(host):
-                        self.witness.add([other])
+            case Heartbeat(ring, witnessed):
+                self._heartbeat_counts[node] += 1
+                if ring == self.ring and node in self.members:
+                    others = witnessed if self.accepts_evidence_from(node) else []
+                    self.witness.add(self.records.hosts.keys() & {node, *others})
+            case HostFenced():
+                self._on_confirmation(operation, node, now)
+
+    def _on_confirmation(self, confirmation: HostFenced, sender: int, now: Nanos) -> None:
+        host = self.records.hosts.get(confirmation.node)
+        if host is None or host.fenced != self.records.index:
+            return
+        if not self.accepts_evidence_from(sender):
+            self._expiry.pop(host.node, None)  # its age is unknown
+            return
+        self._expiry[host.node] = Nanos(now + confirmation.milliseconds * MS)
+        # Only the sender can tell whether a partition delayed the confirmation.
+        if sender == self.node and not self._may_have_returned(host):
+            self.witness.add([host.node])
 
     def _on_query(self, query_id: int, key: str, identity: str, node: int, now: Nanos) -> None:
         if not self.records.is_coordinator(key, node):

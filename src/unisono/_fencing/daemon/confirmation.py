@@ -135,8 +135,23 @@ class Confirmer:
         return is_up
 
     async def _fenced(self, host: HostRecord, seconds: float) -> HostFenced:
-        loss = host.node, host.incarnation, host.lost_at  # the record may change during the probe
-        return HostFenced(*loss, int(seconds * 1000), await self._is_reachable(host.node))
+        """Prepare a confirmation, which the caller must commit immediately.
+
+        Raises:
+            UsageError: If the host cannot be probed, or may have returned in the meantime.
+        """
+        group, cluster = self._group, self._group.cluster
+        loop = asyncio.get_running_loop()
+        ends_at = loop.time() + seconds
+        loss = host.node, host.incarnation, host.lost_at  # the record may change while we wait
+        last_alive = cluster.heartbeats.get(host.node)
+        while group.is_available and not cluster.accepts_evidence_from(cluster.node):
+            await group.next_message(CHECK_SECONDS)
+        is_reachable = await self._is_reachable(host.node)
+        is_current = cluster.accepts_evidence_from(cluster.node)
+        if not is_current or cluster.heartbeats.get(host.node) != last_alive:
+            raise UsageError(f"{host.name} may have returned meanwhile: check it and try again")
+        return HostFenced(*loss, max(0, round((ends_at - loop.time()) * 1000)), is_reachable)
 
     async def _commit(self, name: str, operation: HostFenced | HostRetired) -> HostRecord:
         async with asyncio.timeout(CONFIRM_SECONDS_MAX):
@@ -202,7 +217,7 @@ class Confirmer:
         remaining = self._seconds - max(0, self._group.wall_time() / SECOND - fenced)
         if remaining <= 0 and not host.is_guarded:
             return False
-        confirmation = await self._fenced(host, max(0, remaining))
+        confirmation = await self._fenced(host, remaining)
         if confirmation.was_reachable:  # it has booted again, or only its storage was cut off
             self._group.log(f"{source.name} has fenced {host.name}, but its address still responds")
             cluster.heartbeats.record_past_fencing(host.node, fenced + 1)
