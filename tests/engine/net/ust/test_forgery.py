@@ -205,3 +205,19 @@ def test_forgeries_are_counted_and_change_nothing(
     network.send(1, b"still here")
     network.run(100)
     assert network.frames[2][-1] == (1, b"still here")
+
+
+def test_genuine_packet_survives_a_read_that_is_full_of_invalid_ones() -> None:
+    network = busy()
+    fragment = next(p for p in recording(network, [PacketType.GROUP]) if p[3] & Flag.FRAGMENT)
+    network.send(1, b"enables the fast path")
+    transmit = network.machines[1].try_fast_send(b"genuine", network.now)
+    assert transmit is not None
+    before = counted(network, 2)
+
+    network.inject(2, [b"noise", fragment[:10], fragment] * 20 + [*transmit.packets], 1)
+
+    assert network.frames[2][-1] == (1, b"genuine")
+    assert counted(network, 2) - before == {"not_ust": 20, "malformed": 20, "replayed": 20}
+    (complaint,) = network.machines[2].status(network.now)["complaints"]
+    assert complaint["packets"] == 20

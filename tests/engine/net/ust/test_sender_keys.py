@@ -49,10 +49,10 @@ def test_unseal_does_not_update_replay_window() -> None:
     header = decode_header(prefix)
     for _ in range(2):
         assert peer.unseal(header, prefix, sealed) == b"frame"
-        assert not peer.has_seen(header)
+        assert not peer.has_seen(header.key, header.counter)
     assert peer.unseal(header, prefix, sealed[:-1]) is None
     assert peer.accept(header, NOW)
-    assert peer.has_seen(header)
+    assert peer.has_seen(header.key, header.counter)
     assert not peer.accept(header, NOW)
 
 

@@ -140,16 +140,17 @@ class RejectedPackets:
         theirs: str = "",
         ours: str = "",
         explanation: str = "",
+        count: int = 1,
     ) -> str | None:
-        """Count a packet from `source` (address:port), and return a log line if one is due."""
+        """Count packets from `source` (address:port), and return a log line if one is due."""
         key = self._key_for((host_of(source), reason), now)
         entry = self._entries.pop(key, None) or _Entry()
         self._entries[key] = entry
         entry.source, entry.link, entry.node = source, link, node
         entry.theirs, entry.ours, entry.help = theirs, ours, explanation
         entry.last_at = now
-        entry.total += 1
-        entry.unlogged += 1
+        entry.total += count
+        entry.unlogged += count
         due = entry.logged_at is None or now - entry.logged_at >= LOG_INTERVAL_NS
         if not due or not self._may_log(now):
             return None
@@ -165,10 +166,12 @@ class RejectedPackets:
         ours: Announcement,
         theirs: Announcement,
         now: Nanos,
+        count: int = 1,
     ) -> list[Log]:
-        """Count a packet from a node that shares no ring level, and return any log event due."""
+        """Count packets from a node that shares no ring level, and return any log event due."""
         text = ours.describe_mismatch(RING_PROTOCOL, f"node {node}" if node else source, theirs)
-        if self.note(source, link, node, Reason.PROTOCOL_VERSION, now, explanation=text) is None:
+        reason = Reason.PROTOCOL_VERSION
+        if self.note(source, link, node, reason, now, explanation=text, count=count) is None:
             return []
         return [Log(LogEvent.NODE_INCOMPATIBLE, node or 0, link, f"{source}: {text}")]
 

@@ -29,8 +29,8 @@ from unisono._engine.net.ust.wire.header import (
     TAG_BYTES,
     Flag,
     Header,
+    decode_group,
     decode_header,
-    is_group,
 )
 
 PER_FRAGMENT_NS: Final = 60 * SECOND
@@ -197,7 +197,7 @@ class FrameOpener:
             return None
         if not header.flags & _FRAGMENT or header.sender != keys.sender:
             return None
-        if not keys.knows(header.key) or keys.has_seen(header):
+        if not keys.knows(header.key) or keys.has_seen(header.key, header.counter):
             return None
         sealed = join_fragments(run, HEADER_BYTES)
         if sealed is None:
@@ -224,12 +224,22 @@ class FrameOpener:
     ) -> int:
         """Append the frames of consecutive GROUP packets to `frames`, and return the next index."""
         before = len(frames)
-        while offset < len(batch) and is_group(batch[offset]):
-            try:
-                offset += self._process_packet(batch, offset, frames, now)
-            except WireError:
-                self._malformed += 1
-                offset += 1
+        keys, peer = self._keys, self._keys.sender
+        while offset < len(batch) and (fields := decode_group(batch[offset])):
+            flags, generation, sender, counter = fields
+            consumed = 1
+            if sender != peer:
+                self._foreign += 1
+            elif flags & _FRAGMENT and keys.has_seen(generation, counter):
+                # It no longer matters whether these fragments are genuine.
+                consumed = _count_same_header(batch, offset)
+                self._replayed += consumed
+            else:
+                try:
+                    consumed = self._process_packet(batch, offset, frames, now)
+                except WireError:
+                    self._malformed += 1
+            offset += consumed
         self._frames += len(frames) - before
         return offset
 
@@ -240,9 +250,6 @@ class FrameOpener:
         packet = batch[offset]
         header = decode_header(packet)
         keys = self._keys
-        if header.sender != keys.sender:
-            self._foreign += 1
-            return 1
         if not keys.knows(header.key):
             self._unknown += 1
             self._unknown_generation = header.key
@@ -271,11 +278,6 @@ class FrameOpener:
         prefix = bytes(batch[offset][:HEADER_BYTES])
         fragment = decode_fragment(memoryview(batch[offset])[HEADER_BYTES:])
         frame, _, fragments, total, step, _ = fragment
-        # This counter has been used, so it does not matter whether the fragments are genuine.
-        if self._keys.has_seen(header):
-            count = count_consecutive(batch, offset, fragment, HEADER_BYTES)
-            self._replayed += count
-            return count
         count = count_consecutive(batch, offset, fragment, HEADER_BYTES)
         bodies = [packet[_PREFIX_BYTES:] for packet in batch[offset : offset + count]]
         opened = None
@@ -299,7 +301,7 @@ class FrameOpener:
             # A frame that was since completed from duplicate fragments is not lost.
             if now - partial.created_at >= LOSS_AGE_NS:
                 self._lost += 1
-            elif not (self._keys.knows(partial.tag.key) and self._keys.has_seen(partial.tag)):
+            elif not self._keys.has_seen(partial.tag.key, partial.tag.counter):
                 self._count_corrupted()
         if whole is None:
             return None
@@ -312,6 +314,13 @@ class FrameOpener:
     def _count_corrupted(self) -> None:
         self._corrupted += 1
         self._corrupted_unreported += 1
+
+
+def _count_same_header(batch: Sequence[Buffer], offset: int) -> int:
+    header, end = batch[offset][:HEADER_BYTES], offset + 1
+    while end < len(batch) and batch[end][:HEADER_BYTES] == header:
+        end += 1
+    return end - offset
 
 
 def _sizes(fragment: Fragment) -> Sizes:

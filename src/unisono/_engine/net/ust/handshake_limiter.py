@@ -22,6 +22,7 @@ COOKIES_PER_PATH: Final = 64
 """Cookies sent per second, per peer and link; limited because source addresses can be spoofed."""
 REPEATED_MAX: Final = 1_024
 """HELLOs remembered per second, so that a replay is dropped without computing a MAC."""
+_MAC1: Final = slice(-2 * MAC_BYTES, -MAC_BYTES)
 
 
 class HandshakeRejected(WireError):
@@ -59,7 +60,7 @@ class HandshakeLimiter:
         if keys is None:
             raise HandshakeRejected(self._unknown_key_reason(kid, header), kid.hex())
         if header.type is not PacketType.COOKIE:
-            body, mac = packet[: -2 * MAC_BYTES], bytes(packet[-2 * MAC_BYTES : -MAC_BYTES])
+            body, mac = packet[: -2 * MAC_BYTES], bytes(packet[_MAC1])
             if not is_first_mac(keys, body, mac):
                 raise HandshakeRejected(Reason.CORRUPT_OR_FORGED, "")
         return keys
@@ -79,13 +80,13 @@ class HandshakeLimiter:
         self._count += 1
         return self._count > HELLOS_PER_PATH * self._path_count
 
-    def is_repeated(self, hello: Hello, now: Nanos) -> bool:
+    def is_repeated(self, packet: Buffer, now: Nanos) -> bool:
         """Return True if this HELLO was already seen in this second; real peers never reuse one."""
         if now - self._second >= SECOND:
             self._second = now
             self._count = self._cookies = 0
             self._answered.clear()
-        return hello.mac1 in self._answered
+        return bytes(packet[_MAC1]) in self._answered
 
     def may_send_cookie(self, hello: Hello) -> bool:
         """Record `hello`, and return True if this second's cookie budget allows a reply."""

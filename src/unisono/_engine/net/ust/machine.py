@@ -150,10 +150,10 @@ class SecureTransport:
         if not self._is_started:
             return
         origin = Origin(source, node, link)
-        if isinstance(batch, DatagramBatch):
-            if self._try_whole_frame(batch, origin, now):
-                return
-            batch = batch.cut()
+        if isinstance(batch, DatagramBatch) and self._try_whole_frame(batch, origin, now):
+            return
+        batch = self._packet_input.screen(batch, origin, now)
+        self._collect_input_effects()
         count = len(batch)
         offset = 0
         while offset < count:

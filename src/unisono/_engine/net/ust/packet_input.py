@@ -4,7 +4,7 @@ The address, sender, MAC and cookie are checked before any key agreement is comp
 packet is counted by reason, and key mismatches are logged.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from unisono._base.errors import WireError
@@ -21,8 +21,14 @@ from unisono._engine.net.ust.events import UnlistedHello
 from unisono._engine.net.ust.handshake_limiter import HandshakeLimiter, HandshakeRejected
 from unisono._engine.net.ust.key_epochs import KeyEpochs
 from unisono._engine.net.ust.session import Forged, Replayed
-from unisono._engine.net.ust.wire.handshake import decode_answer, decode_cookie, decode_hello
+from unisono._engine.net.ust.wire.handshake import (
+    HELLO_BYTES,
+    decode_answer,
+    decode_cookie,
+    decode_hello,
+)
 from unisono._engine.net.ust.wire.header import (
+    HEADER_BYTES,
     MAGIC,
     VERSION,
     Header,
@@ -84,12 +90,31 @@ class PacketInput:
         """Return a summary of the packets rejected in the last minute."""
         return self._rejected.status(now)
 
+    def screen(self, batch: Iterable[Buffer], origin: Origin, now: Nanos) -> list[Buffer]:
+        """Count and drop the packets of one read that are not worth decoding, and return the rest.
+
+        Discarding early keeps a flood from taking all CPU time (Mogul and Ramakrishnan,
+        "Eliminating Receive Livelock", 1997). Each packet is judged by itself, because the kernel
+        may coalesce a genuine packet with forgeries that have the same source address.
+        """
+        plausible: list[Buffer] = []
+        foreign: list[Buffer] = []
+        for packet in batch:
+            size = len(packet)
+            if size < 1 or packet[0] != MAGIC or (size > 1 and packet[1] >> 4 != VERSION):
+                foreign.append(packet)
+            elif size < HEADER_BYTES:
+                self.counters["malformed"] += 1
+            elif size == HELLO_BYTES and self._limiter.is_repeated(packet, now):
+                self.counters["hellos_repeated"] += 1
+            else:
+                plausible.append(packet)
+        if foreign:
+            self._on_foreign_packets(foreign, origin, now)
+        return plausible
+
     def receive(self, packet: Buffer, origin: Origin, now: Nanos) -> Channel | None:
-        """Process one packet, and return the channel that now has effects, if any. Never raises."""
-        if len(packet) < 1 or packet[0] != MAGIC or (len(packet) > 1 and packet[1] >> 4 != VERSION):
-            self.counters["not_ust"] += 1
-            self._on_foreign_packet(packet, origin, now)
-            return None
+        """Process a screened packet, and return any channel that now has effects. Never raises."""
         try:
             header = decode_header(packet)
             channel = self._channel_for(header, origin, now)
@@ -114,23 +139,31 @@ class PacketInput:
         channel.collect_effects(origin.link, now)
         return channel
 
-    def log_rejection(self, reason: Reason, origin: Origin, now: Nanos, theirs: str = "") -> None:
-        """Record a packet with a wrong or missing key, and log it unless rate-limited."""
+    def log_rejection(
+        self, reason: Reason, origin: Origin, now: Nanos, theirs: str = "", count: int = 1
+    ) -> None:
+        """Record packets with a wrong or missing key, and log them unless rate-limited."""
         ours = self._context.keyring.active.fingerprint if theirs else ""
         source, node, link = origin
-        line = self._rejected.note(source, link, node, reason, now, theirs=theirs, ours=ours)
+        line = self._rejected.note(
+            source, link, node, reason, now, theirs=theirs, ours=ours, count=count
+        )
         if line is not None:
             self.effects.append(Log(LogEvent.INVALID_DIGEST, node or 0, link, line))
 
-    def _on_foreign_packet(self, packet: Buffer, origin: Origin, now: Nanos) -> None:
-        if is_unversioned(packet, origin.node):
-            self._log_incompatible(UNVERSIONED_BUILD, origin, now)
+    def _on_foreign_packets(self, packets: list[Buffer], origin: Origin, now: Nanos) -> None:
+        """Record packets of another protocol. They share a source, so the first explains all."""
+        self.counters["not_ust"] += len(packets)
+        if is_unversioned(packets[0], origin.node):
+            self._log_incompatible(UNVERSIONED_BUILD, origin, now, len(packets))
         else:
-            self.log_rejection(classify(packet), origin, now)
+            self.log_rejection(classify(packets[0]), origin, now, count=len(packets))
 
-    def _log_incompatible(self, theirs: Announcement, origin: Origin, now: Nanos) -> None:
+    def _log_incompatible(
+        self, theirs: Announcement, origin: Origin, now: Nanos, count: int = 1
+    ) -> None:
         ours = self._context.announcement
-        self.effects += self._rejected.note_incompatible(*origin, ours, theirs, now)
+        self.effects += self._rejected.note_incompatible(*origin, ours, theirs, now, count)
 
     def _channel_for(self, header: Header, origin: Origin, now: Nanos) -> Channel | None:
         """Return the sender's channel, or None if it is unknown or does not match the address."""
@@ -204,7 +237,7 @@ class PacketInput:
     ) -> bool:
         hello = decode_hello(packet)
         limiter = self._limiter
-        if limiter.is_repeated(hello, now):
+        if limiter.is_repeated(packet, now):  # of one earlier in the same read
             self.counters["hellos_repeated"] += 1
             return False
         keys = limiter.authenticate(header, packet)

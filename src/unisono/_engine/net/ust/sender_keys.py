@@ -237,9 +237,10 @@ class PeerKeys:
             self._retire_older(header.key, now)
         return True
 
-    def has_seen(self, header: Header) -> bool:
-        """Return True if a frame with this header would be rejected as a replay."""
-        return self._generations[header.key].window.has_seen(header.counter)
+    def has_seen(self, generation: int, counter: int) -> bool:
+        """Return True if the generation is known and the counter would be rejected as a replay."""
+        known = self._generations.get(generation)
+        return known is not None and known.window.has_seen(counter)
 
     def _retire_older(self, generation: int, now: Nanos) -> None:
         """Schedule the expiry of all keys that were received before `generation`."""
