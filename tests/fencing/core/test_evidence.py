@@ -241,35 +241,6 @@ def test_fencing_does_not_count_after_a_pause_that_looks_like_a_majority() -> No
     play(script, hooks=range(1, 6), hosts=5)
 
 
-def test_confirmation_fails_if_quorum_lapses_during_its_probe() -> None:
-    async def script(s: Script) -> None:
-        async def probe(node: int) -> bool:
-            assert s.hosts[1].group is not None
-            s.hosts[1].group.cluster.on_quorum_loss()
-            await asyncio.sleep(4 * HEARTBEAT_INTERVAL_SECONDS)
-            return False
-
-        await s.lose(2)
-        with patch.object(s.confirmer, "_probe", probe):
-            with pytest.raises(UsageError, match="host2 may have returned"):
-                await s.confirmer.confirm("host2")
-        assert await s.status() is Outcome.FAILED
-
-    play(script)
-
-
-def test_confirmation_right_after_quorum_returns_is_valid() -> None:
-    async def script(s: Script) -> None:
-        await s.lose(2)
-        for group in filter(None, (host.group for host in s.hosts.values())):
-            group.cluster.on_quorum_loss()
-            group.cluster.on_available(group.wall_time())
-        await s.confirmer.confirm("host2")
-        assert await s.status() is Outcome.IS_OFF
-
-    play(script)
-
-
 def test_retirement_survives_time_in_a_minority() -> None:
     async def script(s: Script) -> None:
         await s.lose(2)

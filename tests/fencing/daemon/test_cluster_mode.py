@@ -230,10 +230,12 @@ class Group:
     """A fake `HostGroup` that applies operations immediately. `wall` is its clock in seconds."""
 
     unavailable_reason = ""
+    is_available = True
 
     def __init__(self) -> None:
         self.cluster = Cluster(1, Nanos(0))
         self.cluster.node = 1
+        self.cluster.start_view([1], is_participant=True)
         self.wall = 0
         self.last_logged: list[str] = []
 
@@ -254,6 +256,9 @@ class Group:
     async def commit(self, *operations: Operation) -> None:
         for operation in operations:
             self.deliver(1, operation)
+
+    async def next_message(self, seconds: float) -> None:
+        self.deliver(1, Heartbeat(0, []))
 
     def log(self, text: str) -> None:
         self.last_logged.append(text)
@@ -300,6 +305,7 @@ async def test_old_fencing_is_ignored_after_clock_is_set_back(
     assert ignored.startswith("ignoring the last fencing of host2 in manager")
     manager.fenced = 501
     while not group.cluster.records.hosts[2].is_confirmed:
+        assert not checking.done(), checking.exception()
         await asyncio.sleep(0)
     checking.cancel()
     await asyncio.wait([checking])

@@ -43,6 +43,8 @@ from unisono._fencing.limits import FENCING_PENDING_QUERIES_MAX
 
 COMMAND_AGE_NS_MAX: Final = 5 * SECOND
 """Maximum time between a status query and the power command based on it."""
+BARRIER_HEARTBEATS: Final = 2
+"""A daemon has at most one heartbeat in flight, so the second to commit after an event is newer."""
 
 
 class QueryJob(NamedTuple):
@@ -100,6 +102,7 @@ class Cluster:
         self.witness = Witness()
         self.configured: frozenset[int] = frozenset()
         """The nodes in the ring's node list."""
+        self.may_have_quorum_device = False
         self.ignored: frozenset[int] = frozenset()
         """Nodes that run no VMs, according to the configuration."""
         self.members: frozenset[int] = frozenset()
@@ -114,6 +117,8 @@ class Cluster:
         """Whether quorum was lost, so that earlier fencings must be discarded when it returns."""
         self._heartbeat_counts: Counter[int] = Counter()
         """The number of heartbeats from each daemon since fencings were last discarded."""
+        self._heartbeats_since_join = 0
+        """The number of this daemon's heartbeats since a view last added a participant."""
         self._queries: dict[tuple[int, int], Nanos] = {}
         """Arrival times of the queries that may still be followed by a command."""
         self._is_participant = False
@@ -152,9 +157,12 @@ class Cluster:
         if self._failed or any(not (host.is_present or host.has_stopped) for host in hosts):
             self.witness.on_partition(stayed)
         is_merge = bool(previous) and self.ring_nodes != stayed
-        if is_merge and (self._lacked_quorum or not self.witness.is_majority(stayed)):
+        # Quorum also lapses while a ring is slow to form. That hides nothing if the ring only
+        # shrinks, unless a quorum device was voting for a node that had left earlier.
+        had_rival = self.may_have_quorum_device and bool(previous and self.configured - previous)
+        was_minority = is_merge and not self.witness.is_majority(stayed)
+        if was_minority or (self._lacked_quorum and (is_merge or had_rival)):
             self._discard_fencings(wall)
-        # Quorum also lapses while a ring is slow to form, which hides nothing if it only shrinks.
         self._lacked_quorum = False
         self._failed = frozenset()
         if previous:  # the first ring that we see does not show which nodes are new
@@ -183,9 +191,20 @@ class Cluster:
 
         A message in flight when quorum is lost commits when it returns, and the ring number does
         not reveal that if a quorum device has only moved its vote. A daemon's messages commit in
-        order, however, and it has at most one heartbeat in flight, so the second one is a barrier.
+        order, however, so its heartbeats serve as a barrier.
         """
-        return not self._lacked_quorum and self._heartbeat_counts[node] >= 2
+        return not self._lacked_quorum and self._heartbeat_counts[node] >= BARRIER_HEARTBEATS
+
+    @property
+    def can_confirm(self) -> bool:
+        """Whether this daemon and any that have just joined would accept its confirmation."""
+        is_known_to_all = self._heartbeats_since_join >= BARRIER_HEARTBEATS
+        return is_known_to_all and self.accepts_evidence_from(self.node)
+
+    def has_accepted(self, confirmation: HostFenced) -> bool:
+        """Return True if a confirmation that has just been committed was not too late to count."""
+        node = confirmation.node
+        return node in self._expiry and self.records.hosts[node].lost_at == confirmation.lost_at
 
     def on_gap(self, wall: Nanos) -> None:
         """Record that the connection to the cluster was lost and events may have been missed."""
@@ -212,7 +231,9 @@ class Cluster:
         self, participants: Iterable[int], lagging: Iterable[int] = (), *, is_participant: bool
     ) -> None:
         """Apply a view record, given the nodes of its participants and of the lagging daemons."""
-        self._participants = frozenset(participants)
+        previous, self._participants = self._participants, frozenset(participants)
+        if self._participants - previous:
+            self._heartbeats_since_join = 0
         self.records.start_view(sorted({*self._participants, *lagging}))
         self._is_participant = is_participant
         if not is_participant:
@@ -274,6 +295,7 @@ class Cluster:
                 self.witness.add([node])
             case Heartbeat(ring, witnessed):
                 self._heartbeat_counts[node] += 1
+                self._heartbeats_since_join += node == self.node
                 if ring == self.ring and node in self.members:
                     others = witnessed if self.accepts_evidence_from(node) else []
                     self.witness.add(self.records.hosts.keys() & {node, *others})

@@ -18,7 +18,7 @@ from unisono._base.ids import SECOND
 from unisono._fencing.core.heartbeats import is_after_heartbeat
 from unisono._fencing.core.operations import ConfirmationEnded, HostFenced, HostRetired
 from unisono._fencing.core.records import HostRecord
-from unisono._fencing.daemon.host_group import HostGroup
+from unisono._fencing.daemon.host_group import SYNCHRONIZING, HostGroup
 
 CHECK_SECONDS: Final = 2.0
 """Interval between polls of the history sources."""
@@ -138,26 +138,32 @@ class Confirmer:
         """Prepare a confirmation, which the caller must commit immediately.
 
         Raises:
-            UsageError: If the host cannot be probed, or may have returned in the meantime.
+            UsageError: If the group is not ready, or the host cannot be probed or may be back.
         """
         group, cluster = self._group, self._group.cluster
         loop = asyncio.get_running_loop()
         ends_at = loop.time() + seconds
         loss = host.node, host.incarnation, host.lost_at  # the record may change while we wait
         last_alive = cluster.heartbeats.get(host.node)
-        while group.is_available and not cluster.accepts_evidence_from(cluster.node):
-            await group.next_message(CHECK_SECONDS)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CONFIRM_SECONDS_MAX):
+                while group.is_available and not cluster.can_confirm:
+                    await group.next_message(CHECK_SECONDS)
         is_reachable = await self._is_reachable(host.node)
-        is_current = cluster.accepts_evidence_from(cluster.node)
-        if not is_current or cluster.heartbeats.get(host.node) != last_alive:
+        if not cluster.can_confirm:
+            reason = group.unavailable_reason or SYNCHRONIZING
+            raise UsageError(f"cannot confirm on this host at the moment: {reason}")
+        if cluster.heartbeats.get(host.node) != last_alive:
             raise UsageError(f"{host.name} may have returned meanwhile: check it and try again")
         return HostFenced(*loss, max(0, round((ends_at - loop.time()) * 1000)), is_reachable)
 
     async def _commit(self, name: str, operation: HostFenced | HostRetired) -> HostRecord:
         async with asyncio.timeout(CONFIRM_SECONDS_MAX):
             await self._group.commit(operation)
-        host = self._group.cluster.records.hosts[operation.node]
-        if host.lost_at != operation.lost_at:
+        cluster = self._group.cluster
+        host = cluster.records.hosts[operation.node]
+        is_late = isinstance(operation, HostFenced) and not cluster.has_accepted(operation)
+        if is_late or host.lost_at != operation.lost_at:
             raise UsageError(f"the state of {name} changed meanwhile: check it and try again")
         return host
 
@@ -223,7 +229,8 @@ class Confirmer:
             cluster.heartbeats.record_past_fencing(host.node, fenced + 1)
             return False
         await self._group.commit(confirmation)
-        self._group.log(f"{source.name} confirms that {host.name} was fenced")
+        if cluster.has_accepted(confirmation):
+            self._group.log(f"{source.name} confirms that {host.name} was fenced")
         return True
 
     async def _invalidate_old_fencings(self, source: Source) -> None:

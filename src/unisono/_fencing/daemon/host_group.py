@@ -38,7 +38,7 @@ from unisono._fencing.core.settings import ClusterSettings
 from unisono._fencing.core.versions import HostVersion, UnsupportedLevel
 from unisono._fencing.daemon.local_backend import LocalBackend
 from unisono._fencing.daemon.local_host import LocalHost, Report
-from unisono._fencing.daemon.node_list import read_node_ids
+from unisono._fencing.daemon.node_list import read_voters
 from unisono._fencing.daemon.version_exchange import exchange_versions
 from unisono._fencing.wire.protocol import OFF, ON, REBOOT
 from unisono.replicated._aio.driver import ReplicaDriver
@@ -326,7 +326,8 @@ class HostGroup:
                 self._replica = self._tasks = self._quorum = None
 
     async def _read_node_list(self, node: unisono.Node, instance: Any) -> None:
-        self.cluster.configured = await read_node_ids(node, instance)
+        configuration = await read_voters(node, instance)
+        self.cluster.configured, self.cluster.may_have_quorum_device = configuration
         self.cluster.roster.expect(self.cluster.expected_nodes)
         self._check_provider(self._has_provider)
 

@@ -14,11 +14,18 @@ from unisono._client.service import Service, ServiceError
 _Result = TypeVar("_Result")
 
 
-async def read_node_ids(node: unisono.Node, instance: Any) -> frozenset[int]:
-    """Return the IDs in the node list; raise ClusterError if the daemon does not respond."""
+async def read_voters(node: unisono.Node, instance: Any) -> tuple[frozenset[int], bool]:
+    """Return the IDs in the node list, and whether there may be a quorum device.
+
+    Assuming a device costs nothing with Corosync, which keeps its quorum while a ring is forming.
+
+    Raises:
+        ClusterError: If the daemon does not respond.
+    """
     if node.protocol == "qb":
-        return frozenset(await _in_thread(read_node_addresses, instance))
-    return frozenset((await node.status())["nodes"])
+        return frozenset(await _in_thread(read_node_addresses, instance)), True
+    status = await node.status()
+    return frozenset(status["nodes"]), "quorum_device" in status
 
 
 async def read_addresses(node_id: int, instance: str | None) -> list[str]:

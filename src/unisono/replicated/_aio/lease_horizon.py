@@ -51,7 +51,7 @@ class LeaseHorizon:
         """Read the file. Create this before the member accepts clients, and `close` it later.
 
         Raises:
-            ConfigError: If the file is truncated, or cannot be read at the moment.
+            ConfigError: If the file holds a partial record, or cannot be read at the moment.
         """
         self._session = session
         self._table = session.catalog.locks
