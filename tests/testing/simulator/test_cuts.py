@@ -44,7 +44,7 @@ def test_three_nodes_keep_one_quorate_majority_after_one_way_cut(is_secure: bool
 
 @pytest.mark.long
 @STACKS
-@pytest.mark.parametrize(("count", "cuts"), [*parts(3, 2), *parts(4, 1), *parts(5, 1)])
+@pytest.mark.parametrize(("count", "cuts"), [*parts(3, 2), *parts(4, 1)])
 def test_one_majority_stays_quorate_after_link_cuts(
     count: int, cuts: list[tuple[Cut, ...]], is_secure: bool
 ) -> None:

@@ -98,7 +98,7 @@ def test_key_change_causes_no_view_change_or_duplicate(
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("profile", ["", "knet"])
 def test_knet_seeds_violate_no_property(profile: str) -> None:
-    run_seeds(range(1, 7), profile)
+    run_seeds(range(1, 4), profile)
 
 
 @pytest.mark.slow

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.cases import one_in
 from unisono._engine.net.ust.machine import SecureTransport
 from unisono.testing._simulator import run
 from unisono.testing._simulator.main import main
@@ -115,12 +116,12 @@ def test_small_cluster_violates_no_property_on_each_stack(stack: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("first", range(1, 101, 5))
+@pytest.mark.parametrize("first", one_in(2, range(1, 101, 5), pytest.mark.slow))
 def test_first_hundred_seeds_violate_no_property(first: int) -> None:
     run_seeds(seed for seed in range(first, first + 5) if not has_many_paths(seed))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_first_hundred_seeds_with_many_links_violate_no_property() -> None:
     others = list(filter(has_many_paths, range(1, 101)))
