@@ -766,15 +766,18 @@ def test_lck_3_orphan_lock_stays_until_purged(one: Node, two: Node, world: World
 
 
 def test_lck_4_5_6_relocking_deadlock_and_ordering(one: Node, two: Node, world: World) -> None:
-    (_, mine), (there, same) = open_resource(one), open_resource(two)
+    (here, mine), (there, same) = open_resource(one), open_resource(two)
     lock = sa.saLckResourceLock(mine, EXCLUSIVE)[1]
     assert sa.saLckResourceLock(mine, EXCLUSIVE)[2] == LockStatus.DUPLICATE_EXCLUSIVE
     assert sa.saLckResourceLock(mine, SHARED)[2] == LockStatus.DEADLOCK
     _, second = sa.saLckResourceOpen(there, world.name("s"), 1, LONG)
     assert sa.saLckResourceLock(second, EXCLUSIVE)[2] == LockStatus.GRANTED
     assert sa.saLckResourceLockAsync(same, 7, 0, EXCLUSIVE)[0] == Error.OK
-    _, other = sa.saLckResourceOpen(one.opened[0][1], world.name("s"), 0, LONG)
-    assert sa.saLckResourceLock(other, EXCLUSIVE, 0, 0, LONG)[2] == LockStatus.DEADLOCK
+    # The request that closes the cycle is the one refused, so node 2's must be queued first.
+    assert one.wait("Lck", here) == [(WAITER, 0, lock, EXCLUSIVE, EXCLUSIVE)]
+    _, other = sa.saLckResourceOpen(here, world.name("s"), 0, LONG)
+    refused = sa.saLckResourceLock(other, EXCLUSIVE, 0, 0, LONG)
+    assert refused == (Error.OK, None, LockStatus.DEADLOCK)
     _, third = open_resource(one)
     assert sa.saLckResourceUnlock(lock, LONG) == Error.OK
     assert two.wait("Lck", there) == [(GRANT, 7, LockStatus.GRANTED, Error.OK)]
