@@ -156,6 +156,41 @@ def test_primary_counts_only_reports_for_its_own_view(view_id: bytes, is_started
     assert bool(replica.sent(StartView)) == is_started
 
 
+def time_out(replica: Harness) -> StartViewChange:
+    """Let a view change time out while the group delivers nothing, and return the only probe."""
+    for _ in range(2 * Tuning().eviction_ticks):
+        replica.core.tick()
+    (probe,) = replica.sent(StartViewChange)
+    return probe
+
+
+@pytest.mark.parametrize("has_reported", [False, True])
+def test_missing_majority_is_announced_only_after_two_probes(has_reported: bool) -> None:
+    replica = Harness(is_durable=not has_reported)
+    replica.deliver(StartViewChange(VIEW, 5))
+    replica.deliver(report("b", voters("abc"), view_id=VIEW))
+    replica.deliver(time_out(replica), "a")
+    (probe,) = replica.sent(StartViewChange)
+    replica.deliver(probe, "b")
+    replica.deliver(replace(probe, view_id=b"earlier"), "a")
+    replica.core.tick()
+    assert not replica.core.events
+    replica.deliver(probe, "a")
+    assert replica.core.blocked is not None
+    assert not replica.sent(StartViewChange)
+
+
+def test_primary_with_a_hung_disk_starts_the_view_without_itself() -> None:
+    replica = Harness()
+    replica.deliver(StartViewChange(VIEW, 5), "a")
+    for name in "bc":
+        replica.deliver(report(name, voters("abc"), view_id=VIEW), name)
+    replica.deliver(time_out(replica), "a")
+    replica.deliver(replica.sent(StartViewChange)[0], "a")
+    (start,) = replica.sent(StartView)
+    assert start.record.lagging == (process("a"),)
+
+
 def test_promise_ends_the_current_view() -> None:
     replica = Harness(is_durable=False, is_safe=True).establish()
     replica.deliver(StartViewChange(b"view 6", 6))

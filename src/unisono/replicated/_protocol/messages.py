@@ -21,6 +21,8 @@ ID_BYTES: Final = 8
 """The size of client, view and transfer IDs."""
 MEMBER_ID_BYTES: Final = 16
 """The size of member and cluster IDs."""
+PROBE_VIEW: Final = 0
+"""A view number that no replica accepts. Proposing it tests whether the group delivers messages."""
 _TAGS_PER_VERSION: Final = 16
 _TAG: Final = _TAGS_PER_VERSION * PROTOCOL_VERSION
 

@@ -7,7 +7,7 @@ timing, and it depends on the group only for the meaning of safe delivery.
 
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator
-from typing import NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import StorageError, WireError
 from unisono._base.levels import Levels, describe_mismatch
@@ -21,6 +21,7 @@ from unisono.replicated._protocol.log import ViewRecord, make_entry
 from unisono.replicated._protocol.messages import (
     ID_BYTES,
     MEMBER_ID_BYTES,
+    PROBE_VIEW,
     PROTOCOL_VERSION,
     DoViewChange,
     GetState,
@@ -42,6 +43,10 @@ from unisono.replicated._protocol.settings import ReplicaSettings
 from unisono.replicated._protocol.storage import Transaction
 from unisono.replicated._protocol.transfer import Donations, Fetch, Trailer
 from unisono.replicated._protocol.view_change import ViewChange
+
+_PROBES: Final = 2
+"""A node can deliver its own message before the token moves on, so only the second probe shows that
+the other nodes have had a chance to send."""
 
 
 class Established(NamedTuple):
@@ -167,6 +172,8 @@ class ReplicaCore:
             return
         if type(message) is Request:
             self._on_request(message, sender, is_safe=is_safe)
+        elif type(message) is StartViewChange and message.number == PROBE_VIEW:
+            self._on_probe(message, sender)
         elif sender in self._members:
             self._unresponsive.discard(sender)
             self._dispatch(message, sender)
@@ -560,12 +567,33 @@ class ReplicaCore:
 
     def _tick_view_change(self, view_change: ViewChange) -> None:
         silent = view_change.members - view_change.reports.keys()
-        if self._stalled_ticks >= self._tuning.eviction_ticks and view_change.reports:
-            self._unresponsive |= silent
-            self._try_to_start_view()
+        if view_change.has_timed_out:
+            self._stop_waiting_for_reports(view_change)
+        elif silent and self._stalled_ticks >= self._tuning.eviction_ticks:
+            view_change.has_timed_out = True
+            self._outbox.append(StartViewChange(view_change.id, PROBE_VIEW))
         # With every report in and no quorum, only a change of membership can help.
         if silent or self.blocked is None:
             self._retry_if_stalled()
+
+    def _on_probe(self, probe: StartViewChange, sender: ProcessId) -> None:
+        view_change = self._view_change
+        if view_change is None or (probe.view_id, sender) != (view_change.id, self._me):
+            return
+        view_change.delivered_probes += 1
+        if view_change.delivered_probes < _PROBES:
+            self._outbox.append(probe)
+        self._stop_waiting_for_reports(view_change)
+
+    def _stop_waiting_for_reports(self, view_change: ViewChange) -> None:
+        """Continue without the missing reports, once the probes have been delivered.
+
+        A timeout alone is no evidence against a peer, because a ring that has lost its token delays
+        every member's report. Compare local health awareness in Dadgar et al., "Lifeguard".
+        """
+        if view_change.delivered_probes >= _PROBES and view_change.reports:
+            self._unresponsive |= view_change.members - view_change.reports.keys()
+            self._try_to_start_view()
 
     @property
     def _retry_ticks(self) -> int:

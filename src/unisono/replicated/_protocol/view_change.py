@@ -52,6 +52,9 @@ class ViewChange:
     reports: dict[ProcessId, DoViewChange] = field(default_factory=dict)
     has_reported: bool = False
     has_decided: bool = False
+    has_timed_out: bool = False
+    delivered_probes: int = 0
+    """How many of this replica's probes the group has delivered since the timeout."""
 
     def decide(
         self, proposal: Proposal, join_entries_max: int, *, is_mergeable: bool
