@@ -19,6 +19,7 @@ from tests.replicated.protocol.builders import (
 from unisono._base.errors import StorageError
 from unisono.replicated._protocol.log import ORIGIN, Participant, Position
 from unisono.replicated._protocol.messages import (
+    PROBE,
     DoViewChange,
     GetState,
     Message,
@@ -58,6 +59,18 @@ class Harness:
     def sent(self, kind: type[M]) -> list[M]:
         messages = map(decode_message, self.core.take_messages())
         return [message for message in messages if isinstance(message, kind)]
+
+    def wait(self, ticks: int, *, is_stalled: bool = False) -> list[Message]:
+        """Let time pass, and return what was sent other than probes."""
+        sent: list[Message] = []
+        for _ in range(ticks):
+            self.core.tick()
+            for message in map(decode_message, self.core.take_messages()):
+                if message != PROBE:
+                    sent.append(message)
+                elif not is_stalled:
+                    self.deliver(message, "a")
+        return sent
 
     def start_message(self, position: Position = ORIGIN) -> StartView:
         settings = self.core.settings
@@ -156,39 +169,74 @@ def test_primary_counts_only_reports_for_its_own_view(view_id: bytes, is_started
     assert bool(replica.sent(StartView)) == is_started
 
 
-def time_out(replica: Harness) -> StartViewChange:
-    """Let a view change time out while the group delivers nothing, and return the only probe."""
-    for _ in range(2 * Tuning().eviction_ticks):
-        replica.core.tick()
-    (probe,) = replica.sent(StartViewChange)
-    return probe
+def collect_reports(names: str, voter_names: str = "abc") -> Harness:
+    """Return a primary whose disk hangs, and which has the reports of `names`."""
+    replica = Harness()
+    replica.deliver(StartViewChange(VIEW, 5), "a")
+    for name in names:
+        replica.deliver(report(name, voters(voter_names), view_id=VIEW), name)
+    return replica
 
 
-@pytest.mark.parametrize("has_reported", [False, True])
-def test_missing_majority_is_announced_only_after_two_probes(has_reported: bool) -> None:
-    replica = Harness(is_durable=not has_reported)
-    replica.deliver(StartViewChange(VIEW, 5))
-    replica.deliver(report("b", voters("abc"), view_id=VIEW))
-    replica.deliver(time_out(replica), "a")
-    (probe,) = replica.sent(StartViewChange)
-    replica.deliver(probe, "b")
-    replica.deliver(replace(probe, view_id=b"earlier"), "a")
-    replica.core.tick()
+@pytest.mark.parametrize(
+    ("voter_names", "ticks"), [("abc", Tuning().quorum_ticks), ("abcdefg", Tuning().eviction_ticks)]
+)
+def test_outage_is_announced_later_if_the_silent_members_could_avert_it(
+    voter_names: str, ticks: int
+) -> None:
+    replica = collect_reports("b", voter_names)
+    replica.wait(ticks - 1)
     assert not replica.core.events
-    replica.deliver(probe, "a")
+    replica.wait(1)
     assert replica.core.blocked is not None
-    assert not replica.sent(StartViewChange)
+
+
+def test_retry_does_not_hide_an_outage() -> None:
+    replica = collect_reports("b")
+    replica.wait(Tuning().quorum_ticks)
+    replica.deliver(StartViewChange(VIEW, 6))
+    replica.deliver(report("b", voters("abc"), view_id=VIEW))
+    assert replica.core.blocked is not None
 
 
 def test_primary_with_a_hung_disk_starts_the_view_without_itself() -> None:
-    replica = Harness()
-    replica.deliver(StartViewChange(VIEW, 5), "a")
-    for name in "bc":
-        replica.deliver(report(name, voters("abc"), view_id=VIEW), name)
-    replica.deliver(time_out(replica), "a")
-    replica.deliver(replica.sent(StartViewChange)[0], "a")
-    (start,) = replica.sent(StartView)
+    (start,) = collect_reports("bc").wait(Tuning().eviction_ticks)
+    assert isinstance(start, StartView)
     assert start.record.lagging == (process("a"),)
+
+
+def await_acknowledgement() -> Harness:
+    """Return a replica with an entry that only b has not acknowledged."""
+    replica = Harness(is_durable=False).establish()
+    replica.deliver(Request(VIEW, 1, b"x"))
+    replica.acknowledge("ac")
+    replica.core.take_messages()
+    return replica
+
+
+@pytest.mark.parametrize("is_view_change", [False, True])
+def test_each_stall_of_the_ring_counts_as_one_tick(is_view_change: bool) -> None:
+    replica = collect_reports("bc") if is_view_change else await_acknowledgement()
+    for _ in range(Tuning().eviction_ticks - 2):
+        assert not replica.wait(10, is_stalled=True)
+        replica.deliver(PROBE, "c")
+        assert not replica.wait(10, is_stalled=True)
+        replica.deliver(PROBE, "a")
+    assert replica.wait(1)
+
+
+def test_lost_probe_leads_to_a_retry() -> None:
+    (retry,) = collect_reports("bc").wait(Tuning().retry_ticks, is_stalled=True)
+    assert isinstance(retry, StartViewChange)
+
+
+def test_evicted_peer_is_awaited_again_once_the_majority_needs_it() -> None:
+    replica = await_acknowledgement()
+    assert replica.wait(Tuning().eviction_ticks)
+    replica.core.on_members(process("a"), map(process, "ab"))
+    replica.deliver(replica.sent(StartViewChange)[0], "a")
+    replica.deliver(replica.sent(DoViewChange)[0], "a")
+    assert replica.core.blocked is None
 
 
 def test_promise_ends_the_current_view() -> None:

@@ -21,8 +21,6 @@ ID_BYTES: Final = 8
 """The size of client, view and transfer IDs."""
 MEMBER_ID_BYTES: Final = 16
 """The size of member and cluster IDs."""
-PROBE_VIEW: Final = 0
-"""A view number that no replica accepts. Proposing it tests whether the group delivers messages."""
 _TAGS_PER_VERSION: Final = 16
 _TAG: Final = _TAGS_PER_VERSION * PROTOCOL_VERSION
 
@@ -60,6 +58,10 @@ class StartViewChange(_Message, tag=_TAG + 2, frozen=True):
 
     view_id: bytes
     number: Number
+
+
+PROBE: Final = StartViewChange(b"", 0)
+"""A proposal that no replica accepts. Sending it tests whether the group delivers messages."""
 
 
 class DoViewChange(_Message, tag=_TAG + 3, frozen=True):

@@ -7,7 +7,7 @@ timing, and it depends on the group only for the meaning of safe delivery.
 
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from unisono._base.errors import StorageError, WireError
 from unisono._base.levels import Levels, describe_mismatch
@@ -21,7 +21,7 @@ from unisono.replicated._protocol.log import ViewRecord, make_entry
 from unisono.replicated._protocol.messages import (
     ID_BYTES,
     MEMBER_ID_BYTES,
-    PROBE_VIEW,
+    PROBE,
     PROTOCOL_VERSION,
     DoViewChange,
     GetState,
@@ -38,15 +38,12 @@ from unisono.replicated._protocol.messages import (
     find_foreign_version,
 )
 from unisono.replicated._protocol.negotiation import find_incompatible
+from unisono.replicated._protocol.peer_timer import PeerTimer
 from unisono.replicated._protocol.planning import Blocked, Proposal
 from unisono.replicated._protocol.settings import ReplicaSettings
 from unisono.replicated._protocol.storage import Transaction
 from unisono.replicated._protocol.transfer import Donations, Fetch, Trailer
 from unisono.replicated._protocol.view_change import ViewChange
-
-_PROBES: Final = 2
-"""A node can deliver its own message before the token moves on, so only the second probe shows that
-the other nodes have had a chance to send."""
 
 
 class Established(NamedTuple):
@@ -111,6 +108,7 @@ class ReplicaCore:
         """The acknowledgements in that view that arrived while its log was being fetched."""
         self._donations = Donations(self._tuning)
         self._catch_up = CatchUp(settings, self.state)
+        self._peer_timer = PeerTimer()
         self._stalled_ticks = 0
         self._retries = 0
         """The number of views proposed after a timeout since one was last established."""
@@ -147,7 +145,7 @@ class ReplicaCore:
 
     def _leave_view(self) -> None:
         self.view = self._view_change = self._start = self.blocked = None
-        self._stalled_ticks = 0
+        self._reset_timeouts()
         self.state.retained_bytes = max(self.state.retained_bytes, self._tuning.retained_bytes_max)
         if (fetch := self._catch_up.fetch) and fetch.until is not None:
             # Its uncommitted entries are valid only for the view that chose them.
@@ -172,8 +170,8 @@ class ReplicaCore:
             return
         if type(message) is Request:
             self._on_request(message, sender, is_safe=is_safe)
-        elif type(message) is StartViewChange and message.number == PROBE_VIEW:
-            self._on_probe(message, sender)
+        elif type(message) is StartViewChange and message.number == PROBE.number:
+            self._on_probe(sender)
         elif sender in self._members:
             self._unresponsive.discard(sender)
             self._dispatch(message, sender)
@@ -283,7 +281,7 @@ class ReplicaCore:
 
     def _commit(self, index: int) -> None:
         if index > self.state.commit:
-            self._stalled_ticks = 0
+            self._reset_timeouts()
             self.state.advance_commit(index)
             if not self.state.should_yield:
                 self.execute()
@@ -330,10 +328,13 @@ class ReplicaCore:
         self._highest_view = max(self._highest_view, message.number)
         if message.number <= self.state.view or self.is_suspended:
             return
+        was_blocked = self.blocked is not None
         self._leave_view()
         self.counters["view_changes"] += 1
         self.state.promise(message.number)
-        self._view_change = ViewChange(message.view_id, message.number, sender, self._members)
+        self._view_change = ViewChange(
+            message.view_id, message.number, sender, self._members, was_blocked=was_blocked
+        )
 
     def _report(self, view_id: bytes) -> DoViewChange:
         state, settings = self.state, self.settings
@@ -363,7 +364,7 @@ class ReplicaCore:
         view_change = self._view_change
         if view_change is None or view_change.has_decided or not view_change.reports:
             return
-        if view_change.members - view_change.reports.keys() - self._unresponsive:
+        if view_change.silent - self._unresponsive:
             return
         cluster = self._random_bytes(MEMBER_ID_BYTES)
         proposal = Proposal(cluster, self._wall_time_ns() // 1_000, self.reconfiguration)
@@ -371,7 +372,7 @@ class ReplicaCore:
             proposal, self._tuning.join_entries_max, is_mergeable=self.settings.is_mergeable
         )
         if isinstance(decision, Blocked):
-            if decision != self.blocked:
+            if decision != self.blocked and not self._may_reach_quorum(view_change, decision):
                 self.blocked = decision
                 self.events.append(decision)
             return
@@ -379,6 +380,15 @@ class ReplicaCore:
         view_change.has_decided, self.blocked, self._stalled_ticks = True, None, 0
         if view_change.primary == self._me:
             self._outbox.append(decision)
+
+    def _may_reach_quorum(self, view_change: ViewChange, blocked: Blocked) -> bool:
+        """Return True while late reports could still avert an outage, which costs clients locks."""
+        late = view_change.silent - self.mismatches.keys()
+        return (
+            not view_change.was_blocked
+            and len(late) >= max(blocked.missing, 1)
+            and self._peer_timer.ticks < self._tuning.quorum_ticks
+        )
 
     def _refuse_incompatible(self, view_change: ViewChange, level: int) -> None:
         """Stop if this replica lacks `level`, since it could garble the view record as primary."""
@@ -400,7 +410,7 @@ class ReplicaCore:
         self._unresponsive = {*self._members} - view_change.reports.keys()
         self._view_change, self._start, self.blocked = None, start, None
         self._early_acks = {}
-        self._stalled_ticks = 0
+        self._reset_timeouts()
         self._synchronize()
 
     # -- state transfer ----------------------------------------------------------------------------
@@ -430,7 +440,7 @@ class ReplicaCore:
 
     def _on_new_state(self, message: NewState, sender: ProcessId) -> None:
         if self.view is not None and not self.view.is_established:
-            self._stalled_ticks = 0  # a participant is fetching the view's log
+            self._reset_timeouts()  # a participant is fetching the view's log
         fetch = self._catch_up.fetch
         if fetch is None or (message.transfer, sender) != (fetch.id, fetch.donor):
             return
@@ -454,7 +464,7 @@ class ReplicaCore:
             self._on_fetched(fetch, trailer)
 
     def _on_fetched(self, fetch: Fetch, trailer: Trailer) -> None:
-        self._stalled_ticks = 0
+        self._reset_timeouts()
         self.state.execute()
         start = self._start
         if fetch.has_merged:
@@ -555,45 +565,40 @@ class ReplicaCore:
         if view.is_established:
             self._catch_up.join_delay = max(self._catch_up.join_delay - 1, 0)
         if not (self.client.pending or state.commit < state.log.head.index or state.is_damaged):
-            self._stalled_ticks = 0
-        elif self._stalled_ticks >= self._tuning.eviction_ticks:
-            needs_quorum = not self.settings.is_mergeable
-            late = view.find_evictable(state.log.head.index, needs_quorum=needs_quorum)
-            if late and self._me not in late:
+            self._reset_timeouts()
+            return
+        needs_quorum = not self.settings.is_mergeable
+        late = view.find_evictable(state.log.head.index, needs_quorum=needs_quorum)
+        if late and self._me not in late:
+            self._tick_peer_timer(self._tuning.eviction_ticks)
+            if self._peer_timer.ticks >= self._tuning.eviction_ticks:
                 self._unresponsive |= late
+                self._peer_timer.reset()
                 self.propose_view()
-            else:
-                self._retry_if_stalled()
+        self._retry_if_stalled()
 
     def _tick_view_change(self, view_change: ViewChange) -> None:
-        silent = view_change.members - view_change.reports.keys()
-        if view_change.has_timed_out:
-            self._stop_waiting_for_reports(view_change)
-        elif silent and self._stalled_ticks >= self._tuning.eviction_ticks:
-            view_change.has_timed_out = True
-            self._outbox.append(StartViewChange(view_change.id, PROBE_VIEW))
+        if view_change.silent and not view_change.has_decided:
+            self._tick_peer_timer(self._tuning.quorum_ticks)
+            if self._peer_timer.ticks >= self._tuning.eviction_ticks and view_change.reports:
+                self._unresponsive |= view_change.silent
+                self._try_to_start_view()
         # With every report in and no quorum, only a change of membership can help.
-        if silent or self.blocked is None:
+        if view_change.silent or self.blocked is None:
             self._retry_if_stalled()
 
-    def _on_probe(self, probe: StartViewChange, sender: ProcessId) -> None:
-        view_change = self._view_change
-        if view_change is None or (probe.view_id, sender) != (view_change.id, self._me):
-            return
-        view_change.delivered_probes += 1
-        if view_change.delivered_probes < _PROBES:
-            self._outbox.append(probe)
-        self._stop_waiting_for_reports(view_change)
+    def _tick_peer_timer(self, limit: int) -> None:
+        if self._peer_timer.tick(limit):
+            self._outbox.append(PROBE)
 
-    def _stop_waiting_for_reports(self, view_change: ViewChange) -> None:
-        """Continue without the missing reports, once the probes have been delivered.
+    def _on_probe(self, sender: ProcessId) -> None:
+        if sender == self._me:
+            self._peer_timer.on_probe()
+            self._stalled_ticks = 0  # on a slow ring, retries must not keep restarting the wait
 
-        A timeout alone is no evidence against a peer, because a ring that has lost its token delays
-        every member's report. Compare local health awareness in Dadgar et al., "Lifeguard".
-        """
-        if view_change.delivered_probes >= _PROBES and view_change.reports:
-            self._unresponsive |= view_change.members - view_change.reports.keys()
-            self._try_to_start_view()
+    def _reset_timeouts(self) -> None:
+        self._stalled_ticks = 0
+        self._peer_timer.reset()
 
     @property
     def _retry_ticks(self) -> int:

@@ -50,11 +50,15 @@ class ViewChange:
     members: frozenset[ProcessId]
     """The processes in the group."""
     reports: dict[ProcessId, DoViewChange] = field(default_factory=dict)
+    was_blocked: bool = False
+    """Whether the previous attempt with the same members ended without a quorum."""
     has_reported: bool = False
     has_decided: bool = False
-    has_timed_out: bool = False
-    delivered_probes: int = 0
-    """How many of this replica's probes the group has delivered since the timeout."""
+
+    @property
+    def silent(self) -> frozenset[ProcessId]:
+        """The members that have not reported."""
+        return self.members.difference(self.reports)
 
     def decide(
         self, proposal: Proposal, join_entries_max: int, *, is_mergeable: bool
@@ -66,7 +70,7 @@ class ViewChange:
             if report.is_mergeable != is_mergeable
         }
         reports = {key: self.reports[key] for key in sorted(self.reports.keys() - rejected.keys())}
-        is_complete = self.members <= self.reports.keys()
+        is_complete = not self.silent
         level = choose_level(reports, is_mergeable=is_mergeable)
         if is_mergeable:
             plan = _plan_merge(reports, level)
