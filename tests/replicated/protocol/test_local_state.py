@@ -97,6 +97,18 @@ def test_configuration_stays_in_force_until_its_successor_commits() -> None:
     assert len(state.configurations) == 1
 
 
+def test_stored_reservation_covers_only_the_next_promise() -> None:
+    state = local_state()
+    state.reserve_next_view()
+    state.take_transaction()
+    state.promise(state.view + 1)
+    is_stored = [state.is_promise_stored]
+    state.on_stored()
+    is_stored.append(state.is_promise_stored)
+    state.promise(state.view + 1)
+    assert [*is_stored, state.is_promise_stored] == [False, True, False]
+
+
 def test_promise_and_entries_count_only_once_stored() -> None:
     state = local_state(b"1")
     state.take_transaction()

@@ -57,6 +57,7 @@ class LocalState:
         """The ID of the cluster that the log belongs to, or empty if there is none yet."""
         self.level = NO_LEVEL
         """The format level that is needed to read the log."""
+        self._reserved_view = 0
         self._stored: Metadata | None = None
         self._writing: Metadata | None = None
 
@@ -161,6 +162,14 @@ class LocalState:
         self.view = view
         self.writes.is_dirty = True
 
+    def reserve_next_view(self) -> None:
+        """Store the next promise in advance, so that a slow disk does not delay the next report.
+
+        This is safe because a higher stored number only makes a restarted replica refuse more.
+        """
+        self._reserved_view = self.view + 1
+        self.writes.is_dirty = True
+
     def start_view(self, position: Position, record: ViewRecord) -> None:
         """Continue the log at `position`, which it must contain, with the record of a new view."""
         self.append(record.to_entry(position))
@@ -233,11 +242,15 @@ class LocalState:
     # -- durability --------------------------------------------------------------------------------
 
     @property
+    def _view_to_store(self) -> int:
+        return max(self.view, self._reserved_view)
+
+    @property
     def is_promise_stored(self) -> bool:
-        """Whether the latest promise would survive a restart."""
+        """Whether the latest promise or reservation would survive a restart."""
         if not self._settings.is_durable:
             return True
-        return self._stored is not None and self._stored.view == self.view
+        return self._stored is not None and self._stored.view == self._view_to_store
 
     @property
     def stored_index(self) -> int:
@@ -273,7 +286,7 @@ class LocalState:
             self.member,
             self.copy_of,
             self.cluster,
-            self.view,
+            self._view_to_store,
             self.normal_view,
             self.log.head,
             self.commit,

@@ -408,6 +408,8 @@ class ReplicaCore:
             if process == self._me:
                 raise StorageError(reason)
         self._unresponsive = {*self._members} - view_change.reports.keys()
+        if self._me in self._unresponsive:
+            self.state.reserve_next_view()
         self._view_change, self._start, self.blocked = None, start, None
         self._early_acks = {}
         self._reset_timeouts()
