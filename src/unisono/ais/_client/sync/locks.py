@@ -203,7 +203,8 @@ class Lock:
 
         Args:
             wait: If False, give up instead of waiting for another holder.
-            timeout: Maximum time to wait, in seconds. Defaults to the lock's own timeout.
+            timeout: Maximum time to wait for another holder, in seconds. Defaults to the lock's
+                own timeout. If the cluster does not respond, the session's timeout is added.
 
         Returns:
             True if the lock was acquired. False is returned only if `wait` is False.
@@ -223,7 +224,7 @@ class Lock:
             request = wire.Lock(
                 self._resource._open_handle, self._mode, flags, self._signal, nanoseconds(timeout)
             )
-            locked: wire.Locked = self._link.request(request, timeout)
+            locked: wire.Locked = self._link.request(request, timeout if wait else 0.0)
             if locked.status is LockStatus.NOT_QUEUED and not wait:
                 return False
             if locked.status is not LockStatus.GRANTED:
