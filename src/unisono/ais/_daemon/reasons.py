@@ -12,7 +12,8 @@ NO_STATE: Final = (
 )
 RING_LOST: Final = b"the local ring daemon was lost; the request was not executed"
 STALLED: Final = (
-    b"writes have stalled (the ring daemon or disks hang); the request was not executed"
+    b"writes have stalled (the ring daemon or disks hang, or this replica is lagging); "
+    b"the request was not executed"
 )
 NO_STORAGE: Final = b"this node cannot write to its state directory; the request was not executed"
 WRONG_STATE: Final = (

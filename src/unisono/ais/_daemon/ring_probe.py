@@ -20,7 +20,7 @@ class RingProbe:
         self._request_write = request_write
         self._on_stall = on_stall
         self._pending_checks: int | None = None
-        """The number of checks that the write in flight has outlasted, or None without one."""
+        """The number of checks that the pending write has outlasted, or None without one."""
         self._has_written = False
 
     @contextmanager
@@ -44,5 +44,6 @@ class RingProbe:
                 if self._pending_checks == CHECKS_PER_TIMEOUT + 1:
                     self._on_stall()
             elif not self._has_written:
+                self._pending_checks = 0  # a replica that is out of sync never starts the write
                 self._request_write()
             self._has_written = False
