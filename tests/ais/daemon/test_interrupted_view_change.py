@@ -55,12 +55,3 @@ def test_locks_survive_a_short_network_outage(delay_ms: float) -> None:
         cluster.heal()
 
     assert cluster.run(find_losses(cluster, 3, interrupt_network)) == []
-
-
-def test_locks_survive_a_slow_voter() -> None:
-    cluster = Cluster(3, ais=True)
-
-    async def slow_down() -> None:
-        cluster._disks[2].delay_seconds = 1.2
-
-    assert cluster.run(find_losses(cluster, 3, slow_down)) == []

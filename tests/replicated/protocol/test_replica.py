@@ -169,23 +169,18 @@ def test_primary_counts_only_reports_for_its_own_view(view_id: bytes, is_started
     assert bool(replica.sent(StartView)) == is_started
 
 
-def collect_reports(names: str, voter_names: str = "abc") -> Harness:
+def collect_reports(names: str) -> Harness:
     """Return a primary whose disk hangs, and which has the reports of `names`."""
     replica = Harness()
     replica.deliver(StartViewChange(VIEW, 5), "a")
     for name in names:
-        replica.deliver(report(name, voters(voter_names), view_id=VIEW), name)
+        replica.deliver(report(name, voters("abc"), view_id=VIEW), name)
     return replica
 
 
-@pytest.mark.parametrize(
-    ("voter_names", "ticks"), [("abc", Tuning().quorum_ticks), ("abcdefg", Tuning().eviction_ticks)]
-)
-def test_outage_is_announced_later_if_the_silent_members_could_avert_it(
-    voter_names: str, ticks: int
-) -> None:
-    replica = collect_reports("b", voter_names)
-    replica.wait(ticks - 1)
+def test_outage_is_announced_after_the_timeout() -> None:
+    replica = collect_reports("b")
+    replica.wait(Tuning().eviction_ticks - 1)
     assert not replica.core.events
     replica.wait(1)
     assert replica.core.blocked is not None
@@ -193,7 +188,7 @@ def test_outage_is_announced_later_if_the_silent_members_could_avert_it(
 
 def test_retry_does_not_hide_an_outage() -> None:
     replica = collect_reports("b")
-    replica.wait(Tuning().quorum_ticks)
+    replica.wait(Tuning().eviction_ticks)
     replica.deliver(StartViewChange(VIEW, 6))
     replica.deliver(report("b", voters("abc"), view_id=VIEW))
     assert replica.core.blocked is not None

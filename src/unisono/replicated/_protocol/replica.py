@@ -108,7 +108,7 @@ class ReplicaCore:
         """The acknowledgements in that view that arrived while its log was being fetched."""
         self._donations = Donations(self._tuning)
         self._catch_up = CatchUp(settings, self.state)
-        self._peer_timer = PeerTimer()
+        self._peer_timer = PeerTimer(self._tuning.eviction_ticks)
         self._stalled_ticks = 0
         self._retries = 0
         """The number of views proposed after a timeout since one was last established."""
@@ -372,7 +372,7 @@ class ReplicaCore:
             proposal, self._tuning.join_entries_max, is_mergeable=self.settings.is_mergeable
         )
         if isinstance(decision, Blocked):
-            if decision != self.blocked and not self._may_reach_quorum(view_change, decision):
+            if decision != self.blocked and self._has_waited(view_change):
                 self.blocked = decision
                 self.events.append(decision)
             return
@@ -381,14 +381,13 @@ class ReplicaCore:
         if view_change.primary == self._me:
             self._outbox.append(decision)
 
-    def _may_reach_quorum(self, view_change: ViewChange, blocked: Blocked) -> bool:
-        """Return True while late reports could still avert an outage, which costs clients locks."""
+    def _has_waited(self, view_change: ViewChange) -> bool:
+        """Return True if every compatible member has had time to report.
+
+        Having missed an earlier view is enough to be left out, but not to cause an outage.
+        """
         late = view_change.silent - self.mismatches.keys()
-        return (
-            not view_change.was_blocked
-            and len(late) >= max(blocked.missing, 1)
-            and self._peer_timer.ticks < self._tuning.quorum_ticks
-        )
+        return not late or view_change.was_blocked or self._peer_timer.has_expired
 
     def _refuse_incompatible(self, view_change: ViewChange, level: int) -> None:
         """Stop if this replica lacks `level`, since it could garble the view record as primary."""
@@ -572,8 +571,8 @@ class ReplicaCore:
         needs_quorum = not self.settings.is_mergeable
         late = view.find_evictable(state.log.head.index, needs_quorum=needs_quorum)
         if late and self._me not in late:
-            self._tick_peer_timer(self._tuning.eviction_ticks)
-            if self._peer_timer.ticks >= self._tuning.eviction_ticks:
+            self._tick_peer_timer()
+            if self._peer_timer.has_expired:
                 self._unresponsive |= late
                 self._peer_timer.reset()
                 self.propose_view()
@@ -581,16 +580,16 @@ class ReplicaCore:
 
     def _tick_view_change(self, view_change: ViewChange) -> None:
         if view_change.silent and not view_change.has_decided:
-            self._tick_peer_timer(self._tuning.quorum_ticks)
-            if self._peer_timer.ticks >= self._tuning.eviction_ticks and view_change.reports:
+            self._tick_peer_timer()
+            if self._peer_timer.has_expired and view_change.reports:
                 self._unresponsive |= view_change.silent
                 self._try_to_start_view()
         # With every report in and no quorum, only a change of membership can help.
         if view_change.silent or self.blocked is None:
             self._retry_if_stalled()
 
-    def _tick_peer_timer(self, limit: int) -> None:
-        if self._peer_timer.tick(limit):
+    def _tick_peer_timer(self) -> None:
+        if self._peer_timer.tick():
             self._outbox.append(PROBE)
 
     def _on_probe(self, sender: ProcessId) -> None:

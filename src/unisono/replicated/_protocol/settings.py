@@ -22,9 +22,7 @@ class Tuning:
     """Timeouts and thresholds. Simulations shrink the sizes to reach every path quickly."""
 
     eviction_ticks: int = 10
-    """How long a view or a view change waits for a replica that it can do without."""
-    quorum_ticks: int = 30
-    """How long a view change waits for a replica that it needs, before it reports no quorum."""
+    """How long a view or a view change waits for a silent replica while the group works."""
     retry_ticks: int = 30
     """How long a stalled step waits before a new view is proposed. It doubles with each attempt."""
     backoff_ticks_max: int = 300
