@@ -34,6 +34,20 @@ def test_daemon_with_a_slow_disk_rejoins_and_keeps_its_locks(write_seconds: floa
     cluster.run(main())
 
 
+def test_two_slow_daemons_do_not_evict_each_other() -> None:
+    cluster = Cluster(5, ais=True)
+
+    async def main() -> None:
+        cluster.crash_ais(1)
+        await asyncio.sleep(1)
+        cluster._disks[4].delay_seconds, cluster._disks[5].delay_seconds = 1.5, 3
+        cluster.start_ais(1)
+        await asyncio.sleep(20)
+        assert health(cluster, 2)["voters"]["missing"] == []
+
+    cluster.run(main())
+
+
 def test_daemon_with_a_hung_disk_stops_serving() -> None:
     cluster = Cluster(5, ais=True)
 

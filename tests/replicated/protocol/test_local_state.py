@@ -22,7 +22,7 @@ from unisono._base.errors import CommitUnknown, StorageError, WireError
 from unisono.replicated._limits import SESSIONS_MAX
 from unisono.replicated._protocol.client import Client
 from unisono.replicated._protocol.executor import Executor
-from unisono.replicated._protocol.local_state import LocalState
+from unisono.replicated._protocol.local_state import RESERVED_VIEWS, LocalState
 from unisono.replicated._protocol.log import (
     ENTRY_OVERHEAD_BYTES,
     ORIGIN,
@@ -97,11 +97,11 @@ def test_configuration_stays_in_force_until_its_successor_commits() -> None:
     assert len(state.configurations) == 1
 
 
-def test_stored_reservation_covers_only_the_next_promise() -> None:
+def test_stored_reservation_covers_only_the_reserved_views() -> None:
     state = local_state()
-    state.reserve_next_view()
+    state.reserve_views()
     state.take_transaction()
-    state.promise(state.view + 1)
+    state.promise(state.view + RESERVED_VIEWS)
     is_stored = [state.is_promise_stored]
     state.on_stored()
     is_stored.append(state.is_promise_stored)

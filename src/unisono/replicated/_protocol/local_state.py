@@ -6,6 +6,7 @@ reach the store in the same order, several per transaction (group commit).
 """
 
 from collections.abc import Callable, Iterable, Iterator
+from typing import Final
 
 from unisono._base.errors import StorageError
 from unisono.replicated._levels import NO_LEVEL
@@ -26,6 +27,9 @@ from unisono.replicated._protocol.settings import ReplicaSettings
 from unisono.replicated._protocol.snapshot import RecordAssembler, SnapshotHeader, cut_into_chunks
 from unisono.replicated._protocol.storage import Contents, InstallSnapshot, Metadata, Transaction
 from unisono.replicated._protocol.write_queue import WriteQueue
+
+RESERVED_VIEWS: Final = 16
+"""How many promises are stored in advance. With one, two slow replicas would evict each other."""
 
 
 class LocalState:
@@ -162,13 +166,15 @@ class LocalState:
         self.view = view
         self.writes.is_dirty = True
 
-    def reserve_next_view(self) -> None:
-        """Store the next promise in advance, so that a slow disk does not delay the next report.
+    def reserve_views(self) -> None:
+        """Store the next promises in advance, so that a slow disk does not delay the next reports.
 
-        This is safe because a higher stored number only makes a restarted replica refuse more.
+        This is safe because a higher stored number only makes a restarted replica refuse more. A
+        report may then include entries that are not stored yet, but it does not acknowledge them.
         """
-        self._reserved_view = self.view + 1
-        self.writes.is_dirty = True
+        if self._reserved_view <= self.view:
+            self._reserved_view = self.view + RESERVED_VIEWS
+            self.writes.is_dirty = True
 
     def start_view(self, position: Position, record: ViewRecord) -> None:
         """Continue the log at `position`, which it must contain, with the record of a new view."""

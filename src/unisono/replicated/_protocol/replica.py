@@ -407,8 +407,9 @@ class ReplicaCore:
             if process == self._me:
                 raise StorageError(reason)
         self._unresponsive = {*self._members} - view_change.reports.keys()
-        if self._me in self._unresponsive:
-            self.state.reserve_next_view()
+        # In mergeable mode, joining would enlarge the quorum and make others wait for this disk.
+        if self._me in self._unresponsive and not self.settings.is_mergeable:
+            self.state.reserve_views()
         self._view_change, self._start, self.blocked = None, start, None
         self._early_acks = {}
         self._reset_timeouts()
