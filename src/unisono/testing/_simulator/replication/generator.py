@@ -242,7 +242,7 @@ class _Generator:
             Action.PARTITION: (1, host, host),
             Action.RESTART_DAEMON: (0.001, 0.05, 2),
             Action.DELAY_PROCESS: (inf, inf, 0.02, 0.3),
-            Action.DELAY_DISK: (inf, inf, 0.02, 0.3),
+            Action.DELAY_DISK: (inf, 1.5, 0.02, 0.3),
         }
         pause = 0 if random.random() < 0.4 else None
         self._add(action, [host], random.choice(values.get(action, (0,))), pause)
