@@ -13,14 +13,13 @@ SMALL, SMALL_BYTES = 5000, 64
 LARGE, LARGE_BYTES = 20, 300_000
 TWO_NETS = ("cu", "uc", "ccu", "cuc", "ucc", "cuu", "ucu", "uuc", "cccu", "cuuc")
 ONE_NET = ("cucc", "uccc", "uccu", "ccuu", "cucuc", "uccuc", "ccuuc")
-QUICK_ONE_NET = ("uccu", "ccuuc")
 CONTROLS = [*(ring("ccc", *net, marks=SLOW) for net in NETS), ring("cc", "udpu", 4, marks=SLOW)]
 OURS = [ring("u", "udpu", 4), ring("uu", "udp", 4), ring("uuu", "udpu", 6), ring("uuu", "udp", 6)]
 RINGS = [
     *(ring(kinds, *NETS[row % len(NETS)]) for row, kinds in enumerate(TWO_NETS)),
     *(ring(kinds, *NETS[(row + 1) % len(NETS)], marks=SLOW) for row, kinds in enumerate(TWO_NETS)),
     *(
-        ring(kinds, *NETS[row % len(NETS)], marks=() if kinds in QUICK_ONE_NET else SLOW)
+        ring(kinds, *NETS[row % len(NETS)], marks=SLOW)
         for row, kinds in enumerate(ONE_NET, len(TWO_NETS))
     ),
 ]

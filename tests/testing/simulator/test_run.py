@@ -129,12 +129,9 @@ def test_first_hundred_seeds_with_many_links_violate_no_property() -> None:
     run_seeds(others)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(
-    "first",
-    [101, *(pytest.param(first, marks=pytest.mark.slow) for first in (126, 151, 176))],
-)
+@pytest.mark.parametrize("first", [101, 126, 151, 176])
 def test_second_hundred_seeds_violate_no_property(first: int) -> None:
     log_events = run_seeds(range(first, first + 25))
     # Check that the faults had an effect: lost tokens, broken rings and retransmissions.
