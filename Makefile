@@ -7,7 +7,7 @@
 #   make acceptance  run the acceptance tests (hours) and record the results in build/acceptance.jsonl
 #   make sim         simulate the ring with SEEDS seeds, starting at FIRST
 #   make mutants     inject each known bug and find a seed for which a checker detects it
-#   make model       check the model of the replication protocol with spin (3 minutes; MODEL_ARGS=--quick)
+#   make model       check the model of the replication protocol with spin (10 minutes; MODEL_ARGS=--quick)
 #   make bench       compare performance with Corosync; needs an idle machine
 #   make faults      inject faults into real daemons, with Corosync as the control (root, 10 minutes)
 #   make failover    compare failover times with etcd and Corosync (root, 10 minutes)

@@ -14,6 +14,7 @@ class Bounds(NamedTuple):
     losses: int = 0
     damages: int = 0
     catch_ups: int = 0
+    stalls: int = 0
     in_memory: bool = False
     empty: bool = False
 
@@ -55,6 +56,7 @@ CRASHES_3: Final = Bounds(3, 3, views=4, busy_views=2)
 CRASHES_4: Final = Bounds(4, 4, views=3, busy_views=1)
 DISKS_3: Final = Bounds(3, 3, views=2, busy_views=1, losses=2, damages=1, catch_ups=1)
 CATCH_UP_3: Final = Bounds(3, 3, views=2, busy_views=1, catch_ups=1)
+STALLS_3: Final = Bounds(3, 3, views=2, busy_views=1, stalls=1)
 DISKS_4: Final = Bounds(4, 4, views=2, losses=2, damages=1)
 MEMORY_3: Final = Bounds(3, 3, views=2, busy_views=1, losses=2, reconfigurations=1, in_memory=True)
 MEMORY_4: Final = Bounds(4, 3, views=2, losses=1, reconfigurations=1, in_memory=True)
@@ -71,6 +73,7 @@ SAFETY: Final = (
     Check("crashes-4", CRASHES_4),
     Check("disks-3", DISKS_3),
     Check("disks-4", DISKS_4),
+    Check("stalls-3", STALLS_3),
     Check("memory-3", MEMORY_3),
     Check("memory-4", MEMORY_4),
     Check("memory-spare", MEMORY_SPARE),
@@ -94,6 +97,7 @@ REMOVALS: Final = (
     _without("MAJORITY_STORED", bounds=CRASHES_3),
     _without("COMMIT_WITH_RECORD", bounds=CRASHES_3),
     _without("VIEW_WITH_LOG", bounds=CRASHES_3),
+    _without("REPORT_IS_NO_ACK", bounds=STALLS_3),
     _without("NEW_IDENTITY", bounds=DISKS_3),
     _without("DAMAGE_COVERED", bounds=DISKS_3),
     _without("DONOR_EXECUTED", bounds=DISKS_3),
@@ -157,6 +161,11 @@ LARGE: Final = (
     _large("large-bootstrap-4", Bounds(4, 4, views=3, busy_views=1, losses=1, empty=True)),
     _large("large-bootstrap-spare", BOOTSTRAP_SPARE._replace(busy_views=1, losses=1)),
     _large("large-bootstrap-reconfigure", BOOTSTRAP_SPARE._replace(reconfigurations=1)),
+    _large("large-stalls-3", Bounds(3, 3, views=3, busy_views=1, stalls=2)),
+    _large("large-stalls-damage", Bounds(3, 3, views=3, damages=1, catch_ups=1, stalls=2)),
+    _large("large-stalls-replace", Bounds(3, 3, views=3, reconfigurations=1, losses=1, stalls=1)),
+    _large("large-stalls-refill", Bounds(4, 4, views=3, losses=2, stalls=1)),
+    _large("large-stalls-bootstrap", Bounds(3, 2, views=4, stalls=2, empty=True)),
 )
 
 CHECKS: Final = {

@@ -29,6 +29,7 @@
 #define BOOTSTRAP_UNANIMOUS     25
 #define BOOTSTRAP_ALL_PLACES    26
 #define BOOTSTRAP_EXCLUSIVE     27
+#define REPORT_IS_NO_ACK        28
 
 /* The events after which a reachability check expects the cluster to commit again. */
 #define AFTER_CRASH             1
@@ -50,6 +51,7 @@ hidden byte RECONFIGURATIONS; /* how many of them may propose other voters */
 hidden byte LOSSES;           /* wiped or rolled-back disks, or restarts in memory */
 hidden byte DAMAGES;          /* logs that are damaged while their metadata survives */
 hidden byte CATCH_UPS;        /* transfers of committed entries outside a view */
+hidden byte STALLS;           /* disks that stop writing while their replicas keep reporting */
 hidden byte GOAL;             /* one of the events above, or 0 */
 hidden int REMOVED;           /* a bit for each rule that is switched off */
 
@@ -71,6 +73,7 @@ inline read_parameters() {
         LOSSES = PARAMETER("losses");
         DAMAGES = PARAMETER("damages");
         CATCH_UPS = PARAMETER("catch_ups");
+        STALLS = PARAMETER("stalls");
         GOAL = PARAMETER("goal");
         REMOVED = PARAMETER("removed");
     }

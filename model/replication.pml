@@ -110,7 +110,8 @@ inline try_to_commit(entries) {
     holders = 0;
     counted = 0; /* the participants that may have received the entries */
     EACH_REPLICA(r) {
-        holders = holders | (SUBSET(entries, suffix[r]) << r);
+        is_ok = SUBSET(entries, suffix[r]) && !(replica[r].is_stalled && RULE(REPORT_IS_NO_ACK));
+        holders = holders | (is_ok << r);
         is_ok = SUBSET(entries, suffix[r]) || (!IN_MEMORY && SUBSET(suffix[r], entries));
         counted = counted | (is_ok << r)
     }
@@ -265,11 +266,52 @@ inline catch_up() {
     }
 }
 
+/* -- stalled disks (LocalState.reserve_views) -------------------------------------------------- */
+
+#define STALLED (replica[0].is_stalled | replica[1].is_stalled << 1 \
+                 | replica[2].is_stalled << 2 | replica[3].is_stalled << 3)
+
+/* A replica has stored its promises in advance, and from now on changes its log only in memory.
+ * It may already have received more of the latest view than it has stored. */
+inline stall() {
+    choose_member(subject, BELOW(MEMBERS) & ~STALLED);
+    if
+    :: skip
+    :: HAS_RECORD(committed & replica[subject].log, started) && !replica[subject].is_damaged ->
+        if :: chosen = UP_TO_A :: chosen = UP_TO_B :: chosen = UP_TO_C fi
+    fi;
+    d_step {
+        r = subject;
+        replica[r].is_stalled = true;
+        replica[r].disk_is_damaged = replica[r].is_damaged;
+        replica[r].disk_normal_view = replica[r].normal_view;
+        replica[r].disk_log = replica[r].log;
+        base = (replica[r].log & BELOW(4 * started)) | ENTRIES(started, chosen);
+        is_ok = SUBSET(replica[r].log, base) && AGREE(committed, base);
+        replica[r].log = (is_ok -> base : replica[r].log);
+        stalls++;
+        printf("replica %d has a stalled disk\n", r)
+    }
+}
+
+/* The disk catches up, or the replica restarts from it and keeps its ID and its promise. */
+inline flush_or_crash() {
+    choose_member(subject, STALLED);
+    if
+    :: printf("replica %d flushes\n", subject)
+    :: printf("replica %d crashes before it flushes\n", subject);
+        replica[subject].is_damaged = replica[subject].disk_is_damaged;
+        replica[subject].normal_view = replica[subject].disk_normal_view;
+        replica[subject].log = replica[subject].disk_log
+    fi;
+    end_stall(subject)
+}
+
 /* -- faults (LocalState.load, ReplicaCore.on_gap) ---------------------------------------------- */
 
 /* A replica comes back with any prefix of its log, or none, and without its later promises. */
 inline lose_data() {
-    choose_member(subject, BELOW(MEMBERS));
+    choose_member(subject, BELOW(MEMBERS) & ~STALLED);
     choose_prefix(replica[subject].log);
     d_step {
         r = subject;
@@ -288,7 +330,7 @@ inline lose_data() {
 }
 
 inline damage_log() {
-    choose_member(subject, BELOW(MEMBERS));
+    choose_member(subject, BELOW(MEMBERS) & ~STALLED);
     replica[subject].is_damaged = true;
     damages++;
     printf("replica %d has a damaged log\n", subject)
@@ -319,8 +361,10 @@ step:
         if
         :: run_view()
         :: catch_ups < CATCH_UPS -> catch_up()
-        :: losses < LOSSES -> lose_data()
-        :: damages < DAMAGES -> damage_log()
+        :: stalls < STALLS && STALLED != BELOW(MEMBERS) -> stall()
+        :: STALLED -> flush_or_crash()
+        :: losses < LOSSES && STALLED != BELOW(MEMBERS) -> lose_data()
+        :: damages < DAMAGES && STALLED != BELOW(MEMBERS) -> damage_log()
         :: false ->
 discard:    skip; /* An impossible choice, or the end of the bound, leads to one final state. */
             d_step { erase() }

@@ -27,7 +27,7 @@
 #define HAS_OPERATION(log)    (((log) & 250539758) != 0) /* 0xEEEEEEE */
 #define AGREE(a, b)           (SUBSET(a, b) || SUBSET(b, a))
 
-/* What a replica would report. In a durable cluster, this is also what its disk holds. */
+/* What a replica would report. Its disk, if it has one, holds the same unless it is stalled. */
 typedef Replica {
     int log;          /* if the log is damaged: what the metadata says that it held */
     byte promise;     /* LocalState.view */
@@ -35,6 +35,10 @@ typedef Replica {
     byte length;      /* derived from the log, as is the next field */
     byte cluster;
     bit is_damaged;
+    bit is_stalled;   /* if set, the next three fields describe the disk; otherwise they are zero */
+    bit disk_is_damaged;
+    byte disk_normal_view;
+    int disk_log;
     bit is_marked     /* the event of a reachability check happened to this replica */
 }
 
@@ -54,7 +58,7 @@ typedef Record {
 Replica replica[MEMBERS_MAX];
 Record record[SLOTS];
 byte started;         /* the last slot in use */
-byte busy_views, reconfigurations, losses, damages, catch_ups; /* the budgets used so far */
+byte busy_views, reconfigurations, losses, damages, catch_ups, stalls; /* the budgets used so far */
 
 /* History variables, which only the invariants depend on. */
 int committed;        /* every entry that any replica may regard as committed */
@@ -113,6 +117,11 @@ inline find_last_record(entries) {
     skip
 }
 
+inline end_stall(i) {
+    replica[i].is_stalled = false; replica[i].disk_is_damaged = false;
+    replica[i].disk_normal_view = 0; replica[i].disk_log = 0
+}
+
 #define SWAP(a, b) bits = a; a = b; b = bits
 #define SWAP_BITS(set, i) set = (HAS(set, i) == HAS(set, i + 1) -> set : set ^ (3 << (i)))
 #define SORT_KEY(i) (replica[i].promise * 32 + replica[i].normal_view * 2 + replica[i].is_damaged)
@@ -123,7 +132,7 @@ inline normalize() {
     group = 0; candidates = 0; donor = 0; settled = 0; participants = 0; outcome = 0; chosen = 0;
     subject = 0; base = 0;
     bits = committed;
-    EACH_REPLICA(r) { suffix[r] = 0; bits = bits | replica[r].log }
+    EACH_REPLICA(r) { suffix[r] = 0; bits = bits | replica[r].log | replica[r].disk_log }
     for (s : 0 .. SLOTS - 1) {
         if
         :: !HAS_RECORD(bits, s) ->
@@ -144,6 +153,10 @@ inline normalize() {
             SWAP(replica[r].promise, replica[r + 1].promise);
             SWAP(replica[r].normal_view, replica[r + 1].normal_view);
             SWAP(replica[r].is_damaged, replica[r + 1].is_damaged);
+            SWAP(replica[r].is_stalled, replica[r + 1].is_stalled);
+            SWAP(replica[r].disk_is_damaged, replica[r + 1].disk_is_damaged);
+            SWAP(replica[r].disk_normal_view, replica[r + 1].disk_normal_view);
+            SWAP(replica[r].disk_log, replica[r + 1].disk_log);
             SWAP(replica[r].is_marked, replica[r + 1].is_marked);
             EACH_SLOT(s) { SWAP_BITS(record[s].places, r); SWAP_BITS(record[s].same_id, r) }
             r = 0
@@ -162,10 +175,11 @@ inline normalize() {
 inline erase() {
     EACH_REPLICA(r) {
         replica[r].log = 0; replica[r].promise = 0; replica[r].normal_view = 0;
-        replica[r].is_damaged = 0; replica[r].is_marked = 0
+        replica[r].is_damaged = 0; replica[r].is_marked = 0;
+        end_stall(r)
     }
     committed = 0; highest_view = 0; has_new_loss = 0; started = 0;
-    busy_views = 0; reconfigurations = 0; losses = 0; damages = 0; catch_ups = 0;
+    busy_views = 0; reconfigurations = 0; losses = 0; damages = 0; catch_ups = 0; stalls = 0;
     normalize()
 }
 
