@@ -189,7 +189,7 @@ REPLICATION: Final = (
         "A replica reports before its promise is on disk.",
         ReplicaCore,
         "take_messages",
-        " and state.is_promise_stored",
+        " and state.can_report",
         "",
     ),
     Mutant(

@@ -41,8 +41,15 @@ VIEW = b"view 5"
 class Harness:
     """Replica a, in a group with b and c."""
 
-    def __init__(self, *, is_durable: bool = True, is_safe: bool = False, **tuning: int) -> None:
-        settings = ReplicaSettings("a", 3, is_durable, False, is_safe, Tuning(**tuning))
+    def __init__(
+        self,
+        *,
+        is_durable: bool = True,
+        is_safe: bool = False,
+        is_mergeable: bool = False,
+        **tuning: int,
+    ) -> None:
+        settings = ReplicaSettings("a", 3, is_durable, is_mergeable, is_safe, Tuning(**tuning))
         self.executed = Operations()
         self.core = ReplicaCore(settings, self.executed, Random(1).randbytes, lambda: 0)
         self.core.state.member = b"a"
@@ -86,6 +93,7 @@ class Harness:
 
     def establish(self) -> "Harness":
         self.deliver(StartViewChange(VIEW, 5))
+        self.deliver(report("a", view_id=VIEW), "a")
         self.deliver(self.start_message())
         self.store()
         self.acknowledge("abc")
@@ -198,6 +206,56 @@ def test_primary_with_a_hung_disk_starts_the_view_without_itself() -> None:
     (start,) = collect_reports("bc").wait(Tuning().eviction_ticks)
     assert isinstance(start, StartView)
     assert start.record.lagging == (process("a"),)
+
+
+def reserve_views(write_ticks: int) -> Harness:
+    """Return an idle participant that has just stored a reservation."""
+    replica = Harness().establish()
+    replica.core.state.reserve_views()
+    replica.core.take_transaction()
+    replica.wait(write_ticks)
+    replica.core.on_stored()
+    return replica
+
+
+@pytest.mark.parametrize("write_ticks", [15, 50])
+def test_reservation_saves_a_write_while_the_disk_has_worked_recently(write_ticks: int) -> None:
+    replica = reserve_views(write_ticks)
+    replica.wait(write_ticks + Tuning().eviction_ticks - 1)
+    replica.deliver(StartViewChange(VIEW, 6))
+    assert [each.has_slow_disk for each in replica.sent(DoViewChange)] == [True]
+
+
+@pytest.mark.parametrize(("write_ticks", "idle_ticks"), [(0, 0), (15, 25), (5_000, 300)])
+def test_idle_or_recovered_disk_is_checked_despite_a_reservation(
+    write_ticks: int, idle_ticks: int
+) -> None:
+    replica = reserve_views(write_ticks)
+    for _ in range(idle_ticks):
+        assert replica.core.needs_tick
+        replica.wait(1)
+    replica.deliver(StartViewChange(VIEW, 6))
+    assert not replica.sent(DoViewChange)
+    replica.store()
+    assert replica.sent(DoViewChange)
+
+
+@pytest.mark.parametrize("is_mergeable", [False, True])
+def test_late_replica_reserves_views_unless_it_is_mergeable(is_mergeable: bool) -> None:
+    replica = Harness(is_mergeable=is_mergeable)
+    replica.deliver(StartViewChange(VIEW, 5))
+    replica.deliver(replace(replica.start_message(), record=record(5, voters("abc"), "bc")))
+    assert replica.core.state.has_reservation != is_mergeable
+
+
+def test_new_participant_replaces_its_unanswered_catch_up_request() -> None:
+    replica, position = Harness(), Position(100, b"far ahead")
+    start = replica.start_message(position)
+    replica.deliver(StartViewChange(VIEW, 4))
+    replica.deliver(replace(start, record=record(4, voters("abc"), "bc")))
+    replica.deliver(StartViewChange(VIEW, 5))
+    replica.deliver(start)
+    assert [each.until for each in replica.sent(GetState)] == [None, position]
 
 
 def await_acknowledgement() -> Harness:

@@ -361,6 +361,23 @@ def test_spare_replaces_only_an_absent_voter() -> None:
     assert voter_ids(start(a, b, report("d"))) == "abd"
 
 
+def test_slow_spare_takes_no_other_place_unless_the_operator_asks() -> None:
+    a, b = report("a", THREE), report("b", THREE)
+    slow = report("d", has_slow_disk=True)
+    assert voter_ids(start(a, b, slow)) == "abc"
+    assert voter_ids(start(a, b, slow, request=Reconfiguration(("d",), ("c",)))) == "abd"
+    assert voter_ids(start(a, b, replace(wiped("c"), has_slow_disk=True))) == "Cab"
+
+
+@pytest.mark.parametrize(("has_slow_disk", "expected"), [(False, "ab"), (True, "abc")])
+def test_lagging_voter_takes_part_if_the_quorum_has_a_slow_disk(
+    has_slow_disk: bool, expected: str
+) -> None:
+    a = report("a", THREE, length=1_000)
+    b = report("b", THREE, length=1_000, has_slow_disk=has_slow_disk)
+    assert participants(start(a, b, report("c", THREE))) == expected
+
+
 def test_size_follows_the_settings_once_all_voters_agree() -> None:
     spares = report("d", size=5), report("e", size=5)
     a, b, c = (report(name, THREE, size=5) for name in "abc")

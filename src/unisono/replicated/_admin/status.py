@@ -151,6 +151,6 @@ def _find_present(core: ReplicaCore) -> set[bytes]:
     """Return the IDs of the members that take part in the view, or are ready to."""
     if core.view is not None:
         return {each.member for each in core.view.record.participants}
-    ready = {each.member for each in core.peers.values() if not each.is_damaged}
+    ready = {each.member for each in core.responsive_peers if not each.is_damaged}
     # Unless the whole cluster is blocked, it is this member that the others may be doing without.
     return ready if core.blocked is not None else ready - {core.state.member}

@@ -61,6 +61,4 @@ class CatchUp:
         """Stop fetching. The replica asks to join after `wait_ticks`."""
         tuning = self._settings.tuning
         self.is_done, self.wait_ticks = True, self.join_delay
-        if not self._state.is_promise_stored:
-            self.wait_ticks += 1  # the countdown starts only once the disk is ready
         self.join_delay = min(2 * self.join_delay + tuning.eviction_ticks, tuning.backoff_ticks_max)

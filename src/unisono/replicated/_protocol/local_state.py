@@ -11,6 +11,7 @@ from typing import Final
 from unisono._base.errors import StorageError
 from unisono.replicated._levels import NO_LEVEL
 from unisono.replicated._protocol.configuration import Configuration
+from unisono.replicated._protocol.disk_monitor import DiskMonitor
 from unisono.replicated._protocol.executor import Executor, SnapshotReceiver, StateMachine
 from unisono.replicated._protocol.log import (
     DIGEST_BYTES,
@@ -61,7 +62,9 @@ class LocalState:
         """The ID of the cluster that the log belongs to, or empty if there is none yet."""
         self.level = NO_LEVEL
         """The format level that is needed to read the log."""
+        self.disk = DiskMonitor(self._tuning)
         self._reserved_view = 0
+        self._is_checking_disk = False
         self._stored: Metadata | None = None
         self._writing: Metadata | None = None
 
@@ -164,15 +167,20 @@ class LocalState:
     def promise(self, view: int) -> None:
         """Record that this replica will take part in no other view numbered `view` or lower."""
         self.view = view
-        self.writes.is_dirty = True
+        self.check_disk()
+
+    @property
+    def has_reservation(self) -> bool:
+        """Whether the next view number is reserved."""
+        return self._reserved_view > self.view
 
     def reserve_views(self) -> None:
         """Store the next promises in advance, so that a slow disk does not delay the next reports.
 
-        This is safe because a higher stored number only makes a restarted replica refuse more. A
-        report may then include entries that are not stored yet, but it does not acknowledge them.
+        This is safe because a higher stored number only makes a restarted replica reject more
+        proposals. A report may include entries that are not stored, but does not acknowledge them.
         """
-        if self._reserved_view <= self.view:
+        if not self.has_reservation:
             self._reserved_view = self.view + RESERVED_VIEWS
             self.writes.is_dirty = True
 
@@ -258,6 +266,21 @@ class LocalState:
             return True
         return self._stored is not None and self._stored.view == self._view_to_store
 
+    def check_disk(self) -> None:
+        """Request a write. `is_disk_ready` is False until one completes."""
+        self.writes.is_dirty = True
+        self._is_checking_disk = self._settings.is_durable
+
+    @property
+    def is_disk_ready(self) -> bool:
+        """Whether the promise is stored, and a write has completed since the last check began."""
+        return self.is_promise_stored and not self._is_checking_disk
+
+    @property
+    def can_report(self) -> bool:
+        """Whether the promise is stored, and the disk has worked recently."""
+        return self.is_disk_ready or (self.is_promise_stored and self.disk.is_slow)
+
     @property
     def stored_index(self) -> int:
         """The last durable index of the current view, or 0 if its record is not durable yet."""
@@ -269,6 +292,17 @@ class LocalState:
         """Whether the store has the commit index, or is about to."""
         latest = self._writing or self._stored
         return latest is None or latest.commit == self.commit
+
+    @property
+    def needs_tick(self) -> bool:
+        """Whether the commit index has yet to be stored, or the disk is being monitored."""
+        is_timing_write = self._writing is not None and self.has_reservation
+        return is_timing_write or self.disk.is_slow or not self.is_commit_stored
+
+    def tick(self) -> None:
+        """Count a tick, and request a write if the commit index has advanced."""
+        self.disk.tick()
+        self.writes.is_dirty |= not self.is_commit_stored
 
     def prepare_transaction(self) -> Iterator[None]:
         """Encode the next transaction's part of a checkpoint, yielding after each chunk.
@@ -288,6 +322,7 @@ class LocalState:
             self.begin_checkpoint()
         if not self.writes.is_dirty:
             return None
+        self.disk.on_write_started()
         self._writing = Metadata(
             self.member,
             self.copy_of,
@@ -304,6 +339,9 @@ class LocalState:
     def on_stored(self) -> None:
         """Record that the last transaction is durable."""
         self._stored, self._writing = self._writing, None
+        self._is_checking_disk = False
+        if self.has_reservation:
+            self.disk.on_write_completed()
         self.writes.on_stored()
 
 

@@ -90,6 +90,8 @@ class DoViewChange(_Message, tag=_TAG + 3, frozen=True):
     levels: Levels
     """The format levels that the replica supports."""
     release: str
+    has_slow_disk: bool = False
+    """A hint that the view should not depend on this replica's disk. A primary may ignore it."""
 
 
 class StartView(_Message, tag=_TAG + 4, frozen=True):

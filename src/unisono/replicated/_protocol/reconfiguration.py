@@ -4,7 +4,8 @@ Any choice is safe, because the old voters must commit it first. The policy only
 working voters: a member that lost its data or its host is replaced once a spare has caught up.
 
 A member that an operator has removed is not such a spare, because it is probably about to be
-switched off. It votes again only if the operator adds it.
+switched off. It votes again only if the operator adds it. A spare with a slow disk takes no other
+member's place either, because it would keep that place when the healthy member returns.
 """
 
 from collections.abc import Collection, Sequence
@@ -51,7 +52,9 @@ def plan_configuration(
         size = planned.size if len(requested) == len(voters) else len(requested)
         removed = _update_removed(planned.removed, request)
         planned, voters = replace(planned, size=size, removed=removed), [*requested]
-    spares = {name: spare for name, spare in spares.items() if name not in planned.removed}
+    slow = {each.name for each in participants if each.has_slow_disk}
+    unfit = {*planned.removed} | (slow - {voter.name for voter in voters})
+    spares = {name: spare for name, spare in spares.items() if name not in unfit}
     planned = replace(planned, voters=_repair(voters, present, spares, planned.size))
     can_commit = planned.has_majority({report.member for report in participants})
     return planned if can_commit else current

@@ -108,6 +108,8 @@ class ReplicaCore:
         """The acknowledgements in that view that arrived while its log was being fetched."""
         self._donations = Donations(self._tuning)
         self._catch_up = CatchUp(settings, self.state)
+        self._wants_to_join = False
+        """Whether to propose a view as soon as the disk is ready."""
         self._peer_timer = PeerTimer(self._tuning.eviction_ticks)
         self._stalled_ticks = 0
         self._retries = 0
@@ -117,6 +119,11 @@ class ReplicaCore:
     def is_synced(self) -> bool:
         """Whether the replica takes part in an established view."""
         return self.view is not None and self.view.is_established and not self.state.is_damaged
+
+    @property
+    def responsive_peers(self) -> list[DoViewChange]:
+        """The latest report of each member that has not timed out since."""
+        return [each for process, each in self.peers.items() if process not in self._unresponsive]
 
     # -- membership --------------------------------------------------------------------------------
 
@@ -145,6 +152,7 @@ class ReplicaCore:
 
     def _leave_view(self) -> None:
         self.view = self._view_change = self._start = self.blocked = None
+        self._wants_to_join = False
         self._reset_timeouts()
         self.state.retained_bytes = max(self.state.retained_bytes, self._tuning.retained_bytes_max)
         if (fetch := self._catch_up.fetch) and fetch.until is not None:
@@ -226,7 +234,7 @@ class ReplicaCore:
         """Return the protocol messages to multicast next, with agreed delivery."""
         state, messages = self.state, self._outbox
         view_change = self._view_change
-        if view_change and not view_change.has_reported and state.is_promise_stored:
+        if view_change and not view_change.has_reported and state.can_report:
             view_change.has_reported = True
             messages.append(self._report(view_change.id))
         if self.view and (
@@ -357,6 +365,7 @@ class ReplicaCore:
             has_caught_up=self._catch_up.is_done,
             levels=settings.levels,
             release=settings.release,
+            has_slow_disk=state.disk.is_slow,
         )
 
     def _try_to_start_view(self) -> None:
@@ -413,6 +422,8 @@ class ReplicaCore:
         self._view_change, self._start, self.blocked = None, start, None
         self._early_acks = {}
         self._reset_timeouts()
+        if (fetch := self._catch_up.fetch) and not fetch.has_started and self._takes_part(start):
+            self._catch_up.end_fetch()  # its donor may await a commit, which now needs this replica
         self._synchronize()
 
     # -- state transfer ----------------------------------------------------------------------------
@@ -485,6 +496,17 @@ class ReplicaCore:
     def _finish_catching_up(self) -> None:
         self._catch_up.finish()
         if not self._catch_up.wait_ticks:
+            self._ask_to_join()
+
+    def _ask_to_join(self) -> None:
+        if self.state.has_reservation:
+            self.state.check_disk()  # the reservation is usable only shortly after a write
+        self._wants_to_join = True
+        self._join_if_ready()
+
+    def _join_if_ready(self) -> None:
+        if self._wants_to_join and self.state.is_disk_ready:
+            self._wants_to_join = False
             self.propose_view()
 
     def discard_state(self) -> None:
@@ -513,6 +535,8 @@ class ReplicaCore:
         elif self.is_suspended and not self._is_disk_behind:
             self.is_suspended = False
             self.propose_view()
+        else:
+            self._join_if_ready()
 
     def suspend(self) -> None:
         """Withdraw from the cluster until the disk has caught up, or accepts writes again."""
@@ -526,7 +550,7 @@ class ReplicaCore:
     def needs_tick(self) -> bool:
         """Whether any timeout is running. An idle replica needs no timer."""
         state = self.state
-        if self._donations or not state.is_commit_stored:
+        if self._donations or state.needs_tick:
             return True
         if not self.is_synced:
             return bool(self._members) and not self.is_suspended
@@ -537,8 +561,7 @@ class ReplicaCore:
 
     def tick(self) -> None:
         """Advance all timeouts by `TICK_SECONDS`."""
-        if not self.state.is_commit_stored:
-            self.state.writes.is_dirty = True
+        self.state.tick()
         self._donations.tick()
         self._stalled_ticks += 1
         if self._catch_up.fetch is not None:
@@ -547,12 +570,12 @@ class ReplicaCore:
             self._tick_view(self.view)
         elif self._view_change is not None:
             self._tick_view_change(self._view_change)
-        elif not self.state.is_promise_stored:
+        elif not self.state.is_disk_ready:
             pass  # a view change would pause the others to wait for this disk again
         elif self._catch_up.wait_ticks:
             self._catch_up.wait_ticks -= 1
             if not self._catch_up.wait_ticks:
-                self.propose_view()
+                self._ask_to_join()
         elif self._catch_up.fetch is None:
             self._retry_if_stalled()
 

@@ -179,6 +179,11 @@ class Fetch:
         """The number of consecutive ticks in which other replicas have sent requests."""
         self._has_seen_request = False
 
+    @property
+    def has_started(self) -> bool:
+        """Whether the donor has begun to respond."""
+        return self._received > 0
+
     def on_request(self) -> None:
         """Record that another replica is writing."""
         self._has_seen_request = True

@@ -212,7 +212,9 @@ def _select_participants(members: Reports, best: DoViewChange, join_entries_max:
         if not report.is_damaged
         and (report.has_caught_up or best.head.index - report.head.index <= join_entries_max)
     }
-    if is_quorum(best.configurations, {report.member for report in nearby.values()}):
+    # No replica can catch up until the view has committed, so that must not depend on a slow disk.
+    fast = {report.member for report in nearby.values() if not report.has_slow_disk}
+    if is_quorum(best.configurations, fast):
         return nearby
     return members
 
