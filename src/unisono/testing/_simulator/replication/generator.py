@@ -118,6 +118,8 @@ class _Generator:
             strategy()
             if random.random() < 0.45:
                 self._recover()
+        if len(self._peers) >= 3 and random.random() < 0.25:
+            self._take_turns()
         return tuple(self._steps)
 
     # -- strategies --------------------------------------------------------------------------------
@@ -172,6 +174,24 @@ class _Generator:
                 self._away[slow] = {Action.DELAY_DISK}
             else:
                 self._work()
+
+    def _take_turns(self) -> None:
+        """Let two members fail in turn, and expect service each time from the one that was away."""
+        self._recover()
+        failing, returning = self._sample(self._peers, 2)
+        has_bad_disk = self._plan.is_durable and self._random.random() < 0.5
+        hanging = failing if has_bad_disk else None  # a disk that has hung once tends to hang again
+        self._take_away(returning)
+        for _ in range(self._random.randint(3, 5)):
+            self._add(Action.WRITE, self._sample(self._present, 1), 12, pause=2.5)
+            if failing == hanging:
+                self._add(Action.DELAY_DISK, [failing], inf)
+                self._away[failing] = {Action.DELAY_DISK}
+            else:
+                self._take_away(failing)
+            self._bring_back(returning)
+            self._add(Action.EXPECT_SERVICE)
+            failing, returning = returning, failing
 
     def _return_in_order(self) -> None:
         """Bring members back one at a time, usually the least informed first."""
