@@ -68,7 +68,7 @@ format: dev
 	$(BIN)/ruff check --fix .
 
 test: dev
-	@echo 'about a minute on two idle cores'
+	@echo 'two to three minutes on two idle cores'
 	@UNISONO_EXAMPLES=25 $(PYTEST) --ignore tests/tidy -m "not (root or interop or long or slow)" $(PYTEST_ARGS)
 
 test-all: setup
