@@ -124,8 +124,7 @@ def test_clm_1_2_6_node_lookup_by_id(one: Node) -> None:
 
 
 def test_clm_3_4_trackers_receive_each_view_once(one: Node, world: World) -> None:
-    changed = Node(world, 1)
-    clm, other = one.start("Clm", TRACK), changed.start("Clm", TRACK)
+    clm, other = one.start("Clm", TRACK), one.start("Clm", TRACK)
     assert sa.saClmClusterTrack(clm, Track.CHANGES) == (Error.OK, None)
     assert sa.saClmClusterTrack(other, Track.CHANGES_ONLY) == (Error.OK, None)
     world.kill(2)
@@ -139,11 +138,19 @@ def test_clm_3_4_trackers_receive_each_view_once(one: Node, world: World) -> Non
     world.kill(3)
     one.wait("Clm", clm)
     world.start(2, 3)
-    calls = changed.wait("Clm", other, 3)
-    assert [[node.node.node for node in view.nodes] for _, view, _, _ in calls][:2] == [[2], [3]]
-    joined = [(node.node.node, node.change) for node in calls[2][1].nodes]
-    assert joined == [(2, Change.JOINED), (3, Change.JOINED)]
-    changed.stop()
+
+    expected = [(2, Change.LEFT), (3, Change.LEFT), (2, Change.JOINED), (3, Change.JOINED)]
+    changes: list[tuple[int, Change]] = []
+    numbers = []
+    # Nodes that start together may still join in successive views, and a boot time that arrives
+    # late is reported separately as RECONFIGURED.
+    while len(changes) < len(expected):
+        for _, view, _, _ in one.wait("Clm", other):
+            if moved := [node for node in view.nodes if node.change != Change.RECONFIGURED]:
+                changes += [(node.node.node, node.change) for node in moved]
+                numbers.append(view.number)
+    assert changes[:2] + sorted(changes[2:]) == expected
+    assert numbers == sorted(set(numbers))
 
 
 def test_clm_5_tracking_needs_callback_or_buffer(one: Node) -> None:
