@@ -97,7 +97,7 @@ def make_ais_lab(make_lab: Callable[..., Lab]) -> Iterator[Callable[[str], AisLa
         lab.close()
 
 
-@pytest.mark.parametrize("kinds", ["ccc", "ucu"])
+@pytest.mark.parametrize("kinds", [pytest.param("ccc", marks=pytest.mark.slow), "ucu"])
 def test_partitioned_lock_holder_loses_lock_to_majority(
     make_ais_lab: Callable[[str], AisLab], kinds: str
 ) -> None:

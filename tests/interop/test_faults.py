@@ -11,10 +11,10 @@ REASON_NODE_DOWN = 3
 REASON_NODE_UP = 4
 VICTIMS = [
     ring("ccc", "udpu", 4, 2, marks=SLOW),
-    ring("cuc", "udpu", 4, 1),
+    ring("cuc", "udpu", 4, 1, marks=SLOW),
     ring("cuc", "udp", 6, 2),
     ring("ucu", "udp", 4, 1),
-    ring("ucu", "udpu", 6, 2),
+    ring("ucu", "udpu", 6, 2, marks=SLOW),
     ring("ucc", "udpu", 4, 3, marks=SLOW),
     ring("ccu", "udp", 4, 3, marks=SLOW),
     ring("ccuu", "udpu", 4, 4),
@@ -98,8 +98,8 @@ def test_node_joins_ring_during_traffic(
     [
         ring("cccc", "udpu", 4, (3, 4), marks=SLOW),
         ring("ccuu", "udpu", 4, (3, 4)),
-        ring("cuuc", "udp", 4, (2, 4)),
-        ring("cuc", "udpu", 6, (1,)),
+        ring("cuuc", "udp", 4, (2, 4), marks=SLOW),
+        ring("cuc", "udpu", 6, (1,), marks=SLOW),
         ring("ucu", "udp", 6, (1,)),
         ring("ccu", "udpu", 4, (3,), marks=SLOW),
     ],

@@ -16,7 +16,10 @@ ONE_NET = ("cucc", "uccc", "uccu", "ccuu", "cucuc", "uccuc", "ccuuc")
 CONTROLS = [*(ring("ccc", *net, marks=SLOW) for net in NETS), ring("cc", "udpu", 4, marks=SLOW)]
 OURS = [ring("u", "udpu", 4), ring("uu", "udp", 4), ring("uuu", "udpu", 6), ring("uuu", "udp", 6)]
 RINGS = [
-    *(ring(kinds, *NETS[row % len(NETS)]) for row, kinds in enumerate(TWO_NETS)),
+    *(
+        ring(kinds, *NETS[row % len(NETS)], marks=SLOW if row % 3 else ())
+        for row, kinds in enumerate(TWO_NETS)
+    ),
     *(ring(kinds, *NETS[(row + 1) % len(NETS)], marks=SLOW) for row, kinds in enumerate(TWO_NETS)),
     *(
         ring(kinds, *NETS[row % len(NETS)], marks=SLOW)

@@ -72,7 +72,10 @@ def test_cfgtool_shows_local_address_where_corosync_shows_peer(
     assert "addr\t= 10.77.0.1" in run_tool(lab, UNISONO, "cfgtool", "-s")[0]
 
 
-@pytest.mark.parametrize(("kinds", "transport"), [("cc", "knet"), ("cc", "udpu"), ("uu", "udpu")])
+@pytest.mark.parametrize(
+    ("kinds", "transport"),
+    [("cc", "knet"), pytest.param("cc", "udpu", marks=pytest.mark.slow), ("uu", "udpu")],
+)
 def test_quorumtool_output_matches_corosync_quorumtool(
     make_lab: Callable[..., Lab], kinds: str, transport: str
 ) -> None:

@@ -143,7 +143,7 @@ def test_python_supervisor_publishes_same_keys_as_libsam(
     ]
 
 
-@pytest.mark.parametrize("kinds", ["ccc", "uuu"])
+@pytest.mark.parametrize("kinds", [pytest.param("ccc", marks=pytest.mark.slow), "uuu"])
 def test_quorum_lease_survives_membership_change_but_not_frozen_daemon(
     make_lab: Callable[..., Lab], kinds: str, tmp_path: Path
 ) -> None:

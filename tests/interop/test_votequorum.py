@@ -173,7 +173,9 @@ def test_node_changing_partition_does_not_carry_quorum(
         wait_until("node 3 with the others", quorate, [True, True, False, False, False])
 
 
-@pytest.mark.parametrize("kinds", ["cc", "uu", "cu", "uc"])
+@pytest.mark.parametrize(
+    "kinds", ["cu", "uc", *(pytest.param(row, marks=pytest.mark.slow) for row in ("cc", "uu"))]
+)
 def test_device_vote_keeps_survivor_quorate(make_lab: Callable[..., Lab], kinds: str) -> None:
     device = (
         "  device {\n    model: net\n    votes: 1\n    timeout: 2000\n    sync_timeout: 5000\n  }\n"

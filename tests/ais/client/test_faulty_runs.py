@@ -16,7 +16,7 @@ def test_requests_are_executed_once_under_faults() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", one_in(3, range(3, 13), pytest.mark.slow))
+@pytest.mark.parametrize("seed", one_in(5, range(3, 13), pytest.mark.slow))
 def test_requests_are_executed_once_for_ten_seeds(seed: int) -> None:
     run_with_faults(seed)
 

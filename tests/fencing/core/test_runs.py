@@ -11,7 +11,11 @@ from tests.support.seeds import five_thousand_seeds
 from unisono._fencing.core.backend import Outcome
 from unisono._fencing.wire.protocol import OFF, REBOOT
 
-SEEDS = [pytest.param(seed, marks=pytest.mark.long if seed != 12 else ()) for seed in range(1, 16)]
+SEEDS = [
+    12,
+    *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 5)),
+    *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(5, 16) if seed != 12),
+]
 """Seed 12 is the cheapest to run."""
 
 

@@ -37,7 +37,7 @@ def test_many_seeds_pass(seeds: range) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", one_in(2, range(1, 21), pytest.mark.slow))
+@pytest.mark.parametrize("seed", one_in(5, range(1, 21), pytest.mark.slow))
 def test_seed_passes_on_the_full_stack(seed: int, tmp_path: Path) -> None:
     assert run_on_full_stack(generate_plan(seed), tmp_path)["responses"]
 

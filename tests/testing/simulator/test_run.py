@@ -116,7 +116,7 @@ def test_small_cluster_violates_no_property_on_each_stack(stack: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("first", one_in(2, range(1, 101, 5), pytest.mark.slow))
+@pytest.mark.parametrize("first", one_in(5, range(1, 101, 5), pytest.mark.slow))
 def test_first_hundred_seeds_violate_no_property(first: int) -> None:
     run_seeds(seed for seed in range(first, first + 5) if not has_many_paths(seed))
 
