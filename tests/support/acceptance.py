@@ -1,8 +1,8 @@
 """A pytest plugin that records the results of `make acceptance`, so that a run can be resumed.
 
 `pytest --record` appends one line per test to build/acceptance.jsonl, including any figures that
-the test passed to `record_property`. Tests that have already passed with the current `src` and
-`tests` are deselected. Of the rest, those that never passed, or passed longest ago, run first.
+the test passed to `record_property`. Tests that have already passed with the current `SOURCES` are
+deselected. Of the rest, those that never passed, or passed longest ago, run first.
 """
 
 import json
@@ -17,6 +17,8 @@ import pytest
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 RESULTS: Final = ROOT / "build" / "acceptance.jsonl"
+SOURCES: Final = (".", ":(exclude,glob)*.md")
+"""The git pathspecs of what results depend on. Tests also run the packaging and the guides."""
 
 
 def _git(*arguments: str) -> str:
@@ -29,11 +31,9 @@ def _git(*arguments: str) -> str:
 
 
 def _has_same_source(commit: str) -> bool:
-    """Return True if `src` and `tests` are identical in `commit` and HEAD."""
-    return bool(_git("rev-parse", f"{commit}:src")) and (
-        _git("rev-parse", f"{commit}:src", f"{commit}:tests")
-        == _git("rev-parse", "HEAD:src", "HEAD:tests")
-    )
+    """Return True if `commit` exists and its `SOURCES` are identical to those of HEAD."""
+    exists = bool(_git("rev-parse", "--verify", f"{commit}^{{commit}}"))
+    return exists and not _git("diff", "--name-only", commit, "HEAD", "--", *SOURCES)
 
 
 def passed(
@@ -61,7 +61,7 @@ class Recorder:
         self._is_worker = is_worker
         # Read the commit now: the checkout may change during a run of several hours.
         self._commit = _git("rev-parse", "--short", "HEAD")
-        self._changed = bool(_git("status", "--porcelain", "--", "src", "tests"))
+        self._changed = bool(_git("status", "--porcelain", "--", *SOURCES))
 
     def pytest_collection_modifyitems(
         self, config: pytest.Config, items: list[pytest.Item]
