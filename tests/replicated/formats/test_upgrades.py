@@ -19,7 +19,7 @@ from unisono.replicated._admin.voters import propose
 from unisono.replicated._aio import member
 from unisono.replicated._protocol.configuration import Reconfiguration
 from unisono.replicated._protocol.settings import ReplicaSettings
-from unisono.replicated._storage import records
+from unisono.replicated._storage import maintenance, records
 from unisono.testing import Cluster
 
 OLD, NEXT, LATER = "1.0", "2.0", "3.0"
@@ -34,7 +34,7 @@ def install(monkeypatch: pytest.MonkeyPatch) -> Install:
     """Return a function that sets the release of the members and clients that start next."""
 
     def set_release(release: str) -> None:
-        for module in (member, offline, records, session):
+        for module in (maintenance, member, offline, records, session):
             monkeypatch.setattr(module, "LEVELS", LEVELS[release])
         monkeypatch.setattr(session, "VERSION", release)
         monkeypatch.setattr(
@@ -139,11 +139,17 @@ def test_release_cannot_be_skipped(install: Install, tmp_path: Path) -> None:
     async def scenario(cluster: Cluster, fleet: Fleet) -> None:
         await fleet.start(1, 2, 3)
         await fleet.stop(3)
+        replicated.backup_store(tmp_path / "3", tmp_path / "backup")
         install(LATER)
         files = read_files(tmp_path / "3")
         text = r"\(release 1.0\) uses format level 1, .* level 2 to 3. .* Run the previous release"
         await expect_refusal(cluster, 3, tmp_path / "3", text)
+        with pytest.raises(StorageError, match=text):
+            replicated.force_new_cluster(tmp_path / "3")
+        with pytest.raises(StorageError, match=text):
+            replicated.restore_backup(tmp_path / "backup", tmp_path / "restored")
         assert read_files(tmp_path / "3") == files
+        assert not (tmp_path / "restored").exists()
         await expect_refusal(cluster, 3, None, "supports format level 2 to 3, .* uses level 1")
         await fleet.check()
 

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from tests.replicated.storage.model import (
     CONFIGURATION,
@@ -14,6 +15,7 @@ from tests.replicated.storage.model import (
     Model,
     create,
     create_crashed,
+    fill,
     flip,
     load,
     opened,
@@ -22,7 +24,7 @@ from tests.replicated.storage.model import (
 )
 from unisono._base.errors import StorageError
 from unisono.replicated._protocol.log import decode_view_record
-from unisono.replicated._protocol.storage import Contents
+from unisono.replicated._protocol.storage import Contents, Transaction
 from unisono.replicated._storage import maintenance
 from unisono.replicated._storage.maintenance import (
     backup,
@@ -163,6 +165,21 @@ def test_force_needs_a_stopped_member_and_keeps_its_log(tmp_path: Path) -> None:
         force_new_cluster(tmp_path)
     force_new_cluster(tmp_path)
     assert_is_forced(load(tmp_path), model)
+
+
+def test_recovery_keeps_the_release_that_wrote_the_operations(tmp_path: Path) -> None:
+    """If the AIS daemon cannot execute them, its error names that release."""
+    source, restored = tmp_path / "source", tmp_path / "restored"
+    with opened(source) as store:
+        metadata = fill(store).take().metadata
+        store.write(Transaction(replace(metadata, release="9.0"), []))
+    backup(source, tmp_path / "backup")
+    restore(tmp_path / "backup", restored)
+    force_new_cluster(source)
+    for directory in (source, restored):
+        stored = load(directory).metadata
+        assert stored is not None
+        assert stored.release == "9.0"
 
 
 @pytest.mark.parametrize("was_started", [False, True])

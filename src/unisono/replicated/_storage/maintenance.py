@@ -16,11 +16,12 @@ from unisono._base.errors import StorageError
 from unisono._base.version import VERSION
 from unisono._linux.atomic_file import sync_directory, write_atomically
 from unisono._os.entropy import random_bytes
-from unisono.replicated._levels import NO_LEVEL
+from unisono.replicated._levels import LEVELS, NO_LEVEL
 from unisono.replicated._protocol.configuration import Configuration
 from unisono.replicated._protocol.executor import Executor, StateMachine
 from unisono.replicated._protocol.log import ORIGIN, ViewRecord, decode_view_record
 from unisono.replicated._protocol.messages import MEMBER_ID_BYTES
+from unisono.replicated._protocol.negotiation import check_level
 from unisono.replicated._protocol.settings import Tuning
 from unisono.replicated._protocol.snapshot import RecordAssembler, SnapshotHeader, cut_into_chunks
 from unisono.replicated._protocol.storage import (
@@ -127,6 +128,12 @@ def _is_main(contents: Contents) -> bool:
     return configuration is not None and configuration.cluster != MERGEABLE_CLUSTER
 
 
+def _check_level(contents: Contents, source: Path) -> None:
+    """Raise StorageError unless this release can run a log. Reading also accepts older levels."""
+    if metadata := contents.metadata:
+        check_level(metadata.level, LEVELS, source, metadata.release)
+
+
 # -- backups ---------------------------------------------------------------------------------------
 
 
@@ -175,6 +182,8 @@ def restore(file: Path, data_dir: Path, progress: Progress | None = None) -> Non
     progress = progress or _ignore_progress
     with storage_errors("read", file):
         logs = read_backup_file(file, progress)
+    for contents in filter(_is_main, logs.values()):
+        _check_level(contents, file)
     with storage_errors("restore into", data_dir):
         create_directory(data_dir)
         with closing(ExclusiveLock(data_dir)):
@@ -213,6 +222,7 @@ def force_new_cluster(
     with storage_errors("force a new cluster from", data_dir), closing(ExclusiveLock(data_dir)):
         main, *others = read_directory(data_dir, progress)
         contents = main.to_contents()
+        _check_level(contents, data_dir)
         if not salvage and (problems := list_problems({_name(main): contents})):
             raise StorageError(
                 f"{data_dir}: {problems[0]}. Use another member or a backup if you can; otherwise "
@@ -270,7 +280,9 @@ def _describe(contents: Contents, member: bytes) -> Metadata:
     head = entries[-1].position if entries else base
     cluster = configuration.cluster if configuration else b""
     level = configuration.level if configuration else NO_LEVEL
-    return Metadata(member, b"", cluster, number, number, head, head.index, level, VERSION)
+    # The operations are only copied, so errors must still name the release that wrote them.
+    release = contents.metadata.release if contents.metadata else VERSION
+    return Metadata(member, b"", cluster, number, number, head, head.index, level, release)
 
 
 def _list_changes(contents: Contents) -> list[Change]:
