@@ -16,16 +16,19 @@ from pathlib import Path
 import pytest
 
 import unisono
-from tests.cli.member_process import SECONDS_MAX, command, member
+from tests.cli.member_process import SECONDS_MAX, Member, command, member
 from tests.engine.embedded.cluster import unique_addresses
+from tests.replicated.storage.model import create
 from tests.sam.trees import wait_until
 from tests.support.cases import in_one_test
 from unisono import blocking
 from unisono._cli.member.command import parse
 from unisono._cli.member.health import Health
 from unisono._cli.member.service import import_classes
+from unisono._runtime.cli_arguments import EXIT_REFUSED
 from unisono.replicated import Counter, Dict
 from unisono.replicated._aio.driver import ReplicaDriver
+from unisono.replicated._storage import records
 from unisono.testing import Cluster
 
 KEY = "0123456789abcdef" * 4
@@ -171,6 +174,43 @@ def test_member_exits_with_an_error_if_its_replica_fails(
         status, log = running.wait()
     assert status == 1
     assert "the replica has failed: injected" in log
+
+
+def test_data_of_another_release_is_a_permanent_failure(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(records, "FORMAT_VERSION", records.FORMAT_VERSION + 1)
+        create(tmp_path / "data")
+    result = command("member", "--data-dir", tmp_path / "data")
+    assert result.returncode == EXIT_REFUSED
+    assert "version mismatch" in result.stderr
+
+
+def test_io_error_is_not_a_permanent_failure(tmp_path: Path) -> None:
+    (tmp_path / "data" / "main.witness").mkdir(parents=True)
+    result = command("member", "--data-dir", tmp_path / "data")
+    assert result.returncode == 1
+    assert "Is a directory" in result.stderr
+
+
+@pytest.mark.long
+def test_rejection_by_the_cluster_is_a_permanent_failure(tmp_path: Path) -> None:
+    """The member has started by then. It has a data directory, but the cluster has none."""
+    peers = unique_addresses(3)
+
+    def start(index: int, *arguments: str | Path) -> Member:
+        ring = ("--listen", peers[index], "--peers", *peers, "--size", "2")
+        serve = ("--serve", f"unix:{tmp_path}/{index}.sock")
+        environment = os.environ | {"UNISONO_KEY": KEY}
+        return stack.enter_context(member(*ring, *serve, *arguments, env=environment))
+
+    with ExitStack() as stack:
+        first, _ = start(0), start(1)
+        assert command("ready", "--members", first.address, "--timeout", "60").returncode == 0
+        status, log = start(2, "--data-dir", tmp_path / "data").wait()
+    assert status == EXIT_REFUSED
+    assert "the cluster keeps its data in memory" in log
 
 
 @pytest.mark.long

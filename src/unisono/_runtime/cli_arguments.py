@@ -12,6 +12,8 @@ from typing import Final, NoReturn
 
 EXIT_FAILED: Final = 1
 EXIT_USAGE: Final = 2
+EXIT_REFUSED: Final = 3
+"""A service has refused to run, and restarting it will not help."""
 WIDTH: Final = 79
 
 

@@ -22,6 +22,7 @@ from unisono._client.discovery import (
 from unisono._fencing.core.settings import FencingSettings
 from unisono._fencing.daemon import main as fenced
 from unisono._linux.listen_socket import parse_loopback
+from unisono._runtime.cli_arguments import EXIT_REFUSED, EXIT_USAGE
 from unisono._runtime.daemon import STATUS_FAILURE, STATUS_NO_STATE_DIR, STATUS_RUNNING
 from unisono.ais._daemon import main as aisd
 
@@ -226,6 +227,7 @@ def test_member_unit_matches_the_command_and_its_user():
     text = (PACKAGING / "systemd" / "unisono-member.service").read_text()
     options = member_command.parse([], dict(re.findall("(?m)^Environment=(.+?)=(.+)", text)))
     assert (service["ExecStart"], service["Type"]) == ("unisono member", "notify")
+    assert statuses_without_restart(service) == {EXIT_USAGE, EXIT_REFUSED}
     assert options.data_dir == Path("/var/lib", service["StateDirectory"])
     assert options.serve == [f"unix:{SYSTEM_MEMBER_SOCKET}"]
     # The unit serves that socket whichever cluster and namespace its member belongs to.

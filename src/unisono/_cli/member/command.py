@@ -9,7 +9,13 @@ from typing import Final
 from unisono._base.limits import NODES_MAX
 from unisono._client.member_options import DEFAULT_NAMESPACE
 from unisono._linux.command import between
-from unisono._runtime.cli_arguments import EXIT_FAILED, EXIT_USAGE, CommandParser, add_instance
+from unisono._runtime.cli_arguments import (
+    EXIT_FAILED,
+    EXIT_REFUSED,
+    EXIT_USAGE,
+    CommandParser,
+    add_instance,
+)
 
 VARIABLE_PREFIX: Final = "UNISONO_MEMBER_"
 SECONDS_MAX: Final = 86_400.0
@@ -35,6 +41,8 @@ def parser() -> CommandParser:
             0: "stopped by SIGTERM, SIGINT or --exit-when-idle",
             EXIT_FAILED: "the member could not start, or its replica or a hosted object has failed",
             EXIT_USAGE: "invalid arguments",
+            EXIT_REFUSED: "the member cannot use its data directory or join its cluster until an "
+            "administrator intervenes, for example because of a version mismatch",
         },
     )
     _add_cluster(parser.add_argument_group("cluster"))

@@ -14,7 +14,7 @@ from typing import Final
 
 import unisono
 import unisono._client.cmap_settings  # now, because an upgrade may replace it before its first use
-from unisono._base.errors import UnisonoError, UsageError
+from unisono._base.errors import StorageError, UnisonoError, UsageError
 from unisono._cli.http_server import Server
 from unisono._cli.member.health import Health
 from unisono._cli.member.output import announce, start_logging
@@ -26,11 +26,12 @@ from unisono._linux.listen_socket import UNIX, Listener
 from unisono._linux.notify import Notifier
 from unisono._linux.process import raise_descriptor_limit
 from unisono._linux.qb.endpoint import check_instance_directory, make_instance_directory
-from unisono._runtime.cli_arguments import EXIT_FAILED, EXIT_USAGE
+from unisono._runtime.cli_arguments import EXIT_FAILED, EXIT_REFUSED, EXIT_USAGE
 from unisono.replicated._admin.requests import execute_request
 from unisono.replicated._admin.socket_server import AdminServer
 from unisono.replicated._aio.session import LOG
 from unisono.replicated._core.replicated_object import Replicated
+from unisono.replicated._storage.records import is_io_error
 
 POLL_SECONDS: Final = 0.25
 
@@ -45,6 +46,9 @@ def serve(options: argparse.Namespace) -> int:
         asyncio.run(service.run())
     except (UnisonoError, OSError) as error:
         LOG.error("%s", error)
+        # Every restart costs the other members a view change, and can cure only an I/O error.
+        if isinstance(error, StorageError) and not is_io_error(error):
+            return EXIT_REFUSED
         # Later errors, such as a name that does not resolve, may be gone after a restart.
         return EXIT_USAGE if isinstance(error, UsageError) and service is None else EXIT_FAILED
     return 0
@@ -133,7 +137,8 @@ class _Service:
             try:
                 await self._work(node, gateway, probe)
             except* UnisonoError as errors:
-                failure = errors.exceptions[0]
+                cause = gateway.member.session.error
+                failure = cause if isinstance(cause, StorageError) else errors.exceptions[0]
             else:
                 return
             finally:

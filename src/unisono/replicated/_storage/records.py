@@ -157,3 +157,8 @@ def storage_errors(action: str, path: Path) -> Iterator[None]:
         code = getattr(error, "sqlite_errorname", "")
         detail = f"{error} ({code})" if code else getattr(error, "strerror", None) or error
         raise StorageError(f"cannot {action} {path}: {detail}") from error
+
+
+def is_io_error(error: StorageError) -> bool:
+    """Return True if `error` comes from `storage_errors`, and so says nothing about the data."""
+    return isinstance(error.__cause__, OSError | sqlite3.Error)
