@@ -13,6 +13,8 @@ from tests.servers.service_hosts import (
     show,
     wait_for,
 )
+from unisono._runtime.cli_arguments import EXIT_REFUSED
+from unisono.replicated._storage.layout import RESTORE_MARKER
 
 pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(1800)]
 SET_UP = {
@@ -80,6 +82,18 @@ def test_unit_serves_restarts_after_a_crash_and_stops(host, unit):
     host.wait_until(PROBES[unit])
     host.check(f"systemctl stop {unit}")
     assert outcome(host, unit) == ("success", 0)
+
+
+def test_member_that_refuses_its_data_is_not_restarted(host):
+    unit, directory = "unisono-member", "/var/lib/unisono-member"
+    host.check(f"install -d -o {unit} {directory}; touch {directory}/{RESTORE_MARKER}")
+    status, _ = host.run(f"systemctl start corosync; systemctl start {unit}")
+    state = show(host, "SubState", unit), *outcome(host, unit)
+    host.check(f"rm {directory}/{RESTORE_MARKER}; systemctl start {unit}")
+    host.wait_until(PROBES[unit])
+    host.check(f"systemctl stop {unit}")
+    assert status == 1
+    assert state == ("failed", "exit-code", EXIT_REFUSED)
 
 
 @pytest.mark.parametrize(
