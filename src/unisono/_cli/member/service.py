@@ -137,6 +137,7 @@ class _Service:
             try:
                 await self._work(node, gateway, probe)
             except* UnisonoError as errors:
+                # The tasks wrap the replica's error, whose type decides the exit status.
                 cause = gateway.member.session.error
                 failure = cause if isinstance(cause, StorageError) else errors.exceptions[0]
             else:

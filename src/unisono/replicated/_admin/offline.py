@@ -141,7 +141,8 @@ def restore_backup(file: StrPath, data_dir: StrPath, *, progress: Progress | Non
         progress: As in `inspect_store`.
 
     Raises:
-        StorageError: If the backup is damaged, or `data_dir` is not empty or not writable.
+        StorageError: If the backup is damaged or has a format that this release does not support,
+            or `data_dir` is not empty or not writable.
     """
     maintenance.restore(Path(file), Path(data_dir), progress)
 
@@ -160,7 +161,8 @@ def force_new_cluster(
         progress: As in `inspect_store`.
 
     Raises:
-        StorageError: If the member is running, or its data is damaged and `salvage` is False.
+        StorageError: If the member is running, its data has a format that this release does not
+            support, or its data is damaged and `salvage` is False.
     """
     maintenance.force_new_cluster(Path(data_dir), progress, salvage=salvage)
 

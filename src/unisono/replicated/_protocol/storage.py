@@ -35,7 +35,7 @@ class Metadata(Struct, frozen=True, array_like=True):
     level: int = FIRST_LEVEL
     """The format level of the last view in the log, even if that is not committed."""
     release: str = ""
-    """The release that wrote the transaction, for error messages."""
+    """The release of the last replica that wrote to the log, for error messages."""
 
 
 class AppendEntries(NamedTuple):

@@ -129,7 +129,7 @@ def _is_main(contents: Contents) -> bool:
 
 
 def _check_level(contents: Contents, source: Path) -> None:
-    """Raise StorageError unless this release can run a log. Reading also accepts older levels."""
+    """Raise StorageError unless this release supports the log's format level."""
     if metadata := contents.metadata:
         check_level(metadata.level, LEVELS, source, metadata.release)
 

@@ -160,5 +160,5 @@ def storage_errors(action: str, path: Path) -> Iterator[None]:
 
 
 def is_io_error(error: StorageError) -> bool:
-    """Return True if `error` comes from `storage_errors`, and so says nothing about the data."""
+    """Return True if `error` was caused by an error of the operating system or of SQLite."""
     return isinstance(error.__cause__, OSError | sqlite3.Error)
