@@ -21,7 +21,7 @@ from unisono._base.ring_interface import Buffer
 from unisono._client import qb_client
 from unisono._client.aio.clock import now, sleep
 from unisono._client.aio.leaks import call, close_leaked
-from unisono._client.aio.stream import StreamConnection
+from unisono._client.aio.stream import StreamConnection, wait_until_settled
 from unisono._client.aio.waiters import Waiters
 from unisono._client.aio.watched_socket import WatchedSocket
 from unisono._client.commits import Commit
@@ -144,7 +144,7 @@ class QbConnection:
         while not commit.is_settled:
             taken = self.core.taken_bytes
             self.resume()
-            await self._waiters.wait_for_commit(commit, CLIENT_UNREAD_SECONDS_MAX)
+            await wait_until_settled(commit, CLIENT_UNREAD_SECONDS_MAX)
             if not commit.is_settled:
                 self.core.check_stalled(taken, CLIENT_UNREAD_SECONDS_MAX)
 

@@ -6,12 +6,14 @@ Outgoing payloads are copied only to combine them into a batch.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from typing import TypeVar
 
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
 from unisono._base.ring_interface import Buffer
 from unisono._client.aio.driver import SocketDriver
+from unisono._client.aio.waiters import resolve
 from unisono._client.aio.watched_socket import Socket
 from unisono._client.commits import Commit
 from unisono._client.core import AddResult
@@ -87,7 +89,7 @@ class StreamConnection(SocketDriver[StreamCore]):
         while not commit.is_settled:
             taken = self.core.taken_bytes
             self.resume()
-            await self._waiters.wait_for_commit(commit, CLIENT_UNREAD_SECONDS_MAX)
+            await wait_until_settled(commit, CLIENT_UNREAD_SECONDS_MAX)
             if not commit.is_settled:
                 self.core.check_stalled(taken, CLIENT_UNREAD_SECONDS_MAX)
 
@@ -153,3 +155,15 @@ class StreamConnection(SocketDriver[StreamCore]):
         self._receive()
         if self.core.inbox_bytes > CLIENT_INBOX_BYTES_MAX and not self._is_paused:
             self._pause(True)
+
+
+async def wait_until_settled(commit: Commit, seconds: float) -> None:
+    """Wait until `commit` is settled or `seconds` have passed."""
+    loop = asyncio.get_running_loop()
+    future: asyncio.Future[bool] = loop.create_future()
+    commit.on_settled = lambda: resolve(future, True)
+    timer = loop.call_later(seconds, resolve, future, False)
+    try:
+        await future
+    finally:
+        timer.cancel()

@@ -10,7 +10,6 @@ import asyncio
 from typing import Final
 
 from unisono._base.errors import ClusterTimeout
-from unisono._client.commits import Commit
 
 _awaited: Final[set[Waiters]] = set()
 
@@ -55,16 +54,6 @@ class Waiters:
                 _awaited.discard(self)
         if not woken and end == deadline:
             raise ClusterTimeout
-
-    async def wait_for_commit(self, commit: Commit, seconds: float) -> None:
-        """Wait until `commit` is settled or `seconds` have passed, independently of `wake`."""
-        future: asyncio.Future[bool] = self.loop.create_future()
-        commit.on_settled = lambda: resolve(future, True)
-        timer = self.loop.call_later(seconds, resolve, future, False)
-        try:
-            await future
-        finally:
-            timer.cancel()
 
 
 def resolve(future: asyncio.Future[bool], woken: bool) -> None:
