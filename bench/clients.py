@@ -24,12 +24,12 @@ from typing import Any
 
 import unisono
 from unisono._base.crypto.certificates import NEVER, Authority
-from unisono._client.remote import tls, wire
 from unisono._linux.process import raise_descriptor_limit
 from unisono.replicated import Dict
-from unisono.replicated._core.operations import Batch, encode_operation
-from unisono.replicated._core.plain_values import encode
+from unisono.replicated._client.remote import tls, wire
 from unisono.replicated._levels import LEVELS
+from unisono.replicated._state.operations import Batch, encode_operation
+from unisono.replicated._state.plain_values import encode
 
 KEY = bytes(range(256))
 MEMBERS = 3

@@ -28,9 +28,9 @@ from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, M
 from contextlib import AbstractContextManager
 from typing import Any, Protocol, Self, TypeVar, overload
 
-from unisono.replicated._core.keys.results import Entry, KeyEvent, Put
-from unisono.replicated._core.replicated_object import Change
-from unisono.replicated._core.values import K, V
+from unisono.replicated._state.keys.results import Entry, KeyEvent, Put
+from unisono.replicated._state.replicated_object import Change
+from unisono.replicated._state.values import K, V
 
 R = TypeVar("R")
 T = TypeVar("T")

@@ -37,11 +37,11 @@ if TYPE_CHECKING:
     from unisono._base.version import __version__
     from unisono._client.aio.group import Group
     from unisono._client.aio.node import Node, connect
-    from unisono._client.remote.client import Client, client
-    from unisono._client.shared.client import shared
     from unisono._engine.embedded.node import embedded
-    from unisono.replicated._aio.events import Synced, Waiting
-    from unisono.replicated._aio.replica import Replica, replicate
+    from unisono.replicated._client.remote.client import Client, client
+    from unisono.replicated._client.shared.client import shared
+    from unisono.replicated._log.events import Synced, Waiting
+    from unisono.replicated._log.replica import Replica, replicate
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
@@ -49,7 +49,7 @@ else:
             "unisono._base.version": ("__version__",),
             "unisono._client.aio.group": ("Group",),
             "unisono._client.aio.node": ("Node", "connect"),
-            "unisono.replicated._aio.replica": ("Replica", "replicate"),
+            "unisono.replicated._log.replica": ("Replica", "replicate"),
             "unisono.ais": (),
             "unisono._base.errors": (
                 "Compacted",
@@ -78,11 +78,11 @@ else:
                 "Ring",
                 "View",
             ),
-            "unisono._client.remote.client": ("Client", "client"),
-            "unisono._client.shared.client": ("shared",),
+            "unisono.replicated._client.remote.client": ("Client", "client"),
+            "unisono.replicated._client.shared.client": ("shared",),
             "unisono._engine.embedded.node": ("embedded",),
             "unisono.replicated": (),
-            "unisono.replicated._aio.events": ("Synced", "Waiting"),
+            "unisono.replicated._log.events": ("Synced", "Waiting"),
             "unisono.sam": (),
         },
     )

@@ -27,8 +27,8 @@ from unisono._cli.member.health import Health
 from unisono._cli.member.service import import_classes
 from unisono._runtime.cli_arguments import EXIT_REFUSED
 from unisono.replicated import Counter, Dict
-from unisono.replicated._aio.driver import ReplicaDriver
-from unisono.replicated._storage import records
+from unisono.replicated._log.driver import ReplicaDriver
+from unisono.replicated._log.storage import records
 from unisono.testing import Cluster
 
 KEY = "0123456789abcdef" * 4

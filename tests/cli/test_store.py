@@ -15,9 +15,9 @@ from unisono._base.levels import Levels
 from unisono._base.version import VERSION
 from unisono._cli.store import command
 from unisono.replicated import Dict
-from unisono.replicated._aio import member
 from unisono.replicated._levels import LEVELS
-from unisono.replicated._storage import records
+from unisono.replicated._log.storage import records
+from unisono.replicated._server import member
 
 LISTEN = f"{LOOP}.73.1:17473"
 VALUE = {"bytes": b"\xff", "keys": {1: (2,)}, "nan": float("nan"), "text": "é\x1b\x9b\ud800"}

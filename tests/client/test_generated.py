@@ -14,9 +14,9 @@ import pytest
 
 import unisono
 from unisono import blocking
-from unisono._client.aio.object_api import ObjectApi
 from unisono._client.sync.group import Group
 from unisono._client.sync.node import Node
+from unisono.replicated._client.object_api import ObjectApi
 
 ROOT = Path(__file__).parents[2]
 GENERATOR = ROOT / "tools/generate_blocking.py"

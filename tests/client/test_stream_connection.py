@@ -16,10 +16,10 @@ from unisono._base.values import Batch, View
 from unisono._base.wire import stream_protocol
 from unisono._base.wire.batch import decode_batch, encode_batch
 from unisono._client.aio.stream import StreamConnection
-from unisono._client.aio.waiters import Waiters
-from unisono._client.aio.watched_socket import WatchedSocket
 from unisono._client.core import State
 from unisono._client.limits import CLIENT_INBOX_BYTES_MAX
+from unisono._os.waiters import Waiters
+from unisono._os.watched_socket import WatchedSocket
 
 SocketPair: TypeAlias = tuple[StreamConnection, socket.socket]
 LARGE = bytes(range(256)) * 400

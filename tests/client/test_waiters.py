@@ -2,7 +2,7 @@
 
 import asyncio
 
-from unisono._client.aio.waiters import resolve
+from unisono._os.waiters import resolve
 
 
 def test_resolve_tolerates_cancellation_by_a_signal_handler() -> None:

@@ -3,7 +3,7 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono.replicated._protocol import (
+from unisono.replicated._log.protocol import (
     bootstrap,
     configuration,
     planning,
@@ -13,15 +13,15 @@ from unisono.replicated._protocol import (
     view_change,
     write_queue,
 )
-from unisono.replicated._protocol.active_view import ActiveView
-from unisono.replicated._protocol.client import Client
-from unisono.replicated._protocol.configuration import Configuration
-from unisono.replicated._protocol.executor import Executor
-from unisono.replicated._protocol.local_state import LocalState
-from unisono.replicated._protocol.read_index import ReadIndex
-from unisono.replicated._protocol.replica import ReplicaCore
-from unisono.replicated._protocol.transfer import Donation, Fetch
-from unisono.replicated._protocol.view_change import ViewChange
+from unisono.replicated._log.protocol.active_view import ActiveView
+from unisono.replicated._log.protocol.client import Client
+from unisono.replicated._log.protocol.configuration import Configuration
+from unisono.replicated._log.protocol.executor import Executor
+from unisono.replicated._log.protocol.local_state import LocalState
+from unisono.replicated._log.protocol.read_index import ReadIndex
+from unisono.replicated._log.protocol.replica import ReplicaCore
+from unisono.replicated._log.protocol.transfer import Donation, Fetch
+from unisono.replicated._log.protocol.view_change import ViewChange
 
 REPLICATION: Final = (
     Mutant(

@@ -14,7 +14,7 @@ from tests.servers.service_hosts import (
     wait_for,
 )
 from unisono._runtime.cli_arguments import EXIT_REFUSED
-from unisono.replicated._storage.layout import RESTORE_MARKER
+from unisono.replicated._log.storage.layout import RESTORE_MARKER
 
 pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(1800)]
 SET_UP = {

@@ -8,7 +8,7 @@ import pytest
 
 import unisono
 from tests.support.hanging import HungNodes
-from unisono.replicated._protocol.settings import ReplicaSettings, Tuning
+from unisono.replicated._log.protocol.settings import ReplicaSettings, Tuning
 from unisono.testing import Cluster, Process
 from unisono.testing._simulator.cluster import ring_settings
 
@@ -189,7 +189,7 @@ def test_replica_joins_even_if_writers_outrun_its_snapshots(
 ) -> None:
     tuning = Tuning(chunk_bytes=100, retained_bytes=0, retained_bytes_max=0, join_entries_max=1)
     settings = partial(ReplicaSettings, tuning=tuning)
-    monkeypatch.setattr("unisono.replicated._aio.replica.ReplicaSettings", settings)
+    monkeypatch.setattr("unisono.replicated._log.replica.ReplicaSettings", settings)
     cluster = Cluster(3, seed=1)
 
     async def main() -> None:

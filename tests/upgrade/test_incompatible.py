@@ -94,7 +94,7 @@ def test_silent_change_of_an_encoding_is_caught(
 ) -> None:
     """The build is consistent with itself, so only a mixed cluster can expose it."""
     broken = releases.from_working_tree("broken")
-    module = "replicated/_core/values.py"
+    module = "replicated/_state/values.py"
     broken.replace(module, "data = encode_plain(value)", "data = encode_plain(-value)")
     broken.replace(module, "return decode_unchecked(data)", "return -decode_unchecked(data)")
     deployment = deploy(EmbeddedMembers, release("head"), broken)
@@ -108,7 +108,7 @@ def test_ignored_data_directory_is_caught(
 ) -> None:
     """The member recovers from its peers, so its clients notice nothing."""
     broken = releases.from_working_tree("broken")
-    broken.replace("replicated/_storage/layout.py", 'Final = "main"', 'Final = "primary"')
+    broken.replace("replicated/_log/storage/layout.py", 'Final = "main"', 'Final = "primary"')
     deployment = deploy(EmbeddedMembers, release("head"), broken)
     deployment.boot()
     with pytest.raises(AssertionError, match=r"^node 1 did not reuse its data directory"):

@@ -12,14 +12,14 @@ import unisono
 from unisono._base.errors import CommitUnknown, ConnectionLost, UnisonoError, UsageError
 from unisono._cli.lock.statuses import UNAVAILABLE
 from unisono._client.discovery import SYSTEM_MEMBER_SOCKET, find_instance, member_socket
-from unisono._client.member_options import DEFAULT_NAMESPACE
-from unisono._client.remote.default_address import MEMBERS_VARIABLE, private_socket
 from unisono._linux.command import between
 from unisono._runtime.cli_arguments import EXIT_USAGE, add_instance, report_error
 from unisono._runtime.printable import printable
+from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
+from unisono.replicated._client.remote.default_address import MEMBERS_VARIABLE, private_socket
 
 if TYPE_CHECKING:
-    from unisono._client.remote.client import Client
+    from unisono.replicated._client.remote.client import Client
 
 EXIT_REFUSED: Final = 4
 EXIT_UNKNOWN: Final = 75

@@ -11,10 +11,10 @@ from typing import Final
 from unisono._base.crypto.certificates import Authority, check_client_name
 from unisono._base.crypto.keys import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN, expand_hex_key
 from unisono._base.errors import ConfigError, UnisonoError
-from unisono._client.gateway.access import read_cluster_key, read_revoked, revoked_path
 from unisono._linux.atomic_file import write_atomically
 from unisono._linux.command import between
 from unisono._runtime.cli_arguments import EXIT_FAILED, EXIT_USAGE, CommandParser, report_error
+from unisono.replicated._server.gateway.access import read_cluster_key, read_revoked, revoked_path
 
 DAYS_DEFAULT: Final = 365
 DAYS_MAX: Final = 36_500

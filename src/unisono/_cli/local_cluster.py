@@ -18,8 +18,8 @@ from unisono._base.errors import ClusterError, CsError, UnisonoError
 from unisono._cli.child_process import ChildProcess, stop_all
 from unisono._client.daemon_status import read_status
 from unisono._client.discovery import ais_status_endpoint, member_socket
-from unisono._client.member_options import DEFAULT_NAMESPACE
 from unisono._linux.listen_socket import UNIX, Listener
+from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
 
 if TYPE_CHECKING:
     from unisono._base.status import Status

@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import ClusterError, CsError, UsageError
-from unisono._client.member_options import DEFAULT_NAMESPACE
 from unisono._linux.credentials import peer_credentials
 from unisono._linux.qb.endpoint import Endpoint, default_endpoint, instance_endpoint
+from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
 
 INSTANCE_VARIABLE: Final = "UNISONO_INSTANCE"
 """The environment variable that names the default instance directory."""

@@ -23,8 +23,12 @@ if TYPE_CHECKING:
         QuotaExceeded,
         StorageError,
     )
-    from unisono.replicated._admin.live import StoreAdmin
-    from unisono.replicated._admin.offline import (
+    from unisono.replicated._client.barriers import Barrier
+    from unisono.replicated._client.elections import Leader, Leadership
+    from unisono.replicated._client.lock_admin import LockHolder, LockInfo
+    from unisono.replicated._client.locks import Lock
+    from unisono.replicated._server.admin.live import StoreAdmin
+    from unisono.replicated._server.admin.offline import (
         StoreReport,
         backup_store,
         force_new_cluster,
@@ -32,23 +36,19 @@ if TYPE_CHECKING:
         read_object,
         restore_backup,
     )
-    from unisono.replicated._admin.quota import MemoryQuota
-    from unisono.replicated._admin.status import StoreMember, StoreStatus
-    from unisono.replicated._aio.barriers import Barrier
-    from unisono.replicated._aio.elections import Leader, Leadership
-    from unisono.replicated._aio.lock_admin import LockHolder, LockInfo
-    from unisono.replicated._aio.locks import Lock
-    from unisono.replicated._core.catalog import ObjectInfo
-    from unisono.replicated._core.collection_types import Counter, Queue, Set
-    from unisono.replicated._core.keys.dictionary import Dict
-    from unisono.replicated._core.keys.results import Entry, KeyEvent, Put
-    from unisono.replicated._core.replicated_object import Change, Replicated, command
+    from unisono.replicated._server.admin.quota import MemoryQuota
+    from unisono.replicated._server.admin.status import StoreMember, StoreStatus
+    from unisono.replicated._state.catalog import ObjectInfo
+    from unisono.replicated._state.collection_types import Counter, Queue, Set
+    from unisono.replicated._state.keys.dictionary import Dict
+    from unisono.replicated._state.keys.results import Entry, KeyEvent, Put
+    from unisono.replicated._state.replicated_object import Change, Replicated, command
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
         {
-            "unisono.replicated._admin.live": ("StoreAdmin",),
-            "unisono.replicated._admin.offline": (
+            "unisono.replicated._server.admin.live": ("StoreAdmin",),
+            "unisono.replicated._server.admin.offline": (
                 "StoreReport",
                 "backup_store",
                 "force_new_cluster",
@@ -56,13 +56,13 @@ else:
                 "read_object",
                 "restore_backup",
             ),
-            "unisono.replicated._admin.quota": ("MemoryQuota",),
-            "unisono.replicated._admin.status": ("StoreMember", "StoreStatus"),
-            "unisono.replicated._core.catalog": ("ObjectInfo",),
-            "unisono.replicated._aio.barriers": ("Barrier",),
-            "unisono.replicated._aio.elections": ("Leader", "Leadership"),
-            "unisono.replicated._aio.lock_admin": ("LockHolder", "LockInfo"),
-            "unisono.replicated._aio.locks": ("Lock",),
+            "unisono.replicated._server.admin.quota": ("MemoryQuota",),
+            "unisono.replicated._server.admin.status": ("StoreMember", "StoreStatus"),
+            "unisono.replicated._state.catalog": ("ObjectInfo",),
+            "unisono.replicated._client.barriers": ("Barrier",),
+            "unisono.replicated._client.elections": ("Leader", "Leadership"),
+            "unisono.replicated._client.lock_admin": ("LockHolder", "LockInfo"),
+            "unisono.replicated._client.locks": ("Lock",),
             "unisono._base.errors": (
                 "Compacted",
                 "Diverged",
@@ -71,10 +71,10 @@ else:
                 "QuotaExceeded",
                 "StorageError",
             ),
-            "unisono.replicated._core.collection_types": ("Counter", "Queue", "Set"),
-            "unisono.replicated._core.keys.dictionary": ("Dict",),
-            "unisono.replicated._core.keys.results": ("Entry", "KeyEvent", "Put"),
-            "unisono.replicated._core.replicated_object": ("Change", "Replicated", "command"),
+            "unisono.replicated._state.collection_types": ("Counter", "Queue", "Set"),
+            "unisono.replicated._state.keys.dictionary": ("Dict",),
+            "unisono.replicated._state.keys.results": ("Entry", "KeyEvent", "Put"),
+            "unisono.replicated._state.replicated_object": ("Change", "Replicated", "command"),
         },
     )
 

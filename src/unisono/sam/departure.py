@@ -11,9 +11,9 @@ from contextlib import suppress
 from typing import Final
 
 from unisono._base.errors import UnisonoError
-from unisono.replicated._aio.coordinator import Coordinator
-from unisono.replicated._aio.leases import Request
-from unisono.replicated._aio.member import Member
+from unisono.replicated._client.coordinator import Coordinator
+from unisono.replicated._client.leases import Request
+from unisono.replicated._server.member import Member
 
 _FINISHED: Final = "unisono.lock/finished"
 _LEAVING: Final = "unisono.lock/leaving"

@@ -18,7 +18,7 @@ from typing import Final
 from unisono._base.ids import SECOND
 from unisono._linux import guardian
 from unisono._os.lease_host import LeaseHost, ProcessIdentity
-from unisono.replicated._aio.locks import Lock
+from unisono.replicated._client.locks import Lock
 from unisono.sam.driver import Driver
 from unisono.sam.lease import Lease
 from unisono.sam.machine import Outcome, Reason

@@ -24,8 +24,8 @@ from unisono._client.discovery import find_instance
 from unisono._client.quorum_watch import QuorumWatch
 from unisono._client.service import Service
 from unisono._linux.guardian import now
-from unisono.replicated._aio.leases import RENEWALS_PER_LEASE, default_lease
-from unisono.replicated._aio.lock_client import FAILURE_DETECTION_SECONDS
+from unisono.replicated._client.leases import RENEWALS_PER_LEASE, default_lease
+from unisono.replicated._client.lock_client import FAILURE_DETECTION_SECONDS
 from unisono.sam.cluster import is_unresponsive
 from unisono.sam.lease import Lease
 

@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, Final
 from unisono._base.errors import ConfigError
 from unisono._base.ids import Pid
 from unisono._base.ipc_interface import Credentials
-from unisono._client.aio.watched_socket import Socket, WatchedSocket
-from unisono._client.remote.addresses import parse_address
+from unisono._os.watched_socket import Socket, WatchedSocket
+from unisono.replicated._client.remote.addresses import parse_address
 from unisono.testing.local_socket import LocalSocket
 
 if TYPE_CHECKING:
-    from unisono._client.gateway.server import Gateway
-    from unisono._client.serve_options import ServeOptions
+    from unisono.replicated._server.gateway.server import Gateway
+    from unisono.replicated._server.serve_options import ServeOptions
     from unisono.testing.process import ProcessState
     from unisono.testing.simulated_socket import Direction
 

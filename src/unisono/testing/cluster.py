@@ -23,8 +23,6 @@ from unisono._base.ids import MS, SECOND, NodeId, Pid
 from unisono._base.inline_calls import run_inline
 from unisono._client.aio.backend import Connection, opener
 from unisono._client.aio.node import TIMEOUT_SECONDS
-from unisono._client.gateway.listeners import listener
-from unisono._client.remote.dial import dialer
 from unisono._engine.embedded.running_member import MemberSpec, starter
 from unisono._engine.embedded.settings import parse_failover
 from unisono._engine.services import ServiceManager
@@ -34,7 +32,9 @@ from unisono._os.entropy import source as entropy
 from unisono._os.lease_host import ProcessIdentity, lease_host
 from unisono._os.wall_clock import clock as wall_clock
 from unisono.ais._client.aio.backend import opener as ais_opener
-from unisono.replicated._aio.store import store_factory
+from unisono.replicated._client.remote.dial import dialer
+from unisono.replicated._log.store import store_factory
+from unisono.replicated._server.gateway.listeners import listener
 from unisono.testing._simulator import cluster as simulated
 from unisono.testing._simulator.checkers import Violation, group_checkers, ring_checkers
 from unisono.testing._simulator.clients import engine_settings

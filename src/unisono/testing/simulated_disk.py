@@ -6,9 +6,9 @@ from random import Random
 from typing import Final
 
 from unisono._base.errors import StorageError
-from unisono.replicated._aio.store import ThreadedStore
-from unisono.replicated._protocol.storage import Contents, Transaction
-from unisono.replicated._storage.layout import LogFiles
+from unisono.replicated._log.protocol.storage import Contents, Transaction
+from unisono.replicated._log.storage.layout import LogFiles
+from unisono.replicated._log.store import ThreadedStore
 from unisono.testing.process import ProcessState
 
 LATENCY_SECONDS: Final = (0.000_1, 0.001)

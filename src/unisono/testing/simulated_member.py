@@ -7,8 +7,8 @@ import asyncio
 from typing import Final
 
 from unisono._base.errors import ConnectionLost, UsageError
-from unisono._client.aio.watched_socket import Socket
 from unisono._engine.embedded.running_member import MemberSpec
+from unisono._os.watched_socket import Socket
 from unisono.testing.process import ProcessState
 
 POLL_INTERVAL_SECONDS: Final = 0.001

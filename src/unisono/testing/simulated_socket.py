@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from unisono._base.ring_interface import Buffer
 from unisono._base.wire.stream_protocol import split_frames
-from unisono._client.aio.watched_socket import Watcher
+from unisono._os.watched_socket import Watcher
 
 SOCKET_BYTES: Final = 212_992
 """The socket's buffer size, equal to Linux's default net.core.wmem_default."""

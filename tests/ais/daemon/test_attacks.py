@@ -24,7 +24,7 @@ from unisono.ais._wire.identity import ALL_RIGHTS, Entry, Right
 from unisono.ais._wire.messages import Operation, OperationType, encode_message, encode_operation
 from unisono.ais._wire.objects import END, Close, Done, Kind, SetPolicy, Unlink
 from unisono.ais._wire.stream import FrameKind, Hello, encode_frame
-from unisono.replicated._aio.replica import commit
+from unisono.replicated._log.replica import commit
 
 pytestmark = pytest.mark.root
 ANN, BOB = 1001, 1002

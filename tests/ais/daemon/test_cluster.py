@@ -17,7 +17,7 @@ from unisono.ais._wire.lck import Lock, LockMode, LockStatus, OpenResource
 from unisono.ais._wire.messages import Operation, OperationType, encode_operation
 from unisono.ais._wire.objects import END, Kind, QuorumChanged
 from unisono.ais._wire.records import encode
-from unisono.replicated._aio.replica import commit
+from unisono.replicated._log.replica import commit
 
 ATTRIBUTES = CheckpointAttributes(1, 1000, END, 1, 1000, 0)
 

@@ -23,7 +23,7 @@ from unisono.ais._wire.messages import (
 )
 from unisono.ais._wire.objects import END, Done, Kind, Settings, Unlink
 from unisono.ais._wire.records import encode
-from unisono.replicated._aio.replica import commit
+from unisono.replicated._log.replica import commit
 
 pytestmark = pytest.mark.root
 ANN, BOB = 1001, 1002

@@ -7,8 +7,8 @@ import pytest
 from tests.ais.daemon.test_full_stop import health
 from unisono import ais
 from unisono._base.errors import ClusterTimeout
-from unisono.replicated._aio.driver import ReplicaDriver
-from unisono.replicated._protocol.settings import Tuning
+from unisono.replicated._log.driver import ReplicaDriver
+from unisono.replicated._log.protocol.settings import Tuning
 from unisono.testing import Cluster
 
 pytestmark = pytest.mark.long

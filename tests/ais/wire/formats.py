@@ -30,10 +30,10 @@ from unisono.ais._wire.messages import Announcement, Operation, OperationType
 from unisono.ais._wire.objects import Reply, Response
 from unisono.ais._wire.records import encode
 from unisono.ais._wire.versions import CLIENT_LEVELS, GROUP_PROTOCOL, LEVELS
-from unisono.replicated._protocol.log import Entry, ViewRecord
-from unisono.replicated._protocol.messages import Message
-from unisono.replicated._protocol.snapshot import SnapshotHeader
-from unisono.replicated._storage.records import Manifest
+from unisono.replicated._log.protocol.log import Entry, ViewRecord
+from unisono.replicated._log.protocol.messages import Message
+from unisono.replicated._log.protocol.snapshot import SnapshotHeader
+from unisono.replicated._log.storage.records import Manifest
 
 GOLDEN = Path(__file__).with_name("golden")
 REQUESTS = 1_200

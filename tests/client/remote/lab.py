@@ -8,7 +8,7 @@ from pathlib import Path
 
 import unisono
 from tests.support.loopback import LOOP
-from unisono._client.gateway.server import Gateway
+from unisono.replicated._server.gateway.server import Gateway
 
 _ports = count(17_600)
 

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 import unisono
-from unisono._client.gateway.server import Gateway
-from unisono._client.remote.session import RemoteSession
 from unisono.replicated import Replicated
+from unisono.replicated._client.remote.session import RemoteSession
+from unisono.replicated._server.gateway.server import Gateway
 from unisono.testing import Cluster, Process
 
 

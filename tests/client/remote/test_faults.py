@@ -15,12 +15,12 @@ from tests.replicated.aio.linearizability import History, is_linearizable
 from tests.replicated.aio.models import step_counter, step_register
 from tests.replicated.aio.workload import KEYS, Sum, call_counter, call_register
 from unisono import ConnectionLost
-from unisono._client.gateway.server import Gateway
-from unisono._client.remote.mirror import Mirror
-from unisono._client.remote.session import RemoteSession
 from unisono.replicated import Counter, Dict
-from unisono.replicated._aio import orphans
-from unisono.replicated._core.remote_clients import RemoteClients
+from unisono.replicated._client.remote.mirror import Mirror
+from unisono.replicated._client.remote.session import RemoteSession
+from unisono.replicated._server import orphans
+from unisono.replicated._server.gateway.server import Gateway
+from unisono.replicated._state.remote_clients import RemoteClients
 from unisono.testing import Cluster, Deadlock
 
 pytestmark = pytest.mark.usefixtures("small_chunks")

@@ -15,17 +15,17 @@ from msgspec import msgpack, structs
 from tests.replicated.aio.workload import Sum
 from tests.support.cases import one_in
 from unisono._base.errors import WireError
-from unisono._client.gateway.vetting import vet
-from unisono.replicated._core import operations
-from unisono.replicated._core.builtin_types import BUILTIN_TYPES
-from unisono.replicated._core.catalog import Catalog
-from unisono.replicated._core.command_machine import CommandMachine
-from unisono.replicated._core.lock_messages import Commands
-from unisono.replicated._core.operations import Attach, Batch, Detach, Forward, Locking, Open
-from unisono.replicated._core.plain_values import encode, pack
-from unisono.replicated._core.program import Parameter, Program, describe_program, find_commands
-from unisono.replicated._protocol.configuration import Configuration
-from unisono.replicated._protocol.log import Entry, Participant, ViewRecord
+from unisono.replicated._log.protocol.configuration import Configuration
+from unisono.replicated._log.protocol.log import Entry, Participant, ViewRecord
+from unisono.replicated._server.gateway.vetting import vet
+from unisono.replicated._state import operations
+from unisono.replicated._state.builtin_types import BUILTIN_TYPES
+from unisono.replicated._state.catalog import Catalog
+from unisono.replicated._state.command_machine import CommandMachine
+from unisono.replicated._state.lock_messages import Commands
+from unisono.replicated._state.operations import Attach, Batch, Detach, Forward, Locking, Open
+from unisono.replicated._state.plain_values import encode, pack
+from unisono.replicated._state.program import Parameter, Program, describe_program, find_commands
 
 MEMBER = b"member"
 CLIENTS = [bytes([number]) * 20 for number in range(3)]

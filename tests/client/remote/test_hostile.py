@@ -11,15 +11,17 @@ from msgspec import msgpack
 import unisono
 from tests.client.remote.simulation import Members
 from unisono import ClusterError, CsError, UsageError
-from unisono._client.gateway import connection, limits
-from unisono._client.gateway.server import Gateway
-from unisono._client.remote import wire
-from unisono._client.remote.dial import dialer
-from unisono._client.remote.link import Link
 from unisono.replicated import Counter, Dict, Put, Replicated, command
-from unisono.replicated._core import object_state
-from unisono.replicated._core.history import DIGEST_BYTES, Verdict
-from unisono.replicated._core.operations import (
+from unisono.replicated._client.remote import wire
+from unisono.replicated._client.remote.dial import dialer
+from unisono.replicated._client.remote.link import Link
+from unisono.replicated._levels import LEVELS
+from unisono.replicated._limits import CLIENT_COMMANDS_PER_BATCH_MAX
+from unisono.replicated._server.gateway import connection, limits
+from unisono.replicated._server.gateway.server import Gateway
+from unisono.replicated._state import object_state
+from unisono.replicated._state.history import DIGEST_BYTES, Verdict
+from unisono.replicated._state.operations import (
     Attach,
     Batch,
     Detach,
@@ -30,10 +32,8 @@ from unisono.replicated._core.operations import (
     Vote,
     encode_operation,
 )
-from unisono.replicated._core.plain_values import encode
-from unisono.replicated._core.program import Program, describe_program
-from unisono.replicated._levels import LEVELS
-from unisono.replicated._limits import CLIENT_COMMANDS_PER_BATCH_MAX
+from unisono.replicated._state.plain_values import encode
+from unisono.replicated._state.program import Program, describe_program
 from unisono.testing import Cluster
 
 ADDRESS = "node1:7000"

@@ -9,7 +9,8 @@ import pytest
 
 import unisono
 from tests.client.remote.lab import members
-from unisono.replicated._aio import driver, lease_horizon
+from unisono.replicated._log import driver
+from unisono.replicated._server import lease_horizon
 
 
 async def test_successors_wait_for_a_holder_that_has_not_reconnected(

@@ -16,7 +16,7 @@ from tests.client.remote.simulation import Members, locks_in_memory  # noqa: F40
 from tests.replicated.aio.lease_model import Exclusion
 from unisono import blocking
 from unisono.replicated import LockLost, _limits
-from unisono.replicated._aio import lease_expiry
+from unisono.replicated._server import lease_expiry
 from unisono.testing import Cluster
 
 pytestmark = pytest.mark.usefixtures("locks_in_memory")

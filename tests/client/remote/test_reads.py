@@ -7,8 +7,8 @@ import pytest
 
 import unisono
 from tests.client.remote.lab import members
-from unisono._client.gateway.connection import Connection
 from unisono.replicated import Counter
+from unisono.replicated._server.gateway.connection import Connection
 
 
 async def test_read_sees_the_last_write_and_adds_no_log_entry(tmp_path: Path) -> None:

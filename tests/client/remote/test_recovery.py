@@ -8,8 +8,8 @@ import pytest
 import unisono
 from tests.client.remote.simulation import Members, locks_in_memory  # noqa: F401  # a fixture
 from tests.replicated.aio.workload import Sum
-from unisono._client.remote.cluster_pin import ClusterPin
 from unisono.replicated import Counter, Dict, Queue
+from unisono.replicated._client.remote.cluster_pin import ClusterPin
 from unisono.testing import Cluster
 
 pytestmark = pytest.mark.usefixtures("locks_in_memory")

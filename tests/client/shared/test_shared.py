@@ -18,12 +18,12 @@ from tests.client.shared.host import Host, open_host, wait_for
 from tests.support.loopback import LOOP
 from unisono import blocking
 from unisono._base.errors import ConfigError
-from unisono._client.shared import directory
-from unisono._client.shared import launcher as launching
-from unisono._client.shared.directory import member_directory
-from unisono._client.shared.launcher import Launcher
-from unisono._client.shared.settings import Settings
 from unisono.replicated import Counter
+from unisono.replicated._client.shared import directory
+from unisono.replicated._client.shared import launcher as launching
+from unisono.replicated._client.shared.directory import member_directory
+from unisono.replicated._client.shared.launcher import Launcher
+from unisono.replicated._client.shared.settings import Settings
 
 PATIENT = {"timeout": 100}
 

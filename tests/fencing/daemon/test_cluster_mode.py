@@ -46,7 +46,7 @@ from unisono._fencing.daemon.fencing_sources import Command, PacemakerHistory
 from unisono._fencing.daemon.host_group import HostGroup
 from unisono._fencing.daemon.local_backend import LocalBackend
 from unisono._fencing.wire.protocol import OFF
-from unisono.replicated._protocol.log import ORIGIN, make_entry
+from unisono.replicated._log.protocol.log import ORIGIN, make_entry
 
 HISTORY = """\
 <pacemaker-result api-version="2.25" request="stonith_admin --history node2 --output-as=xml">

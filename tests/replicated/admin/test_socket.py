@@ -12,9 +12,9 @@ import pytest
 from unisono import UsageError
 from unisono._base.levels import Levels
 from unisono._base.version import VERSION
-from unisono.replicated._admin import socket_server
-from unisono.replicated._admin.socket_client import NotRunning, RequestFailed, send_request
-from unisono.replicated._admin.socket_protocol import (
+from unisono.replicated._server.admin import socket_server
+from unisono.replicated._server.admin.socket_client import NotRunning, RequestFailed, send_request
+from unisono.replicated._server.admin.socket_protocol import (
     SOCKET_NAME,
     Flush,
     Request,
@@ -22,7 +22,7 @@ from unisono.replicated._admin.socket_protocol import (
     encode_frame,
     socket_address,
 )
-from unisono.replicated._admin.socket_server import CONNECTIONS_MAX, AdminServer
+from unisono.replicated._server.admin.socket_server import CONNECTIONS_MAX, AdminServer
 
 
 async def echo(request: Request) -> str:

@@ -4,8 +4,8 @@ from functools import partial
 
 import pytest
 
-from unisono.replicated._aio import member
-from unisono.replicated._protocol.settings import ReplicaSettings, Tuning
+from unisono.replicated._log.protocol.settings import ReplicaSettings, Tuning
+from unisono.replicated._server import member
 
 SMALL = Tuning(
     chunk_bytes=500,

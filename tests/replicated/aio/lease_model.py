@@ -11,17 +11,17 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any, NamedTuple, NoReturn, cast
 
-from unisono._client.aio.object_api import ObjectApi
 from unisono._os.lease_host import LeaseHost, ProcessIdentity, lease_host
-from unisono.replicated._aio.lease_expiry import LeaseExpiry
-from unisono.replicated._aio.lock_client import LockClient
-from unisono.replicated._core.lock_messages import Notification
-from unisono.replicated._core.lock_table import LockTable
-from unisono.replicated._core.operations import Locking, decode_operation
-from unisono.replicated._core.remote_clients import REMOTE_ID_BYTES
-from unisono.replicated._protocol.client import CommitCallback
-from unisono.replicated._protocol.configuration import TOKEN_GAP
-from unisono.replicated._protocol.log import Entry
+from unisono.replicated._client.lock_client import LockClient
+from unisono.replicated._client.object_api import ObjectApi
+from unisono.replicated._log.protocol.client import CommitCallback
+from unisono.replicated._log.protocol.configuration import TOKEN_GAP
+from unisono.replicated._log.protocol.log import Entry
+from unisono.replicated._server.lease_expiry import LeaseExpiry
+from unisono.replicated._state.lock_messages import Notification
+from unisono.replicated._state.lock_table import LockTable
+from unisono.replicated._state.operations import Locking, decode_operation
+from unisono.replicated._state.remote_clients import REMOTE_ID_BYTES
 
 LEASE = 10.0
 LATENCY = 0.001

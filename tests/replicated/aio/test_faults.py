@@ -12,8 +12,8 @@ from tests.replicated.aio.workload import disable_safe_delivery
 from tests.support.hanging import HungNodes
 from unisono._base.limits import KIB
 from unisono.replicated import Dict
-from unisono.replicated._aio.store import ThreadedStore
-from unisono.replicated._protocol.storage import Transaction
+from unisono.replicated._log.protocol.storage import Transaction
+from unisono.replicated._log.store import ThreadedStore
 from unisono.testing import Cluster
 
 

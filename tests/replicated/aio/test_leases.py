@@ -23,13 +23,13 @@ from tests.replicated.aio.lease_model import (
 )
 from unisono import ClusterTimeout
 from unisono.replicated import LockLost
-from unisono.replicated._aio import lease_expiry
-from unisono.replicated._aio.coordinator import Claim
-from unisono.replicated._aio.leases import LeaseSession, default_lease
-from unisono.replicated._aio.lock_client import FAILURE_DETECTION_SECONDS
-from unisono.replicated._core.lock_messages import Break, Mode
-from unisono.replicated._core.lock_records import LockQueue
-from unisono.replicated._core.lock_table import LockTable
+from unisono.replicated._client.coordinator import Claim
+from unisono.replicated._client.leases import LeaseSession, default_lease
+from unisono.replicated._client.lock_client import FAILURE_DETECTION_SECONDS
+from unisono.replicated._server import lease_expiry
+from unisono.replicated._state.lock_messages import Break, Mode
+from unisono.replicated._state.lock_records import LockQueue
+from unisono.replicated._state.lock_table import LockTable
 from unisono.testing import Cluster
 
 GRACE = 3.0

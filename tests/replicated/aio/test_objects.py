@@ -13,8 +13,8 @@ import unisono
 from unisono._base.errors import UsageError
 from unisono._base.limits import MIB
 from unisono.replicated import Change, Counter, Dict, Diverged, Queue, Replicated, Set, command
-from unisono.replicated._aio import batcher, change_stream
-from unisono.replicated._aio.handle import Handle
+from unisono.replicated._client import batcher, change_stream
+from unisono.replicated._client.handle import Handle
 from unisono.testing import Cluster, Process
 
 Work = Callable[[unisono.Node, int], Awaitable[Any]]

@@ -13,11 +13,11 @@ import pytest
 import unisono
 from unisono import CommitUnknown, ConnectionLost, UsageError
 from unisono.replicated import Counter, Dict, Diverged, Queue, Replicated, StorageError, command
-from unisono.replicated._aio import auditor, session
-from unisono.replicated._aio.store import ThreadedStore
-from unisono.replicated._core import object_state
-from unisono.replicated._protocol import executor
-from unisono.replicated._storage import maintenance
+from unisono.replicated._client import auditor, session
+from unisono.replicated._log.protocol import executor
+from unisono.replicated._log.storage import maintenance
+from unisono.replicated._log.store import ThreadedStore
+from unisono.replicated._state import object_state
 from unisono.testing import Cluster
 
 MISSING = object()

@@ -13,7 +13,7 @@ import unisono
 from tests.replicated.aio.linearizability import History
 from unisono._base.ids import SECOND, NodeId
 from unisono.replicated import Counter, Dict, Replicated, command
-from unisono.replicated._aio import member
+from unisono.replicated._server import member
 from unisono.testing import Cluster, Process
 from unisono.testing._simulator.fault import Fault, FaultWindow
 from unisono.testing._simulator.fault_profiles import FaultProfile, load_fault_profiles

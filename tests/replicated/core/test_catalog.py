@@ -8,13 +8,17 @@ import pytest
 from tests.support.cases import in_one_test
 from unisono._base.errors import CommitUnknown, Diverged, UsageError, WireError
 from unisono.replicated import Counter, Dict, Queue, Replicated, command
-from unisono.replicated._core import results
-from unisono.replicated._core.catalog import PENDING_KEY, Catalog, is_builtin
-from unisono.replicated._core.catalog_object import CatalogObject
-from unisono.replicated._core.command_batch import CommandBatch
-from unisono.replicated._core.command_machine import CommandMachine
-from unisono.replicated._core.key_encoding import encode_key
-from unisono.replicated._core.operations import (
+from unisono.replicated._limits import PLAIN_DEPTH_MAX
+from unisono.replicated._log.protocol.configuration import Configuration
+from unisono.replicated._log.protocol.log import Entry, Participant, ViewRecord
+from unisono.replicated._log.protocol.snapshot import cut_into_chunks
+from unisono.replicated._state import results
+from unisono.replicated._state.catalog import PENDING_KEY, Catalog, is_builtin
+from unisono.replicated._state.catalog_object import CatalogObject
+from unisono.replicated._state.command_batch import CommandBatch
+from unisono.replicated._state.command_machine import CommandMachine
+from unisono.replicated._state.key_encoding import encode_key
+from unisono.replicated._state.operations import (
     Batch,
     Close,
     ImageChunk,
@@ -23,13 +27,9 @@ from unisono.replicated._core.operations import (
     Vote,
     encode_operation,
 )
-from unisono.replicated._core.plain_values import encode
-from unisono.replicated._core.program import describe_program
-from unisono.replicated._core.results import Failure
-from unisono.replicated._limits import PLAIN_DEPTH_MAX
-from unisono.replicated._protocol.configuration import Configuration
-from unisono.replicated._protocol.log import Entry, Participant, ViewRecord
-from unisono.replicated._protocol.snapshot import cut_into_chunks
+from unisono.replicated._state.plain_values import encode
+from unisono.replicated._state.program import describe_program
+from unisono.replicated._state.results import Failure
 
 NAME = b"object"
 ANN, BOB, EVE = CLIENTS = b"a", b"b", b"e"

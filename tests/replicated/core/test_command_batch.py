@@ -7,9 +7,9 @@ import pytest
 
 from unisono._base.errors import UsageError, WireError
 from unisono.replicated import Replicated, command
-from unisono.replicated._core.command_batch import CommandBatch, check_runs, split_runs
-from unisono.replicated._core.plain_values import decode, encode
 from unisono.replicated._limits import BATCH_BYTES, STRING_DISCOUNT
+from unisono.replicated._state.command_batch import CommandBatch, check_runs, split_runs
+from unisono.replicated._state.plain_values import decode, encode
 
 MISSING = object()
 

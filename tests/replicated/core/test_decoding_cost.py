@@ -10,12 +10,12 @@ from msgspec import Raw, msgpack
 
 from unisono import UsageError
 from unisono._base.errors import WireError
-from unisono._client.gateway.vetting import vet
-from unisono.replicated._core.command_batch import CommandBatch
-from unisono.replicated._core.operations import Batch, Open, encode_operation
-from unisono.replicated._core.plain_values import encode, encode_plain
-from unisono.replicated._core.program import Parameter, Program, find_difference
-from unisono.replicated._core.values import decode_value, encode_value
+from unisono.replicated._server.gateway.vetting import vet
+from unisono.replicated._state.command_batch import CommandBatch
+from unisono.replicated._state.operations import Batch, Open, encode_operation
+from unisono.replicated._state.plain_values import encode, encode_plain
+from unisono.replicated._state.program import Parameter, Program, find_difference
+from unisono.replicated._state.values import decode_value, encode_value
 
 MULTIPLES = [number * sys.hash_info.modulus for number in range(200)]
 

@@ -7,9 +7,10 @@ import pytest
 from msgspec import ValidationError
 
 from tests.replicated.aio.lease_model import forced_view
-from unisono._client.remote import wire
 from unisono.replicated import _limits as limits
-from unisono.replicated._core.lock_messages import (
+from unisono.replicated._client.remote import wire
+from unisono.replicated._log.protocol.log import Entry
+from unisono.replicated._state.lock_messages import (
     UNKNOWN_ORIGIN,
     Arrive,
     Break,
@@ -28,10 +29,9 @@ from unisono.replicated._core.lock_messages import (
     TicketEnded,
     TicketState,
 )
-from unisono.replicated._core.lock_records import TICKET_BYTES
-from unisono.replicated._core.lock_table import LockTable, decode_rows
-from unisono.replicated._core.operations import Locking, decode_operation, encode_operation
-from unisono.replicated._protocol.log import Entry
+from unisono.replicated._state.lock_records import TICKET_BYTES
+from unisono.replicated._state.lock_table import LockTable, decode_rows
+from unisono.replicated._state.operations import Locking, decode_operation, encode_operation
 
 MEMBER, CLIENT, OTHER = b"m" * 16, b"c" * 20, b"o" * 20
 

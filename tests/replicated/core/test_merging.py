@@ -10,10 +10,10 @@ from hypothesis import strategies as st
 import unisono
 from unisono._base.errors import UsageError
 from unisono.replicated import Counter, Dict, Queue, Set
-from unisono.replicated._core.key_encoding import encode_key
-from unisono.replicated._core.plain_values import copy_plain, decode, encode, pack
-from unisono.replicated._core.program import find_commands
-from unisono.replicated._core.replicated_object import CommandContext
+from unisono.replicated._state.key_encoding import encode_key
+from unisono.replicated._state.plain_values import copy_plain, decode, encode, pack
+from unisono.replicated._state.program import find_commands
+from unisono.replicated._state.replicated_object import CommandContext
 from unisono.testing import Cluster
 
 KEYS = ["a", (1, b"b")]

@@ -13,7 +13,8 @@ from msgspec import msgpack
 
 from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError, WireError
-from unisono.replicated._core.plain_values import (
+from unisono.replicated._limits import PLAIN_DEPTH_MAX
+from unisono.replicated._state.plain_values import (
     DECODED_DEPTH_MAX,
     copy_plain,
     decode,
@@ -21,7 +22,6 @@ from unisono.replicated._core.plain_values import (
     encode,
     pack,
 )
-from unisono.replicated._limits import PLAIN_DEPTH_MAX
 
 ATOMS = (
     st.none()

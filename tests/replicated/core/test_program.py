@@ -6,7 +6,7 @@ from typing import Any
 
 from tests.support.cases import in_one_test
 from unisono.replicated import Replicated, command
-from unisono.replicated._core.program import describe_program, find_difference
+from unisono.replicated._state.program import describe_program, find_difference
 
 SOURCE = """
 class Stock(Replicated, version=1):

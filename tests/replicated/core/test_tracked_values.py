@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from unisono._base.errors import UsageError, WireError
-from unisono.replicated._core.plain_values import copy_plain, decode, encode, pack
-from unisono.replicated._core.tracked_values import DictImage, Journal, TrackedDict
 from unisono.replicated._limits import IMAGE_RECORD_BYTES, PLAIN_DEPTH_MAX
+from unisono.replicated._state.plain_values import copy_plain, decode, encode, pack
+from unisono.replicated._state.tracked_values import DictImage, Journal, TrackedDict
 
 KEYS = st.sampled_from("abc")
 VALUES = (

@@ -15,9 +15,9 @@ import msgspec
 import pytest
 
 from unisono import UsageError
-from unisono.replicated._core.plain_values import decode
-from unisono.replicated._core.tracked_values import DictImage, Journal
-from unisono.replicated._core.values import Codec, are_equal, decode_value, encode_value
+from unisono.replicated._state.plain_values import decode
+from unisono.replicated._state.tracked_values import DictImage, Journal
+from unisono.replicated._state.values import Codec, are_equal, decode_value, encode_value
 
 SCALARS = [
     datetime.fromisoformat("2026-01-02T03:04:05.000006"),

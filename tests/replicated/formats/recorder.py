@@ -27,25 +27,25 @@ import unisono
 from tests.ais.wire.formats import describe
 from tests.client.remote.simulation import Members
 from tests.client.remote.test_fuzzing import Fuzzer
-from unisono._client.remote import wire
 from unisono.replicated import Counter, Dict, Put, Queue, Set, StoreStatus
-from unisono.replicated._admin import socket_protocol
-from unisono.replicated._aio import driver, envelope
-from unisono.replicated._core import catalog_snapshot, operations, results
-from unisono.replicated._core.builtin_types import BUILTIN_TYPES, describe_commands
-from unisono.replicated._core.catalog import Catalog
-from unisono.replicated._core.history import Step
-from unisono.replicated._core.key_encoding import encode_key
-from unisono.replicated._core.lock_table import Row
-from unisono.replicated._core.object_state import ObjectState
-from unisono.replicated._core.plain_values import encode_plain
+from unisono.replicated._client.remote import wire
 from unisono.replicated._levels import LEVELS
-from unisono.replicated._protocol import messages, read_index
-from unisono.replicated._protocol.log import Entry, decode_view_record
-from unisono.replicated._protocol.snapshot import SnapshotHeader
-from unisono.replicated._protocol.transfer import Trailer
-from unisono.replicated._storage import database, records
-from unisono.replicated._storage.maintenance import read_logs
+from unisono.replicated._log import driver, envelope
+from unisono.replicated._log.protocol import messages, read_index
+from unisono.replicated._log.protocol.log import Entry, decode_view_record
+from unisono.replicated._log.protocol.snapshot import SnapshotHeader
+from unisono.replicated._log.protocol.transfer import Trailer
+from unisono.replicated._log.storage import database, records
+from unisono.replicated._log.storage.maintenance import read_logs
+from unisono.replicated._server.admin import socket_protocol
+from unisono.replicated._state import catalog_snapshot, operations, results
+from unisono.replicated._state.builtin_types import BUILTIN_TYPES, describe_commands
+from unisono.replicated._state.catalog import Catalog
+from unisono.replicated._state.history import Step
+from unisono.replicated._state.key_encoding import encode_key
+from unisono.replicated._state.lock_table import Row
+from unisono.replicated._state.object_state import ObjectState
+from unisono.replicated._state.plain_values import encode_plain
 from unisono.testing import Cluster
 
 GOLDEN = Path(__file__).with_name("golden")

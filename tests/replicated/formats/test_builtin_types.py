@@ -6,10 +6,10 @@ from unittest.mock import patch
 
 from tests.replicated.core.test_catalog import ANN, NAME, Log, Replica
 from unisono.replicated import Counter, Replicated, command
-from unisono.replicated._core.builtin_types import BUILTIN_TYPES, COMMANDS_ADDED
-from unisono.replicated._core.results import Failure
-from unisono.replicated._protocol.configuration import Configuration
-from unisono.replicated._protocol.log import Entry, Participant, ViewRecord
+from unisono.replicated._log.protocol.configuration import Configuration
+from unisono.replicated._log.protocol.log import Entry, Participant, ViewRecord
+from unisono.replicated._state.builtin_types import BUILTIN_TYPES, COMMANDS_ADDED
+from unisono.replicated._state.results import Failure
 
 
 class Flag(Replicated, version=1):

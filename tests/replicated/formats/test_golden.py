@@ -9,15 +9,15 @@ from msgspec import convert, msgpack
 from tests.replicated.formats import recorder
 from tests.replicated.formats.recorder import CONTENTS, GOLDEN
 from unisono import replicated
-from unisono._client.remote import wire
-from unisono.replicated._core.builtin_types import BUILTIN_TYPES, list_commands
-from unisono.replicated._core.catalog import Catalog
-from unisono.replicated._core.program import find_commands
+from unisono.replicated._client.remote import wire
 from unisono.replicated._levels import LEVELS
-from unisono.replicated._protocol.log import Entry, decode_view_record
-from unisono.replicated._protocol.messages import decode_message, encode_message
-from unisono.replicated._storage.backup_file import read_backup_file, write_backup_file
-from unisono.replicated._storage.records import find_latest, seal
+from unisono.replicated._log.protocol.log import Entry, decode_view_record
+from unisono.replicated._log.protocol.messages import decode_message, encode_message
+from unisono.replicated._log.storage.backup_file import read_backup_file, write_backup_file
+from unisono.replicated._log.storage.records import find_latest, seal
+from unisono.replicated._state.builtin_types import BUILTIN_TYPES, list_commands
+from unisono.replicated._state.catalog import Catalog
+from unisono.replicated._state.program import find_commands
 
 ADVICE = (
     "a format has changed: enable the change from a new level (see unisono.replicated._levels), "

@@ -12,16 +12,16 @@ from tests.replicated.protocol.test_replica import VIEW, Harness
 from tests.replicated.protocol.test_view_change import THREE, decide, participants, start
 from unisono._base.errors import StorageError
 from unisono._base.levels import Levels
-from unisono.replicated._protocol.configuration import Configuration, Reconfiguration
-from unisono.replicated._protocol.messages import (
+from unisono.replicated._log.protocol.configuration import Configuration, Reconfiguration
+from unisono.replicated._log.protocol.messages import (
     PROTOCOL_VERSION,
     DoViewChange,
     StartView,
     StartViewChange,
 )
-from unisono.replicated._protocol.planning import Blocked
-from unisono.replicated._protocol.replica import Mismatch
-from unisono.replicated._protocol.settings import ReplicaSettings
+from unisono.replicated._log.protocol.planning import Blocked
+from unisono.replicated._log.protocol.replica import Mismatch
+from unisono.replicated._log.protocol.settings import ReplicaSettings
 from unisono.testing._simulator.replication import cluster
 from unisono.testing._simulator.replication.generator import generate_plan
 from unisono.testing._simulator.replication.member import Member

@@ -12,14 +12,14 @@ from tests.client.remote.simulation import Members
 from tests.replicated.admin.fleet import Fleet, simulate
 from unisono import ClusterError, CsError, StorageError, UsageError, replicated
 from unisono._base.levels import Levels
-from unisono._client.remote import session
 from unisono.replicated import Counter, Dict
-from unisono.replicated._admin import offline
-from unisono.replicated._admin.voters import propose
-from unisono.replicated._aio import member
-from unisono.replicated._protocol.configuration import Reconfiguration
-from unisono.replicated._protocol.settings import ReplicaSettings
-from unisono.replicated._storage import maintenance, records
+from unisono.replicated._client.remote import session
+from unisono.replicated._log.protocol.configuration import Reconfiguration
+from unisono.replicated._log.protocol.settings import ReplicaSettings
+from unisono.replicated._log.storage import maintenance, records
+from unisono.replicated._server import member
+from unisono.replicated._server.admin import offline
+from unisono.replicated._server.admin.voters import propose
 from unisono.testing import Cluster
 
 OLD, NEXT, LATER = "1.0", "2.0", "3.0"

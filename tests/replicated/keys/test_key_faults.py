@@ -12,8 +12,8 @@ import pytest
 import unisono
 from tests.client.remote.simulation import Members
 from unisono.replicated import Compacted, Dict, KeyEvent
-from unisono.replicated._aio import key_expiry
-from unisono.replicated._core.keys.timers import Timer
+from unisono.replicated._server import key_expiry
+from unisono.replicated._state.keys.timers import Timer
 from unisono.testing import Cluster
 
 

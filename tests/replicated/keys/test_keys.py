@@ -15,7 +15,7 @@ from tests.client.remote.lab import members
 from tests.replicated.aio.test_documentation import run_async_code
 from unisono import blocking
 from unisono.replicated import Change, Compacted, Dict, LeaseExpired, Put, QuotaExceeded
-from unisono.replicated._core.keys import commands, history, table
+from unisono.replicated._state.keys import commands, history, table
 from unisono.testing import Cluster, Process
 
 

@@ -12,13 +12,13 @@ from hypothesis import strategies as st
 from tests.replicated.core.test_catalog import ANN, NAME, Log, Replica
 from tests.support.cases import examples
 from unisono.replicated import Dict
-from unisono.replicated._core.key_encoding import encode_key
-from unisono.replicated._core.keys import history, sorted_list, table
-from unisono.replicated._core.keys.commands import Commands
-from unisono.replicated._core.keys.timers import Timer
-from unisono.replicated._core.operations import Tick
-from unisono.replicated._core.plain_values import decode, encode
-from unisono.replicated._core.results import Failure
+from unisono.replicated._state.key_encoding import encode_key
+from unisono.replicated._state.keys import history, sorted_list, table
+from unisono.replicated._state.keys.commands import Commands
+from unisono.replicated._state.keys.timers import Timer
+from unisono.replicated._state.operations import Tick
+from unisono.replicated._state.plain_values import decode, encode
+from unisono.replicated._state.results import Failure
 
 KEYS = ["a", "a/1", "a/2", "a0", "b", "b/1", encode_key(7), encode_key((1, "x"))]
 TTL_MS = 100

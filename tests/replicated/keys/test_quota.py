@@ -12,16 +12,16 @@ from tests.replicated.core.test_catalog import ANN, BOB, NAME, Log, put
 from tests.replicated.keys.test_key_faults import simulate
 from unisono._base.limits import KIB, MIB
 from unisono.replicated import Dict, Put, Queue, QuotaExceeded, Replicated, Set, command
-from unisono.replicated._core import results
-from unisono.replicated._core.keys.table import Table
-from unisono.replicated._core.keys.timers import Timer
-from unisono.replicated._core.memory import RESERVE_BYTES_MIN
-from unisono.replicated._core.operations import Batch, ImageChunk, SetQuota, Tick, encode_operation
-from unisono.replicated._core.plain_values import encode
-from unisono.replicated._core.program import find_commands
-from unisono.replicated._core.remote_clients import derive_client_id
-from unisono.replicated._protocol.configuration import Configuration
-from unisono.replicated._protocol.log import Entry, ViewRecord
+from unisono.replicated._log.protocol.configuration import Configuration
+from unisono.replicated._log.protocol.log import Entry, ViewRecord
+from unisono.replicated._state import results
+from unisono.replicated._state.keys.table import Table
+from unisono.replicated._state.keys.timers import Timer
+from unisono.replicated._state.memory import RESERVE_BYTES_MIN
+from unisono.replicated._state.operations import Batch, ImageChunk, SetQuota, Tick, encode_operation
+from unisono.replicated._state.plain_values import encode
+from unisono.replicated._state.program import find_commands
+from unisono.replicated._state.remote_clients import derive_client_id
 
 pytestmark = pytest.mark.usefixtures("locks_in_memory")
 

@@ -5,11 +5,17 @@ from random import Random
 from typing import Any
 
 from unisono._base.levels import Levels
-from unisono.replicated._protocol.configuration import Configuration, ProcessId, Voter
-from unisono.replicated._protocol.local_state import LocalState
-from unisono.replicated._protocol.log import Entry, Participant, Position, ViewRecord, make_entry
-from unisono.replicated._protocol.messages import DoViewChange
-from unisono.replicated._protocol.settings import ReplicaSettings, Tuning
+from unisono.replicated._log.protocol.configuration import Configuration, ProcessId, Voter
+from unisono.replicated._log.protocol.local_state import LocalState
+from unisono.replicated._log.protocol.log import (
+    Entry,
+    Participant,
+    Position,
+    ViewRecord,
+    make_entry,
+)
+from unisono.replicated._log.protocol.messages import DoViewChange
+from unisono.replicated._log.protocol.settings import ReplicaSettings, Tuning
 
 CLUSTER = b"cluster"
 

@@ -20,21 +20,21 @@ from tests.replicated.protocol.builders import (
 )
 from unisono._base.errors import CommitUnknown, StorageError, WireError
 from unisono.replicated._limits import SESSIONS_MAX
-from unisono.replicated._protocol.client import Client
-from unisono.replicated._protocol.executor import Executor
-from unisono.replicated._protocol.local_state import RESERVED_VIEWS, LocalState
-from unisono.replicated._protocol.log import (
+from unisono.replicated._log.protocol.client import Client
+from unisono.replicated._log.protocol.executor import Executor
+from unisono.replicated._log.protocol.local_state import RESERVED_VIEWS, LocalState
+from unisono.replicated._log.protocol.log import (
     ENTRY_OVERHEAD_BYTES,
     ORIGIN,
     TRIM_ENTRIES_MAX,
     Position,
     make_entry,
 )
-from unisono.replicated._protocol.messages import GetState, NewState, Part
-from unisono.replicated._protocol.settings import Tuning
-from unisono.replicated._protocol.snapshot import RecordAssembler, Session, cut_into_chunks
-from unisono.replicated._protocol.storage import Contents, InstallSnapshot
-from unisono.replicated._protocol.transfer import Donation, Fetch
+from unisono.replicated._log.protocol.messages import GetState, NewState, Part
+from unisono.replicated._log.protocol.settings import Tuning
+from unisono.replicated._log.protocol.snapshot import RecordAssembler, Session, cut_into_chunks
+from unisono.replicated._log.protocol.storage import Contents, InstallSnapshot
+from unisono.replicated._log.protocol.transfer import Donation, Fetch
 
 
 def executed(state: LocalState) -> list[bytes]:

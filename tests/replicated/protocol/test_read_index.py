@@ -6,8 +6,8 @@ from msgspec import msgpack
 from tests.replicated.protocol.builders import record, voters
 from tests.replicated.protocol.test_replica import VIEW, Harness
 from unisono._base.errors import CommitUnknown
-from unisono.replicated._protocol.messages import Request, StartViewChange
-from unisono.replicated._protocol.read_index import CheckView, ReadIndex, ViewOk, choose_peers
+from unisono.replicated._log.protocol.messages import Request, StartViewChange
+from unisono.replicated._log.protocol.read_index import CheckView, ReadIndex, ViewOk, choose_peers
 
 
 class Reader:

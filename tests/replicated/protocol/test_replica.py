@@ -17,8 +17,8 @@ from tests.replicated.protocol.builders import (
     voters,
 )
 from unisono._base.errors import StorageError
-from unisono.replicated._protocol.log import ORIGIN, Participant, Position
-from unisono.replicated._protocol.messages import (
+from unisono.replicated._log.protocol.log import ORIGIN, Participant, Position
+from unisono.replicated._log.protocol.messages import (
     PROBE,
     DoViewChange,
     GetState,
@@ -30,9 +30,9 @@ from unisono.replicated._protocol.messages import (
     decode_message,
     encode_message,
 )
-from unisono.replicated._protocol.replica import ReplicaCore
-from unisono.replicated._protocol.settings import ReplicaSettings, Tuning
-from unisono.replicated._protocol.transfer import Donation
+from unisono.replicated._log.protocol.replica import ReplicaCore
+from unisono.replicated._log.protocol.settings import ReplicaSettings, Tuning
+from unisono.replicated._log.protocol.transfer import Donation
 
 M = TypeVar("M")
 VIEW = b"view 5"

@@ -14,12 +14,12 @@ from tests.replicated.protocol.builders import (
     settings,
     voters,
 )
-from unisono.replicated._protocol.active_view import ActiveView
-from unisono.replicated._protocol.configuration import Configuration, Reconfiguration
-from unisono.replicated._protocol.local_state import LocalState
-from unisono.replicated._protocol.messages import DoViewChange, StartView
-from unisono.replicated._protocol.planning import Blocked, Proposal
-from unisono.replicated._protocol.view_change import ViewChange
+from unisono.replicated._log.protocol.active_view import ActiveView
+from unisono.replicated._log.protocol.configuration import Configuration, Reconfiguration
+from unisono.replicated._log.protocol.local_state import LocalState
+from unisono.replicated._log.protocol.messages import DoViewChange, StartView
+from unisono.replicated._log.protocol.planning import Blocked, Proposal
+from unisono.replicated._log.protocol.view_change import ViewChange
 
 THREE = voters("abc")
 IN_MEMORY = voters("abc", is_durable=False)

@@ -5,10 +5,10 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from unisono.replicated._protocol.configuration import Configuration, Voter
-from unisono.replicated._protocol.log import ORIGIN, Entry, Position, ViewRecord, make_entry
-from unisono.replicated._protocol.snapshot import SnapshotHeader
-from unisono.replicated._protocol.storage import (
+from unisono.replicated._log.protocol.configuration import Configuration, Voter
+from unisono.replicated._log.protocol.log import ORIGIN, Entry, Position, ViewRecord, make_entry
+from unisono.replicated._log.protocol.snapshot import SnapshotHeader
+from unisono.replicated._log.protocol.storage import (
     AppendEntries,
     Change,
     Contents,
@@ -17,8 +17,8 @@ from unisono.replicated._protocol.storage import (
     StageChunk,
     Transaction,
 )
-from unisono.replicated._storage.layout import LogFiles
-from unisono.replicated._storage.log_store import LogStore
+from unisono.replicated._log.storage.layout import LogFiles
+from unisono.replicated._log.storage.log_store import LogStore
 
 NAME = b"log"
 MEMBER = b"m" * 16

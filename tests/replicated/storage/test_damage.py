@@ -26,12 +26,12 @@ from tests.replicated.storage.model import (
     with_lists,
 )
 from unisono._base.errors import StorageError
-from unisono.replicated._protocol.storage import Contents
-from unisono.replicated._storage import log_store
-from unisono.replicated._storage.layout import SET_ASIDE_MAX, LogFiles
-from unisono.replicated._storage.maintenance import read_logs
-from unisono.replicated._storage.records import FileId
-from unisono.replicated._storage.witness import SLOT_BYTES
+from unisono.replicated._log.protocol.storage import Contents
+from unisono.replicated._log.storage import log_store
+from unisono.replicated._log.storage.layout import SET_ASIDE_MAX, LogFiles
+from unisono.replicated._log.storage.maintenance import read_logs
+from unisono.replicated._log.storage.records import FileId
+from unisono.replicated._log.storage.witness import SLOT_BYTES
 
 Create = Callable[[Path], Model]
 PAGE_BYTES = 4_096

@@ -12,7 +12,7 @@ import unisono
 from tests.engine.embedded.cluster import unique_addresses
 from tests.replicated.storage.model import replace_in
 from unisono.replicated import Dict, StorageError
-from unisono.replicated._storage import maintenance
+from unisono.replicated._log.storage import maintenance
 from unisono.testing import Cluster, Process
 
 PEERS = [f"10.0.0.{number}:7000" for number in (1, 2, 3)]

@@ -28,12 +28,12 @@ from tests.replicated.storage.model import (
 )
 from unisono._base.errors import StorageError
 from unisono._base.limits import KIB, MIB
-from unisono.replicated._aio.store import open_store
-from unisono.replicated._protocol.storage import Transaction
-from unisono.replicated._storage import log_store, records, writer
-from unisono.replicated._storage.layout import LogFiles
-from unisono.replicated._storage.log_store import LogStore
-from unisono.replicated._storage.maintenance import read_logs
+from unisono.replicated._log.protocol.storage import Transaction
+from unisono.replicated._log.storage import log_store, records, writer
+from unisono.replicated._log.storage.layout import LogFiles
+from unisono.replicated._log.storage.log_store import LogStore
+from unisono.replicated._log.storage.maintenance import read_logs
+from unisono.replicated._log.store import open_store
 
 DATA = st.lists(st.sampled_from([b"", b"a", b"b" * 5_000]), min_size=1, max_size=4)
 CHANGES = st.one_of(

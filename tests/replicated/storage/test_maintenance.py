@@ -23,10 +23,10 @@ from tests.replicated.storage.model import (
     replace_in,
 )
 from unisono._base.errors import StorageError
-from unisono.replicated._protocol.log import decode_view_record
-from unisono.replicated._protocol.storage import Contents, Transaction
-from unisono.replicated._storage import maintenance
-from unisono.replicated._storage.maintenance import (
+from unisono.replicated._log.protocol.log import decode_view_record
+from unisono.replicated._log.protocol.storage import Contents, Transaction
+from unisono.replicated._log.storage import maintenance
+from unisono.replicated._log.storage.maintenance import (
     backup,
     force_new_cluster,
     read_logs,

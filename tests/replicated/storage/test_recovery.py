@@ -12,11 +12,11 @@ import pytest
 
 from tests.replicated.storage.model import replace_in
 from unisono._base.errors import StorageError
-from unisono.replicated._aio.driver import ReplicaDriver
-from unisono.replicated._aio.replica import _Adapter, commit, settings_for
-from unisono.replicated._aio.store import open_store
-from unisono.replicated._protocol.configuration import Configuration
-from unisono.replicated._storage import maintenance
+from unisono.replicated._log.driver import ReplicaDriver
+from unisono.replicated._log.protocol.configuration import Configuration
+from unisono.replicated._log.replica import _Adapter, commit, settings_for
+from unisono.replicated._log.storage import maintenance
+from unisono.replicated._log.store import open_store
 from unisono.testing import Cluster
 
 NAME = b"words"

@@ -15,16 +15,16 @@ import unisono
 from unisono._base.config.settings import RingSettings
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono.replicated import LockLost, Queue, Set, StorageError
-from unisono.replicated._aio import member as member_module
-from unisono.replicated._aio.member import log_name
-from unisono.replicated._core.catalog import Catalog
-from unisono.replicated._protocol.local_state import LocalState
-from unisono.replicated._protocol.log import Position, ViewRecord
-from unisono.replicated._protocol.replica import ReplicaCore
-from unisono.replicated._protocol.settings import ReplicaSettings
-from unisono.replicated._storage import maintenance
-from unisono.replicated._storage.layout import LogFiles
-from unisono.replicated._storage.log_store import LogStore
+from unisono.replicated._log.protocol.local_state import LocalState
+from unisono.replicated._log.protocol.log import Position, ViewRecord
+from unisono.replicated._log.protocol.replica import ReplicaCore
+from unisono.replicated._log.protocol.settings import ReplicaSettings
+from unisono.replicated._log.storage import maintenance
+from unisono.replicated._log.storage.layout import LogFiles
+from unisono.replicated._log.storage.log_store import LogStore
+from unisono.replicated._server import member as member_module
+from unisono.replicated._server.member import log_name
+from unisono.replicated._state.catalog import Catalog
 from unisono.testing import Cluster, Process
 from unisono.testing._simulator.replication.director import Director
 from unisono.testing._simulator.replication.disk import make_foreign_log

@@ -10,7 +10,7 @@ import pytest
 from tests.support.cases import one_in
 from tests.support.seeds import five_thousand_seeds
 from tests.testing.simulator.full_stack import run_on_full_stack
-from unisono.replicated._protocol.configuration import Configuration
+from unisono.replicated._log.protocol.configuration import Configuration
 from unisono.testing._simulator.checkers.checker import Violation
 from unisono.testing._simulator.main import main
 from unisono.testing._simulator.replication.generator import generate_plan

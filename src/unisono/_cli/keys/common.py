@@ -11,7 +11,7 @@ from unisono._linux.command import between
 from unisono._runtime.cli_arguments import CommandParser
 from unisono._runtime.printable import printable
 from unisono.replicated import Dict
-from unisono.replicated._admin.json_values import to_json
+from unisono.replicated._server.admin.json_values import to_json
 
 EXIT_NO: Final = 1
 WRITE_STATUSES: Final = {EXIT_UNKNOWN: "timed out after sending the change, which may take effect"}

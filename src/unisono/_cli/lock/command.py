@@ -9,9 +9,9 @@ from typing import Final
 
 from unisono._base.limits import NODES_MAX
 from unisono._cli.lock import statuses
-from unisono._client.member_options import DEFAULT_NAMESPACE
 from unisono._linux.command import between
 from unisono._runtime.cli_arguments import EXIT_USAGE, CommandParser, add_instance
+from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
 
 SECONDS_MAX: Final = 86_400.0
 DESCRIPTION: Final = (

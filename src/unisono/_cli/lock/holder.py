@@ -17,8 +17,8 @@ from unisono._client.aio.node import Node
 from unisono._linux import guardian
 from unisono._os.lease_host import lease_host
 from unisono._runtime.cli_arguments import EXIT_USAGE
-from unisono.replicated._aio.locks import Lock
-from unisono.replicated._aio.member import Member
+from unisono.replicated._client.locks import Lock
+from unisono.replicated._server.member import Member
 from unisono.sam._limits import SAM_FIRST_REPORT_SECONDS
 from unisono.sam.departure import wait_until_dispensable
 from unisono.sam.driver import Driver

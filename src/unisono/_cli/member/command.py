@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.limits import NODES_MAX
-from unisono._client.member_options import DEFAULT_NAMESPACE
 from unisono._linux.command import between
 from unisono._runtime.cli_arguments import (
     EXIT_FAILED,
@@ -16,6 +15,7 @@ from unisono._runtime.cli_arguments import (
     CommandParser,
     add_instance,
 )
+from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
 
 VARIABLE_PREFIX: Final = "UNISONO_MEMBER_"
 SECONDS_MAX: Final = 86_400.0

@@ -11,7 +11,7 @@ from typing import Final
 
 from unisono._base.errors import UnisonoError
 from unisono._cli.http_server import PLAIN_TEXT, HttpError, Request, Response
-from unisono.replicated._aio.session import Session
+from unisono.replicated._client.session import Session
 
 COMMIT_SECONDS_MAX: Final = 0.8
 """Shorter than the default timeout of a Kubernetes probe, so that the reason gets through."""

@@ -20,18 +20,18 @@ from unisono._cli.member.health import Health
 from unisono._cli.member.output import announce, start_logging
 from unisono._client.aio.node import Node
 from unisono._client.discovery import find_instance, member_socket
-from unisono._client.gateway.server import Gateway
-from unisono._client.remote.default_address import private_socket
 from unisono._linux.listen_socket import UNIX, Listener
 from unisono._linux.notify import Notifier
 from unisono._linux.process import raise_descriptor_limit
 from unisono._linux.qb.endpoint import check_instance_directory, make_instance_directory
 from unisono._runtime.cli_arguments import EXIT_FAILED, EXIT_REFUSED, EXIT_USAGE
-from unisono.replicated._admin.requests import execute_request
-from unisono.replicated._admin.socket_server import AdminServer
-from unisono.replicated._aio.session import LOG
-from unisono.replicated._core.replicated_object import Replicated
-from unisono.replicated._storage.records import is_io_error
+from unisono.replicated._client.remote.default_address import private_socket
+from unisono.replicated._client.session import LOG
+from unisono.replicated._log.storage.records import is_io_error
+from unisono.replicated._server.admin.requests import execute_request
+from unisono.replicated._server.admin.socket_server import AdminServer
+from unisono.replicated._server.gateway.server import Gateway
+from unisono.replicated._state.replicated_object import Replicated
 
 POLL_SECONDS: Final = 0.25
 

@@ -14,11 +14,11 @@ from unisono._cli.store.terminal import confirm, progress_bar
 from unisono._cli.store.text import format_members, format_objects, format_status, format_value
 from unisono._runtime.cli_arguments import EXIT_FAILED, report_error
 from unisono._runtime.printable import printable
-from unisono.replicated._admin import offline
-from unisono.replicated._admin.json_values import to_json
-from unisono.replicated._admin.quota import MemoryQuota
-from unisono.replicated._admin.socket_client import NotRunning, send_request
-from unisono.replicated._admin.socket_protocol import (
+from unisono.replicated._server.admin import offline
+from unisono.replicated._server.admin.json_values import to_json
+from unisono.replicated._server.admin.quota import MemoryQuota
+from unisono.replicated._server.admin.socket_client import NotRunning, send_request
+from unisono.replicated._server.admin.socket_protocol import (
     ChangeVoters,
     Flush,
     GetStatus,
@@ -28,8 +28,8 @@ from unisono.replicated._admin.socket_protocol import (
     Request,
     ShowObject,
 )
-from unisono.replicated._admin.status import StoreStatus
-from unisono.replicated._core.catalog import ObjectInfo
+from unisono.replicated._server.admin.status import StoreStatus
+from unisono.replicated._state.catalog import ObjectInfo
 
 __all__ = ["parser", "run"]
 

@@ -4,8 +4,8 @@ import json
 from collections.abc import Iterable, Sequence
 
 from unisono._base.levels import Levels
-from unisono.replicated._admin.status import StoreStatus
-from unisono.replicated._core.catalog import ObjectInfo
+from unisono.replicated._server.admin.status import StoreStatus
+from unisono.replicated._state.catalog import ObjectInfo
 
 
 def format_status(status: StoreStatus, *, is_live: bool) -> list[str]:

@@ -20,10 +20,7 @@ from unisono._base.errors import ClusterTimeout, ConnectionLost, WireError
 from unisono._base.ring_interface import Buffer
 from unisono._client import qb_client
 from unisono._client.aio.clock import now, sleep
-from unisono._client.aio.leaks import call, close_leaked
 from unisono._client.aio.stream import StreamConnection, wait_until_settled
-from unisono._client.aio.waiters import Waiters
-from unisono._client.aio.watched_socket import WatchedSocket
 from unisono._client.commits import Commit
 from unisono._client.core import AddResult, State
 from unisono._client.cpg import CpgCore
@@ -35,6 +32,9 @@ from unisono._client.limits import (
 )
 from unisono._linux.qb.endpoint import Endpoint
 from unisono._os import forks
+from unisono._os.leaks import call, close_leaked
+from unisono._os.waiters import Waiters
+from unisono._os.watched_socket import WatchedSocket
 
 __all__ = ["Connection", "Lock", "now", "open_qb", "open_stream", "sleep"]
 

@@ -17,28 +17,28 @@ from unisono._base.values import Member
 from unisono._client.aio.backend import Connection, now
 from unisono._client.aio.backend import Lock as Mutex
 from unisono._client.aio.group import Group
-from unisono._client.aio.object_api import ObjectApi
 from unisono._client.aio.session import open_session, wait_until
 from unisono._client.core import Core, Response, cs_error
 from unisono._client.discovery import find_instance, parse_protocol
-from unisono._client.member_options import (
+from unisono._client.sharing.access import ReplicaAccess  # only with an event loop
+from unisono.replicated._client.member_options import (
     DEFAULT_NAMESPACE,
     MemberOptions,
     parse_member_options,
 )
-from unisono._client.serve_options import ServeOptions
-from unisono._client.sharing.access import ReplicaAccess  # only with an event loop
+from unisono.replicated._client.object_api import ObjectApi
+from unisono.replicated._server.serve_options import ServeOptions
 
 if TYPE_CHECKING:
     from ssl import SSLContext
 
-    from unisono._client.gateway.server import Gateway
-    from unisono._client.remote.client import Client
-    from unisono.replicated._admin.live import StoreAdmin
-    from unisono.replicated._aio.lock_client import LockClient
-    from unisono.replicated._aio.member import Member as ClusterMember
-    from unisono.replicated._aio.session import Session
-    from unisono.replicated._core.replicated_object import Replicated
+    from unisono.replicated._client.lock_client import LockClient
+    from unisono.replicated._client.remote.client import Client
+    from unisono.replicated._client.session import Session
+    from unisono.replicated._server.admin.live import StoreAdmin
+    from unisono.replicated._server.gateway.server import Gateway
+    from unisono.replicated._server.member import Member as ClusterMember
+    from unisono.replicated._state.replicated_object import Replicated
 
 TIMEOUT_SECONDS: Final = 15.0
 Query: TypeAlias = Callable[[Core], int]
@@ -250,7 +250,7 @@ class Node(ObjectApi):
 
     @asynccontextmanager
     async def _serve(self, options: ServeOptions) -> AsyncGenerator[Gateway, None]:
-        from unisono._client.gateway.listeners import serve
+        from unisono.replicated._server.gateway.listeners import serve
 
         async with serve(await self._member(), await self._cluster_name(), options) as gateway:
             yield gateway
@@ -262,7 +262,7 @@ class Node(ObjectApi):
     @property
     def store(self) -> StoreAdmin:
         """The interface for managing the members and backups of the replicated data."""
-        from unisono.replicated._admin.live import StoreAdmin
+        from unisono.replicated._server.admin.live import StoreAdmin
 
         return StoreAdmin(self._member)
 
@@ -275,7 +275,7 @@ class Node(ObjectApi):
         return await self._access.find_client()
 
     async def _start_member(self) -> ClusterMember:
-        from unisono.replicated._aio.member import Member as ClusterMember
+        from unisono.replicated._server.member import Member as ClusterMember
 
         async with self._member_lock:
             member, options = self._cluster_member, self._member_options
@@ -295,7 +295,7 @@ class Node(ObjectApi):
     async def _mergeable_session(
         self, name: bytes, cls: type[Replicated], *, verify_replay: bool
     ) -> Session:
-        from unisono.replicated._aio.member import Member as ClusterMember
+        from unisono.replicated._server.member import Member as ClusterMember
 
         options = self._member_options
         if options.data_dir is None and await self._find_client():

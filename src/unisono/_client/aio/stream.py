@@ -12,9 +12,6 @@ from typing import TypeVar
 
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
 from unisono._base.ring_interface import Buffer
-from unisono._client.aio.driver import SocketDriver
-from unisono._client.aio.waiters import resolve
-from unisono._client.aio.watched_socket import Socket
 from unisono._client.commits import Commit
 from unisono._client.core import AddResult
 from unisono._client.limits import (
@@ -23,6 +20,9 @@ from unisono._client.limits import (
     CLIENT_UNREAD_SECONDS_MAX,
 )
 from unisono._client.stream import StreamCore
+from unisono._os.socket_driver import SocketDriver
+from unisono._os.waiters import resolve
+from unisono._os.watched_socket import Socket
 
 _T = TypeVar("_T")
 

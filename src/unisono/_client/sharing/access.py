@@ -19,9 +19,9 @@ from unisono._client.discovery import member_socket
 from unisono._client.sharing.process_replica import ProcessReplica
 
 if TYPE_CHECKING:
-    from unisono._client.aio.watched_socket import Socket
-    from unisono._client.remote.client import Client
     from unisono._client.sharing.interfaces import SharingNode
+    from unisono._os.watched_socket import Socket
+    from unisono.replicated._client.remote.client import Client
 
 
 class ReplicaAccess:
@@ -72,13 +72,13 @@ class ReplicaAccess:
             path = member_socket(node._directory, options.namespace)
             # The socket of a member that has crashed counts too: its supervisor will restart it.
             if await asyncio.to_thread(os.path.exists, path):
-                from unisono._client.remote.client import client
+                from unisono.replicated._client.remote.client import client
 
                 return client(f"unix:{path}", namespace=options.namespace, timeout=node._timeout)
         await self._enter()
         if self._is_owner:
             return None
-        from unisono._client.remote.client import Client
+        from unisono.replicated._client.remote.client import Client
 
         return Client(["the replica in this process"], self._dial, node._timeout)
 

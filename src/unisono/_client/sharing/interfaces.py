@@ -7,10 +7,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
 from unisono._client.aio.backend import Connection
-from unisono._client.member_options import MemberOptions
+from unisono.replicated._client.member_options import MemberOptions
 
 if TYPE_CHECKING:
-    from unisono.replicated._aio.member import Member
+    from unisono.replicated._server.member import Member
 
 
 class SharingNode(Protocol):

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Final
 
 from unisono._base.ring_interface import Buffer
-from unisono._client.aio.watched_socket import Watcher
+from unisono._os.watched_socket import Watcher
 
 UNREAD_WRITES_MAX: Final = 16
 """Together with the caller's limit on the size of a write, this bounds the buffered data."""

@@ -17,8 +17,8 @@ from weakref import WeakValueDictionary
 from unisono._base.errors import ConnectionLost, UnisonoError
 
 if TYPE_CHECKING:
-    from unisono._client.aio.watched_socket import Socket
     from unisono._client.sharing.interfaces import SharingNode
+    from unisono._os.watched_socket import Socket
 
 RETRY_SECONDS: Final = 0.01
 
@@ -90,7 +90,7 @@ class ProcessReplica:
         task.add_done_callback(self._tasks.discard)
 
     async def _accept(self, stream: Socket) -> None:
-        from unisono._client.gateway.server import Gateway
+        from unisono.replicated._server.gateway.server import Gateway
 
         is_accepted = False
         try:

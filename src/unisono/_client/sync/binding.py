@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 if TYPE_CHECKING:
-    from unisono._client.aio.object_api import ObjectApi
     from unisono._client.sync.loop_thread import LoopThread
+    from unisono.replicated._client.object_api import ObjectApi
 
 T = TypeVar("T")
 

@@ -11,7 +11,7 @@ from abc import ABC, abstractmethod
 from contextlib import suppress
 from typing import Final, Generic, TypeVar
 
-from unisono._client.socket_core import SocketCore
+from unisono._os.socket_core import SocketCore
 
 _NO_ANCILLARY: Final = ((),)
 _SEND_FLAGS: Final = (socket.MSG_NOSIGNAL,)

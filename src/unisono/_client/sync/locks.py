@@ -1,4 +1,4 @@
-"""Blocking wrappers around the locks and barriers of `unisono.replicated._aio`.
+"""Blocking wrappers around the locks and barriers of `unisono.replicated._client`.
 
 A thread cannot be cancelled, so the holder of a lock learns that it was lost only from `is_held`,
 `check`, `lost` or at the end of the `with` block.
@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 from unisono._base.errors import ClusterTimeout, ConnectionLost, LockLost
-from unisono.replicated._aio import barriers, locks
+from unisono.replicated._client import barriers, locks
 
 if TYPE_CHECKING:
     from unisono._client.sync.binding import Binding

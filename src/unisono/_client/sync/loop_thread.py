@@ -20,9 +20,8 @@ from contextlib import AbstractContextManager, suppress
 from typing import Any, Final, TypeVar, TypeVarTuple
 
 from unisono._base.errors import ClusterTimeout, ConnectionLost, UsageError
-from unisono._client.sync import native
 from unisono._client.sync.deadline import current_deadline
-from unisono._os import forks
+from unisono._os import forks, native
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")

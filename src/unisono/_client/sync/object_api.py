@@ -7,23 +7,23 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, TypedDict, TypeVar, Unpack, overload
 
 from unisono._base.limits import GRACE_SECONDS
-from unisono._client.member_options import reject_file_argument
 from unisono._client.sync.binding import Binding
+from unisono.replicated._client.member_options import reject_file_argument
 
 if TYPE_CHECKING:
-    from unisono._client.aio.object_api import ObjectApi as AsyncioObjectApi
     from unisono._client.sync import object_types, user_classes
     from unisono._client.sync.locks import Barrier, Lock
     from unisono._client.sync.loop_thread import LoopThread
     from unisono._client.sync.objects import ObjectProxy, S
-    from unisono.replicated._aio.elections import Leadership
-    from unisono.replicated._aio.events import Watch
-    from unisono.replicated._aio.lock_admin import LockInfo
-    from unisono.replicated._aio.objects import Writes
-    from unisono.replicated._core.collection_types import Counter, Queue, Set
-    from unisono.replicated._core.keys.dictionary import Dict
-    from unisono.replicated._core.replicated_object import Replicated
-    from unisono.replicated._core.values import K, V
+    from unisono.replicated._client.elections import Leadership
+    from unisono.replicated._client.lock_admin import LockInfo
+    from unisono.replicated._client.object_api import ObjectApi as AsyncioObjectApi
+    from unisono.replicated._client.objects import Writes
+    from unisono.replicated._log.events import Watch
+    from unisono.replicated._state.collection_types import Counter, Queue, Set
+    from unisono.replicated._state.keys.dictionary import Dict
+    from unisono.replicated._state.replicated_object import Replicated
+    from unisono.replicated._state.values import K, V
 
 
 class _Options(TypedDict, total=False):

@@ -12,15 +12,15 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import TYPE_CHECKING
 
 from unisono._base.errors import ConnectionLost
-from unisono._client.member_options import (
+from unisono._client.sync import node
+from unisono._client.sync.node import TIMEOUT_SECONDS
+from unisono._client.sync.object_api import ObjectApi
+from unisono.replicated._client.member_options import (
     DEFAULT_NAMESPACE,
     MemberOptions,
     parse_member_options,
 )
-from unisono._client.serve_options import ServeOptions
-from unisono._client.sync import node
-from unisono._client.sync.node import TIMEOUT_SECONDS
-from unisono._client.sync.object_api import ObjectApi
+from unisono.replicated._server.serve_options import ServeOptions
 
 if TYPE_CHECKING:
     from ssl import SSLContext

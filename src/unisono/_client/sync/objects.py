@@ -1,7 +1,7 @@
 """Thread-safe blocking proxies for replicated objects.
 
 The object itself is only modified on the node's background loop, by
-`unisono.replicated._aio.objects`. Commands block until they are committed. Reads pause the loop and
+`replicated._client.objects`. Commands block until they are committed. Reads pause the loop and
 return a consistent copy.
 """
 
@@ -34,13 +34,13 @@ from typing import (
 )
 
 from unisono._client.sync.binding import Binding
-from unisono.replicated._core.plain_values import ATOMS
-from unisono.replicated._core.replicated_object import COMMAND_ATTRIBUTE, Replicated
+from unisono.replicated._state.plain_values import ATOMS
+from unisono.replicated._state.replicated_object import COMMAND_ATTRIBUTE, Replicated
 
 if TYPE_CHECKING:
-    from unisono._client.aio.object_api import ObjectApi
     from unisono._client.sync.loop_thread import LoopThread
-    from unisono.replicated._aio.objects import ReplicatedContextManager
+    from unisono.replicated._client.object_api import ObjectApi
+    from unisono.replicated._client.objects import ReplicatedContextManager
 
 S = TypeVar("S", bound=Replicated)
 P = ParamSpec("P")

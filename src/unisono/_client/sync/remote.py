@@ -10,11 +10,12 @@ from typing import Final, Self
 from weakref import WeakSet
 
 from unisono._base.errors import ConnectionLost, UsageError
-from unisono._client.remote import client as aio
-from unisono._client.remote.dial import Credentials
-from unisono._client.sync import locks, native, objects  # noqa: F401  # not lazily, during a fork
+from unisono._client.sync import locks, objects  # noqa: F401  # not lazily, during a fork
 from unisono._client.sync.loop_thread import LoopThread
 from unisono._client.sync.object_api import ObjectApi
+from unisono._os import native  # not lazily, during a fork
+from unisono.replicated._client.remote import client as aio
+from unisono.replicated._client.remote.dial import Credentials
 
 
 def client(

@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable
 
-from unisono._client.member_options import DEFAULT_NAMESPACE
-from unisono._client.remote.client import TIMEOUT_SECONDS
-from unisono._client.shared import client as aio
 from unisono._client.sync.remote import Client
+from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
+from unisono.replicated._client.remote.client import TIMEOUT_SECONDS
+from unisono.replicated._client.shared import client as aio
 
 
 def shared(

@@ -6,14 +6,14 @@ import os
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from unisono.replicated._admin import live
-from unisono.replicated._admin.live import TIMEOUT_SECONDS
+from unisono.replicated._server.admin import live
+from unisono.replicated._server.admin.live import TIMEOUT_SECONDS
 
 if TYPE_CHECKING:
     from unisono._client.sync.loop_thread import LoopThread
-    from unisono.replicated._admin.quota import MemoryQuota
-    from unisono.replicated._admin.status import StoreMember, StoreStatus
-    from unisono.replicated._core.catalog import ObjectInfo
+    from unisono.replicated._server.admin.quota import MemoryQuota
+    from unisono.replicated._server.admin.status import StoreMember, StoreStatus
+    from unisono.replicated._state.catalog import ObjectInfo
 
 
 class StoreAdmin:

@@ -3,8 +3,8 @@
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Self, TypeVar
 
-from unisono.replicated._core import replicated_object
-from unisono.replicated._core.replicated_object import Change
+from unisono.replicated._state import replicated_object
+from unisono.replicated._state.replicated_object import Change
 
 R = TypeVar("R")
 

@@ -11,14 +11,14 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from unisono._base.errors import ClusterError, UsageError
-from unisono._client.member_options import (
-    DEFAULT_NAMESPACE,
-)
 from unisono._client.sync.backend import StreamConnection
 from unisono._client.sync.node import TIMEOUT_SECONDS
 from unisono._client.sync.object_node import Node
 from unisono._client.sync.session import handshake
 from unisono._engine.embedded import node
+from unisono.replicated._client.member_options import (
+    DEFAULT_NAMESPACE,
+)
 
 
 def embedded(

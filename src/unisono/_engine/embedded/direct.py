@@ -16,7 +16,7 @@ Receiver: TypeAlias = Callable[[memoryview, int], object]
 
 
 class DirectChannel:
-    """One member's end of the channel. It implements `replicated._aio.interfaces.DirectChannel`."""
+    """One member's end of the channel. It implements `replicated._log.interfaces.DirectChannel`."""
 
     def __init__(self, components: NodeComponents, clients: Clients) -> None:
         self._totem = components.totem

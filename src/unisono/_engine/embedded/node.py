@@ -16,11 +16,6 @@ from unisono._client.aio.backend import Connection, now
 from unisono._client.aio.node import TIMEOUT_SECONDS, Node
 from unisono._client.aio.session import handshake
 from unisono._client.aio.stream import StreamConnection
-from unisono._client.member_options import (
-    DEFAULT_NAMESPACE,
-    parse_member_options,
-)
-from unisono._client.serve_options import ServeOptions
 from unisono._engine.embedded.direct import DirectChannel
 from unisono._engine.embedded.key_file import choose_key
 from unisono._engine.embedded.peer_table import PeerTable
@@ -40,10 +35,15 @@ from unisono._engine.embedded.running_member import (
 )
 from unisono._engine.embedded.settings import parse_failover
 from unisono._engine.embedded.thread_socket import open_thread_socket
+from unisono.replicated._client.member_options import (
+    DEFAULT_NAMESPACE,
+    parse_member_options,
+)
+from unisono.replicated._server.serve_options import ServeOptions
 
 if TYPE_CHECKING:
-    from unisono._client.gateway.server import Gateway
-    from unisono.replicated._aio.member import Member as ClusterMember
+    from unisono.replicated._server.gateway.server import Gateway
+    from unisono.replicated._server.member import Member as ClusterMember
 
 
 def embedded(

@@ -13,21 +13,21 @@ from unisono._runtime.blocking_calls import BlockingCalls, TooManyCalls
 
 MEMBER_MODULES: Final = (
     "unisono._engine.driver.secure_network",
-    "unisono.replicated._admin.live",
-    "unisono.replicated._aio.barriers",
-    "unisono.replicated._aio.elections",
-    "unisono.replicated._aio.lock_admin",
-    "unisono.replicated._aio.member",
-    "unisono.replicated._aio.objects",
+    "unisono.replicated._server.admin.live",
+    "unisono.replicated._client.barriers",
+    "unisono.replicated._client.elections",
+    "unisono.replicated._client.lock_admin",
+    "unisono.replicated._server.member",
+    "unisono.replicated._client.objects",
 )
 """The modules that every member may need."""
 STORAGE_MODULES: Final = (
-    "unisono.replicated._admin.requests",
-    "unisono.replicated._admin.socket_server",
-    "unisono.replicated._aio.store",
+    "unisono.replicated._server.admin.requests",
+    "unisono.replicated._server.admin.socket_server",
+    "unisono.replicated._log.store",
 )
 """The modules that a data directory needs. They load SQLite."""
-GATEWAY_MODULES: Final = ("unisono._client.gateway.listeners",)
+GATEWAY_MODULES: Final = ("unisono.replicated._server.gateway.listeners",)
 METRICS_MODULES: Final = (
     "unisono._client.metrics.exposition",
     "unisono._client.metrics.metric_table",

@@ -15,7 +15,6 @@ from typing import Final, Protocol, TypeAlias
 
 from unisono._base.config.settings import Failover, Settings
 from unisono._base.errors import AddressUnavailable, UnisonoError
-from unisono._client.aio.watched_socket import Socket
 from unisono._engine.embedded.addresses import Addresses, NotResolved
 from unisono._engine.embedded.background_log import BACKGROUND_LOG
 from unisono._engine.embedded.direct import DirectChannel
@@ -26,6 +25,7 @@ from unisono._engine.embedded.membership import PeerTracker
 from unisono._engine.embedded.names import NameResolver
 from unisono._engine.embedded.peer_table import PeerTable
 from unisono._engine.embedded.settings import make_settings
+from unisono._os.watched_socket import Socket
 
 NO_KEY_FILE: Final = Path("/nonexistent")
 """Placeholder if the key is passed directly, or if a single member uses an ephemeral one."""

@@ -8,7 +8,7 @@ import socket
 from collections.abc import Callable
 from typing import Final
 
-from unisono._client.aio.watched_socket import Socket, WatchedSocket
+from unisono._os.watched_socket import Socket, WatchedSocket
 
 CHUNK_BYTES: Final = 64 * 1024
 

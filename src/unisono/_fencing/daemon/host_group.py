@@ -41,9 +41,9 @@ from unisono._fencing.daemon.local_host import LocalHost, Report
 from unisono._fencing.daemon.node_list import read_voters
 from unisono._fencing.daemon.version_exchange import exchange_versions
 from unisono._fencing.wire.protocol import OFF, ON, REBOOT
-from unisono.replicated._aio.driver import ReplicaDriver
-from unisono.replicated._aio.replica import BufferedReceiver, commit, settings_for
-from unisono.replicated._protocol.log import Entry, ViewRecord
+from unisono.replicated._log.driver import ReplicaDriver
+from unisono.replicated._log.protocol.log import Entry, ViewRecord
+from unisono.replicated._log.replica import BufferedReceiver, commit, settings_for
 
 HEARTBEAT_INTERVAL_SECONDS: Final = 1.0
 """Interval between heartbeats; see `unisono._fencing.core.heartbeats`."""

@@ -36,7 +36,7 @@ from unisono._runtime.status_server import StatusServer
 from unisono.ais._daemon.config_file import DEFAULT_FILE, Configuration, read_configuration
 from unisono.ais._daemon.service import AisService, LogFunction
 from unisono.ais._daemon.storage import STATE_DIR, find_state_dir
-from unisono.replicated._storage.layout import create_directory
+from unisono.replicated._log.storage.layout import create_directory
 
 NAME: Final = "unisono-aisd"
 EXIT_STATUSES: Final = exit_statuses(

@@ -24,8 +24,8 @@ from unisono.ais._daemon.ring_lease import RingLease
 from unisono.ais._daemon.sealed_members import SealedMembers
 from unisono.ais._limits import AIS_AUTH_TIMEOUT_SECONDS
 from unisono.ais._wire.versions import LEVELS
-from unisono.replicated._aio.leases import default_lease
-from unisono.replicated._aio.lock_client import FAILURE_DETECTION_SECONDS
+from unisono.replicated._client.leases import default_lease
+from unisono.replicated._client.lock_client import FAILURE_DETECTION_SECONDS
 
 HALVINGS_MAX: Final = 6
 """How often the authentication timeout can be halved. The minimum of 16 ms fits a few messages."""

@@ -67,10 +67,10 @@ from unisono.ais._wire.versions import (
     UnsupportedLevel,
     check_level,
 )
-from unisono.replicated._aio.driver import ReplicaDriver
-from unisono.replicated._aio.replica import commit
-from unisono.replicated._protocol.executor import SnapshotReceiver
-from unisono.replicated._protocol.log import Entry, Position, ViewRecord
+from unisono.replicated._log.driver import ReplicaDriver
+from unisono.replicated._log.protocol.executor import SnapshotReceiver
+from unisono.replicated._log.protocol.log import Entry, Position, ViewRecord
+from unisono.replicated._log.replica import commit
 
 
 class SharedState:

@@ -14,19 +14,19 @@ from unisono._base.inline_calls import run_inline
 from unisono._client.discovery import AIS_RUN_DIR
 from unisono.ais._services.daemons import DaemonProcess, Daemons
 from unisono.ais._services.settings import DaemonSettings
-from unisono.replicated._admin.offline import AIS_LOG_NAME, NO_OBJECTS
-from unisono.replicated._admin.requests import execute_request
-from unisono.replicated._admin.socket_protocol import ListObjects, Quota, Request, ShowObject
-from unisono.replicated._admin.socket_server import AdminServer
-from unisono.replicated._aio.driver import ReplicaDriver
-from unisono.replicated._aio.events import Watch
-from unisono.replicated._aio.interfaces import GroupProvider
-from unisono.replicated._aio.replica import settings_for
-from unisono.replicated._aio.store import open_store
-from unisono.replicated._core.catalog import Catalog
-from unisono.replicated._protocol.executor import StateMachine
-from unisono.replicated._protocol.log import ViewRecord
-from unisono.replicated._storage.layout import create_directory
+from unisono.replicated._log.driver import ReplicaDriver
+from unisono.replicated._log.events import Watch
+from unisono.replicated._log.interfaces import GroupProvider
+from unisono.replicated._log.protocol.executor import StateMachine
+from unisono.replicated._log.protocol.log import ViewRecord
+from unisono.replicated._log.replica import settings_for
+from unisono.replicated._log.storage.layout import create_directory
+from unisono.replicated._log.store import open_store
+from unisono.replicated._server.admin.offline import AIS_LOG_NAME, NO_OBJECTS
+from unisono.replicated._server.admin.requests import execute_request
+from unisono.replicated._server.admin.socket_protocol import ListObjects, Quota, Request, ShowObject
+from unisono.replicated._server.admin.socket_server import AdminServer
+from unisono.replicated._state.catalog import Catalog
 
 STATE_DIR: Final = Path("/var/lib/unisono-aisd")
 INSTANCE_STATE_DIR: Final = "ais-state"

@@ -15,12 +15,12 @@ from typing import Final, TypeVar
 from unisono._base.errors import ClusterTimeout
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
 from unisono._client.aio.clock import now, sleep
-from unisono._client.aio.driver import SocketDriver
-from unisono._client.aio.leaks import call
 from unisono._client.aio.retry import is_try_again, retry
-from unisono._client.aio.waiters import resolve
-from unisono._client.aio.watched_socket import RawSocket, WatchedSocket
 from unisono._client.discovery import connect_ais
+from unisono._os.leaks import call
+from unisono._os.socket_driver import SocketDriver
+from unisono._os.waiters import resolve
+from unisono._os.watched_socket import RawSocket, WatchedSocket
 from unisono.ais._client.core import Core
 from unisono.ais._limits import AIS_REQUEST_WINDOW
 

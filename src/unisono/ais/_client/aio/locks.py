@@ -15,7 +15,7 @@ from unisono.ais._wire import lck as wire
 from unisono.ais._wire.identity import Entry
 from unisono.ais._wire.lck import LockFlag, LockMode, LockStatus
 from unisono.ais._wire.objects import Close
-from unisono.replicated._aio.loss_guard import LossGuard  # only with an event loop
+from unisono.replicated._client.loss_guard import LossGuard  # only with an event loop
 
 _REFUSAL_ERRORS: Final = {
     LockStatus.DEADLOCK: (

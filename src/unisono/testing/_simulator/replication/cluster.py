@@ -9,12 +9,12 @@ from typing import Final
 from msgspec.structs import replace
 
 from unisono._base.ids import SECOND
-from unisono.replicated._protocol.configuration import Reconfiguration
-from unisono.replicated._protocol.local_state import LocalState
-from unisono.replicated._protocol.messages import MEMBER_ID_BYTES
-from unisono.replicated._protocol.settings import ReplicaSettings
-from unisono.replicated._protocol.snapshot import cut_into_chunks
-from unisono.replicated._protocol.storage import (
+from unisono.replicated._log.protocol.configuration import Reconfiguration
+from unisono.replicated._log.protocol.local_state import LocalState
+from unisono.replicated._log.protocol.messages import MEMBER_ID_BYTES
+from unisono.replicated._log.protocol.settings import ReplicaSettings
+from unisono.replicated._log.protocol.snapshot import cut_into_chunks
+from unisono.replicated._log.protocol.storage import (
     Change,
     Contents,
     InstallSnapshot,

@@ -1,14 +1,14 @@
-"""A store in memory that honours the contract of `_protocol.storage`, and its faults."""
+"""A store in memory that honours the contract of `protocol.storage`, and its faults."""
 
 from collections import deque
 from random import Random
 from typing import Final, NamedTuple
 
-from unisono.replicated._protocol.configuration import Configuration, Voter
-from unisono.replicated._protocol.log import ORIGIN, Entry, ViewRecord, make_entry
-from unisono.replicated._protocol.messages import MEMBER_ID_BYTES
-from unisono.replicated._protocol.snapshot import SnapshotHeader
-from unisono.replicated._protocol.storage import (
+from unisono.replicated._log.protocol.configuration import Configuration, Voter
+from unisono.replicated._log.protocol.log import ORIGIN, Entry, ViewRecord, make_entry
+from unisono.replicated._log.protocol.messages import MEMBER_ID_BYTES
+from unisono.replicated._log.protocol.snapshot import SnapshotHeader
+from unisono.replicated._log.protocol.storage import (
     AppendEntries,
     Change,
     Contents,

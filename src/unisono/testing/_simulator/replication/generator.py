@@ -11,7 +11,7 @@ from math import inf
 from random import Random
 from typing import Final, TypeVar
 
-from unisono.replicated._protocol.settings import Tuning
+from unisono.replicated._log.protocol.settings import Tuning
 from unisono.testing._simulator.replication.plan import HOSTS, MEMBERS_MAX, Action, Plan, Step
 
 _T = TypeVar("_T")

@@ -10,7 +10,7 @@ from random import Random
 from typing import Final, NamedTuple, TypeAlias
 
 from unisono._base.ids import MS, SECOND
-from unisono.replicated._protocol.configuration import ProcessId
+from unisono.replicated._log.protocol.configuration import ProcessId
 from unisono.testing._simulator.scheduler import Scheduler
 
 ROTATION_NS: Final = MS

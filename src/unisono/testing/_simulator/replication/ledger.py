@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator
 
-from unisono.replicated._protocol.log import Entry, ViewRecord
+from unisono.replicated._log.protocol.log import Entry, ViewRecord
 
 
 class Ledger:

@@ -13,11 +13,11 @@ from typing import Final, Protocol
 from unisono._base.errors import CommitUnknown, StorageError
 from unisono._base.ids import MS, SECOND
 from unisono._base.limits import MIB
-from unisono.replicated._protocol.configuration import ProcessId, Reconfiguration
-from unisono.replicated._protocol.read_index import ReadIndex
-from unisono.replicated._protocol.replica import Established, ReplicaCore
-from unisono.replicated._protocol.settings import TICK_SECONDS, ReplicaSettings
-from unisono.replicated._protocol.storage import Transaction
+from unisono.replicated._log.protocol.configuration import ProcessId, Reconfiguration
+from unisono.replicated._log.protocol.read_index import ReadIndex
+from unisono.replicated._log.protocol.replica import Established, ReplicaCore
+from unisono.replicated._log.protocol.settings import TICK_SECONDS, ReplicaSettings
+from unisono.replicated._log.protocol.storage import Transaction
 from unisono.testing._simulator.replication.disk import Disk
 from unisono.testing._simulator.replication.groups import Event, Groups, Message
 from unisono.testing._simulator.replication.history import Request

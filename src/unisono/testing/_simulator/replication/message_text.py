@@ -2,8 +2,8 @@
 
 from collections.abc import Iterable
 
-from unisono.replicated._protocol import messages
-from unisono.replicated._protocol.configuration import Voter
+from unisono.replicated._log.protocol import messages
+from unisono.replicated._log.protocol.configuration import Voter
 
 
 def describe_message(data: bytes) -> str:

@@ -1,0 +1,115 @@
+"""The asyncio driver, which connects any sans-I/O core to a non-blocking stream socket.
+
+Whatever the daemon wrote before it closed the connection is delivered to the core, even if a failed
+write detects the loss first.
+"""
+
+import socket
+import weakref
+from abc import ABC, abstractmethod
+from functools import partial
+from typing import Final, Generic, TypeVar
+
+from unisono._base.errors import WireError
+from unisono._os import forks
+from unisono._os.leaks import call, close_leaked
+from unisono._os.socket_core import SocketCore
+from unisono._os.waiters import Waiters
+from unisono._os.watched_socket import Socket
+
+_SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
+_Core = TypeVar("_Core", bound=SocketCore)
+
+
+class SocketDriver(ABC, Generic[_Core]):
+    """Reads and writes a socket on behalf of a core. Subclasses add the protocol's flow control."""
+
+    __slots__ = (
+        "__weakref__",
+        "_is_open",
+        "_is_write_blocked",
+        "_read_callback",
+        "_socket",
+        "_waiters",
+        "core",
+    )
+
+    def __init__(self, stream: Socket, core: _Core) -> None:
+        self._is_open = False  # for __del__, in case no event loop is running
+        self.core = core
+        self._waiters = Waiters()
+        self._socket = stream
+        self._is_open = True
+        self._is_write_blocked = False
+        self._read_callback = partial(call, weakref.ref(self), type(self)._on_readable)
+        stream.watch_readable(self._read_callback)
+        forks.watch(self)
+
+    def __del__(self) -> None:
+        if self._is_open:
+            close_leaked(self._describe_leak(), self._waiters.loop, (), self._socket.close)
+
+    def disown(self) -> None:
+        """Release the socket in a forked child without touching the parent's event loop."""
+        self.core.disown()
+        self._is_open = False
+        self._socket.disown()
+
+    @abstractmethod
+    def _describe_leak(self) -> str:
+        """Return the warning to issue if the connection is garbage-collected while open."""
+
+    @abstractmethod
+    def _on_readable(self) -> None:
+        """Handle incoming data by calling `_receive`."""
+
+    @abstractmethod
+    def _on_writable(self) -> None:
+        """Continue a blocked write by calling `_write`."""
+
+    @abstractmethod
+    def _end(self, reason: str) -> None:
+        """Report the end of the connection to the core, and call `_close_socket`."""
+
+    def _close_socket(self) -> None:
+        if self._is_open:
+            self._is_open = False
+            self._socket.close()
+        self._waiters.wake()
+
+    def _write(self) -> None:
+        """Send as much output as the socket accepts, and arrange for the rest to follow."""
+        core = self.core
+        try:
+            while core.unsent_bytes and self._is_open:
+                core.sent(self._socket.sendmsg(core.output(), (), _SEND_FLAGS))
+        except BlockingIOError:
+            self._set_write_blocked(True)
+        except OSError as error:
+            while self._is_open and self._receive():
+                pass
+            self._end(str(error))
+        else:
+            if self._is_write_blocked:
+                self._set_write_blocked(False)
+
+    def _set_write_blocked(self, is_blocked: bool) -> None:
+        if self._is_open and is_blocked is not self._is_write_blocked:
+            self._is_write_blocked = is_blocked
+            self._socket.watch_writable(self._on_writable if is_blocked else None)
+
+    def _receive(self) -> bool:
+        """Read once. Return False if no data was available or the connection has ended."""
+        try:
+            count = self._socket.recv_into(self.core.space())
+            if not count:
+                self._end("the daemon closed the connection")
+            elif self.core.received(count):
+                self._waiters.wake()
+        except BlockingIOError:
+            return False
+        except OSError as error:
+            self._end(str(error))
+        except WireError as error:
+            self._end(f"the daemon violated the protocol: {error}")
+        return self._is_open

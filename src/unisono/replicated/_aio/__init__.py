@@ -1,1 +1,0 @@
-"""The asyncio drivers for replicas, replicated objects and locks."""

@@ -1,0 +1,1 @@
+"""What an application holds: sessions, object handles, locks and connections to members."""

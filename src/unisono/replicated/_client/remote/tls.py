@@ -1,0 +1,139 @@
+"""TLS from the standard library, as a socket for the shared driver.
+
+OpenSSL works on memory buffers. Given the descriptor, it would keep reading for as long as a peer
+sent records without data, such as key updates, and so could hold the event loop.
+"""
+
+import os
+import socket
+import ssl
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from unisono._base.errors import ConfigError, UsageError
+from unisono._base.limits import KIB
+from unisono._base.ring_interface import Buffer
+from unisono.replicated._client.remote.link import SEND_FLAGS
+
+ACCEPTED: Final = b"\x01"
+"""The member's first byte. In TLS 1.3, a client's handshake ends before it has been verified."""
+READ_BYTES: Final = 32 * KIB
+RECORD_BYTES_MAX: Final = 16 * KIB
+WRITE_BYTES: Final = 64 * KIB
+
+
+class TlsStream:
+    """A `RawSocket`. Its methods raise BlockingIOError, or another OSError such as SSLError."""
+
+    def __init__(self, stream: socket.socket, context: ssl.SSLContext, host: str | None) -> None:
+        """Wrap a non-blocking socket. `host` is the name that was dialled, or None on a member."""
+        self._stream = stream
+        self.fileno, self.close = stream.fileno, stream.close
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        name = host if context.check_hostname else None
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, host is None, name)
+        self._unsent = memoryview(b"")
+        self._accepted = 0
+        """The size of the plaintext from which `_unsent` was made."""
+
+    @property
+    def is_write_blocked(self) -> bool:
+        """Whether the last call was interrupted by a full socket rather than an empty one."""
+        return bool(self._unsent)
+
+    @property
+    def peer_name(self) -> str:
+        """The common name in the peer's certificate, or else its serial number."""
+        certificate: dict[str, object] = dict(self._tls.getpeercert() or {})
+        subject = certificate.get("subject")
+        fields = dict(each[0] for each in subject) if isinstance(subject, tuple) else {}
+        return str(fields.get("commonName") or certificate.get("serialNumber"))
+
+    @property
+    def peer_expiry_ns(self) -> int:
+        """When the peer's certificate expires, in nanoseconds since the Unix epoch."""
+        certificate: dict[str, object] = dict(self._tls.getpeercert() or {})
+        return ssl.cert_time_to_seconds(str(certificate["notAfter"])) * 10**9
+
+    def handshake(self) -> None:
+        """Continue the handshake, and return if it is complete."""
+        self._flush()
+        is_open = self._fill()
+        try:
+            self._tls.do_handshake()
+        except ssl.SSLWantReadError:
+            if not is_open:
+                raise ConnectionError("the connection was closed during the handshake") from None
+            self._flush()
+            raise BlockingIOError from None
+        except ssl.SSLError:
+            with suppress(OSError):
+                self._flush()  # the alert
+            raise
+        self._flush()
+
+    def recv_into(self, buffer: memoryview, /) -> int:
+        """Read once. Only a buffer of `READ_BYTES + RECORD_BYTES_MAX` leaves nothing behind."""
+        is_open, count = self._fill(), 0
+        with suppress(ssl.SSLWantReadError):
+            while count < len(buffer):
+                if not (data := self._tls.read(min(len(buffer) - count, RECORD_BYTES_MAX))):
+                    return count
+                buffer[count : count + len(data)] = data
+                count += len(data)
+        if is_open and not count:
+            raise BlockingIOError
+        return count
+
+    def sendmsg(self, pieces: Sequence[Buffer], _ancillary: object, _flags: int, /) -> int:
+        """Send the start of the first piece. After BlockingIOError, pass the same piece again."""
+        if not self._unsent:
+            self._accepted = self._tls.write(pieces[0][:WRITE_BYTES])
+        self._flush()
+        return self._accepted
+
+    def _fill(self) -> bool:
+        """Pass one read to OpenSSL. Return False at the end of the stream."""
+        try:
+            return bool(self._incoming.write(self._stream.recv(READ_BYTES)))
+        except BlockingIOError:
+            return True
+
+    def _flush(self) -> None:
+        while self._unsent or self._outgoing.pending:
+            unsent = self._unsent = self._unsent or memoryview(self._outgoing.read())
+            self._unsent = unsent[self._stream.send(unsent, SEND_FLAGS) :] or memoryview(b"")
+
+
+def create_context(*, is_server: bool) -> ssl.SSLContext:
+    """Return a context for the certificates of a cluster's own authority, without any loaded."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.check_hostname = False  # the authority issues server certificates to members only
+    context.verify_mode = ssl.CERT_REQUIRED
+    context.verify_flags |= ssl.VERIFY_X509_STRICT
+    if is_server:
+        context.num_tickets = 0  # a resumed session would outlast its certificate
+    return context
+
+
+def check_context(context: ssl.SSLContext) -> None:
+    """Raise UsageError unless an application's own context authenticates the peer."""
+    if context.verify_mode is not ssl.CERT_REQUIRED:
+        raise UsageError("the TLS context must verify its peer: set verify_mode=ssl.CERT_REQUIRED")
+
+
+def load_credentials(path: str | os.PathLike[str]) -> ssl.SSLContext:
+    """Return the context of a client. Raises ConfigError. This function blocks."""
+    context = create_context(is_server=False)
+    try:
+        context.load_verify_locations(path)
+        context.load_cert_chain(path, password="")  # never prompt
+    except ssl.SSLError as error:
+        remedy = "create it with `unisono credentials NAME`"
+        raise ConfigError(f"{os.fspath(path)} is not a credentials file: {remedy}") from error
+    except OSError as error:
+        message = f"cannot read the credentials file {os.fspath(path)}: {error.strerror}"
+        raise ConfigError(message) from error
+    return context

@@ -1,0 +1,222 @@
+"""A catalog and the means of keeping it up to date: everything that an object handle needs.
+
+A member's session runs a replica of the log. That of a remote client talks to a member.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from abc import ABC, abstractmethod
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from itertools import chain, count
+from typing import Final, Protocol, TypeAlias
+
+from unisono._base.errors import CommitUnknown, UsageError
+from unisono._base.limits import KIB
+from unisono._base.values import Gap, Ring, View
+from unisono.replicated._log.events import Synced, Waiting
+from unisono.replicated._log.protocol.client import CommitCallback
+from unisono.replicated._log.protocol.snapshot import cut_into_chunks
+from unisono.replicated._state.catalog import Catalog
+from unisono.replicated._state.lock_messages import Notification
+from unisono.replicated._state.operations import ImageChunk, encode_operation
+
+LOG: Final = logging.getLogger("unisono")
+STALL_WARNING_SECONDS: Final = 5.0
+"""How long open objects wait for a view before the reason is logged."""
+IMAGE_CHUNK_BYTES: Final = 256 * KIB
+CLOSED: Final = "the object or its node was closed"
+
+Submit: TypeAlias = Callable[[tuple[bytes, ...], CommitCallback], None]
+
+
+class Subscriber(Protocol):
+    """A user of a session."""
+
+    def on_event(self, event: View | Ring | Gap | Synced | Waiting) -> None:
+        """Handle an event of the group or the replica."""
+
+    def on_status(self) -> None:
+        """Handle a change of the session's `is_synced`, `error` or `has_ended`."""
+
+
+class Session(ABC):
+    """One process's access to one log."""
+
+    def __init__(self, catalog: Catalog, client: bytes, submit: Submit) -> None:
+        self.catalog = catalog
+        self.client = client
+        """The ID under which this process appears in the log."""
+        self.submit = submit
+        """Submits operations, and calls back right after the last one has been executed here."""
+        self.is_mergeable = False
+        self.on_synced: list[Callable[[], object]] = []
+        """Called whenever the session has caught up, even if there are no subscribers."""
+        self.on_ended: list[Callable[[], object]] = []
+        self.batch_numbers = count(1)
+        self.refused: set[bytes] = set()
+        """The objects that the quota has kept this process from opening."""
+        catalog.on_open_refused = self._on_open_refused
+        self._closed = UsageError(CLOSED)
+        self._end_reason: Exception | None = None
+        self._subscribers: dict[Subscriber, None] = {}
+        self._view: View | None = None
+        self._progress: Synced | Waiting | None = None
+        self._publishing: defaultdict[bytes, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._label = ""
+        """What the session is waiting for while it is out of sync, for the log."""
+        self._warning_timer: asyncio.TimerHandle | None = None
+        self._last_warning = ""
+
+    @property
+    @abstractmethod
+    def is_synced(self) -> bool:
+        """Whether operations can be committed."""
+
+    @property
+    @abstractmethod
+    def lacks_majority(self) -> bool:
+        """Whether it is known that no operation can be committed for the time being."""
+
+    @property
+    def may_outlive_locks(self) -> bool:
+        """Whether the cluster could forget a lock while this process goes on using it."""
+        return False
+
+    @property
+    @abstractmethod
+    def is_full(self) -> bool:
+        """Whether the caller should hold back further operations."""
+
+    @property
+    @abstractmethod
+    def is_stopping(self) -> bool:
+        """Whether `submit` would raise. The reason follows with `has_ended`."""
+
+    @property
+    @abstractmethod
+    def node_id(self) -> int:
+        """The ID of the node through which operations enter the log."""
+
+    @abstractmethod
+    def explain_unavailability(self) -> str:
+        """Return why operations cannot be committed, or an empty string if they can."""
+
+    @abstractmethod
+    def follow(self, name: bytes) -> None:
+        """Keep an object up to date in `catalog`, starting before the next commit returns."""
+
+    @abstractmethod
+    def unfollow(self, name: bytes) -> None:
+        """Undo `follow`."""
+
+    @abstractmethod
+    def listen_to_locks(self, listener: Callable[[Notification], object]) -> None:
+        """Pass `listener` the lock table's notifications for this process."""
+
+    @abstractmethod
+    async def close(self) -> None:
+        """End the session. This is idempotent."""
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the session has stopped for good."""
+        return self._end_reason is not None
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether there is an `error` other than that the session was closed."""
+        return self.error is not None and self.error is not self._closed
+
+    @property
+    def error(self) -> Exception | None:
+        """The reason why the session has stopped or is suspended."""
+        return self._end_reason
+
+    def read(self, callback: CommitCallback) -> None:
+        """Call `callback` once everything committed anywhere or submitted here has run here."""
+        self.submit((b"",), callback)
+
+    async def commit(self, operation: bytes) -> None:
+        """Submit an operation and wait until it has been executed here. It may be empty."""
+        unknown = None
+        if not self.is_stopping:
+            done: asyncio.Future[CommitUnknown | None] = asyncio.Future()
+            self.submit(
+                (operation,), lambda outcome: None if done.done() else done.set_result(outcome)
+            )
+            unknown = await done
+        if self.is_stopping:
+            await self.close()
+            raise self._end_reason or self._closed
+        if unknown is not None:
+            raise unknown
+
+    async def publish(self, name: bytes, position: int, records: Iterator[bytes]) -> None:
+        """Send an object's image through the log, one chunk at a time."""
+        chunks = chain(cut_into_chunks(records, IMAGE_CHUNK_BYTES), [b""])
+        async with self._publishing[name]:  # receivers collect one image per client at a time
+            for number, data in enumerate(chunks):
+                await self.commit(encode_operation(ImageChunk(name, position, number, data)))
+
+    def _on_open_refused(self, client: bytes, name: bytes) -> None:
+        if client == self.client:
+            self.refused.add(name)
+
+    def _end(self, reason: Exception) -> None:
+        if self._end_reason is None:
+            self._end_reason = reason
+            for callback in self.on_ended:
+                callback()
+            self._on_status()
+
+    # -- events ------------------------------------------------------------------------------------
+
+    def subscribe(self, subscriber: Subscriber) -> None:
+        """Pass events to `subscriber`, starting with the current view and replica status."""
+        self._subscribers[subscriber] = None
+        for event in (self._view, self._progress):
+            if event is not None:
+                subscriber.on_event(event)
+        self._schedule_warning()
+
+    def unsubscribe(self, subscriber: Subscriber) -> None:
+        """Stop passing events to `subscriber`."""
+        with suppress(KeyError):
+            del self._subscribers[subscriber]
+
+    def _on_event(self, event: View | Ring | Gap | Synced | Waiting) -> None:
+        if isinstance(event, Synced | Waiting):
+            self._progress = event
+        elif isinstance(event, View | Gap):
+            self._view, self._progress = event if isinstance(event, View) else None, None
+        for subscriber in [*self._subscribers]:
+            subscriber.on_event(event)
+        if isinstance(event, Synced):
+            for callback in self.on_synced:
+                callback()
+        self._schedule_warning()
+
+    def _on_status(self) -> None:
+        for subscriber in [*self._subscribers]:
+            subscriber.on_status()
+        self._schedule_warning()
+
+    def _schedule_warning(self) -> None:
+        if self.is_synced or self.is_stopping or self.error is not None:
+            if self._warning_timer is not None:
+                self._warning_timer.cancel()
+            self._warning_timer, self._last_warning = None, ""
+        elif self._subscribers and self._warning_timer is None:
+            loop = asyncio.get_running_loop()
+            self._warning_timer = loop.call_later(STALL_WARNING_SECONDS, self._warn)
+
+    def _warn(self) -> None:
+        self._warning_timer = None
+        reason = self.explain_unavailability()
+        if self._subscribers and reason != self._last_warning:
+            self._last_warning = reason
+            LOG.warning("Waiting for %s: %s", self._label, reason)

@@ -1,0 +1,217 @@
+"""Connecting to the shared member, and starting or replacing it first if necessary.
+
+Whichever process gets the flock(2) on the lock file starts the member, which inherits the lock as
+its standard input and holds it until it exits. The file's two lines describe that member: its
+settings, and its process ID.
+"""
+
+import asyncio
+import fcntl
+import json
+import os
+import signal
+import socket
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from unisono._base.errors import ConfigError
+from unisono._base.limits import KIB, MIB
+from unisono._linux.credentials import peer_credentials
+from unisono._os import forks
+from unisono._os.native import original
+from unisono._os.watched_socket import Socket
+from unisono.replicated._client.remote.dial import Dialer
+from unisono.replicated._client.session import LOG
+from unisono.replicated._client.shared.settings import Settings
+
+LOG_BYTES_MAX: Final = MIB
+"""A larger log is renamed when a member starts, replacing the previous one."""
+YIELD_SECONDS: Final = 5.0
+"""How long a process leaves the restart of the member to those of a later generation."""
+REAP_POLL_SECONDS: Final = 0.01
+_DETACH: Final = (
+    "import os, subprocess, sys\n"
+    "member = subprocess.Popen(sys.argv[1:], cwd='/', close_fds=True)\n"
+    "os.write(0, b'%d\\n' % member.pid)\n"
+    "os._exit(0)"
+)
+"""An intermediate process, so that the member is not our child and has none of our descriptors."""
+
+
+class _Record(NamedTuple):
+    generation: int
+    settings: dict[str, str]
+    pid: int
+
+
+class _LockFile:
+    """An open lock file. A forked child closes it, or the lock would outlive the member."""
+
+    def __init__(self, path: Path) -> None:
+        self.descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND, 0o600)
+        forks.watch(self)
+
+    def try_lock(self) -> bool:
+        try:
+            fcntl.flock(self.descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return False
+        return True
+
+    def close(self) -> None:
+        descriptor, self.descriptor = self.descriptor, -1
+        if descriptor >= 0:
+            os.close(descriptor)
+
+    disown = close
+
+
+class Launcher:
+    """One client's part in keeping the shared member running."""
+
+    def __init__(self, settings: Settings, directory: Path) -> None:
+        self.address = f"unix:{directory}/member.sock"
+        self.log = directory / "member.log"
+        self._lock_path = directory / "member.lock"
+        self._wanted_path = directory / "generation"
+        """Holds the generation of the last process that has started or stopped a member."""
+        self._settings = settings
+        self._dial = Dialer(None, os.geteuid())
+        self._has_seen_start = False
+        self._yield_until: float | None = None
+
+    async def connect(self) -> Socket:
+        """Connect to the member, or else take the next step towards having one.
+
+        Raises:
+            OSError: If the caller should try again later.
+            ConfigError: If the member has failed to start, or runs with other settings.
+        """
+        try:
+            stream = await self._dial(self.address)
+        except (FileNotFoundError, ConnectionRefusedError):
+            await self._start()
+            raise ConnectionRefusedError(f"the member is starting; see {self.log}") from None
+        self._has_seen_start, self._yield_until = False, None
+        try:
+            self._check_member()
+        except BaseException:
+            stream.close()
+            raise
+        return stream
+
+    def _should_yield(self) -> bool:
+        try:
+            if int(self._wanted_path.read_text()) <= self._settings.generation:
+                return False
+        except (FileNotFoundError, ValueError):
+            return False
+        now = asyncio.get_running_loop().time()
+        self._yield_until = self._yield_until or now + YIELD_SECONDS
+        return now < self._yield_until
+
+    def _check_member(self) -> None:
+        own, record = self._settings, self._read_record()
+        if record is None:
+            raise ConnectionRefusedError(f"{self._lock_path} does not describe the member")
+        if record.generation < own.generation:
+            self._stop_member()
+            raise ConnectionRefusedError(f"the previous member (pid {record.pid}) is stopping")
+        if record.generation == own.generation and record.settings != own.describe():
+            raise ConfigError(
+                f"the shared member {own.name!r} (pid {record.pid}) is running with other "
+                f"settings: {_compare(record.settings, own.describe())}. Use the same arguments in "
+                f"all processes, or pass generation={own.generation + 1} to replace the member"
+            )
+
+    def _stop_member(self) -> None:
+        """Ask an older member to exit. The recorded process ID may be of another PID namespace."""
+        with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as stream:
+            stream.connect(self.address.removeprefix("unix:"))
+            pid = peer_credentials(stream).pid
+        record = self._read_record()  # another process may have replaced the member meanwhile
+        if record is None or record.generation >= self._settings.generation:
+            return
+        if not pid:
+            raise ConfigError(
+                f"cannot replace the shared member {self._settings.name!r}, which runs in another "
+                "PID namespace: stop it there, or raise `generation` in that container first"
+            )
+        self._wanted_path.write_text(str(self._settings.generation))
+        os.kill(pid, signal.SIGTERM)
+
+    def _read_record(self) -> _Record | None:
+        try:
+            description, pid = self._lock_path.read_text().splitlines()
+            generation, settings = json.loads(description)
+            return _Record(generation, settings, int(pid))
+        except (FileNotFoundError, ValueError):  # it is being written
+            return None
+
+    async def _start(self) -> None:
+        with closing(_LockFile(self._lock_path)) as lock:
+            has_seen_start, self._has_seen_start = self._has_seen_start, True
+            if not lock.try_lock() or self._should_yield():
+                return
+            if has_seen_start and (reason := self._find_failure()):
+                self._has_seen_start = False
+                name = self._settings.name
+                raise ConfigError(f"cannot start the member {name!r}: {reason} (see {self.log})")
+            pid = self._spawn(lock.descriptor)
+        await _reap(pid)
+
+    def _find_failure(self) -> str:
+        """Return the error with which the last member has exited, if that was its last line."""
+        with suppress(FileNotFoundError), self.log.open("rb") as log:
+            log.seek(max(0, log.seek(0, os.SEEK_END) - 4 * KIB))
+            line = log.read().decode(errors="replace").rstrip().rpartition("\n")[2]
+            if "error: " in line or "Error" in line or "No module named" in line:
+                return line.split("error: ", 1)[-1]
+        return ""
+
+    def _spawn(self, lock: int) -> int:
+        settings = self._settings
+        command = settings.command(self.address)
+        self._wanted_path.write_text(str(settings.generation))
+        os.ftruncate(lock, 0)
+        os.write(lock, json.dumps([settings.generation, settings.describe()]).encode() + b"\n")
+        with suppress(FileNotFoundError):
+            if self.log.stat().st_size > LOG_BYTES_MAX:
+                self.log.replace(self.log.with_suffix(".log.1"))
+        LOG.info("Starting the shared member %r, which logs to %s", settings.name, self.log)
+        with self.log.open("a") as log:
+            print(f"Started by process {os.getpid()}", file=log, flush=True)
+            copies = enumerate((lock, log.fileno(), log.fileno()))
+            # gevent's replacements for this and for `subprocess` only work in the main thread.
+            pid: int = original("os", "posix_spawn")(
+                command[0],
+                [command[0], "-I", "-S", "-c", _DETACH, *command],
+                settings.environment(),
+                file_actions=[(os.POSIX_SPAWN_DUP2, source, target) for target, source in copies],
+                setsid=True,
+                setsigmask=(),
+                setsigdef=(signal.SIGCHLD, signal.SIGINT, signal.SIGTERM),
+            )
+        return pid
+
+
+def _compare(running: dict[str, str], own: dict[str, str]) -> str:
+    return ", ".join(
+        f"{name} is {running.get(name, 'unset')} there and {own.get(name, 'unset')} here"
+        for name in sorted({*running, *own})
+        if running.get(name) != own.get(name)
+    )
+
+
+async def _reap(pid: int) -> None:
+    """Wait for the intermediate process, which exits as soon as it has started the member."""
+    waitpid = original("os", "waitpid")
+    with suppress(ChildProcessError):  # servers reap all of their children
+        try:
+            while not waitpid(pid, os.WNOHANG)[0]:
+                await asyncio.sleep(REAP_POLL_SECONDS)
+        except asyncio.CancelledError:
+            with suppress(ChildProcessError):
+                waitpid(pid, 0)
+            raise

@@ -1,0 +1,1 @@
+"""The replicated log: its protocol, its storage and the driver that connects them."""

@@ -1,0 +1,362 @@
+"""A replica's own state, and the writes that make it durable.
+
+Every change to the log, the commit index or the view numbers goes through `LocalState`, which
+enforces that a committed entry is never replaced. Changes take effect in memory immediately and
+reach the store in the same order, several per transaction (group commit).
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final
+
+from unisono._base.errors import StorageError
+from unisono.replicated._levels import NO_LEVEL
+from unisono.replicated._log.protocol.configuration import Configuration
+from unisono.replicated._log.protocol.disk_monitor import DiskMonitor
+from unisono.replicated._log.protocol.executor import Executor, SnapshotReceiver, StateMachine
+from unisono.replicated._log.protocol.log import (
+    DIGEST_BYTES,
+    ENTRY_OVERHEAD_BYTES,
+    Entry,
+    Log,
+    Position,
+    ViewRecord,
+    decode_view_record,
+)
+from unisono.replicated._log.protocol.messages import MEMBER_ID_BYTES
+from unisono.replicated._log.protocol.negotiation import check_level
+from unisono.replicated._log.protocol.settings import ReplicaSettings
+from unisono.replicated._log.protocol.snapshot import (
+    RecordAssembler,
+    SnapshotHeader,
+    cut_into_chunks,
+)
+from unisono.replicated._log.protocol.storage import (
+    Contents,
+    InstallSnapshot,
+    Metadata,
+    Transaction,
+)
+from unisono.replicated._log.protocol.write_queue import WriteQueue
+
+RESERVED_VIEWS: Final = 16
+"""How many promises are stored in advance. With one, two slow replicas would evict each other."""
+
+
+class LocalState:
+    """The identity, log, commit index and state machine of one replica."""
+
+    def __init__(
+        self, settings: ReplicaSettings, machine: StateMachine, random_bytes: Callable[[int], bytes]
+    ) -> None:
+        self._settings = settings
+        self._tuning = settings.tuning
+        self._random_bytes = random_bytes
+        self.member = random_bytes(MEMBER_ID_BYTES)
+        self.copy_of = b""
+        self.view = 0
+        """The highest view number that this replica has promised."""
+        self.normal_view = 0
+        """The latest view whose record has been in the log, following all earlier commits."""
+        self.log = Log()
+        self.commit = 0
+        self.executor = Executor(machine)
+        self.should_yield = False
+        """Whether an expensive entry has been executed, so that the next should wait a turn."""
+        self.is_damaged = False
+        """Whether the log and the state machine are unusable until a peer sends a snapshot."""
+        self.retained_bytes = self._tuning.retained_bytes_max
+        """The size of the executed entries to keep in memory for other replicas."""
+        self.writes = WriteQueue(settings)
+        self.cluster = b""
+        """The ID of the cluster that the log belongs to, or empty if there is none yet."""
+        self.level = NO_LEVEL
+        """The format level that is needed to read the log."""
+        self.disk = DiskMonitor(self._tuning)
+        self._reserved_view = 0
+        self._is_checking_disk = False
+        self._stored: Metadata | None = None
+        self._writing: Metadata | None = None
+
+    # -- start-up ----------------------------------------------------------------------------------
+
+    def load(self, contents: Contents) -> Iterator[None]:
+        """Recover from the store, yielding between steps so that the caller can do other work."""
+        metadata = contents.metadata
+        self.is_damaged = bool(contents.damage)
+        if metadata is None:
+            return
+        self.view, self.normal_view = metadata.view, metadata.normal_view
+        self.cluster, self.level = metadata.cluster, metadata.level
+        # A store that may be out of date could break promises made under its ID, so it keeps the
+        # random ID from __init__ and joins as a new member.
+        if not (contents.is_rolled_back or contents.is_copy):
+            self.member, self.copy_of = metadata.member, metadata.copy_of
+        elif not (contents.is_rolled_back or self.is_damaged):
+            self.copy_of = metadata.member
+        if self.is_damaged:
+            self.log = Log(metadata.head)
+            return
+        if contents.snapshot is not None:
+            yield from self._load_snapshot(contents.snapshot, contents.chunks)
+        for entry in contents.entries:
+            if not entry.client:
+                self.check_configuration(decode_view_record(entry.data).configuration)
+            self.log.append(entry)
+            self.writes.log_bytes += len(entry.data) + ENTRY_OVERHEAD_BYTES
+            self.advance_commit(min(entry.index, metadata.commit))
+            self.execute()
+            yield
+
+    def _load_snapshot(self, header: SnapshotHeader, chunks: Iterable[bytes]) -> Iterator[None]:
+        self.check_configuration(header.configuration)
+        receiver, assembler = self.executor.machine.begin_restore(), RecordAssembler()
+        for chunk in chunks:
+            self.writes.snapshot_bytes += len(chunk)
+            for record in assembler.feed(chunk):
+                receiver.add(record)
+            yield
+        self._restore(header, receiver)
+
+    def renew_identity(self) -> None:
+        """Stop voting under the current ID, because entries acknowledged with it may be missing."""
+        self.member = self._random_bytes(MEMBER_ID_BYTES)
+
+    # -- the log -----------------------------------------------------------------------------------
+
+    @property
+    def configurations(self) -> tuple[Configuration, ...]:
+        """The configurations in force: the last committed one and all that follow it in the log."""
+        if self.is_damaged:
+            return ()
+        committed = self.executor.configuration
+        configurations = [] if committed is None else [committed]
+        for entry in self.log.between(self.executor.position.index, self.log.head.index):
+            if not entry.client:
+                record = decode_view_record(entry.data)
+                if entry.index <= self.commit:
+                    configurations.clear()
+                elif record.is_forced:
+                    configurations = [*record.outgoing]
+                if record.configuration not in configurations[-1:]:
+                    configurations.append(record.configuration)
+        return tuple(configurations)
+
+    def append(self, entry: Entry) -> None:
+        """Add an entry, replacing any uncommitted entries from its index onwards.
+
+        Raises:
+            StorageError: If that would replace a committed entry, or the entry starts a view at a
+                format level that this replica does not support.
+        """
+        if entry.index <= self.commit:
+            raise _conflict(self.commit)
+        if not entry.client:
+            configuration = decode_view_record(entry.data).configuration
+            self.check_configuration(configuration)
+            self.cluster, self.level = configuration.cluster, configuration.level
+            self.normal_view = max(self.normal_view, entry.number)
+        self.log.append(entry)
+        self.writes.append(entry)
+
+    def check_configuration(self, configuration: Configuration | None) -> None:
+        """Raise StorageError if part of the log has a format level that this replica lacks."""
+        if configuration is not None:
+            check_level(configuration.level, self._settings.levels, "a part of the log")
+
+    def adopt(self, entries: Iterable[Entry]) -> None:
+        """Add another replica's entries, and keep the rest of the log unless it conflicts.
+
+        Truncating unconditionally could discard entries that were committed with this replica's
+        acknowledgement (Vanlightly, "Paper: VR Revisited - State Transfer").
+        """
+        for entry in entries:
+            if entry.index > self.log.base.index and not self.log.contains(entry.position):
+                self.append(entry)
+
+    def promise(self, view: int) -> None:
+        """Record that this replica will take part in no other view numbered `view` or lower."""
+        self.view = view
+        self.check_disk()
+
+    @property
+    def has_reservation(self) -> bool:
+        """Whether the next view number is reserved."""
+        return self._reserved_view > self.view
+
+    def reserve_views(self) -> None:
+        """Store the next promises in advance, so that a slow disk does not delay the next reports.
+
+        This is safe because a higher stored number only makes a restarted replica reject more
+        proposals. A report may include entries that are not stored, but does not acknowledge them.
+        """
+        if not self.has_reservation:
+            self._reserved_view = self.view + RESERVED_VIEWS
+            self.writes.is_dirty = True
+
+    def start_view(self, position: Position, record: ViewRecord) -> None:
+        """Continue the log at `position`, which it must contain, with the record of a new view."""
+        self.append(record.to_entry(position))
+
+    def advance_commit(self, index: int) -> None:
+        """Record that the entries up to `index` are committed."""
+        self.commit = max(self.commit, index)
+
+    @property
+    def can_execute(self) -> bool:
+        """Whether there are committed entries that have not been executed."""
+        return self.executor.position.index < self.commit
+
+    def execute(self) -> None:
+        """Execute a bounded number of committed entries."""
+        executor, log, budget = self.executor, self.log, self._tuning.execute_bytes
+        while executor.position.index < self.commit and budget > 0:
+            entry = log[executor.position.index + 1]
+            budget -= len(entry.data) + ENTRY_OVERHEAD_BYTES
+            if executor.execute(entry):
+                self.should_yield = True
+                break
+        if log.size > self.retained_bytes * 5 // 4:
+            log.trim(self.retained_bytes, executor.position.index)
+
+    def execute_all(self) -> None:
+        """Execute all committed entries."""
+        while self.can_execute:
+            self.execute()
+
+    # -- snapshots ---------------------------------------------------------------------------------
+
+    def install(self, header: SnapshotHeader, receiver: SnapshotReceiver, chunks: int) -> None:
+        """Replace the state and the log with a peer's snapshot, whose chunks have been staged.
+
+        Raises:
+            StorageError: If the snapshot lacks operations that were committed here.
+        """
+        if not (self.is_damaged or self.executor.is_covered_by(header)):
+            raise _conflict(self.commit)
+        self.writes.install(InstallSnapshot(header, chunks, discards_log=True))
+        self.is_damaged = False
+        self.normal_view = max(self.normal_view, header.view)
+        self.cluster = header.configuration.cluster if header.configuration else b""
+        self.level = header.configuration.level if header.configuration else NO_LEVEL
+        self._restore(header, receiver)
+
+    def _restore(self, header: SnapshotHeader, receiver: SnapshotReceiver) -> None:
+        self.log, self.commit = Log(header.position), header.position.index
+        self.executor.restore(header, receiver)
+
+    def merge(self, header: SnapshotHeader, records: Iterable[bytes]) -> None:
+        """Absorb another partition's snapshot. The result supersedes both logs."""
+        # The donor has appended a view record since its snapshot, so skip that index too.
+        index = max(self.log.head.index, header.position.index + 1) + 1
+        position = Position(index, self._random_bytes(DIGEST_BYTES))
+        self.executor.merge(header, iter(records), position)
+        self.log, self.commit, self.normal_view = Log(position), index, self.view
+        self.level = max(self.level, header.configuration.level if header.configuration else 0)
+        if self._settings.is_durable:
+            header, records = self.executor.snapshot()
+            self.writes.replace(header, cut_into_chunks(records, self._tuning.chunk_bytes))
+
+    def begin_checkpoint(self) -> None:
+        """Start replacing the stored log with a snapshot, a few chunks per transaction."""
+        if not self.is_damaged:
+            header, records = self.executor.snapshot()
+            self.writes.begin_checkpoint(header, cut_into_chunks(records, self._tuning.chunk_bytes))
+
+    # -- durability --------------------------------------------------------------------------------
+
+    @property
+    def _view_to_store(self) -> int:
+        return max(self.view, self._reserved_view)
+
+    @property
+    def is_promise_stored(self) -> bool:
+        """Whether the latest promise or reservation would survive a restart."""
+        if not self._settings.is_durable:
+            return True
+        return self._stored is not None and self._stored.view == self._view_to_store
+
+    def check_disk(self) -> None:
+        """Request a write. `is_disk_ready` is False until one completes."""
+        self.writes.is_dirty = True
+        self._is_checking_disk = self._settings.is_durable
+
+    @property
+    def is_disk_ready(self) -> bool:
+        """Whether the promise is stored, and a write has completed since the last check began."""
+        return self.is_promise_stored and not self._is_checking_disk
+
+    @property
+    def can_report(self) -> bool:
+        """Whether the promise is stored, and the disk has worked recently."""
+        return self.is_disk_ready or (self.is_promise_stored and self.disk.is_slow)
+
+    @property
+    def stored_index(self) -> int:
+        """The last durable index of the current view, or 0 if its record is not durable yet."""
+        stored = self._stored
+        return stored.head.index if stored and stored.normal_view == self.normal_view else 0
+
+    @property
+    def is_commit_stored(self) -> bool:
+        """Whether the store has the commit index, or is about to."""
+        latest = self._writing or self._stored
+        return latest is None or latest.commit == self.commit
+
+    @property
+    def needs_tick(self) -> bool:
+        """Whether the commit index has yet to be stored, or the disk is being monitored."""
+        is_timing_write = self._writing is not None and self.has_reservation
+        return is_timing_write or self.disk.is_slow or not self.is_commit_stored
+
+    def tick(self) -> None:
+        """Count a tick, and request a write if the commit index has advanced."""
+        self.disk.tick()
+        self.writes.is_dirty |= not self.is_commit_stored
+
+    def prepare_transaction(self) -> Iterator[None]:
+        """Encode the next transaction's part of a checkpoint, yielding after each chunk.
+
+        This is optional, since `take_transaction` encodes whatever remains.
+        """
+        if self.writes.needs_checkpoint:
+            self.begin_checkpoint()
+        while self.writes.advance_checkpoint():
+            yield
+
+    def take_transaction(self) -> Transaction | None:
+        """Return the next transaction, or None if there is none or one is still being written."""
+        if self._writing is not None or not self._settings.is_durable:
+            return None
+        if self.writes.needs_checkpoint:
+            self.begin_checkpoint()
+        if not self.writes.is_dirty:
+            return None
+        self.disk.on_write_started()
+        self._writing = Metadata(
+            self.member,
+            self.copy_of,
+            self.cluster,
+            self._view_to_store,
+            self.normal_view,
+            self.log.head,
+            self.commit,
+            self.level,
+            self._settings.release,
+        )
+        return Transaction(self._writing, self.writes.take())
+
+    def on_stored(self) -> None:
+        """Record that the last transaction is durable."""
+        self._stored, self._writing = self._writing, None
+        self._is_checking_disk = False
+        if self.has_reservation:
+            self.disk.on_write_completed()
+        self.writes.on_stored()
+
+
+def _conflict(commit: int) -> StorageError:
+    return StorageError(
+        f"this replica has committed entries (up to index {commit}) that the other members lack, "
+        "which happens if their disks were rolled back. Its data is unchanged. Keep a backup of "
+        "it, then either clear its data directory or force a new cluster from it"
+    )

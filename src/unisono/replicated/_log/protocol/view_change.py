@@ -1,0 +1,268 @@
+"""The primary's decision at the end of a view change, as a pure function of the reports.
+
+A view starts in one of three ways:
+
+* Normally, a majority of the stored voters reports. One of them has every committed entry.
+* If voters have lost their data and no majority is left, their places are refilled (`refill`).
+* If no replica has a history, a new cluster is created (`bootstrap`).
+"""
+
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from typing import Final
+
+from unisono.replicated._log.protocol.bootstrap import plan_bootstrap
+from unisono.replicated._log.protocol.configuration import (
+    Configuration,
+    ProcessId,
+    Voter,
+    is_quorum,
+)
+from unisono.replicated._log.protocol.log import Participant, ViewRecord
+from unisono.replicated._log.protocol.messages import MEMBER_ID_BYTES, DoViewChange, StartView
+from unisono.replicated._log.protocol.negotiation import (
+    choose_level,
+    find_incompatible,
+    raise_level,
+)
+from unisono.replicated._log.protocol.planning import (
+    NO_INTACT_LOG,
+    Blocked,
+    Plan,
+    Proposal,
+    Reports,
+    find_donor,
+    find_rejected,
+    has_history,
+    is_provisional,
+    rank,
+)
+from unisono.replicated._log.protocol.reconfiguration import can_vote, plan_configuration
+from unisono.replicated._log.protocol.refill import plan_refill
+
+MERGEABLE_CLUSTER: Final = bytes(MEMBER_ID_BYTES)
+"""The ID shared by all clusters that merge, since any two of them may meet."""
+
+
+@dataclass(slots=True)
+class ViewChange:
+    """A view change that this replica has joined. Every replica collects all reports."""
+
+    id: bytes
+    number: int
+    primary: ProcessId
+    members: frozenset[ProcessId]
+    """The processes in the group."""
+    reports: dict[ProcessId, DoViewChange] = field(default_factory=dict)
+    was_blocked: bool = False
+    """Whether the previous attempt with the same members ended without a quorum."""
+    has_reported: bool = False
+    has_decided: bool = False
+
+    @property
+    def silent(self) -> frozenset[ProcessId]:
+        """The members that have not reported."""
+        return self.members.difference(self.reports)
+
+    def decide(
+        self, proposal: Proposal, join_entries_max: int, *, is_mergeable: bool
+    ) -> StartView | Blocked:
+        """Return the message that starts the view, or the reason why it cannot start."""
+        rejected = {
+            process: 'the other replicas use a different setting for merging partitions ("writes")'
+            for process, report in self.reports.items()
+            if report.is_mergeable != is_mergeable
+        }
+        reports = {key: self.reports[key] for key in sorted(self.reports.keys() - rejected.keys())}
+        is_complete = not self.silent
+        level = choose_level(reports, is_mergeable=is_mergeable)
+        if is_mergeable:
+            plan = _plan_merge(reports, level)
+        else:
+            plan = _plan(reports, proposal, join_entries_max, level, is_complete=is_complete)
+        if isinstance(plan, Blocked):
+            reasons = plan.reason, *find_incompatible(reports, level).values()
+            return plan._replace(reason="; ".join(reasons))
+        rejected |= find_incompatible(reports, plan.configuration.level)
+        if not is_mergeable:
+            rejected |= find_rejected(reports, plan.configuration)
+        configuration = plan.configuration
+        if is_complete:
+            admitted = [report for process, report in reports.items() if process not in rejected]
+            configuration = raise_level(configuration, admitted, proposal.request)
+        position, commit = reports[plan.donor].head, reports[plan.donor].commit
+        participants = tuple(
+            Participant(
+                process,
+                report.client,
+                report.member,
+                report.name,
+                report.has_caught_up or report.is_damaged or report.head != position,
+            )
+            for process, report in plan.participants.items()
+        )
+        lagging = tuple(sorted(self.members - plan.participants.keys() - rejected.keys()))
+        record = ViewRecord(
+            self.number, configuration, participants, lagging, plan.is_forced, plan.outgoing
+        )
+        is_safe = all(report.has_safe_delivery for report in plan.participants.values())
+        return StartView(
+            self.id,
+            record,
+            position,
+            plan.donor,
+            is_safe,
+            tuple(rejected.items()),
+            plan.warning,
+            commit,
+        )
+
+
+def _plan(
+    reports: Reports, proposal: Proposal, join_entries_max: int, level: int, *, is_complete: bool
+) -> Plan | Blocked:
+    """Continue a cluster that is present, or bootstrap one at `level` if none has a history."""
+    blocked = None
+    for cluster in _list_clusters(reports):
+        plan = _plan_cluster(reports, cluster, proposal, join_entries_max, is_complete=is_complete)
+        if isinstance(plan, Plan):
+            if plan.warning:
+                return _plan_older_log(reports, cluster, proposal, join_entries_max) or plan
+            return plan
+        if any(each.cluster == cluster and has_history(each) for each in reports.values()):
+            blocked = blocked or plan
+    return blocked or plan_bootstrap(
+        _select_compatible(reports, level), proposal, level, is_complete=is_complete
+    )
+
+
+def _select_compatible(reports: Reports, level: int) -> Reports:
+    incompatible = find_incompatible(reports, level)
+    return {process: report for process, report in reports.items() if process not in incompatible}
+
+
+def _list_clusters(reports: Reports) -> list[bytes]:
+    """Return the IDs of the clusters that are present and not superseded, largest first."""
+    clusters = [report.cluster for report in reports.values() if report.cluster]
+    superseded = {
+        configuration.predecessor
+        for report in reports.values()
+        for configuration in report.configurations
+        if configuration.cluster
+    }
+    return sorted({*clusters} - superseded, key=lambda each: (-clusters.count(each), each))
+
+
+def _plan_cluster(
+    reports: Reports,
+    cluster: bytes,
+    proposal: Proposal,
+    join_entries_max: int,
+    *,
+    is_complete: bool,
+) -> Plan | Blocked:
+    """Continue one cluster from its most recent log, with a quorum or else with a refill."""
+    known = [each for each in reports.values() if each.cluster == cluster and each.configurations]
+    if not known:
+        return NO_INTACT_LOG
+    latest = max(known, key=rank).configurations[-1]
+    rejected = find_rejected(reports, latest) | find_incompatible(reports, latest.level)
+    members = {process: report for process, report in reports.items() if process not in rejected}
+    donor = find_donor({process: each for process, each in members.items() if each in known})
+    if donor is None:
+        return NO_INTACT_LOG
+    best = reports[donor]
+    if is_provisional(best):
+        # A replica that holds another bootstrap record may have helped to commit it.
+        members = {key: each for key, each in members.items() if each.cluster in (b"", cluster)}
+    # A damaged replica counts only if the donor has everything that it lost.
+    counted = {
+        report.member
+        for report in members.values()
+        if not report.is_damaged or rank(report) <= rank(best)
+    }
+    if is_quorum(best.configurations, counted):
+        participants = _select_participants(members, best, join_entries_max)
+        planned = plan_configuration(
+            best.configurations[-1], members.values(), [*participants.values()], proposal.request
+        )
+        return Plan(donor, participants, planned, is_forced=False)
+    refill = plan_refill(members, donor, counted, proposal.wall_time_us) if is_complete else None
+    return refill or _explain_missing_quorum(best.configurations, counted, members)
+
+
+def _plan_older_log(
+    reports: Reports, cluster: bytes, proposal: Proposal, join_entries_max: int
+) -> Plan | None:
+    """Return a view that has a quorum once the highest-ranked logs are left out, if there is one.
+
+    View numbers can repeat after most voters have lost their data. A replica that was absent at the
+    time may then outrank the new voters, and must not replace what they have committed since.
+    """
+    remaining = dict(reports)
+    while (donor := find_donor(remaining)) is not None:
+        del remaining[donor]
+        plan = _plan_cluster(remaining, cluster, proposal, join_entries_max, is_complete=False)
+        if isinstance(plan, Plan):
+            return plan
+    return None
+
+
+def _select_participants(members: Reports, best: DoViewChange, join_entries_max: int) -> Reports:
+    """Leave out replicas that need a long state transfer, unless the quorum depends on them."""
+    nearby = {
+        process: report
+        for process, report in members.items()
+        if not report.is_damaged
+        and (report.has_caught_up or best.head.index - report.head.index <= join_entries_max)
+    }
+    # No replica can catch up until the view has committed, so that must not depend on a slow disk.
+    fast = {report.member for report in nearby.values() if not report.has_slow_disk}
+    if is_quorum(best.configurations, fast):
+        return nearby
+    return members
+
+
+def _explain_missing_quorum(
+    configurations: tuple[Configuration, ...], counted: Collection[bytes], members: Reports
+) -> Blocked:
+    lacking = next(
+        (each for each in configurations if not each.has_majority(counted)), configurations[-1]
+    )
+    absent = [voter.name for voter in lacking.voters if voter.id not in counted]
+    size, needed = len(lacking.voters), lacking.quorum_size
+    present = size - len(absent)
+    problem = "the cluster's first start was interrupted" if lacking.is_unanimous else "no majority"
+    reason = (
+        f"{problem}: {present} of {size} voters are present with their data, and "
+        f"{needed} are needed (missing: {', '.join(absent)})"
+    )
+    if restarted := sorted({report.name for report in members.values()}.intersection(absent)):
+        reason += f"; running without their own intact data: {', '.join(restarted)}"
+        if len(restarted) < len(absent):
+            reason += "; start the other voters"
+        elif lacking.is_durable:
+            reason += "; if it is lost, restore a backup or use `unisono store force-new-cluster`"
+    return Blocked(reason, max(needed - present, 0))
+
+
+def _plan_merge(reports: Reports, level: int) -> Plan | Blocked:
+    """Plan a view in which all replicas that responded and support `level` are the voters."""
+    reports = _select_compatible(reports, level)
+    donor = find_donor(reports)
+    if donor is None:
+        return NO_INTACT_LOG
+    size = min(report.size for report in reports.values())
+    missing = size - len({report.name for report in reports.values()})
+    if not reports[donor].head.index and missing > 0:
+        names = ", ".join(sorted({report.name for report in reports.values()}))
+        reason = f"a new cluster needs all {size} members, but has only {names}: start the others"
+        return Blocked(reason, missing)
+    is_durable = any(report.is_durable for report in reports.values())
+    voters = tuple(
+        Voter(report.member, report.name)
+        for report in reports.values()
+        if can_vote(report, is_durable=is_durable)
+    )
+    configuration = Configuration(MERGEABLE_CLUSTER, voters, size, size, is_durable, 0, level=level)
+    return Plan(donor, reports, configuration, is_forced=True)

@@ -1,0 +1,256 @@
+"""`replicate`: state machine replication for a state that handles its own serialisation."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Protocol, TypeAlias
+
+from unisono._base.errors import CommitUnknown
+from unisono._base.ids import NodeId, Pid
+from unisono._base.values import Member
+from unisono.replicated._log.driver import ReplicaDriver
+from unisono.replicated._log.events import Watch
+from unisono.replicated._log.interfaces import GroupProvider
+from unisono.replicated._log.protocol.log import Entry, ViewRecord
+from unisono.replicated._log.protocol.settings import ReplicaSettings
+
+Merge: TypeAlias = Callable[[Iterator[bytes]], None]
+
+
+class State(Protocol):
+    """A deterministic state machine. All replicas start with the same state, usually empty."""
+
+    def apply(self, operation: bytes, /) -> None:
+        """Apply a committed operation. The effect must depend only on the state and `operation`."""
+
+    def snapshot(self) -> Iterable[bytes]:
+        """Return the whole state as records of any size."""
+
+    def restore(self, records: Iterator[bytes], /) -> None:
+        """Replace the state with a snapshot."""
+
+
+@asynccontextmanager
+async def replicate(
+    node: GroupProvider,
+    name: str | bytes,
+    state: State,
+    *,
+    merge: Merge | None = None,
+    voters: int | None = None,
+    watch: Watch | None = None,
+) -> AsyncGenerator[Replica, None]:
+    """Replicate a state machine among all processes that use the same name.
+
+    Use this with `async with`, on a node connected with `reconnect=True`. The block is entered
+    immediately; `Replica.commit` waits until the replica is in sync.
+
+    A new state starts only once there is a replica on every node. Afterwards, a majority of them is
+    enough.
+
+    Args:
+        node: An open node.
+        name: The name of the process group.
+        state: The local state, which must start out equal in all replicas. It needs three methods:
+            `apply(operation)` changes it deterministically, `snapshot()` returns it as an iterable
+            of bytes, and `restore(records)` replaces it with another replica's snapshot.
+        merge: If given, every partition to which the daemon grants quorum accepts operations, even
+            without a majority of the replicas. When partitions meet, this function is called with
+            the other's snapshot. It must be idempotent. Either all replicas pass it or none does.
+        voters: The number of nodes that hold a replica. Defaults to all configured nodes.
+        watch: Called with each `View`, `Ring`, `Gap`, `Synced` and `Waiting` event.
+
+    Yields:
+        The local `Replica`.
+
+    Raises:
+        ConnectionLost: If the connection to the daemon is lost and not restored.
+        StorageError: If the local state belongs to another cluster than that of the other replicas.
+    """
+    settings = await settings_for(node, voters, is_mergeable=merge is not None)
+    machine = _Adapter(state, merge)
+    driver = ReplicaDriver(settings, machine, watch=watch, needs_ring_quorum=merge is not None)
+    async with driver.run(node, name):
+        yield Replica(driver, machine)
+
+
+async def settings_for(
+    node: GroupProvider, size: int | None, *, is_mergeable: bool = False
+) -> ReplicaSettings:
+    """Return the settings of an in-memory replica. `size` defaults to all configured nodes."""
+    return ReplicaSettings(
+        await node._member_name(),
+        size or await node._count_nodes(),
+        is_mergeable=is_mergeable,
+        has_safe_delivery=node.protocol != "qb",
+    )
+
+
+def commit(driver: ReplicaDriver, *operations: bytes) -> asyncio.Future[None]:
+    """Submit operations, or a barrier if there are none, and return a future for their commit."""
+    future = asyncio.get_running_loop().create_future()
+    driver.submit(operations or (b"",), partial(_finish, future))
+    return future
+
+
+class _Adapter:
+    """Presents a `State` as the protocol's state machine."""
+
+    def __init__(self, state: State, merge: Merge | None) -> None:
+        self._state = state
+        self._merge = merge
+        self.entry: Entry | None = None
+
+    def apply(self, entry: Entry) -> None:
+        self.entry = entry
+        self._state.apply(entry.data)
+
+    def start_view(self, index: int, view: ViewRecord) -> None:
+        pass
+
+    def snapshot(self) -> Iterator[bytes]:
+        return iter(list(self._state.snapshot()))  # the state changes while the records are sent
+
+    def begin_restore(self) -> BufferedReceiver:
+        return BufferedReceiver(self._state.restore)
+
+    def merge(self, records: Iterator[bytes]) -> None:
+        assert self._merge is not None
+        self._merge(records)
+
+
+class BufferedReceiver:
+    """Collects the records of a snapshot and passes them to `restore` once it is complete."""
+
+    def __init__(self, restore: Callable[[Iterator[bytes]], None]) -> None:
+        self._restore = restore
+        self._records: list[bytes] = []
+
+    def add(self, record: bytes) -> None:
+        """Add the next record."""
+        self._records.append(record)
+
+    def finish(self) -> None:
+        """Replace the state with the snapshot."""
+        self._restore(iter(self._records))
+
+
+class Replica:
+    """The local replica of a state machine, created by `replicate`.
+
+    It is not thread-safe, but any number of tasks may use it concurrently.
+
+    Example:
+        >>> class Log(list):
+        ...     apply = list.append
+        ...
+        ...     def snapshot(self):
+        ...         return list(self)
+        ...
+        ...     def restore(self, records):
+        ...         self[:] = records
+        >>> log = Log()
+        >>> async with unisono.replicate(node, "log", log) as replica:
+        ...     await replica.commit(b"first", b"second")
+        >>> log
+        [b'first', b'second']
+    """
+
+    def __init__(self, driver: ReplicaDriver, machine: _Adapter) -> None:
+        self._driver = driver
+        self._core = driver.core
+        self._machine = machine
+
+    @property
+    def is_synced(self) -> bool:
+        """Whether the replica takes part in a view that accepts operations."""
+        return self._driver.is_synced
+
+    @property
+    def index(self) -> int:
+        """The log index of the last entry that has been applied, or is being applied."""
+        return self._core.state.executor.position.index
+
+    @property
+    def digest(self) -> str:
+        """A hex digest of the log up to `index`, for comparing replicas."""
+        return self._core.state.executor.position.digest.hex()
+
+    @property
+    def writer(self) -> Member | None:
+        """The authenticated sender of the operation being applied, for use within `apply`."""
+        entry = self._machine.entry
+        return None if entry is None else Member(NodeId(entry.sender[0]), Pid(entry.sender[1]))
+
+    @property
+    def view_number(self) -> int:
+        """The number of the view in which the operation being applied was committed.
+
+        An operation submitted before a view change may be applied after it. If an operation depends
+        on the membership, include this value in it and compare the two in `apply`.
+        """
+        return self._core.state.executor.view
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the buffer of pending operations is full, so that `commit` would wait."""
+        return self._core.client.is_full
+
+    def write(self, *operations: bytes) -> asyncio.Future[None]:
+        """Submit operations without waiting, even if `is_full` is True.
+
+        Args:
+            *operations: The operations to apply in all replicas, in order.
+
+        Returns:
+            A future that completes when the operations are committed, or fails with `CommitUnknown`
+            if the replica stops first.
+
+        Raises:
+            ClusterError: With code TOO_BIG, if an operation exceeds the message size limit.
+            UsageError: If the replica has stopped.
+        """
+        return commit(self._driver, *operations)
+
+    async def commit(self, *operations: bytes) -> None:
+        """Apply operations in all replicas and wait until they are committed.
+
+        On return, a majority has the operations and the local state reflects them, along with
+        everything committed before the call. Call it without arguments to avoid a stale read.
+
+        The call waits while there is no majority. If it is cancelled, the operations may still be
+        applied.
+
+        Args:
+            *operations: The operations to apply, in order. Passing several is faster than separate
+                calls but is not atomic: other writers' operations may be interleaved.
+
+        Raises:
+            ClusterError: With code TOO_BIG, if an operation exceeds the message size limit.
+            CommitUnknown: If the replica stops before the outcome is known.
+            UsageError: If the replica has already stopped.
+        """
+        if self.is_full:
+            await self._driver.wait_for_space()
+        await self.write(*operations)
+
+    def discard_state(self) -> None:
+        """Replace the local state with another replica's, because it is known to be wrong.
+
+        The call does not wait. `is_synced` is False until the replacement has arrived.
+        """
+        self._core.discard_state()
+        self._driver.poll()
+
+
+def _finish(future: asyncio.Future[None], unknown: CommitUnknown | None) -> None:
+    if future.done():
+        return
+    if unknown is None:
+        future.set_result(None)
+    else:
+        future.set_exception(unknown)
+        future.exception()

@@ -1,0 +1,184 @@
+"""The lifecycle of a log that is open for writing: locking, recovery and closing."""
+
+import sqlite3
+from contextlib import ExitStack, closing, suppress
+from time import monotonic
+from typing import Final
+
+from msgspec.structs import replace
+
+from unisono._base.errors import StorageError
+from unisono._linux.memory import leak_reference
+from unisono._os import forks
+from unisono._os.entropy import random_bytes
+from unisono.replicated._log.protocol.storage import (
+    Contents,
+    Transaction,
+)
+from unisono.replicated._log.storage.database import (
+    connect,
+    create_database,
+    prepare_for_writing,
+)
+from unisono.replicated._log.storage.layout import (
+    ExclusiveLock,
+    LogFiles,
+    check_restore_is_complete,
+    create_directory,
+)
+from unisono.replicated._log.storage.object_files import refuse_object_file
+from unisono.replicated._log.storage.records import (
+    STORE_ID_BYTES,
+    Extent,
+    Manifest,
+    storage_errors,
+)
+from unisono.replicated._log.storage.verification import StoredLog
+from unisono.replicated._log.storage.witness import WitnessWriter, create_witness, read_witness
+from unisono.replicated._log.storage.writer import Writer
+
+FILE_CHECK_SECONDS: Final = 1.0
+"""The minimum interval between checks that the files still exist. Each one releases the GIL."""
+
+
+class LogStore:
+    """One log, open for writing. Use it from one thread at a time."""
+
+    def __init__(self, files: LogFiles, name: bytes, *, is_locked: bool = False) -> None:
+        """Prepare to open the log `name`. `is_locked` means that the caller holds the directory."""
+        self._files = files
+        self._name = name
+        self._locks_directory = files.is_main and not is_locked
+        self._resources = ExitStack()
+        self._witness: WitnessWriter | None = None
+        self._database: sqlite3.Connection | None = None
+        self._writer: Writer | None = None
+        self._inodes: list[int] = []
+        self._next_check = 0.0
+
+    def open(self) -> Contents:
+        """Lock and verify the log, creating it if necessary. Raises StorageError."""
+        forks.watch(self)
+        with storage_errors("open", self._files.database), ExitStack() as resources:
+            if self._locks_directory:
+                self._lock_directory(resources)
+            with ExitStack() as connection:
+                stored = self._read(connection, resources)
+                contents = stored.to_contents()
+                self._writer = self._recover(stored, connection, resources)
+                resources.push(connection.pop_all())
+            self._inodes = self._identify_files()
+            self._resources = resources.pop_all()
+        return contents
+
+    def _lock_directory(self, resources: ExitStack) -> None:
+        directory = self._files.directory
+        refuse_object_file(directory)
+        create_directory(directory)
+        resources.enter_context(closing(ExclusiveLock(directory)))
+        check_restore_is_complete(directory)
+        if not self._files.witness.exists():
+            for path in directory.iterdir():
+                refuse_object_file(path)
+
+    def _read(self, connection: ExitStack, resources: ExitStack) -> StoredLog:
+        files = self._files
+        create_directory(files.directory)
+        stored = StoredLog(files, read_witness(files.witness))
+        self._witness = self._database = None
+        if stored.witness is not None:
+            self._witness = resources.enter_context(closing(WitnessWriter(files.witness)))
+        if stored.check_file() and stored.check_header():
+            self._database = connection.enter_context(closing(connect(files.database)))
+            stored.read(self._database)
+        if (manifest := stored.best_manifest) and manifest.name != self._name:
+            found, expected = (
+                each.decode(errors="replace") for each in (manifest.name, self._name)
+            )
+            raise StorageError(
+                f"{files.database} holds the log {found!r}, expected {expected!r}: open it with "
+                "the namespace that created it, or use another data directory"
+            )
+        return stored
+
+    def _recover(self, stored: StoredLog, connection: ExitStack, resources: ExitStack) -> Writer:
+        """Create or replace what is unusable. A crash at any point leaves the same findings."""
+        files, database, witness = self._files, self._database, self._witness
+        witnessed = stored.witnessed
+        if witness is None:
+            # With a new store ID, an existing database keeps looking rolled back.
+            has_history = bool(stored.manifest or stored.new_damage)
+            witnessed = Manifest(self._name, random_bytes(STORE_ID_BYTES), None, int(has_history))
+            create_witness(files.witness, witnessed)
+            witness = resources.enter_context(closing(WitnessWriter(files.witness)))
+        manifest = stored.best_manifest or Manifest(self._name, random_bytes(STORE_ID_BYTES))
+        if witnessed is not None:
+            sequence = max(manifest.sequence, witnessed.sequence)
+            manifest = replace(manifest, store_id=witnessed.store_id, sequence=sequence)
+        if stored.new_damage:
+            # Move it while it is open, or SQLite would checkpoint the WAL into it on closing.
+            manifest = _describe_damage(manifest, stored, files.set_aside())
+            connection.close()
+        if database is None or stored.new_damage:
+            create_database(files.database, manifest)
+            database = self._database = connection.enter_context(closing(connect(files.database)))
+        prepare_for_writing(database)
+        manifest = replace(manifest, witness=witness.file_id, is_rolled_back=False)
+        return Writer(database, witness, manifest)
+
+    def write(self, transaction: Transaction) -> None:
+        """Make a transaction durable. After StorageError, the caller may try it again."""
+        if self._writer is None:
+            raise StorageError(f"cannot write to {self._files.database}: it is not open")
+        with storage_errors("write to", self._files.database):
+            self._check_files()
+            self._writer.write(transaction)
+
+    def _check_files(self) -> None:
+        """Refuse to write to deleted files, which would accept data that no restart could find."""
+        if (now := monotonic()) < self._next_check:
+            return
+        if self._identify_files() != self._inodes:
+            raise StorageError(
+                f"{self._files.database} or its witness has been deleted, moved or replaced: "
+                "restart the member"
+            )
+        self._next_check = now + FILE_CHECK_SECONDS
+
+    def _identify_files(self) -> list[int]:
+        paths = self._files.database, self._files.witness
+        return [path.stat().st_ino for path in paths if path.exists()]
+
+    def disable_fsync(self) -> None:
+        """Stop flushing commits to the disk. Only for simulations, which the kernel outlives."""
+        assert self._database is not None
+        self._database.execute("PRAGMA synchronous = OFF")
+
+    def checkpoint_if_due(self) -> None:
+        """Recycle the WAL if it is large. Call this after reporting the result of each write."""
+        if self._writer is not None:
+            with suppress(sqlite3.Error):  # the WAL keeps the data; a lasting error fails a write
+                self._writer.checkpoint_if_due()
+
+    def close(self) -> None:
+        """Close the log and release its locks. This is idempotent."""
+        self._writer = None
+        self._resources.close()
+
+    def disown(self) -> None:
+        """Abandon the connection after a fork, since closing it could delete the parent's WAL."""
+        leak_reference(self._database)
+        self._writer, self._resources = None, ExitStack()
+
+
+def _describe_damage(manifest: Manifest, stored: StoredLog, set_aside: int) -> Manifest:
+    """Return the manifest of the empty database that stands in for a damaged one."""
+    return replace(
+        manifest,
+        snapshot=Extent(0),
+        key_offset=0,
+        obsolete_key=0,
+        damage=stored.new_damage,
+        set_aside=manifest.set_aside or set_aside,
+        is_rolled_back=stored.is_rolled_back,
+    )

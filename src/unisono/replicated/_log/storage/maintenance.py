@@ -1,0 +1,318 @@
+"""Inspection, backup, restore and disaster recovery.
+
+These functions block, and raise StorageError for any problem with the files. Their `progress`
+callbacks receive the work done and the total, in units that may differ between the phases of a
+call. The total is 0 while it is unknown.
+"""
+
+from collections.abc import Iterable, Mapping
+from contextlib import closing
+from pathlib import Path
+from typing import Final, TypeAlias
+
+from msgspec.structs import replace
+
+from unisono._base.errors import StorageError
+from unisono._base.version import VERSION
+from unisono._linux.atomic_file import sync_directory, write_atomically
+from unisono._os.entropy import random_bytes
+from unisono.replicated._levels import LEVELS, NO_LEVEL
+from unisono.replicated._log.protocol.configuration import Configuration
+from unisono.replicated._log.protocol.executor import Executor, StateMachine
+from unisono.replicated._log.protocol.log import ORIGIN, ViewRecord, decode_view_record
+from unisono.replicated._log.protocol.messages import MEMBER_ID_BYTES
+from unisono.replicated._log.protocol.negotiation import check_level
+from unisono.replicated._log.protocol.settings import Tuning
+from unisono.replicated._log.protocol.snapshot import (
+    RecordAssembler,
+    SnapshotHeader,
+    cut_into_chunks,
+)
+from unisono.replicated._log.protocol.storage import (
+    AppendEntries,
+    Change,
+    Contents,
+    InstallSnapshot,
+    Metadata,
+    StageChunk,
+    Transaction,
+)
+from unisono.replicated._log.protocol.view_change import MERGEABLE_CLUSTER
+from unisono.replicated._log.storage.backup_file import read_backup_file, write_backup_file
+from unisono.replicated._log.storage.layout import (
+    RESTORE_MARKER,
+    ExclusiveLock,
+    LogFiles,
+    create_directory,
+)
+from unisono.replicated._log.storage.log_store import LogStore
+from unisono.replicated._log.storage.object_files import refuse_object_file
+from unisono.replicated._log.storage.reader import read_directory, read_verified_prefix
+from unisono.replicated._log.storage.records import Progress, cut_into_batches, storage_errors
+from unisono.replicated._log.storage.verification import StoredLog
+
+CHANGES_PER_TRANSACTION: Final = 16
+
+Snapshot: TypeAlias = tuple[SnapshotHeader, Iterable[bytes]]
+"""A header and the state machine's records, as `Executor.snapshot` returns them."""
+
+
+def _ignore_progress(_done: int, _total: int) -> None:
+    pass
+
+
+# -- inspection ------------------------------------------------------------------------------------
+
+
+def read_logs(path: Path, progress: Progress | None = None) -> dict[bytes, Contents]:
+    """Read and verify a data directory or a backup without modifying it.
+
+    The member may be running; each log is then read as of one transaction. The main log comes
+    first, and chunks and entries are lists. A damaged log is reported in its `Contents`, under its
+    file name if its own name is lost. A damaged backup is an error.
+    """
+    progress = progress or _ignore_progress
+    with storage_errors("read", path):
+        if not path.is_dir():
+            return read_backup_file(path, progress)
+        return {_name(stored): stored.to_contents() for stored in read_directory(path, progress)}
+
+
+def _name(stored: StoredLog) -> bytes:
+    manifest = stored.best_manifest
+    return manifest.name if manifest else stored.files.database.name.encode()
+
+
+def verify(path: Path, progress: Progress | None = None) -> list[str]:
+    """Check a data directory or a backup, and return one message per log with a problem."""
+    return list_problems(read_logs(path, progress))
+
+
+def list_problems(logs: Mapping[bytes, Contents]) -> list[str]:
+    """Describe each log that is damaged or may have been rolled back."""
+    return [
+        f"log {name.decode(errors='replace')!r} "
+        + (f"is damaged ({contents.damage})" if contents.damage else "may have lost recent writes")
+        for name, contents in logs.items()
+        if contents.damage or contents.is_rolled_back
+    ]
+
+
+def replay(contents: Contents, machine: StateMachine, progress: Progress | None = None) -> Executor:
+    """Load a log's snapshot into `machine` and execute the entries known to be committed."""
+    if contents.damage:
+        raise StorageError(f"cannot replay a damaged log ({contents.damage})")
+    executor = Executor(machine)
+    if contents.snapshot is not None:
+        receiver, assembler = machine.begin_restore(), RecordAssembler()
+        for chunk in contents.chunks:
+            for record in assembler.feed(chunk):
+                receiver.add(record)
+        executor.restore(contents.snapshot, receiver)
+    commit = contents.metadata.commit if contents.metadata else 0
+    committed = [entry for entry in contents.entries if entry.index <= commit]
+    for done, entry in enumerate(committed, 1):
+        executor.execute(entry)
+        if progress is not None:
+            progress(done, len(committed))
+    return executor
+
+
+def find_last_view(contents: Contents) -> tuple[int, Configuration | None]:
+    """Return the number and the configuration of the last view in a log."""
+    for entry in reversed([*contents.entries]):
+        if not entry.client:
+            return entry.number, decode_view_record(entry.data).configuration
+    snapshot = contents.snapshot
+    return (snapshot.view, snapshot.configuration) if snapshot else (0, None)
+
+
+def _is_main(contents: Contents) -> bool:
+    _, configuration = find_last_view(contents)
+    return configuration is not None and configuration.cluster != MERGEABLE_CLUSTER
+
+
+def _check_level(contents: Contents, source: Path) -> None:
+    """Raise StorageError unless this release supports the log's format level."""
+    if metadata := contents.metadata:
+        check_level(metadata.level, LEVELS, source, metadata.release)
+
+
+# -- backups ---------------------------------------------------------------------------------------
+
+
+def backup(data_dir: Path, file: Path, progress: Progress | None = None) -> None:
+    """Write a backup of a data directory, whose member may be running.
+
+    The backup has the whole log, because the stored commit index may lag behind writes that have
+    been acknowledged. `file` is replaced if it is an earlier backup.
+    """
+    if file.parent.resolve() == data_dir.resolve():
+        raise StorageError(f"cannot write {file}: keep backups outside the data directory")
+    logs = read_logs(data_dir, progress)
+    if problems := list_problems(logs):
+        raise StorageError(f"cannot back up {data_dir}: {problems[0]}; use another member")
+    _write_logs(file, logs, progress)
+
+
+def write_backup(
+    file: Path, snapshots: Mapping[bytes, Snapshot], progress: Progress | None = None
+) -> None:
+    """Write a backup from snapshots of running replicas, given by log name."""
+    logs = {
+        name: _as_new_member(Contents(None, header, cut_into_chunks(records, Tuning().chunk_bytes)))
+        for name, (header, records) in snapshots.items()
+    }
+    _write_logs(file, logs, progress)
+
+
+def _write_logs(file: Path, logs: Mapping[bytes, Contents], progress: Progress | None) -> None:
+    if not any(map(_is_main, logs.values())):
+        raise StorageError("there is nothing to back up: this member has not joined a cluster yet")
+    logs = {
+        name: _as_new_member(logs[name], member=b"")
+        for name in sorted(logs, key=lambda name: not _is_main(logs[name]))
+        if find_last_view(logs[name])[1] is not None
+    }
+    with storage_errors("write", file):
+        write_backup_file(file, logs, progress or _ignore_progress)
+
+
+def restore(file: Path, data_dir: Path, progress: Progress | None = None) -> None:
+    """Create a data directory from a backup. It must be empty or not exist.
+
+    The member starts a new cluster, with members that are empty or restored from the same backup.
+    """
+    progress = progress or _ignore_progress
+    with storage_errors("read", file):
+        logs = read_backup_file(file, progress)
+    for contents in filter(_is_main, logs.values()):
+        _check_level(contents, file)
+    with storage_errors("restore into", data_dir):
+        create_directory(data_dir)
+        with closing(ExclusiveLock(data_dir)):
+            if any(path.name != "lost+found" for path in data_dir.iterdir()):
+                raise StorageError(f"{data_dir} is not empty: restore into a new directory")
+            marker = data_dir / RESTORE_MARKER
+            write_atomically(marker, b"", mode=0o600)
+            for name, contents in logs.items():
+                if _is_main(contents):
+                    _restore_log(LogFiles(data_dir), name, _force(contents), progress)
+                else:
+                    files = LogFiles.of_object(data_dir, name)
+                    _restore_log(files, name, _as_new_member(contents), progress)
+            marker.unlink()
+            sync_directory(data_dir)
+
+
+# -- forcing a new cluster -------------------------------------------------------------------------
+
+
+def force_new_cluster(
+    data_dir: Path, progress: Progress | None = None, *, salvage: bool = False
+) -> None:
+    """Make a stopped member the origin of a new cluster, after its majority has been lost.
+
+    The member keeps its whole log, including entries that may not have been committed.
+
+    Args:
+        data_dir: The member's data directory.
+        progress: Called with the work done and the total.
+        salvage: Whether to continue from what is left of damaged or rolled-back logs, which may
+            lose acknowledged writes. Without it, such a main log is an error.
+    """
+    progress = progress or _ignore_progress
+    refuse_object_file(data_dir)
+    with storage_errors("force a new cluster from", data_dir), closing(ExclusiveLock(data_dir)):
+        main, *others = read_directory(data_dir, progress)
+        contents = main.to_contents()
+        _check_level(contents, data_dir)
+        if not salvage and (problems := list_problems({_name(main): contents})):
+            raise StorageError(
+                f"{data_dir}: {problems[0]}. Use another member or a backup if you can; otherwise "
+                "salvage what is left (--salvage), which may lose acknowledged writes"
+            )
+        kept = _salvage(main)
+        if not _is_main(kept):
+            raise StorageError(f"{data_dir} has no usable data: use another member or a backup")
+        for stored in others if salvage else ():
+            if stored.best_manifest and list_problems({b"": stored.to_contents()}):
+                salvaged = _as_new_member(_salvage(stored))
+                _rewrite(stored, salvaged, _list_changes(salvaged))
+        forced = _force(kept)
+        if contents.damage:
+            _rewrite(main, forced, _list_changes(forced))
+        else:
+            _rewrite(main, forced, [AppendEntries([*forced.entries][-1:])])
+
+
+def _salvage(stored: StoredLog) -> Contents:
+    """Return the verified prefix of a log."""
+    contents = stored.to_contents()
+    if not contents.damage:
+        return contents
+    prefix = read_verified_prefix(stored.files, stored.witness)
+    return Contents(contents.metadata, prefix.snapshot, prefix.chunks, prefix.entries)
+
+
+def _force(contents: Contents) -> Contents:
+    """Append the record that detaches a log from its cluster. It depends only on the log."""
+    number, old = find_last_view(contents)
+    assert old is not None
+    configuration = replace(
+        old,
+        cluster=b"",
+        voters=(),
+        is_durable=True,
+        predecessor=old.cluster or old.predecessor,
+    )
+    record = ViewRecord(number + 1, configuration, (), (), is_forced=True)
+    entry = record.to_entry(_describe(contents, b"").head)
+    return _as_new_member(contents._replace(entries=[*contents.entries, entry]))
+
+
+def _as_new_member(contents: Contents, *, member: bytes | None = None) -> Contents:
+    """Return a log with metadata in which all entries are committed, by default under a new ID."""
+    member = random_bytes(MEMBER_ID_BYTES) if member is None else member
+    return contents._replace(metadata=_describe(contents, member))
+
+
+def _describe(contents: Contents, member: bytes) -> Metadata:
+    number, configuration = find_last_view(contents)
+    entries = [*contents.entries]
+    base = contents.snapshot.position if contents.snapshot else ORIGIN
+    head = entries[-1].position if entries else base
+    cluster = configuration.cluster if configuration else b""
+    level = configuration.level if configuration else NO_LEVEL
+    # The operations are only copied, so errors must still name the release that wrote them.
+    release = contents.metadata.release if contents.metadata else VERSION
+    return Metadata(member, b"", cluster, number, number, head, head.index, level, release)
+
+
+def _list_changes(contents: Contents) -> list[Change]:
+    """Return the changes that replace a log with `contents`."""
+    chunks = [StageChunk(number, chunk) for number, chunk in enumerate(contents.chunks)]
+    header = contents.snapshot or SnapshotHeader(ORIGIN, 0, None, {})
+    install = InstallSnapshot(header, len(chunks), discards_log=True)
+    return [*chunks, install, *map(AppendEntries, cut_into_batches(contents.entries))]
+
+
+def _restore_log(files: LogFiles, name: bytes, contents: Contents, progress: Progress) -> None:
+    """Fill a new log in small transactions. It is inconsistent until the last one."""
+    assert contents.metadata is not None
+    changes = _list_changes(contents)
+    with closing(LogStore(files, name, is_locked=True)) as store:
+        store.open()
+        for start in range(0, len(changes), CHANGES_PER_TRANSACTION):
+            end = min(start + CHANGES_PER_TRANSACTION, len(changes))
+            store.write(Transaction(contents.metadata, changes[start:end]))
+            store.checkpoint_if_due()
+            progress(end, len(changes))
+
+
+def _rewrite(stored: StoredLog, contents: Contents, changes: list[Change]) -> None:
+    """Change an existing log in one transaction, so that an interruption loses nothing."""
+    assert contents.metadata is not None
+    with closing(LogStore(stored.files, _name(stored), is_locked=True)) as store:
+        store.open()
+        store.write(Transaction(contents.metadata, changes))

@@ -1,0 +1,83 @@
+"""Read-only access to a data directory, whether or not its member is running."""
+
+import sqlite3
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from unisono._base.errors import StorageError
+from unisono.replicated._log.storage.database import connect_read_only
+from unisono.replicated._log.storage.layout import LogFiles, check_restore_is_complete, list_logs
+from unisono.replicated._log.storage.object_files import refuse_object_file
+from unisono.replicated._log.storage.records import Progress, storage_errors
+from unisono.replicated._log.storage.verification import StoredLog
+from unisono.replicated._log.storage.witness import Witness, read_witness
+
+ATTEMPTS_MAX: Final = 3
+
+
+def read_directory(directory: Path, progress: Progress) -> list[StoredLog]:
+    """Return the logs of a data directory, starting with the main log. `progress` counts bytes."""
+    check_restore_is_complete(directory)
+    logs = list_logs(directory)
+    if not logs:
+        for path in directory.iterdir():
+            refuse_object_file(path)
+        raise StorageError(f"{directory} is not a data directory: it has no main.db")
+    total = sum(size for files in logs for _, size, _ in _stat(files))
+    done = 0
+
+    def on_bytes(size: int) -> None:
+        nonlocal done
+        done = min(done + size, total)
+        progress(done, total)
+
+    result = [_read_log(files, on_bytes) for files in logs]
+    progress(total, total)
+    return result
+
+
+def _read_log(files: LogFiles, on_bytes: Callable[[int], object]) -> StoredLog:
+    """Read a log, and try again if its member may have started or stopped in the meantime."""
+    with storage_errors("read", files.database):
+        for _ in range(ATTEMPTS_MAX - 1):
+            before = _stat(files)
+            try:
+                stored = _read_once(files, on_bytes)
+            except (FileNotFoundError, sqlite3.OperationalError):
+                continue
+            if not (stored.new_damage or stored.is_rolled_back) or _stat(files) == before:
+                return stored
+        return _read_once(files, on_bytes)
+
+
+def _read_once(files: LogFiles, on_bytes: Callable[[int], object]) -> StoredLog:
+    stored = StoredLog(files, read_witness(files.witness))  # first, so that it is a lower bound
+    if stored.check_file():
+        with connect_read_only(files) as database:
+            stored.read(database, on_bytes)
+    return stored
+
+
+def read_verified_prefix(files: LogFiles, witness: Witness | None) -> StoredLog:
+    """Return as much of a damaged log as passes verification."""
+    stored = StoredLog(files, witness)
+    if stored.check_file():
+        with connect_read_only(files) as database:
+            database.execute("PRAGMA writable_schema = ON")  # tolerates a truncated file
+            stored.read(database)
+    if stored.manifest is not None and stored.manifest.set_aside:
+        return read_verified_prefix(files.damaged(stored.manifest.set_aside), None)
+    return stored
+
+
+def _stat(files: LogFiles) -> list[tuple[int, int, int]]:
+    """Return the inode, size and modification time of the database and the WAL, if they exist."""
+    result = []
+    for path in (files.database, files.wal):
+        try:
+            status = path.stat()
+        except FileNotFoundError:
+            continue
+        result.append((status.st_ino, status.st_size, status.st_mtime_ns))
+    return result

@@ -1,0 +1,203 @@
+"""Reading a log back, and telling crashes from corruption.
+
+A crash leaves a prefix of the transactions that includes all acknowledged ones. Anything else is
+damage or a rollback, and is reported (Alagappan et al., "Protocol-Aware Recovery for
+Consensus-Based Storage"). An error that says nothing about the data, such as a lack of permission,
+is raised instead.
+"""
+
+import sqlite3
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Final
+
+from msgspec import DecodeError
+
+from unisono.replicated._log.protocol.log import ORIGIN, Entry, Position, follows
+from unisono.replicated._log.protocol.snapshot import SnapshotHeader
+from unisono.replicated._log.protocol.storage import Contents
+from unisono.replicated._log.storage.database import APPLICATION_ID, SCHEMA, TABLES, WAL_FORMAT
+from unisono.replicated._log.storage.layout import LogFiles, exists
+from unisono.replicated._log.storage.object_files import (
+    SQLITE_MAGIC,
+    read_start,
+    refuse_object_file,
+)
+from unisono.replicated._log.storage.records import (
+    Extent,
+    Manifest,
+    check_version,
+    decode_entries,
+    decode_header,
+    find_latest,
+)
+from unisono.replicated._log.storage.witness import Witness
+
+_DAMAGE_CODES: Final = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR}
+_DAMAGE_CHARS_MAX: Final = 200
+_HEADER_BYTES: Final = 100
+
+
+class _Damage(Exception):
+    """Stored data has failed verification."""
+
+
+@dataclass(slots=True)
+class StoredLog:
+    """The part of a log that has passed verification."""
+
+    files: LogFiles
+    witness: Witness | None
+    manifest: Manifest | None = None
+    snapshot: SnapshotHeader | None = None
+    chunks: list[bytes] = field(default_factory=list)
+    entries: list[Entry] = field(default_factory=list)
+    new_damage: str = ""
+    """The first problem with the current files."""
+
+    @property
+    def witnessed(self) -> Manifest | None:
+        """The manifest in the witness file."""
+        return self.witness.manifest if self.witness else None
+
+    @property
+    def best_manifest(self) -> Manifest | None:
+        """The database's manifest, or else the witness's, which may be out of date."""
+        return self.manifest or self.witnessed
+
+    @property
+    def is_rolled_back(self) -> bool:
+        """Whether the database may lack transactions that were once durable."""
+        manifest, witnessed = self.manifest, self.witnessed
+        if manifest is None:
+            return bool(self.new_damage)
+        if manifest.is_rolled_back or self.witness is None:
+            return True
+        return witnessed is not None and (
+            witnessed.store_id != manifest.store_id or witnessed.sequence > manifest.sequence
+        )
+
+    def to_contents(self) -> Contents:
+        """Return what the replica may rely on."""
+        manifest = self.best_manifest
+        if manifest is None:
+            return Contents(damage=self.new_damage, is_rolled_back=self.is_rolled_back)
+        original, witness = manifest.witness, self.witness
+        contents = Contents(
+            manifest.metadata,
+            damage=self.new_damage or manifest.damage,
+            is_rolled_back=self.is_rolled_back,
+            is_copy=bool(original and witness and not original.matches(witness.file_id)),
+        )
+        if contents.damage or manifest.metadata is None:
+            return contents
+        return contents._replace(snapshot=self.snapshot, chunks=self.chunks, entries=self.entries)
+
+    def check_file(self) -> bool:
+        """Return True if the database is fit for SQLite, which deletes the WAL of an empty file."""
+        files = self.files
+        if not exists(files.database):
+            is_new = self.witness is None or (self.witnessed and not self.witnessed.sequence)
+            if exists(files.wal) or not is_new:
+                self.new_damage = f"{files.database.name} is missing"
+            return False
+        if self.witness is None:
+            refuse_object_file(files.database)
+        if files.database.stat().st_size < _HEADER_BYTES:
+            self.new_damage = f"{files.database.name} is truncated"
+        return not self.new_damage
+
+    def check_header(self) -> bool:
+        """Return True unless the header would make SQLite refuse writes or ignore its WAL.
+
+        Only the writer may call this, because closing a file drops the process's POSIX locks on it.
+        """
+        header = read_start(self.files.database, _HEADER_BYTES)
+        if not header.startswith(SQLITE_MAGIC) or header[WAL_FORMAT] != b"\2\2":
+            self.new_damage = f"{self.files.database.name} has an invalid header"
+        return not self.new_damage
+
+    def read(
+        self, database: sqlite3.Connection, on_bytes: Callable[[int], object] = lambda size: None
+    ) -> None:
+        """Read and verify the database in one transaction, up to the first sign of damage."""
+        database.execute("BEGIN")
+        with self._recording_damage():
+            self._read_manifest(database)
+            manifest = self.best_manifest
+            if manifest is not None and not manifest.damage:
+                self._read_snapshot(database, manifest.snapshot, on_bytes)
+                self._read_entries(database, manifest, on_bytes)
+            _check_structure(database)
+        database.rollback()
+
+    @contextmanager
+    def _recording_damage(self) -> Iterator[None]:
+        try:
+            yield
+        except (_Damage, DecodeError, UnicodeDecodeError, sqlite3.Error) as error:
+            if getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR) & 0xFF not in _DAMAGE_CODES:
+                raise
+            problem = " ".join(f"{self.files.database.name}: {error}".split())
+            self.new_damage = self.new_damage or problem[:_DAMAGE_CHARS_MAX]
+
+    def _read_manifest(self, database: sqlite3.Connection) -> None:
+        copies: list[object] = []
+        for table in TABLES[:2]:
+            with self._recording_damage():
+                rows = database.execute(f"SELECT data FROM {table}")
+                copies += [data for (data,) in rows]
+        self.manifest = find_latest(copies, self.files.database)
+        if self.manifest is None:
+            self.new_damage = self.new_damage or f"{self.files.database.name} has no valid manifest"
+            if database.execute("PRAGMA application_id").fetchone() == (APPLICATION_ID,):
+                (version,) = database.execute("PRAGMA user_version").fetchone()
+                check_version(version, self.files.database)
+
+    def _read_snapshot(
+        self, database: sqlite3.Connection, expected: Extent, on_bytes: Callable[[int], object]
+    ) -> None:
+        query = "SELECT key, data FROM chunks WHERE key >= ? AND key < ? ORDER BY key"
+        found, rows = Extent(expected.first_key), []
+        for key, data in database.execute(query, (expected.first_key, expected.end_key)):
+            if key != found.end_key or not isinstance(data, bytes):
+                raise _Damage(f"chunk {found.rows} of the snapshot is missing")
+            found = found.extend(data)
+            rows.append(data)
+            on_bytes(len(data))
+        if found != expected:
+            raise _Damage("the snapshot fails its checksum")
+        header = decode_header(rows.pop()) if rows else None
+        if header is not None and (rows or header.position != ORIGIN):  # else the initial state
+            self.snapshot, self.chunks = header, rows
+
+    def _read_entries(
+        self, database: sqlite3.Connection, manifest: Manifest, on_bytes: Callable[[int], object]
+    ) -> None:
+        head = base = self.snapshot.position if self.snapshot else ORIGIN
+        query = "SELECT key, data FROM entries WHERE key > ? ORDER BY key"
+        for key, data in database.execute(query, (manifest.obsolete_key,)):
+            batch = decode_entries(data) if isinstance(data, bytes) else []
+            for entry in batch:
+                if entry.index > base.index:
+                    if not follows(entry, head):
+                        raise _Damage(f"entry {head.index + 1} fails its checksum")
+                    self.entries.append(entry)
+                    head = Position(entry.index, entry.digest)
+            if not batch or key != manifest.key_offset + head.index:
+                raise _Damage(f"the entries after {head.index} are misplaced")
+            on_bytes(len(data))
+        expected = manifest.metadata.head if manifest.metadata else ORIGIN
+        if head != expected:
+            raise _Damage(f"the log ends at entry {head.index}, expected entry {expected.index}")
+
+
+def _check_structure(database: sqlite3.Connection) -> None:
+    """Find damage that spares the data but would make later writes fail or overwrite it."""
+    schema = [sql for (sql,) in database.execute("SELECT sql FROM sqlite_master")]
+    if schema != [statement.encode() for statement in SCHEMA]:
+        raise _Damage("unexpected schema")
+    (result,) = database.execute("PRAGMA quick_check(1)").fetchone()
+    if result != b"ok":
+        raise _Damage(result.decode(errors="replace"))

@@ -1,0 +1,210 @@
+"""Operations on the files of a data directory or a backup. They need no node and no majority."""
+
+import os
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final, TypeAlias
+
+from unisono._base.errors import StorageError, UsageError, WireError
+from unisono.replicated._levels import LEVELS
+from unisono.replicated._log.protocol.negotiation import check_level
+from unisono.replicated._log.protocol.storage import Contents
+from unisono.replicated._log.storage import maintenance
+from unisono.replicated._server.admin.status import StoreMember, StoreStatus
+from unisono.replicated._state.catalog import Catalog, ObjectInfo
+
+StrPath: TypeAlias = str | os.PathLike[str]
+Progress: TypeAlias = Callable[[int, int], None]
+
+AIS_LOG_NAME: Final = b"unisono-aisd"
+"""The name of the AIS daemon's log, whose entries only that daemon can execute."""
+NO_OBJECTS: Final = "this is the state of unisono-aisd: use `unisono ais list` to see its objects"
+
+
+@dataclass(frozen=True, slots=True)
+class StoreReport:
+    """What a data directory or a backup contains.
+
+    Example:
+        >>> carts = await node.replicated("carts", replicated.Dict)
+        >>> await node.store.backup("shop.backup")
+        >>> report = replicated.inspect_store("shop.backup")
+        >>> report.problems, report.status.voters, [each.name for each in report.objects]
+        ((), ('node1',), ['carts'])
+    """
+
+    status: StoreStatus
+    """The cluster as the files describe it. The state of each member is "unknown"."""
+    objects: tuple[ObjectInfo, ...]
+    """The objects in all readable logs, sorted by name."""
+    problems: tuple[str, ...]
+    """The damage that was found, if any."""
+    is_ais: bool = False
+    """Whether this is the state of `unisono-aisd`. Its objects are not listed."""
+
+
+def inspect_store(path: StrPath, *, progress: Progress | None = None) -> StoreReport:
+    """Verify a data directory or a backup, and describe it. No file is modified.
+
+    This checks every checksum and replays the logs in memory, without the application's classes.
+    The member may be running.
+
+    Args:
+        path: The data directory or backup file.
+        progress: Called with the work done and the total, which is 0 while it is unknown. The
+            count starts again for each phase of the work.
+
+    Returns:
+        A report, which lists any damage to a data directory under `problems`.
+
+    Raises:
+        StorageError: If `path` is unreadable, is neither a data directory nor a backup, or is a
+            backup that is incomplete or damaged.
+    """
+    logs = maintenance.read_logs(Path(path), progress)
+    problems = maintenance.list_problems(logs)
+    objects: list[ObjectInfo] = []
+    if AIS_LOG_NAME in logs:
+        return StoreReport(_describe(logs), (), tuple(problems), is_ais=True)
+    for name, contents in logs.items():
+        try:
+            objects += [] if contents.damage else _replay(name, contents, progress).describe()
+        except StorageError as error:
+            problems.append(str(error))
+    objects.sort(key=lambda each: each.name)
+    return StoreReport(_describe(logs), tuple(objects), tuple(problems))
+
+
+def read_status(path: StrPath, *, progress: Progress | None = None) -> StoreStatus:
+    """Return the `status` of `inspect_store`, without replaying the logs."""
+    return _describe(maintenance.read_logs(Path(path), progress))
+
+
+def read_object(path: StrPath, name: str, *, progress: Progress | None = None) -> Any:
+    """Return the contents of an object in a data directory or a backup. No file is modified.
+
+    This is a stale read: it includes only the writes that the files mark as committed.
+
+    Args:
+        path: The data directory or backup file.
+        name: The name of the object.
+        progress: As in `inspect_store`.
+
+    Returns:
+        A dict for a `Dict`, a list for a `Set` or `Queue`, and an int for a `Counter`. An object of
+        your own class is returned as a dict of its attributes at its last snapshot, with any later
+        commands listed under the key `"<pending commands>"`.
+
+    Raises:
+        StorageError: If the files are unreadable or damaged.
+        UsageError: If there is no such object.
+    """
+    logs = maintenance.read_logs(Path(path), progress)
+    return export_object((_replay(*each, progress) for each in logs.items()), name)
+
+
+def export_object(catalogs: Iterable[Catalog], name: str) -> Any:
+    """Return the contents of an object from the first catalog that has it."""
+    for catalog in catalogs:
+        if name.encode() in catalog.objects:
+            return catalog.export(name)
+    raise UsageError(f"there is no object named {name!r}")
+
+
+def backup_store(data_dir: StrPath, file: StrPath, *, progress: Progress | None = None) -> None:
+    """Back up a data directory as it is, whether or not its member is running.
+
+    The backup lacks any writes that this member has missed. Prefer `StoreAdmin.backup` while the
+    cluster has a majority.
+
+    Args:
+        data_dir: The data directory.
+        file: The backup file. It appears only when it is complete, and replaces an earlier backup.
+        progress: As in `inspect_store`.
+
+    Raises:
+        StorageError: If the data is damaged, or `file` cannot be written or is not a backup.
+    """
+    maintenance.backup(Path(data_dir), Path(file), progress)
+
+
+def restore_backup(file: StrPath, data_dir: StrPath, *, progress: Progress | None = None) -> None:
+    """Create a data directory from a backup, as the origin of a new cluster.
+
+    Stop all members of the old cluster first. The other members of the new one must start with
+    empty data directories, or with the same backup restored. Later writes are lost.
+
+    Args:
+        file: The backup file.
+        data_dir: The directory to create. If it exists, it must be empty.
+        progress: As in `inspect_store`.
+
+    Raises:
+        StorageError: If the backup is damaged or has a format that this release does not support,
+            or `data_dir` is not empty or not writable.
+    """
+    maintenance.restore(Path(file), Path(data_dir), progress)
+
+
+def force_new_cluster(
+    data_dir: StrPath, *, salvage: bool = False, progress: Progress | None = None
+) -> None:
+    """Make a stopped member the origin of a new cluster, after the majority is lost for good.
+
+    Committed writes that this member missed are lost, and pending writes that it has are kept.
+    Stop all other members first, and start them again only with empty data directories.
+
+    Args:
+        data_dir: The member's data directory.
+        salvage: Whether to continue from the intact part of damaged data, losing the rest.
+        progress: As in `inspect_store`.
+
+    Raises:
+        StorageError: If the member is running, its data has a format that this release does not
+            support, or its data is damaged and `salvage` is False.
+    """
+    maintenance.force_new_cluster(Path(data_dir), progress, salvage=salvage)
+
+
+def _replay(name: bytes, contents: Contents, progress: Progress | None) -> Catalog:
+    if name == AIS_LOG_NAME:
+        raise UsageError(NO_OBJECTS)
+    if metadata := contents.metadata:
+        label = f"log {name.decode(errors='replace')!r}"
+        check_level(metadata.level, LEVELS, label, metadata.release)
+    catalog = Catalog()
+    try:
+        maintenance.replay(contents, catalog, progress)
+    except WireError as error:
+        raise StorageError(
+            f"cannot replay log {name.decode(errors='replace')!r}: {error}"
+        ) from error
+    return catalog
+
+
+def _describe(logs: Mapping[bytes, Contents]) -> StoreStatus:
+    name, main = next(iter(logs.items()))
+    metadata = main.metadata
+    _, configuration = maintenance.find_last_view(main)
+    reason = "the status was read from files"
+    if problems := maintenance.list_problems({name: main}):
+        reason += f", in which {problems[0]}"
+    return StoreStatus(
+        cluster=metadata.cluster.hex() if metadata else "",
+        member=metadata.member.hex() if metadata else "",
+        view=metadata.normal_view if metadata else 0,
+        commit_index=metadata.commit if metadata else 0,
+        last_index=metadata.head.index if metadata else 0,
+        size=configuration.size if configuration else 0,
+        is_available=False,
+        reason=reason,
+        members=tuple(
+            StoreMember(each.id.hex(), each.name, "voter", "unknown", configuration.is_durable)
+            for each in sorted(configuration.voters, key=lambda each: each.name)
+        )
+        if configuration
+        else (),
+        removed=configuration.removed if configuration else (),
+        level=metadata.level if metadata else 0,
+    )

@@ -1,0 +1,130 @@
+"""The TLS handshakes of peers that are not authenticated yet, bounded in number, time and cost.
+
+Source addresses take turns, and the one with the most handshakes loses its oldest when there is no
+room. A flood therefore slows down only the clients that share its address.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+from collections import Counter
+from collections.abc import Callable
+from time import thread_time
+from typing import Any
+
+from unisono._os import forks
+from unisono._os.watched_socket import Socket, WatchedSocket
+from unisono.replicated._client.remote.tls import ACCEPTED, TlsStream
+from unisono.replicated._server.gateway import limits
+from unisono.replicated._server.gateway.budget import Budget
+
+_IPV6_PREFIX_BYTES = 8
+
+
+class Handshakes:
+    """Turns accepted TCP connections into authenticated streams."""
+
+    def __init__(
+        self,
+        context: ssl.SSLContext,
+        on_authenticated: Callable[[Socket, str, int], object],
+        counters: Counter[str],
+        count_max: int,
+    ) -> None:
+        """`on_authenticated` receives each stream, and the name and expiry of its certificate."""
+        self.context = context
+        self.on_authenticated = on_authenticated
+        self.counters = counters
+        self.budget = Budget(limits.HANDSHAKE_SHARE)
+        self._count_max = count_max
+        self._count = 0
+        self._by_source: dict[object, dict[_Handshake, None]] = {}
+
+    def accept(self, stream: socket.socket, address: Any) -> None:
+        """Start a handshake."""
+        if self._count >= self._count_max:
+            busiest = max(self._by_source.values(), key=len)
+            next(iter(busiest)).fail("dropped_handshakes")
+        source = _source_of(address[0])
+        self._by_source.setdefault(source, {})[_Handshake(self, stream, source)] = None
+        self._count += 1
+
+    def remove(self, handshake: _Handshake) -> None:
+        """Discard a handshake that has ended."""
+        siblings = self._by_source[handshake.source]
+        del siblings[handshake]
+        self._count -= 1
+        if not siblings:
+            del self._by_source[handshake.source]
+
+    def close(self) -> None:
+        """Abort all handshakes."""
+        for handshake in [each for group in self._by_source.values() for each in group]:
+            handshake.fail("dropped_handshakes")
+
+
+class _Handshake:
+    def __init__(self, owner: Handshakes, stream: socket.socket, source: object) -> None:
+        self.source = source
+        self._owner = owner
+        self._stream = stream
+        self._watched = WatchedSocket(stream)
+        self._tls: TlsStream | None = None
+        """Created when the first bytes arrive, so that an idle peer costs only a descriptor."""
+        self._timer = asyncio.get_running_loop().call_later(
+            limits.HANDSHAKE_SECONDS_MAX, self.fail, "expired_handshakes"
+        )
+        self._watched.watch_readable(self._on_ready)
+        forks.watch(self)
+
+    def fail(self, counter: str) -> None:
+        self._owner.counters[counter] += 1
+        self._end()
+        self._stream.close()
+
+    def disown(self) -> None:
+        self._stream.close()
+
+    def _end(self) -> None:
+        self._timer.cancel()
+        self._unwatch()
+        self._owner.budget.cancel(self._continue, self.source)
+        self._owner.remove(self)
+
+    def _unwatch(self) -> None:
+        self._watched.watch_readable(None)
+        self._watched.watch_writable(None)
+
+    def _on_ready(self) -> None:
+        self._unwatch()
+        self._owner.budget.wait(self._continue, self.source)
+
+    def _continue(self) -> None:
+        started_at, owner = thread_time(), self._owner
+        try:
+            if self._tls is None:
+                self._stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                self._tls = TlsStream(self._stream, owner.context, None)
+            self._tls.handshake()
+            self._tls.sendmsg([ACCEPTED], (), 0)
+        except BlockingIOError:
+            if self._tls is not None and self._tls.is_write_blocked:
+                self._watched.watch_writable(self._on_ready)
+            else:
+                self._watched.watch_readable(self._on_ready)
+        except OSError:
+            self.fail("failed_handshakes")
+        else:
+            self._end()
+            tls = self._tls
+            owner.on_authenticated(WatchedSocket(tls), tls.peer_name, tls.peer_expiry_ns)
+        owner.budget.charge(thread_time() - started_at)
+
+
+def _source_of(host: str) -> object:
+    """Return an IPv4 address, or the /64 of an IPv6 address, all of which one host may own."""
+    if "." in host:
+        return host
+    return socket.inet_pton(socket.AF_INET6, host.partition("%")[0])[:_IPV6_PREFIX_BYTES]

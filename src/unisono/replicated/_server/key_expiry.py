@@ -1,0 +1,177 @@
+"""Advancing the logical clocks of the `Dict` objects, which every member does.
+
+`unisono.replicated._state.keys.timers` explains why nothing expires early. A member measures time
+from the moment at which it executed the last tick, which is after that tick was created. If the
+tick was its own, it measures from the creation, so that the clock does not lose a commit's latency
+each time. The members wait in the order of the view, and so the same one usually sends all ticks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from math import inf
+from typing import Any, Final
+
+from unisono._os.lease_host import lease_host
+from unisono._os.wall_clock import wall_time
+from unisono.replicated._client.session import Session
+from unisono.replicated._limits import CLOCK_CHECKPOINT_SECONDS
+from unisono.replicated._state.catalog_object import CatalogObject
+from unisono.replicated._state.keys.dictionary import Dict
+from unisono.replicated._state.keys.timers import Schedule
+from unisono.replicated._state.operations import Tick, encode_operation
+
+TICK_SECONDS_MIN: Final = 0.05
+"""The minimum time between two ticks, unless the first has left work undone."""
+RANK_SECONDS: Final = 0.1
+RANKS_MAX: Final = 5
+HANDOVER_SECONDS: Final = 1.0
+"""How long a member that has just loaded an object waits for a member that knows the time."""
+RECENT_SECONDS: Final = 0.2
+"""A member that has just executed a tick may have been catching up, and not know the time."""
+FIRST_CHECKPOINT_SECONDS: Final = 5.0
+"""The first interval after loading timers. It doubles, so that short runs count too."""
+
+
+class KeyExpiry:
+    """Keeps a `_Clock` for each `Dict` that has had timers."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._clocks: dict[bytes, _Clock] = {}
+        self._is_closed = False
+        session.catalog.on_dict_changed = self._on_changed
+        session.on_synced.append(self._on_synced)
+
+    def close(self) -> None:
+        """Leave the timers to the other members."""
+        self._is_closed = True
+        for clock in self._clocks.values():
+            clock.cancel()
+
+    def _on_changed(self, target: CatalogObject) -> None:
+        assert target.machine is not None
+        clock = self._clocks.get(target.state.name)
+        if clock is not None and clock.target is not target:
+            self._clocks.pop(target.state.name).cancel()
+            clock = None
+        if clock is None and target.machine.object._link.indexes.schedule:
+            clock = self._clocks[target.state.name] = _Clock(self._session, target)
+        if clock is not None and not self._is_closed:
+            clock.poll()
+
+    def _on_synced(self) -> None:
+        objects = self._session.catalog.objects
+        for name in self._clocks.keys() - objects.keys():
+            self._clocks.pop(name).cancel()
+        for clock in self._clocks.values():
+            clock.on_view()
+        for target in objects.values():
+            if target.machine is not None and target.machine.cls is Dict:
+                self._on_changed(target)
+
+
+class _Clock:
+    """One member's continuation of one object's logical clock."""
+
+    def __init__(self, session: Session, target: CatalogObject) -> None:
+        assert target.machine is not None
+        self.target = target
+        self._session = session
+        self._now = lease_host.get().now
+        self._object = target.machine.object
+        self._state: dict[str, Any] = vars(self._object)
+        """The object's attributes, which remain readable if the local handle on it has failed."""
+        self._replacements = target.replacements
+        self._tick_id = self._state["_tick_id"]
+        self._ticked_at = self._now()
+        self._origin = self._ticked_at - self._state["_clock_ms"] / 1000
+        """The local time that corresponds to logical time 0."""
+        self._sent: Tick | None = None
+        self._serial_seen = 0
+        """The last timer that was set before the last tick."""
+        self._is_new = not session.is_synced
+        """Whether the object has been loaded, and this member has not been in a view since."""
+        self._not_before = 0.0
+        self._checkpoint_seconds = CLOCK_CHECKPOINT_SECONDS
+        self._checkpoint_at = self._ticked_at + self._checkpoint_seconds
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_due = inf
+
+    def on_view(self) -> None:
+        """Arrange a checkpoint, so that the members that have joined learn the time."""
+        self._follow_ticks()
+        if not self._is_new and self._now() - self._ticked_at >= RECENT_SECONDS:
+            self._checkpoint_at = self._now()
+
+    def poll(self) -> None:
+        """Follow the object, and schedule the next tick."""
+        self._follow_ticks()
+        if self._sent is not None or not self._session.is_synced:
+            return
+        now = self._now()
+        if self._is_new:
+            self._is_new, self._not_before = False, now + HANDOVER_SECONDS
+            self._checkpoint_seconds = FIRST_CHECKPOINT_SECONDS
+            self._checkpoint_at = now + FIRST_CHECKPOINT_SECONDS
+        if (due := max(self._find_due(), now) + self._delay) < self._timer_due:
+            self.cancel()
+            self._timer_due = due
+            self._timer = asyncio.get_running_loop().call_later(max(due - now, 0), self._on_timer)
+
+    def cancel(self) -> None:
+        """Cancel the next tick."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self._timer_due = None, inf
+
+    def _follow_ticks(self) -> None:
+        state, sent = self._state, self._sent
+        is_replaced = self._replacements != self.target.replacements
+        if state["_tick_id"] == self._tick_id and not is_replaced:
+            return
+        self.cancel()
+        self._ticked_at = now = self._now()
+        is_own = sent is not None and state["_ticked_by"] == self._session.client.hex()
+        if is_replaced or not is_own:
+            self._origin = now - state["_clock_ms"] / 1000
+        self._serial_seen = sent.serial if sent is not None and is_own else 0
+        self._is_new |= is_replaced
+        self._tick_id, self._replacements = state["_tick_id"], self.target.replacements
+        self._checkpoint_seconds = min(2 * self._checkpoint_seconds, CLOCK_CHECKPOINT_SECONDS)
+        self._checkpoint_at = now + self._checkpoint_seconds
+
+    def _find_due(self) -> float:
+        schedule: Schedule = self._object._link.indexes.schedule
+        due, pause = inf, TICK_SECONDS_MIN
+        if first := next(schedule.list_timers(is_started=False), None):
+            due, pause = 0.0, pause if first[0].serial > self._serial_seen else 0.0
+        if first := next(schedule.list_timers(is_started=True), None):
+            due = min(due, self._origin + (first[0].due_ms + 2) / 1000, self._checkpoint_at)
+            pause = pause if first[0].due_ms > self._state["_clock_ms"] else 0.0
+        return max(due, self._ticked_at + pause, self._not_before)
+
+    @property
+    def _delay(self) -> float:
+        first = self._session.catalog.participants[:RANKS_MAX]
+        client = self._session.client
+        return RANK_SECONDS * (first.index(client) if client in first else RANKS_MAX)
+
+    def _on_timer(self) -> None:
+        session = self._session
+        is_due = self._find_due() <= self._now() + 0.001
+        self._timer, self._timer_due = None, inf
+        if not is_due or not session.is_synced or session.is_stopping:
+            self.poll()
+            return
+        state, clock_ms = self._state, int((self._now() - self._origin) * 1000)
+        clock_ms = max(clock_ms, state["_clock_ms"])
+        name = self.target.state.name
+        self._sent = Tick(name, self._tick_id, clock_ms, state["_serial"], wall_time())
+        session.submit((encode_operation(self._sent),), self._on_done)
+
+    def _on_done(self, _unknown: object) -> None:
+        self._follow_ticks()
+        self._sent = None
+        if not self._session.is_stopping:
+            self.poll()

@@ -1,0 +1,168 @@
+"""The file in which a member without a store tells its successor when its clients' leases end.
+
+If all members restart, the lock table is lost while the clients that hold its locks keep running.
+The successor must then grant nothing until the latest of their leases has expired (Gray and
+Cheriton, 1989, section 2). That time is recorded before any client learns of the renewal, and a
+little generously, so that there is about one small write per second. The file is not synced,
+because it only has to outlive the process.
+"""
+
+import asyncio
+import errno
+import os
+import struct
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from unisono._base.errors import ConfigError
+from unisono._os.exhaustion import EXHAUSTED
+from unisono._os.lease_host import lease_host
+from unisono._os.process_identity import boot_id
+from unisono.replicated._client.leases import CLOCK_RATE_RATIO_MAX
+from unisono.replicated._client.lock_channel import LockChannel
+from unisono.replicated._client.session import LOG, Session
+from unisono.replicated._limits import REMOTE_LEASE_SECONDS_MAX
+from unisono.replicated._state.lock_messages import Inherit
+from unisono.replicated._state.remote_clients import is_remote
+
+SLACK_SECONDS: Final = 1.0
+SLACK_TOKENS: Final = 1_000_000
+"""More than the log entries between two renewals. Tokens count microseconds when a log starts."""
+DELAY_SECONDS_MAX: Final = REMOTE_LEASE_SECONDS_MAX * CLOCK_RATE_RATIO_MAX + SLACK_SECONDS
+TOKEN_MAX: Final = 2**62
+_LAYOUT: Final = struct.Struct("<33p33pdQ")
+_FLAGS: Final = os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK
+_TRANSIENT_ERRORS: Final = EXHAUSTED | {errno.EIO}
+
+
+class _Record(NamedTuple):
+    boot: bytes = b""
+    cluster: bytes = b""
+    ends_at: float = 0.0
+    """The time since `boot` by which all holders will have stopped."""
+    token: int = 0
+
+
+class LeaseHorizon:
+    """Passes the predecessor's record on to the lock table, and keeps one for the successor."""
+
+    def __init__(self, session: Session, path: Path) -> None:
+        """Read the file. Create this before the member accepts clients, and `close` it later.
+
+        Raises:
+            ConfigError: If the file holds a partial record, or cannot be read at the moment.
+        """
+        self._session = session
+        self._table = session.catalog.locks
+        self._path = path.absolute()
+        self._now = lease_host.get().now
+        self._boot = boot_id()
+        self._descriptor = -1
+        self._has_warned = False
+        self._timer: asyncio.TimerHandle | None = None
+        self._channel = LockChannel(session)
+        self._inherited = self._record = self._read()
+        if self._inherited.token:
+            self._hand_over(is_committed=False)
+
+    def close(self) -> None:
+        """Stop recording. Leases that are still running remain on record."""
+        self._clear_if_unused()
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._descriptor >= 0:
+            os.close(self._descriptor)
+
+    def extend(self, ends_at: float) -> None:
+        """Make sure that the record covers a lease that has just been renewed."""
+        record, token = self._record, self._table.next_token
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(SLACK_SECONDS, self._on_timer)
+        elif ends_at <= record.ends_at and token + SLACK_TOKENS // 2 <= record.token:
+            return
+        self._write(max(ends_at + SLACK_SECONDS, record.ends_at), token + SLACK_TOKENS)
+
+    def _hand_over(self, is_committed: bool) -> None:
+        if not (is_committed or self._session.is_stopping):
+            _, cluster, ends_at, token = self._inherited
+            seconds = max(ends_at - self._now(), 0.0)
+            self._channel.send(Inherit(cluster, seconds, token), self._hand_over)
+        elif self._is_delaying and self._table.counters.delayed_at:
+            LOG.warning(
+                "The cluster has restarted without its data while clients were using locks: "
+                "granting none for %.0f s",
+                self._inherited.ends_at - self._now(),
+            )
+
+    @property
+    def _is_delaying(self) -> bool:
+        inherited = self._inherited
+        return inherited.cluster != self._table.counters.cluster and inherited.ends_at > self._now()
+
+    def _on_timer(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(SLACK_SECONDS, self._on_timer)
+        self._clear_if_unused()
+
+    def _clear_if_unused(self) -> None:
+        table = self._table  # during a lock delay, it does not know all holders
+        if self._timer and not (table.counters.delayed_at or any(map(is_remote, table.accounts))):
+            self._timer.cancel()
+            self._timer = None
+            self._write(0.0, self._table.next_token)
+
+    # -- the file ----------------------------------------------------------------------------------
+
+    def _open(self, flags: int) -> None:
+        """Open the file, unless another user may have planted it in a shared directory."""
+        descriptor = os.open(self._path, _FLAGS | flags, 0o600)
+        status = os.fstat(descriptor)
+        if status.st_uid != os.geteuid() or status.st_nlink != 1:
+            os.close(descriptor)
+            raise PermissionError("it belongs to another user, or has several links")
+        self._descriptor = descriptor
+
+    def _read(self) -> _Record:
+        data = b""
+        try:
+            with suppress(FileNotFoundError):
+                self._open(0)
+                if data := os.pread(self._descriptor, _LAYOUT.size, 0):
+                    return self._adjust(_Record(*_LAYOUT.unpack(data)))
+        except struct.error:
+            self.close()
+            raise ConfigError(
+                f"{self._path} is damaged: it has {len(data)} bytes, expected {_LAYOUT.size}; "
+                "stop the clients that hold locks, then delete it"
+            ) from None
+        except OSError as error:
+            if error.errno in _TRANSIENT_ERRORS:
+                self.close()
+                raise ConfigError(f"cannot read {self._path}: {error.strerror}") from error
+            self._warn(error)  # a file that another user has planted must not keep the member down
+        return _Record()
+
+    def _adjust(self, record: _Record) -> _Record:
+        """Bound what was read. Local clients have not survived a reboot, if that is known."""
+        is_same_boot = record.boot == self._boot or not (any(record.boot) and any(self._boot))
+        is_running = is_same_boot and record.ends_at > self._now()
+        ends_at = min(record.ends_at, self._now() + DELAY_SECONDS_MAX) if is_running else 0.0
+        return record._replace(ends_at=ends_at, token=record.token * (record.token < TOKEN_MAX))
+
+    def _write(self, ends_at: float, token: int) -> None:
+        cluster, inherited = self._table.counters.cluster, self._inherited
+        if self._is_delaying:  # this member may not outlive the delay either
+            cluster, ends_at = inherited.cluster, max(ends_at, inherited.ends_at)
+        self._record = _Record(self._boot, cluster, ends_at, max(token, inherited.token))
+        try:
+            if self._descriptor < 0:
+                self._open(os.O_CREAT)
+            os.pwrite(self._descriptor, _LAYOUT.pack(*self._record), 0)
+        except OSError as error:
+            self._warn(error)
+
+    def _warn(self, error: Exception) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            text = "Cannot use %s, so a restart of the cluster may give a lock two holders: %s"
+            LOG.warning(text, self._path, error)

@@ -1,0 +1,163 @@
+"""The snapshot format of a catalog, and the loading of objects from it."""
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from itertools import chain
+from typing import Any, Final
+
+from msgspec import DecodeError, Struct, msgpack
+
+from unisono._base.errors import StorageError, WireError
+from unisono._base.levels import Levels, describe_mismatch
+from unisono.replicated._levels import FIRST_LEVEL
+from unisono.replicated._log.protocol.configuration import ProcessId
+from unisono.replicated._state.builtin_types import BUILTIN_TYPES
+from unisono.replicated._state.catalog_object import CatalogObject
+from unisono.replicated._state.command_machine import (
+    CommandMachine,
+    Loader,
+)
+from unisono.replicated._state.history import History, Step, decode_step
+from unisono.replicated._state.lock_table import Row, decode_rows
+from unisono.replicated._state.object_state import ObjectState
+from unisono.replicated._state.remote_clients import RemoteClient
+from unisono.replicated._state.replicated_object import Replicated
+
+FORMAT: Final = 2
+
+# The first byte of each snapshot record.
+HEADER_TAG: Final = b"H"
+OBJECT_TAG: Final = b"O"
+IMAGE_TAG: Final = b"I"
+STEP_TAG: Final = b"S"
+LOCKS_TAG: Final = b"L"
+
+
+class _Format(Struct, frozen=True, array_like=True):
+    format: int
+
+
+class Header(_Format, frozen=True):
+    token_base: int
+    clients: dict[bytes, ProcessId]
+    participants: tuple[bytes, ...]
+    remote_clients: dict[bytes, RemoteClient] = {}
+    quota_bytes: int | None = None
+    level: int = FIRST_LEVEL
+
+
+class CatalogReceiver:
+    """Builds a separate set of objects from a snapshot.
+
+    The objects in `classes` are open here. Their histories are replayed as the records arrive,
+    because doing it all at the end could block the event loop for seconds.
+    """
+
+    def __init__(
+        self,
+        install: Callable[[Header, dict[bytes, CatalogObject], list[Row]], None],
+        classes: dict[bytes, type[Replicated]],
+    ) -> None:
+        self._install = install
+        self._classes = classes
+        self._replay: _Replay | None = None
+        self._header = Header(FORMAT, 0, {}, ())
+        self.objects: dict[bytes, CatalogObject] = {}
+        self._locks: list[Row] = []
+        self._history: History | None = None
+        self._image: Loader | list[bytes] = []
+
+    def add(self, record: bytes) -> None:
+        """Add the next record. Raises WireError if it is malformed."""
+        tag, body = record[:1], record[1:]
+        try:
+            if tag == IMAGE_TAG and isinstance(self._image, Loader):
+                self._image.add(body)
+            elif tag == IMAGE_TAG and isinstance(self._image, list):
+                self._image.append(body)
+                if self._replay is not None:
+                    self._replay.feed(body)
+            elif tag == STEP_TAG and self._history is not None:
+                self._history.steps.append(step := decode_step(body))
+                if self._replay is not None:
+                    self._replay.feed(step)
+            elif tag == OBJECT_TAG:
+                self._begin_object(*msgpack.decode(body, type=tuple[ObjectState, int]))
+            elif tag == LOCKS_TAG:
+                self._locks += decode_rows(body)
+            elif tag == HEADER_TAG:
+                _check_format(msgpack.decode(body, type=_Format).format)
+                self._header = msgpack.decode(body, type=Header)
+            else:
+                raise WireError(f"unexpected snapshot record of type {tag!r}")
+        except DecodeError as error:
+            raise WireError(f"malformed snapshot record: {error}") from error
+
+    def _begin_object(self, state: ObjectState, image_position: int) -> None:
+        machine = create_builtin(state)
+        if machine is None:
+            self._image = []
+            self._history = History.from_records(image_position, self._image)
+        else:
+            self._image, self._history = machine.load(), None
+        target = self.objects[state.name] = CatalogObject(state, machine, self._history)
+        cls = None if machine else self._classes.get(state.name)
+        self._replay = _Replay(target, cls) if cls and cls.__name__ == state.program.name else None
+
+    def finish(self) -> None:
+        """Install the objects."""
+        self._install(self._header, self.objects, self._locks)
+
+
+class _Replay:
+    """Fills in `CatalogObject.replayed`, or leaves it None if the application's code fails.
+
+    `CatalogObject.become` then replays the history itself, and reports the error.
+    """
+
+    def __init__(self, target: CatalogObject, cls: type[Replicated]) -> None:
+        self._target = target
+        with suppress(Exception):
+            machine = CommandMachine(cls, is_verified=True)
+            self._loader = machine.load()
+            target.replayed = machine
+
+    def feed(self, item: bytes | Step) -> None:
+        """Load a record of the image, or execute a step."""
+        machine, self._target.replayed = self._target.replayed, None
+        if machine is None:
+            return
+        with suppress(Exception):
+            if isinstance(item, bytes):
+                self._loader.add(item)
+            else:
+                machine.execute(item)
+            self._target.replayed = machine
+
+
+def _check_format(found: int) -> None:
+    if found != FORMAT:
+        theirs, ours = Levels(found, found), Levels(FORMAT, FORMAT)
+        remedy = "Use the release that wrote it"
+        raise StorageError(
+            describe_mismatch("layout", "the snapshot", theirs=theirs, ours=ours, remedy=remedy)
+        )
+
+
+def create_builtin(state: ObjectState) -> CommandMachine[Any] | None:
+    cls = BUILTIN_TYPES.get(state.program.name) if state.is_builtin else None
+    if cls is None:
+        return None
+    return CommandMachine(cls, is_verified=False, is_mergeable=state.program.is_merged)
+
+
+def snapshot_object(target: CatalogObject) -> Iterator[bytes]:
+    history = target.history
+    if history is None:
+        assert target.machine is not None
+        history = History(target.machine.position, target.machine.snapshot)
+    return chain(
+        [OBJECT_TAG + msgpack.encode((target.state, history.position))],
+        (IMAGE_TAG + record for record in history.read_image()),
+        (STEP_TAG + msgpack.encode(step) for step in history.steps.copy()),
+    )

@@ -1,0 +1,134 @@
+"""The revisions of a `Dict`, and the bounded history from which watches read."""
+
+from typing import Any, Final, Literal, NamedTuple
+
+from unisono._base.errors import Compacted
+from unisono.replicated._limits import WATCH_HISTORY_BYTES_MAX, WATCH_HISTORY_BYTES_MIN
+from unisono.replicated._log.protocol.log import ViewRecord
+from unisono.replicated._state.keys.records import has_prefix
+from unisono.replicated._state.observed_remove import ObservedRemoveMap
+from unisono.replicated._state.plain_values import decode_unchecked, encode_plain
+
+FIRST_REVISION: Final = 1
+"""The revision of a `Dict` that has never changed. 0 is reserved for keys that are missing."""
+_SPAN_BYTES: Final = 2
+_GROUP_OVERHEAD_BYTES: Final = 120
+_GROUPS_TRIMMED_MAX: Final = 4_096
+
+Kind = Literal["put", "delete", "expire"]
+RawEvent = tuple[Kind, Any, bytes | None, int]
+"""A `KeyEvent` whose key and value have not been decoded."""
+
+
+class EventGroup(NamedTuple):
+    """The events of one revision, or of a run of `set` commands with a revision each."""
+
+    first: int
+    last: int
+    removal: Kind
+    removed: list[Any]
+    keys: list[Any]
+    values: list[bytes]
+
+    def list_events(self) -> list[RawEvent]:
+        """Return the events in order."""
+        step = int(self.last > self.first)
+        events: list[RawEvent] = [(self.removal, key, None, self.first) for key in self.removed]
+        puts = enumerate(zip(self.keys, self.values, strict=True))
+        events += [("put", key, value, self.first + step * number) for number, (key, value) in puts]
+        return events
+
+    def select(self, prefix: str, after: int) -> list[RawEvent]:
+        """Return the events that follow revision `after` and whose keys start with `prefix`."""
+        events = self.list_events()
+        return [event for event in events if event[3] > after and has_prefix(event[1], prefix)]
+
+
+class Revisioned(ObservedRemoveMap):
+    """The part of a `Dict` that numbers and remembers its changes.
+
+    Revisions are consecutive, and start from the log's `token_base`. That grows whenever log
+    entries may have been lost, so revisions skip those that may have been handed out. Objects whose
+    partitions merge stay at `FIRST_REVISION`, and have no history.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._revision = FIRST_REVISION
+        self._history: dict[int, bytes] = {}
+        """Encoded event groups by their first revision, from `_compacted + 1` without gaps."""
+        self._history_bytes = 0
+        self._compacted = FIRST_REVISION
+        self._has_all_events = True
+        """Whether the history goes back to `FIRST_REVISION`."""
+
+    def _on_view(self, index: int, view: ViewRecord) -> None:  # an override
+        if self._revision > FIRST_REVISION:
+            self._skip_lost_revisions()
+
+    def _skip_lost_revisions(self) -> None:
+        base = self._context.token_base
+        if base > self._revision and not self._is_mergeable:
+            is_new = self._revision == FIRST_REVISION
+            self._forget_history(base)
+            self._has_all_events = is_new
+
+    def _forget_history(self, revision: int) -> None:
+        self._revision = self._compacted = revision
+        self._history, self._history_bytes, self._has_all_events = {}, 0, False
+
+    def _next_revision(self) -> int:
+        """Return the revision that the next call of `_record_events` starts with."""
+        if self._is_mergeable:
+            return FIRST_REVISION
+        return max(self._revision, self._context.token_base) + 1
+
+    def _record_events(
+        self, removal: Kind, removed: list[Any], keys: list[Any], values: list[bytes], span: int = 1
+    ) -> None:
+        """Add an `EventGroup` that takes `span` revisions."""
+        if self._is_mergeable:
+            return
+        self._skip_lost_revisions()
+        group = span.to_bytes(_SPAN_BYTES) + encode_plain([removal, removed, keys, values])
+        self._history[self._revision + 1] = group
+        self._revision += span
+        self._history_bytes += len(group) + _GROUP_OVERHEAD_BYTES
+        limit = WATCH_HISTORY_BYTES_MIN if self._context.is_full else WATCH_HISTORY_BYTES_MAX
+        if self._history_bytes > limit:
+            self._trim_history(limit)
+
+    def _trim_history(self, limit: int) -> None:
+        """Discard old groups, and an eighth more than necessary. The last one always remains."""
+        history, size, compacted = self._history, self._history_bytes, self._compacted
+        for _ in range(min(len(history) - 1, _GROUPS_TRIMMED_MAX)):
+            if size <= limit - limit // 8:
+                break
+            group = history.pop(compacted + 1)
+            size -= len(group) + _GROUP_OVERHEAD_BYTES
+            compacted += int.from_bytes(group[:_SPAN_BYTES])
+        if compacted > self._compacted:
+            self._history_bytes, self._compacted, self._has_all_events = size, compacted, False
+
+    def _is_compacted(self, after: int) -> bool:
+        """Return True if some of the events that follow revision `after` are no longer known."""
+        return after < self._compacted and not (after <= FIRST_REVISION and self._has_all_events)
+
+    def _require_history(self, after: int) -> None:
+        if self._is_compacted(after):
+            raise Compacted(
+                f"the changes after revision {after} are no longer available (the history starts "
+                f"after {self._compacted}): read the keys again, and watch from there"
+            )
+
+    def _find_group(self, after: int) -> int:
+        """Return the first revision of the group with the next event, which must be known."""
+        first = max(after, self._compacted) + 1
+        while first not in self._history:
+            first -= 1
+        return first
+
+    def _read_group(self, first: int) -> EventGroup:
+        group = self._history[first]
+        last = first + int.from_bytes(group[:_SPAN_BYTES]) - 1
+        return EventGroup(first, last, *decode_unchecked(memoryview(group)[_SPAN_BYTES:]))

@@ -1,0 +1,253 @@
+"""Plain values, the contents of replicated objects, and their MessagePack encoding.
+
+`decode(encode(pack(value)))` reproduces a value exactly, including its types and the order of its
+dicts. The encoding is canonical and independent of the Python version, so it can be hashed and
+stored. Decoding never executes code.
+
+Extension types cover what MessagePack lacks. Those for dates, UUIDs and decimals are defined in
+`rich_scalars`, and the others are:
+
+1. A tuple: the encoding of an array. A tuple in a map key is an ordinary array instead.
+2. An integer outside the 64-bit range: big-endian two's complement.
+3. A string with lone surrogates: UTF-8 that encodes them like any other code point.
+"""
+
+from collections.abc import Iterator, Sequence
+from itertools import chain
+from types import NoneType
+from typing import Any, Final
+from zlib import crc32
+
+from msgspec import DecodeError, msgpack
+
+from unisono._base.errors import UsageError, WireError
+from unisono.replicated._limits import PLAIN_DEPTH_MAX
+from unisono.replicated._state.rich_scalars import (
+    RICH_SCALARS,
+    copy_scalar,
+    decode_scalar,
+    encode_scalar,
+)
+
+ATOMS: Final = frozenset({NoneType, bool, int, float, str, bytes})
+"""The immutable types that MessagePack encodes natively."""
+DECODED_DEPTH_MAX: Final = PLAIN_DEPTH_MAX + 16
+"""The nesting depth that `decode` accepts: a value, plus the message or record around it."""
+
+TUPLE_CODE: Final = 1
+_BIG_INT: Final = 2
+_SURROGATES: Final = 3
+_NATIVE_INTS: Final = range(-(2**63), 2**64)
+_SCALARS: Final = ATOMS | RICH_SCALARS
+_CONTAINERS: Final = frozenset({list, tuple, dict})
+_SUPPORTED: Final = (
+    "None, bool, int, float, str, bytes, datetime, date, time, timedelta, UUID, Decimal, and "
+    "lists, tuples and dicts of these; others need a declared type, as in Dict[str, Session]"
+)
+_DECODING_ERRORS: Final = (DecodeError, ValueError, TypeError, OverflowError, RecursionError)
+
+are_atom_types: Final = ATOMS.issuperset
+"""`are_atom_types(map(type, values))` checks many values without running any Python code."""
+
+
+class PlainList(list[Any]):
+    """The base class of a list inside a replicated object. It is encoded as a list."""
+
+    __slots__ = ()
+
+    def __reduce_ex__(self, _protocol: object, /) -> tuple[Any, ...]:
+        """Make `copy` and `pickle` produce an ordinary list."""
+        return list, (), None, iter(self)
+
+
+class PlainDict(dict[Any, Any]):
+    """The base class of a dict inside a replicated object. It is encoded as a dict."""
+
+    __slots__ = ()
+
+    def __reduce_ex__(self, _protocol: object, /) -> tuple[Any, ...]:
+        """Make `copy` and `pickle` produce an ordinary dict."""
+        return dict, (), None, None, iter(self.items())
+
+
+def copy_plain(value: Any, depth: int = PLAIN_DEPTH_MAX) -> Any:
+    """Return a deep copy made of built-in types. Raises UsageError if `value` is not plain."""
+    if type(value) in ATOMS:
+        return value
+    if type(value) in RICH_SCALARS:
+        return copy_scalar(value)
+    check_container(value, depth)
+    depth -= 1
+    if isinstance(value, dict):
+        if not are_atom_types(map(type, value)):
+            return {copy_plain(key, depth): copy_plain(each, depth) for key, each in value.items()}
+        return {
+            key: each if type(each) in ATOMS else copy_plain(each, depth)
+            for key, each in value.items()
+        }
+    items = [each if type(each) in ATOMS else copy_plain(each, depth) for each in value]
+    return tuple(items) if type(value) is tuple else items
+
+
+def pack(value: Any, depth: int = PLAIN_DEPTH_MAX) -> Any:
+    """Return a deep copy for `encode`, with tuples marked. Raises UsageError if it is not plain."""
+    if type(value) in ATOMS:
+        return value
+    if type(value) in RICH_SCALARS:
+        return msgpack.Ext(*encode_scalar(value))
+    check_container(value, depth)
+    depth -= 1
+    if isinstance(value, dict):
+        if not are_atom_types(map(type, value)):
+            return {_pack_key(key, depth): pack(each, depth) for key, each in value.items()}
+        return {
+            key: each if type(each) in ATOMS else pack(each, depth) for key, each in value.items()
+        }
+    items = [each if type(each) in ATOMS else pack(each, depth) for each in value]
+    return msgpack.Ext(TUPLE_CODE, encode(items)) if type(value) is tuple else items
+
+
+def _pack_key(key: Any, depth: int) -> Any:
+    if type(key) in ATOMS:
+        return key
+    if type(key) in RICH_SCALARS:
+        return _Escaped(*encode_scalar(key))
+    check_container(key, depth)
+    return tuple([_pack_key(each, depth - 1) for each in key])
+
+
+def encode_plain(value: Any) -> bytes:
+    """Return `encode(pack(value))`, without the copy if there is nothing to mark."""
+    return encode(value if type(value) in ATOMS or _is_native(value) else pack(value))
+
+
+def _is_native(value: Any, depth: int = PLAIN_DEPTH_MAX) -> bool:
+    """Return True if `value` is a list or dict that contains only atoms, lists and dicts."""
+    kind = type(value)
+    if kind is dict:
+        for key in value:
+            if type(key) not in ATOMS:
+                return False
+        value = value.values()
+    elif kind is not list:
+        return False
+    for each in value:
+        if type(each) not in ATOMS and not (depth > 1 and _is_native(each, depth - 1)):
+            return False
+    return True
+
+
+def check_container(value: Any, depth: int) -> None:
+    """Raise UsageError unless `value` is a supported container and `depth` leaves room for it."""
+    kind = type(value)
+    if kind not in _CONTAINERS and not isinstance(value, (PlainList, PlainDict)):
+        problem = f"{kind.__name__} cannot be replicated"
+        if isinstance(value, set | frozenset):
+            problem += " because its order differs between processes (use dict.fromkeys instead)"
+        raise UsageError(f"{problem}; supported types are {_SUPPORTED}")
+    check_depth(depth)
+
+
+def check_depth(depth: int) -> None:
+    """Raise UsageError unless `depth` leaves room for another container."""
+    if depth <= 0:
+        raise UsageError(f"containers are nested too deeply (maximum depth {PLAIN_DEPTH_MAX})")
+
+
+class _Escaped:
+    """An extension value that, unlike `msgpack.Ext`, can be a dict key."""
+
+    def __init__(self, code: int, data: bytes) -> None:
+        self.extension = msgpack.Ext(code, data)
+
+
+_encode: Final = msgpack.Encoder(enc_hook=lambda escaped: escaped.extension).encode
+
+
+def encode(packed: Any) -> bytes:
+    """Encode a result of `pack`, or lists and dicts of such results.
+
+    The argument is not validated. A tuple that has not been packed is encoded as a list.
+    """
+    try:
+        return _encode(packed)
+    except (OverflowError, UnicodeEncodeError):
+        return _encode(_escape(packed))
+
+
+def _escape(packed: Any) -> Any:
+    """Replace big integers and strings with surrogates by extension values."""
+    if type(packed) is int and packed not in _NATIVE_INTS:
+        return _Escaped(_BIG_INT, packed.to_bytes(packed.bit_length() // 8 + 1, signed=True))
+    if type(packed) is str:
+        try:
+            packed.encode()
+        except UnicodeEncodeError:
+            return _Escaped(_SURROGATES, packed.encode("utf-8", "surrogatepass"))
+    if isinstance(packed, dict):
+        return {_escape(key): _escape(each) for key, each in packed.items()}
+    if isinstance(packed, list | tuple):
+        return tuple(map(_escape, packed))
+    return packed
+
+
+def digest_trace(trace: list[Any], previous: int = 0) -> int:
+    """Return the CRC-32 of a journal trace, continuing from the digest `previous`."""
+    return crc32(encode(trace), previous)
+
+
+def _decode_extension(code: int, data: memoryview) -> Any:
+    if code == _BIG_INT:
+        return int.from_bytes(data, signed=True)
+    if code == _SURROGATES:
+        return str(data, "utf-8", "surrogatepass")
+    if code != TUPLE_CODE:
+        return decode_scalar(code, bytes(data))
+    items = _decode(data)
+    if type(items) is not list:
+        raise ValueError("a tuple must contain an array")
+    return tuple(items)
+
+
+_decode: Final = msgpack.Decoder(ext_hook=_decode_extension).decode
+
+
+def decode(data: bytes | memoryview) -> Any:
+    """Decode a plain value. Raises WireError if `data` is anything else."""
+    value = decode_unchecked(data)
+    check_nesting(value)
+    return value
+
+
+def check_nesting(value: Any) -> None:
+    """Raise WireError if a result of `decode_unchecked` is nested too deeply for `decode`."""
+    for depth, (_, kinds) in enumerate(walk_levels([value])):
+        if depth == DECODED_DEPTH_MAX and not kinds <= _SCALARS:
+            raise WireError(f"containers are nested more than {DECODED_DEPTH_MAX} deep")
+
+
+def decode_unchecked(data: bytes | memoryview) -> Any:
+    """Decode like `decode`, but accept nesting up to the recursion limit.
+
+    That limit differs between processes, so the outcome must not affect replicated state.
+    """
+    try:
+        return _decode(data)
+    except _DECODING_ERRORS as error:
+        raise WireError(f"cannot decode a value of {len(data)} bytes: {error}") from error
+
+
+def walk_levels(values: Sequence[Any]) -> Iterator[tuple[Sequence[Any], set[type]]]:
+    """Yield `values`, then their items and keys, and so on, each with the set of their types.
+
+    This is several times faster than recursion, because the atoms are handled by built-ins.
+    """
+    while True:
+        kinds = set(map(type, values))
+        yield values, kinds
+        if kinds <= _SCALARS:
+            return
+        if not kinds.isdisjoint(_SCALARS):
+            values = [each for each in values if type(each) not in _SCALARS]
+        dicts = [each.values() for each in values if isinstance(each, dict)]
+        values = [*chain(*values, *dicts)]
