@@ -5,7 +5,7 @@
 #   make test        run the tests that need neither root nor external programs
 #   make test-all    run the remaining tests: root, interoperability, browser and long (20 minutes)
 #   make acceptance  run the acceptance tests (hours) and record the results in build/acceptance.jsonl
-#   make sim         simulate the ring with SEEDS seeds, starting at FIRST
+#   make sim         simulate the ring with SEEDS seeds, starting at FIRST (SIM_ARGS=--help for more)
 #   make mutants     inject each known bug and find a seed for which a checker detects it
 #   make model       check the model of the replication protocol with spin (10 minutes; MODEL_ARGS=--quick)
 #   make bench       compare performance with Corosync; needs an idle machine
@@ -33,6 +33,7 @@ DEMO_ARGS ?=
 BENCH_ARGS ?=
 MUTANTS ?=
 MODEL_ARGS ?=
+SIM_ARGS ?=
 DEB_ARGS ?=
 
 # Always cache bytecode, outside the source tree. Otherwise every test worker and every daemon that it starts would
@@ -80,7 +81,7 @@ acceptance: setup
 	@$(BIN)/pytest -v -p no:randomly -m slow --record $(ACCEPTANCE_ARGS)
 
 sim: run
-	@$(BIN)/unisono-sim --seed $(FIRST) --seeds $(SEEDS) --nodes $(NODES) --jobs $(WORKERS)
+	@$(BIN)/python -m tests.simulation --seed $(FIRST) --seeds $(SEEDS) --nodes $(NODES) --jobs $(WORKERS) $(SIM_ARGS)
 
 mutants: dev
 	@$(BIN)/python -m tests.mutants --jobs $(WORKERS) $(MUTANTS)

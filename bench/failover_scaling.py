@@ -15,12 +15,12 @@ from random import Random
 from statistics import median
 from typing import Final, TypedDict
 
+from tests.simulation.gray.cluster import GrayCluster, gray_cluster
+from tests.simulation.gray.deployment import Deployment
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono._engine.net.ust.wire.header import PacketType
 from unisono.testing._simulator.checkers import Liveness
 from unisono.testing._simulator.fabric import packet_type
-from unisono.testing._simulator.gray.cluster import GrayCluster, gray_cluster
-from unisono.testing._simulator.gray.deployment import Deployment
 
 RESULTS: Final = Path(__file__).with_suffix(".json")
 SIZES: Final = (3, 5, 8, 16, 32, 64)

@@ -26,8 +26,6 @@ from unisono._fencing.daemon import main as fenced
 from unisono._runtime.cli_arguments import CommandParser
 from unisono.ais._daemon import main as aisd
 from unisono.ais._services.schema import SECTIONS as AIS_SECTIONS
-from unisono.testing._simulator import main as simulator
-from unisono.testing._simulator.fault_profiles import load_fault_profiles
 
 TARGET = ROOT / "packaging"
 INSTANCE: Final = (
@@ -162,14 +160,9 @@ def arguments(parser: argparse.ArgumentParser) -> list[argparse.Action]:
 def programs() -> Iterator[Program]:
     """Yield the subcommands of `unisono`, followed by the daemons."""
     for name, command in COMMANDS.items():
-        if command.program:
-            parser: argparse.ArgumentParser = simulator.build_parser()
-            statuses: Mapping[int, str] = simulator.EXIT_STATUSES
-        else:
-            command_parser = import_module(command.module, "unisono._cli").parser()
-            assert isinstance(command_parser, CommandParser)
-            parser, statuses = command_parser, command_parser.statuses
-        yield Program(f"unisono {name}", command.summary, parser, statuses)
+        own = import_module(command.module, "unisono._cli").parser()
+        assert isinstance(own, CommandParser)
+        yield Program(f"unisono {name}", command.summary, own, own.statuses)
     yield Program("unisonod", "cluster daemon", daemon.build_parser(), daemon.EXIT_STATUSES, 8)
     parser, statuses = fenced.build_parser(), fenced.EXIT_STATUSES
     yield Program("unisono-fenced", "fencing daemon for virtual machine hosts", parser, statuses, 8)
@@ -281,9 +274,6 @@ def manual(program: Program) -> str:
     for verb, (summary, actions) in subcommands(program).items():
         usage = synopsis(f"{program.name} {verb}", actions)
         parts += [f".SS {verb}: {escape(summary)}", usage, *options(actions)]
-    if program.name == "unisono sim":
-        profiles = {profile.name: profile.summary for profile in load_fault_profiles()}
-        parts.append(f".SH FAULT PROFILES\nValues of \\-\\-profile:\n{table(profiles)}")
     if program.name == "unisono link-tools":
         modules = {name: f"unisono._cli.corosync.{module}" for name, module in TOOLS.items()}
         tools = {name: import_module(module).parser() for name, module in modules.items()}

@@ -4,6 +4,8 @@ import json
 from functools import partial
 from typing import Any
 
+from tests.simulation.gray.cluster import GrayCluster, gray_cluster
+from tests.simulation.gray.deployment import Deployment
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
@@ -14,8 +16,6 @@ from unisono._engine.limits import PAUSE_NS_MIN
 from unisono._engine.net.links.events import ControlReceived, Topic
 from unisono.testing._simulator import trace
 from unisono.testing._simulator.checkers import Liveness
-from unisono.testing._simulator.gray.cluster import GrayCluster, gray_cluster
-from unisono.testing._simulator.gray.deployment import Deployment
 
 EPOCH_NS = 1_700_000_000 * SECOND
 SYSTEMD = Commands("unisonod", "unisono")

@@ -31,7 +31,7 @@ def _complete(*words: str) -> set[str]:
         (["unisono", "keyring", "i"], {"install"}),
         (["unisono", "keyring", "install", "--g"], {"--generate"}),
         (["unisono", "keyring", "install", "READ"], {"README.md"}),
-        (["unisono", "sim", "--profile", "part"], {"partitions"}),
+        (["unisono", "demo", "black"], {"blackbox"}),
         (["unisono", "status", "--instance", "sr"], {"src"}),
         (["unisono", "status", "--seconds", ""], set()),
         (["unisonod", "-c", "READ"], {"README.md"}),

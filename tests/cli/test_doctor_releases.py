@@ -9,6 +9,7 @@ from tests.cli.observed_cluster import SYSTEMD
 from tests.cli.test_doctor_faults import formed
 from tests.engine.services.bus import cluster
 from tests.engine.services.test_releases import DISTANT, NEXT, restart
+from tests.simulation import knet_node
 from unisono._base.errors import ClusterError
 from unisono._base.ids import NodeId
 from unisono._base.version import VERSION
@@ -17,7 +18,7 @@ from unisono._cli.doctor.ring_rules import examine
 from unisono._cli.status import describe
 from unisono._cli.watch.summary import summarize_status
 from unisono._client.daemon_status import check_ring_status
-from unisono.testing._simulator import knet_node, secure_node
+from unisono.testing._simulator import secure_node
 
 
 def status_beside(announcement: Announcement) -> Any:

@@ -8,8 +8,8 @@ from typing import Final
 
 from tests.mutants.mutant import Mutant
 from tests.mutants.replication import REPLICATION
-from unisono.testing._simulator.replication.generator import generate_plan
-from unisono.testing._simulator.replication.run import find_violation
+from tests.simulation.replication.generator import generate_plan
+from tests.simulation.replication.run import find_violation
 
 SEEDS: Final = range(1, 151)
 

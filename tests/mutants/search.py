@@ -13,10 +13,10 @@ from typing import Final, Protocol
 from tests.fencing.core.runs import judge_run
 from tests.mutants.catalogue import MUTANTS
 from tests.mutants.mutant import Mutant, SnippetMismatch
+from tests.simulation.run import Request, run_seed
 from tests.testing.simulator.quorum_runs import run_votes, voting_plan
 from unisono._engine.services.votequorum import Votequorum
 from unisono.testing._simulator.cluster import Cluster
-from unisono.testing._simulator.run import Request, run_seed
 from unisono.testing._simulator.trace import Record
 
 SEEDS_MAX: Final = 2_000

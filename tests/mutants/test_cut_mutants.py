@@ -4,9 +4,9 @@ import pytest
 
 from tests.mutants.cuts import CUTS
 from tests.mutants.mutant import Mutant
+from tests.simulation.cuts import Cut, one_way_cuts, run_cuts
 from unisono._base.ids import NodeId
 from unisono.testing._simulator.checkers import Violation
-from unisono.testing._simulator.cuts import Cut, one_way_cuts, run_cuts
 
 
 def is_caught(mutant: Mutant) -> bool:

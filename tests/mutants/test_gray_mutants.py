@@ -3,9 +3,9 @@
 import pytest
 
 from tests.mutants.gray import GRAY, GrayCase
+from tests.simulation.gray.cluster import gray_cluster
+from tests.simulation.gray.deployment import Deployment
 from unisono.testing._simulator.checkers import Violation
-from unisono.testing._simulator.gray.cluster import gray_cluster
-from unisono.testing._simulator.gray.deployment import Deployment
 
 each_case = pytest.mark.parametrize("case", GRAY, ids=[case.mutant.name for case in GRAY])
 

@@ -13,8 +13,8 @@ from tests.mutants.membership import CONSENSUS_TIMEOUT, JOIN_NOT_REPEATED
 from tests.mutants.mutant import Mutant, SnippetMismatch
 from tests.mutants.replication import REPLICATION
 from tests.mutants.search import CRASH_KINDS, is_caught, run_with_mutant
+from tests.simulation.script import run_script
 from unisono._engine.totem.timers import Timers
-from unisono.testing._simulator.script import run_script
 
 RECORDED = {result.mutant: result for result in results.load()}
 FALLBACK_SEEDS = range(1, 101)

@@ -50,8 +50,8 @@ function _shtab_unisono_using
   test "$_shtab_unisono_cmdpath" = "$argv"
 end
 
-set -g _shtab_unisono_commands demo run member ready get set delete watch send listen lock locks status view doctor reload keygen credentials keyring 'keyring show' 'keyring install' 'keyring use' 'keyring remove' blackbox store 'store status' 'store members' 'store objects' 'store show' 'store quota' 'store verify' 'store backup' 'store restore' 'store add-member' 'store remove-member' 'store replace-member' 'store raise-level' 'store force-new-cluster' ais fence cmapctl cfgtool quorumtool cpgtool notifyd link-tools metrics sim version
-set -g _shtab_unisono_opts_with_value --address --advertise --after --allow-group --allow-user --auth --callback-port --channel-address --class --cluster --commit --config --conflict-exit-code --count --credentials --daemon --data-dir --days --exit-when-idle --failover --failover-timeout --grace --hash --heartbeat --hosts --html --if --input --instance --interface --ip-family --ipaddr --ipport --jobs --key-file --kill --lease --libqb --lines --listen --members --multicast-address --name --namespace --nodes --output --peers --probe --profile --random-file --restart --revision --revoked-file --seconds --seed --seeds --serial-device --serial-params --serve --set --shrink --since --size --stack --timeout --ttl --type --voters --vsock -A -C -D -E -I -P -S -T -a -c -d -e -i -k -m -n -o -p -r -s -t -v -w
+set -g _shtab_unisono_commands demo run member ready get set delete watch send listen lock locks status view doctor reload keygen credentials keyring 'keyring show' 'keyring install' 'keyring use' 'keyring remove' blackbox store 'store status' 'store members' 'store objects' 'store show' 'store quota' 'store verify' 'store backup' 'store restore' 'store add-member' 'store remove-member' 'store replace-member' 'store raise-level' 'store force-new-cluster' ais fence cmapctl cfgtool quorumtool cpgtool notifyd link-tools metrics version
+set -g _shtab_unisono_opts_with_value --address --advertise --after --allow-group --allow-user --auth --callback-port --channel-address --class --cluster --config --conflict-exit-code --count --credentials --daemon --data-dir --days --exit-when-idle --failover-timeout --grace --hash --heartbeat --hosts --if --input --instance --interface --ip-family --ipaddr --ipport --key-file --kill --lease --libqb --lines --listen --members --multicast-address --name --namespace --output --peers --probe --random-file --restart --revision --revoked-file --seconds --serial-device --serial-params --serve --set --since --size --timeout --ttl --type --voters --vsock -A -C -D -E -I -P -S -T -a -c -d -e -i -k -m -n -o -p -r -s -t -v -w
 
 complete -c unisono -e
 complete -c unisono -f
@@ -429,21 +429,5 @@ complete -c unisono -n '_shtab_unisono_using metrics' -s h -l help -d 'show this
 complete -c unisono -n '_shtab_unisono_using metrics' -l instance -xka "(__fish_complete_directories)" -d 'instance directory of the daemon (default: $UNISONO_INSTANCE, or the system-wide daemon)'
 complete -c unisono -n '_shtab_unisono_using metrics' -l fenced -d 'export the metrics of unisono-fenced instead of unisonod'
 complete -c unisono -n '_shtab_unisono_using metrics' -l listen -x -d 'serve http://ADDRESS/metrics: unix:PATH, 127.0.0.1:PORT or [::1]:PORT'
-complete -c unisono -n '_shtab_unisono_using; and test $_shtab_unisono_npos -eq 0' -a sim -d 'simulate a cluster with fault injection'
-complete -c unisono -n '_shtab_unisono_using sim' -s h -l help -d 'show this help message and exit'
-complete -c unisono -n '_shtab_unisono_using sim' -l seed -x -d 'first seed (default 1)'
-complete -c unisono -n '_shtab_unisono_using sim' -l seeds -x -d 'number of seeds (default 1)'
-complete -c unisono -n '_shtab_unisono_using sim' -l nodes -x -d 'number of nodes (default 0: derived from the seed)'
-complete -c unisono -n '_shtab_unisono_using sim' -l stack -xka "clear knet ring secure services" -d 'protocol layers to run with the ring (default: derived from the seed)'
-complete -c unisono -n '_shtab_unisono_using sim' -l profile -xka "assault byzantine calm clogs crashes endurance everything gray keys knet knet_keys large links lossy partitions pauses regroups reloads replays secure_attacks slow slumber replication" -d 'fault profile, listed below (default: derived from the seed)'
-complete -c unisono -n '_shtab_unisono_using sim' -l failover -x -d 'failover timeout on ust and knet, at most the run'"'"'s token timeout; 0 selects Corosync'"'"'s timers (default: 0, or derived from the seed for --profile gray)'
-complete -c unisono -n '_shtab_unisono_using sim' -l jobs -x -d 'number of parallel processes (default 0: one per CPU)'
-complete -c unisono -n '_shtab_unisono_using sim' -l verbose -d 'print event counters for each seed'
-complete -c unisono -n '_shtab_unisono_using sim' -l trace -d 'print every trace event'
-complete -c unisono -n '_shtab_unisono_using sim' -l json -d 'print a summary as JSON (--profile replication only)'
-complete -c unisono -n '_shtab_unisono_using sim' -l html -xka "(__fish_complete_path (commandline -ct))" -d 'write a timeline of the run to FILE as a web page'
-complete -c unisono -n '_shtab_unisono_using sim' -l shrink -xka "(__fish_complete_path (commandline -ct))" -d 'reduce a failing --seed to a short scenario and write it to FILE'
-complete -c unisono -n '_shtab_unisono_using sim' -l seconds -x -d 'time limit for --shrink, in seconds (default 60)'
-complete -c unisono -n '_shtab_unisono_using sim' -l commit -x -d 'commit ID to include in failure reports (default: UNISONO_COMMIT)'
 complete -c unisono -n '_shtab_unisono_using; and test $_shtab_unisono_npos -eq 0' -a version -d 'print the version'
 complete -c unisono -n '_shtab_unisono_using version' -s h -l help -d 'show this help message and exit'

@@ -16,11 +16,10 @@ from unisono._runtime.cli_arguments import EXIT_USAGE
 
 
 class Command(NamedTuple):
-    """A subcommand: either a module that defines `run(arguments) -> int`, or a program to exec."""
+    """A subcommand, whose module defines `run(arguments) -> int`."""
 
     summary: str
-    module: str = ""
-    program: str = ""
+    module: str
 
 
 COMMANDS: Final[dict[str, Command]] = {
@@ -66,7 +65,6 @@ COMMANDS: Final[dict[str, Command]] = {
         "create symlinks for Corosync's tools and the fencing agents", ".corosync.links"
     ),
     "metrics": Command("export metrics for Prometheus", module=".metrics.command"),
-    "sim": Command("simulate a cluster with fault injection", program="unisono-sim"),
     "version": Command("print the version", module=".version"),
 }
 """The subcommands, in the order of the help text."""
@@ -101,14 +99,6 @@ def find_program(name: str) -> str | None:
     return str(sibling) if sibling.exists() else shutil.which(name)
 
 
-def _execute(name: str, arguments: Sequence[str]) -> int:
-    program = find_program(name)
-    if program is None:
-        print(f"unisono: {name} is not installed", file=sys.stderr)
-        return EXIT_USAGE
-    os.execv(program, [name, *arguments])
-
-
 def _load(module: str) -> Callable[[Sequence[str]], int]:
     """Import a command module and return its `run` function.
 
@@ -140,8 +130,6 @@ def _run(argv: Sequence[str]) -> int:
     if command is None:
         print(f"unisono: unknown command {name!r}{_suggestion(name)}", file=sys.stderr)
         return EXIT_USAGE
-    if command.program:
-        return _execute(command.program, argv[1:])
     return _load(command.module)(list(argv[1:]))
 
 

@@ -8,6 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.engine.totem.ring import SETTINGS, Ring
+from tests.simulation.fast_path import compare_receiving, compare_sending
 from tests.support.cases import examples, in_one_test, one_in
 from unisono._base.ids import NodeId
 from unisono._base.ring_interface import (
@@ -20,7 +21,6 @@ from unisono._base.ring_interface import (
 from unisono._engine.totem import Totem
 from unisono._engine.totem.totempg_send import packet_capacity
 from unisono._engine.totem.wire import srp
-from unisono.testing._simulator.fast_path import compare_receiving, compare_sending
 
 GROUP = b"g"
 LARGEST = packet_capacity(SETTINGS.net_mtu_bytes) - 2 - 4 - len(GROUP)

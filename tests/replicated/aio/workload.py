@@ -11,13 +11,13 @@ import pytest
 
 import unisono
 from tests.replicated.aio.linearizability import History
+from tests.simulation.fault import Fault, FaultWindow
+from tests.simulation.fault_profiles import FaultProfile, load_fault_profiles
+from tests.simulation.faults import apply, is_byzantine, plan_faults
 from unisono._base.ids import SECOND, NodeId
 from unisono.replicated import Counter, Dict, Replicated, command
 from unisono.replicated._server import member
 from unisono.testing import Cluster, Process
-from unisono.testing._simulator.fault import Fault, FaultWindow
-from unisono.testing._simulator.fault_profiles import FaultProfile, load_fault_profiles
-from unisono.testing._simulator.faults import apply, is_byzantine, plan_faults
 from unisono.testing.cluster import QUIET
 
 NODES = 3

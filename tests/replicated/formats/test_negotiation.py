@@ -10,6 +10,10 @@ from msgspec import msgpack
 from tests.replicated.protocol.builders import local_state, process, record, report, voters
 from tests.replicated.protocol.test_replica import VIEW, Harness
 from tests.replicated.protocol.test_view_change import THREE, decide, participants, start
+from tests.simulation.replication import cluster
+from tests.simulation.replication.generator import generate_plan
+from tests.simulation.replication.member import Member
+from tests.simulation.replication.run import run_plan
 from unisono._base.errors import StorageError
 from unisono._base.levels import Levels
 from unisono.replicated._log.protocol.configuration import Configuration, Reconfiguration
@@ -22,10 +26,6 @@ from unisono.replicated._log.protocol.messages import (
 from unisono.replicated._log.protocol.planning import Blocked
 from unisono.replicated._log.protocol.replica import Mismatch
 from unisono.replicated._log.protocol.settings import ReplicaSettings
-from unisono.testing._simulator.replication import cluster
-from unisono.testing._simulator.replication.generator import generate_plan
-from unisono.testing._simulator.replication.member import Member
-from unisono.testing._simulator.replication.run import run_plan
 
 RAISED = voters("abc", level=2)
 RAISE = Reconfiguration(level=2)

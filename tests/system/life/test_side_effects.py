@@ -43,7 +43,6 @@ print(json.dumps([status or 0, found]), file=sys.stderr)
 """
 DAEMON = "unisono._engine.daemon.main:main"
 COMMAND = "unisono._cli.main:main"
-SIMULATOR = "unisono.testing._simulator.main:main"
 
 
 def _audit(program: str, *arguments: str) -> list[object]:
@@ -71,10 +70,8 @@ def audit_commands() -> dict[str, object]:
         results[f"{phase}: files"] = [0, sorted(before.items() ^ listing.files().items())]
 
     audit_all("before")
-    for name, command in COMMANDS.items():
-        if not command.program:
-            results[f"{name} --help"] = _audit(COMMAND, name, "--help")
-    results["sim --help"] = _audit(SIMULATOR, "--help")
+    for name in COMMANDS:
+        results[f"{name} --help"] = _audit(COMMAND, name, "--help")
     results["version"] = _audit(COMMAND, "version")
     daemon = setup.start()
     audit_all("beside")

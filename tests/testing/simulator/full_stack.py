@@ -12,6 +12,10 @@ from typing import Any
 from unittest.mock import patch
 
 import unisono
+from tests.simulation.replication.director import Director
+from tests.simulation.replication.disk import make_foreign_log
+from tests.simulation.replication.history import Request
+from tests.simulation.replication.plan import HOSTS, Action, Plan
 from unisono._base.config.settings import RingSettings
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono.replicated import LockLost, Queue, Set, StorageError
@@ -26,10 +30,6 @@ from unisono.replicated._server import member as member_module
 from unisono.replicated._server.member import log_name
 from unisono.replicated._state.catalog import Catalog
 from unisono.testing import Cluster, Process
-from unisono.testing._simulator.replication.director import Director
-from unisono.testing._simulator.replication.disk import make_foreign_log
-from unisono.testing._simulator.replication.history import Request
-from unisono.testing._simulator.replication.plan import HOSTS, Action, Plan
 
 FAST_RING = RingSettings(
     token_timeout_ns=500 * MS, token_retransmit_ns=120 * MS, hold_ns=90 * MS, consensus_ns=600 * MS

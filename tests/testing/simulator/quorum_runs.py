@@ -2,10 +2,10 @@
 
 from dataclasses import replace
 
+from tests.simulation.faults import is_byzantine
+from tests.simulation.plan import SERVICES, Plan, draw_plan
+from tests.simulation.run import Outcome, Request, run_plan
 from unisono.testing._simulator.checkers import Liveness, group_checkers
-from unisono.testing._simulator.faults import is_byzantine
-from unisono.testing._simulator.plan import SERVICES, Plan, draw_plan
-from unisono.testing._simulator.run import Outcome, Request, run_plan
 from unisono.testing._simulator.trace import Listener
 
 

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.simulation.cuts import Cut, has_majority, one_way_cuts, run_cuts
 from unisono._base.ids import NodeId
-from unisono.testing._simulator.cuts import Cut, has_majority, one_way_cuts, run_cuts
 
 CUTS_PER_TEST = 10
 STACKS = pytest.mark.parametrize("is_secure", [False, True], ids=["udpu", "ust"])

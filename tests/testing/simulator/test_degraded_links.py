@@ -2,9 +2,9 @@
 
 import pytest
 
+from tests.simulation.gray.cluster import GrayCluster, gray_cluster
+from tests.simulation.gray.deployment import Deployment
 from unisono._base.ids import MS, NodeId
-from unisono.testing._simulator.gray.cluster import GrayCluster, gray_cluster
-from unisono.testing._simulator.gray.deployment import Deployment
 
 pytestmark = [pytest.mark.long, pytest.mark.parametrize("transport", ["ust", "knet"])]
 

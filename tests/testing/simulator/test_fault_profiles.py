@@ -4,14 +4,14 @@ from random import Random
 
 import pytest
 
-from tests.support.cases import in_one_test
-from unisono.testing._simulator.fault_generators import GENERATORS
-from unisono.testing._simulator.fault_profiles import (
+from tests.simulation.fault_generators import GENERATORS
+from tests.simulation.fault_profiles import (
     FaultProfileError,
     draw_fault_profile,
     load_fault_profiles,
     read_fault_profile,
 )
+from tests.support.cases import in_one_test
 from unisono.testing._simulator.workload import Workload
 
 GOOD = """

@@ -6,13 +6,28 @@ from typing import Any
 
 import pytest
 
+from tests.simulation.attacks import ATTACKS
+from tests.simulation.datagram_crafting import forge
+from tests.simulation.fault import Fault, FaultGenerator, FaultWindow
+from tests.simulation.fault_generators import GENERATORS
+from tests.simulation.fault_profiles import load_fault_profiles
+from tests.simulation.faults import (
+    _VERBS,
+    apply,
+    is_byzantine,
+    plan_faults,
+)
+from tests.simulation.gray.generators import GRAY_FAULTS
+from tests.simulation.knet_cluster import KnetCluster
+from tests.simulation.knet_faults import KNET_FAULTS
+from tests.simulation.knet_node import KnetOptions
+from tests.simulation.process_faults import BYZANTINE_FAULTS
 from tests.support.cases import in_one_test, one_in
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import SendAll
 from unisono._engine.services import ServiceManager
 from unisono.testing._simulator import trace
-from unisono.testing._simulator.attacks import ATTACKS
 from unisono.testing._simulator.checkers import (
     BoundedQueues,
     Liveness,
@@ -22,23 +37,8 @@ from unisono.testing._simulator.checkers import (
 )
 from unisono.testing._simulator.clients import SimulatedIpc, engine_settings
 from unisono.testing._simulator.cluster import Cluster, ring_settings
-from unisono.testing._simulator.datagram_crafting import forge
-from unisono.testing._simulator.fault import Fault, FaultGenerator, FaultWindow
-from unisono.testing._simulator.fault_generators import GENERATORS
-from unisono.testing._simulator.fault_profiles import load_fault_profiles
-from unisono.testing._simulator.faults import (
-    _VERBS,
-    apply,
-    is_byzantine,
-    plan_faults,
-)
-from unisono.testing._simulator.gray.generators import GRAY_FAULTS
-from unisono.testing._simulator.knet_cluster import KnetCluster
-from unisono.testing._simulator.knet_faults import KNET_FAULTS
-from unisono.testing._simulator.knet_node import KnetOptions
 from unisono.testing._simulator.network import Inlet, NetworkOptions
 from unisono.testing._simulator.node import SYNC
-from unisono.testing._simulator.process_faults import BYZANTINE_FAULTS
 from unisono.testing._simulator.secure_cluster import SecureCluster
 from unisono.testing._simulator.secure_options import SecureOptions
 from unisono.testing._simulator.workload import (

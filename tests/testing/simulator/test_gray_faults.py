@@ -2,17 +2,17 @@
 
 import pytest
 
+from tests.simulation.gray.cluster import GrayCluster, gray_cluster
+from tests.simulation.gray.deployment import Deployment
+from tests.simulation.gray.fault import parse_fault
+from tests.simulation.gray.oracle import Oracle
+from tests.simulation.plan import Request, draw_plan
+from tests.simulation.plan_text import read_plan, write_plan
+from tests.simulation.shrink_moves import without_node
 from tests.support.cases import in_one_test
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono.testing._simulator.checkers import Liveness
 from unisono.testing._simulator.checkers.availability import Bounds
-from unisono.testing._simulator.gray.cluster import GrayCluster, gray_cluster
-from unisono.testing._simulator.gray.deployment import Deployment
-from unisono.testing._simulator.gray.fault import parse_fault
-from unisono.testing._simulator.gray.oracle import Oracle
-from unisono.testing._simulator.plan import Request, draw_plan
-from unisono.testing._simulator.plan_text import read_plan, write_plan
-from unisono.testing._simulator.shrink_moves import without_node
 
 NODES = [NodeId(node) for node in range(1, 6)]
 ONE, TWO, THREE = NODES[:3]

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
+from tests.simulation.gray.cluster import gray_cluster
+from tests.simulation.gray.deployment import Deployment
+from tests.simulation.run import Request, run_seed
 from unisono._base.ids import NodeId
-from unisono.testing._simulator.gray.cluster import gray_cluster
-from unisono.testing._simulator.gray.deployment import Deployment
-from unisono.testing._simulator.run import Request, run_seed
 
 FAULTS = (
     "cut 3",

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.simulation.run import Request, run_seed
 from unisono._base.ids import MS, NodeId
 from unisono.testing._simulator import trace
 from unisono.testing._simulator.checkers import ring_checkers
@@ -16,7 +17,6 @@ from unisono.testing._simulator.cluster import Cluster, ring_settings
 from unisono.testing._simulator.fault_timeline import FaultTimeline
 from unisono.testing._simulator.html_report import Recorder, render
 from unisono.testing._simulator.network import NetworkOptions
-from unisono.testing._simulator.run import Request, run_seed
 
 SEED = 2
 PAGE_BYTES_MAX = 3_000_000

@@ -5,16 +5,16 @@ from collections.abc import Iterable
 
 import pytest
 
+from tests.simulation.knet_cluster import KnetCluster
+from tests.simulation.knet_node import KnetOptions
+from tests.simulation.plan import KNET, SECURE, draw_plan
+from tests.simulation.report import explain
+from tests.simulation.run import Request, run_seed
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono._engine.net.knet.key_slots import KeySlots
 from unisono.testing._simulator.checkers import knet_checkers, ring_checkers
 from unisono.testing._simulator.cluster import ring_settings
-from unisono.testing._simulator.knet_cluster import KnetCluster
-from unisono.testing._simulator.knet_node import KnetOptions
 from unisono.testing._simulator.network import NetworkOptions
-from unisono.testing._simulator.plan import KNET, SECURE, draw_plan
-from unisono.testing._simulator.report import explain
-from unisono.testing._simulator.run import Request, run_seed
 
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
 QUIET_NETWORK = NetworkOptions(delay_min_ns=50_000, delay_mean_ns=10_000)
@@ -63,7 +63,7 @@ def run_seeds(seeds: Iterable[int], profile: str = "") -> None:
     for seed in seeds:
         outcome = run_seed(Request(seed, stack=KNET, profile=profile))
         if not outcome.ok:
-            again = f"unisono-sim --seed {seed} --stack knet --trace"
+            again = f"python -m tests.simulation --seed {seed} --stack knet --trace"
             failed.append(explain(outcome, again + f" --profile {profile}" * bool(profile)))
     assert not failed, "\n".join(failed)
 

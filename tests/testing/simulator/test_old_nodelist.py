@@ -4,9 +4,9 @@ from collections.abc import Collection
 
 import pytest
 
+from tests.simulation.script import run_script
 from unisono._base.ids import Nanos, NodeId
 from unisono._engine.totem.ring import Ring
-from unisono.testing._simulator.script import run_script
 
 OLD = NodeId(3)
 CHANGES_MAX = 70

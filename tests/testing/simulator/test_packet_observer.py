@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from tests.simulation.idle_check import check_idle, measure_memory
 from unisono._base.config.settings import RingSettings
 from unisono._base.ids import SECOND, NodeId
 from unisono._engine.core.node_core import Services
@@ -15,7 +16,6 @@ from unisono.testing._simulator.checkers import Checker, Violation, ring_checker
 from unisono.testing._simulator.checkers.ordering import SequenceUniqueness
 from unisono.testing._simulator.clients import engine_settings
 from unisono.testing._simulator.cluster import Cluster, ring_settings
-from unisono.testing._simulator.idle_check import check_idle, measure_memory
 from unisono.testing._simulator.network import NetworkOptions
 from unisono.testing._simulator.stub_services import StubServices
 

@@ -5,10 +5,10 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.simulation.plan import SERVICES, draw_plan
+from tests.simulation.run import Request
 from tests.testing.simulator.quorum_runs import run_votes, voting_plan
-from unisono.testing._simulator.plan import SERVICES, draw_plan
 from unisono.testing._simulator.quorum_options import is_exclusive
-from unisono.testing._simulator.run import Request
 
 FIRST_SEED = 10_000
 SHORT_SEEDS = 12

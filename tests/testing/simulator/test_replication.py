@@ -7,16 +7,16 @@ from pathlib import Path
 
 import pytest
 
+from tests.simulation.main import main
+from tests.simulation.replication.generator import generate_plan
+from tests.simulation.replication.history import History, MergeHistory
+from tests.simulation.replication.plan import Action
+from tests.simulation.replication.run import find_violation, run_plan, run_seed
 from tests.support.cases import one_in
 from tests.support.seeds import five_thousand_seeds
 from tests.testing.simulator.full_stack import run_on_full_stack
 from unisono.replicated._log.protocol.configuration import Configuration
 from unisono.testing._simulator.checkers.checker import Violation
-from unisono.testing._simulator.main import main
-from unisono.testing._simulator.replication.generator import generate_plan
-from unisono.testing._simulator.replication.history import History, MergeHistory
-from unisono.testing._simulator.replication.plan import Action
-from unisono.testing._simulator.replication.run import find_violation, run_plan, run_seed
 
 
 @pytest.mark.parametrize("seed", range(1, 25))

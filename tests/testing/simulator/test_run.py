@@ -1,4 +1,4 @@
-"""Tests for complete simulator runs and the `unisono-sim` command."""
+"""Tests for complete simulator runs and the `python -m tests.simulation` command."""
 
 import os
 import re
@@ -11,13 +11,13 @@ from typing import Any
 
 import pytest
 
+from tests.simulation import run
+from tests.simulation.main import main
+from tests.simulation.plan import SECURE, draw_plan
+from tests.simulation.report import explain
+from tests.simulation.run import Request, run_seed
 from tests.support.cases import one_in
 from unisono._engine.net.ust.machine import SecureTransport
-from unisono.testing._simulator import run
-from unisono.testing._simulator.main import main
-from unisono.testing._simulator.plan import SECURE, draw_plan
-from unisono.testing._simulator.report import explain
-from unisono.testing._simulator.run import Request, run_seed
 
 PATHS_MAX = 12
 """The limit on links times ordered node pairs, above which a seed runs in a separate test."""
@@ -31,8 +31,8 @@ REGRESSIONS = [
 ]
 
 _DIGESTS = """
-from unisono.testing._simulator.report import explain
-from unisono.testing._simulator.run import Request, run_seed
+from tests.simulation.report import explain
+from tests.simulation.run import Request, run_seed
 for seed in (3, 7, 11, 24):
     for stack in ("ring", "services", "secure"):
         print(run_seed(Request(seed, stack=stack)).digest)
@@ -95,7 +95,7 @@ def run_seeds(seeds: Iterable[int]) -> Counter[str]:
         outcome = run_seed(Request(seed))
         log_events.update(outcome.log_events)
         if not outcome.ok:
-            failed.append(explain(outcome, f"unisono-sim --seed {seed} --trace"))
+            failed.append(explain(outcome, f"python -m tests.simulation --seed {seed} --trace"))
     assert not failed, "\n".join(failed)
     return log_events
 
@@ -151,7 +151,7 @@ def test_thousands_of_seeds_violate_no_property(
     command = [
         sys.executable,
         "-m",
-        "unisono.testing._simulator.main",
+        "tests.simulation",
         "--seed",
         "201",
         "--seeds",
@@ -192,7 +192,10 @@ def test_unwritable_html_file_gives_one_line_error(
 ) -> None:
     page = tmp_path / "missing" / "run.html"
     assert main(["--seed", "2", "--nodes", "1", "--html", str(page)]) == 1
-    assert capsys.readouterr().err == f"unisono-sim: {page}: No such file or directory\n"
+    assert (
+        capsys.readouterr().err
+        == f"python -m tests.simulation: {page}: No such file or directory\n"
+    )
 
 
 def test_passing_seed_prints_one_line_and_exits_with_status_0(
@@ -245,7 +248,10 @@ def test_failing_seed_prints_reproduction_command(
     assert main(["--seed", "2", "--nodes", "2", "--commit", "abc"]) == 1
     printed = capsys.readouterr().out
     assert "FAILED" in printed
-    assert "reproduce with: unisono-sim --seed 2 --nodes 2 --trace   (commit abc)" in printed
+    assert (
+        "reproduce with: python -m tests.simulation --seed 2 --nodes 2 --trace   (commit abc)"
+        in printed
+    )
 
 
 @pytest.mark.long

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from unisono.testing._simulator.script import ScriptError, run_script
+from tests.simulation.script import ScriptError, run_script
 
 SCENARIOS = sorted((Path(__file__).parents[2] / "scenarios").glob("*.txt"))
 LONG = {

@@ -2,10 +2,10 @@
 
 import pytest
 
+from tests.simulation.datagram_crafting import alter
+from tests.simulation.script import COMMANDS, Script, ScriptError
 from unisono._base.ids import NO_RING
 from unisono._engine.totem.wire import srp
-from unisono.testing._simulator.datagram_crafting import alter
-from unisono.testing._simulator.script import COMMANDS, Script, ScriptError
 
 
 @pytest.fixture

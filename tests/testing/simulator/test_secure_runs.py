@@ -7,19 +7,19 @@ from typing import Any
 
 import pytest
 
+from tests.simulation.attacks import ATTACKS, is_harmless
+from tests.simulation.fault import Fault, FaultWindow
+from tests.simulation.fault_profiles import FaultProfileError
+from tests.simulation.plan import SECURE, Plan, Request, draw_plan
+from tests.simulation.run import run_plan, run_seed
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono._engine.net.ust.sender_keys import CIPHERS
 from unisono._engine.net.ust.wire.header import Header, PacketType
 from unisono.testing._simulator import trace
-from unisono.testing._simulator.attacks import ATTACKS, is_harmless
 from unisono.testing._simulator.fabric import Fabric, packet_type
-from unisono.testing._simulator.fault import Fault, FaultWindow
-from unisono.testing._simulator.fault_profiles import FaultProfileError
 from unisono.testing._simulator.html_report import Recorder
 from unisono.testing._simulator.network import NetworkOptions
-from unisono.testing._simulator.plan import SECURE, Plan, Request, draw_plan
 from unisono.testing._simulator.recording_cipher import RecordingCipher
-from unisono.testing._simulator.run import run_plan, run_seed
 from unisono.testing._simulator.scheduler import Scheduler
 from unisono.testing._simulator.secure_options import SecureOptions, SimulatedKeys
 

@@ -6,25 +6,25 @@ from itertools import count, product
 
 import pytest
 
-from tests.support.cases import in_one_test
-from unisono._base.ids import MS, NodeId
-from unisono._engine.totem.delivery import Delivery
-from unisono._engine.totem.ring import Ring
-from unisono.testing._simulator import shrink as shrinking
-from unisono.testing._simulator.fault import Fault
-from unisono.testing._simulator.network import NetworkOptions
-from unisono.testing._simulator.plan import Plan, draw_plan
-from unisono.testing._simulator.plan_text import (
+from tests.simulation import shrink as shrinking
+from tests.simulation.fault import Fault
+from tests.simulation.plan import Plan, draw_plan
+from tests.simulation.plan_text import (
     PlanError,
     read_plan,
     run_plan_text,
     write_plan,
     write_scenario,
 )
-from unisono.testing._simulator.run import Outcome, Request, run_plan
-from unisono.testing._simulator.script import ScriptError, run_script
-from unisono.testing._simulator.shrink import describe, failure_of, shrink
-from unisono.testing._simulator.shrink_moves import compress_time, smaller_messages, without_node
+from tests.simulation.run import Outcome, Request, run_plan
+from tests.simulation.script import ScriptError, run_script
+from tests.simulation.shrink import describe, failure_of, shrink
+from tests.simulation.shrink_moves import compress_time, smaller_messages, without_node
+from tests.support.cases import in_one_test
+from unisono._base.ids import MS, NodeId
+from unisono._engine.totem.delivery import Delivery
+from unisono._engine.totem.ring import Ring
+from unisono.testing._simulator.network import NetworkOptions
 from unisono.testing._simulator.workload import ClientAction, Message
 
 SEEDS_MAX = 60

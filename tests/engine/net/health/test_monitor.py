@@ -4,13 +4,13 @@ from typing import Any
 
 import pytest
 
+from tests.simulation.gray.cluster import GrayCluster, gray_cluster
+from tests.simulation.gray.deployment import Deployment
+from tests.simulation.gray.meter import Report
 from unisono._base.ids import MS, NodeId
 from unisono._base.status import TransportStatus
 from unisono._engine.net.knet.wire.packets import Ping, encode_clock, encode_packet
 from unisono.testing._simulator.checkers import Liveness
-from unisono.testing._simulator.gray.cluster import GrayCluster, gray_cluster
-from unisono.testing._simulator.gray.deployment import Deployment
-from unisono.testing._simulator.gray.meter import Report
 
 FAST = Deployment("ust")
 FAST_KNET = Deployment("knet", failover_ms=400)

@@ -1,0 +1,9 @@
+"""Unisono's own fault campaigns, built on the simulator in `unisono.testing._simulator`.
+
+The approach follows TigerBeetle's VOPR, FoundationDB's simulation testing and etcd's rafttest. See
+README.md for an overview.
+"""
+
+from typing import Final
+
+COMMAND: Final = "python -m tests.simulation"

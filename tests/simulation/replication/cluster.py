@@ -1,0 +1,190 @@
+"""The fast system under test: real replica cores on models of the daemons and disks."""
+
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping, Sequence
+from itertools import count
+from random import Random
+from typing import Final
+
+from msgspec.structs import replace
+
+from tests.simulation.replication.disk import Disk
+from tests.simulation.replication.groups import Groups, Message
+from tests.simulation.replication.history import Request
+from tests.simulation.replication.ledger import Ledger
+from tests.simulation.replication.member import Host, Member
+from tests.simulation.replication.message_text import describe_message
+from tests.simulation.replication.plan import HOSTS, Action, Plan
+from tests.simulation.replication.system import Observer
+from unisono._base.ids import SECOND
+from unisono.replicated._log.protocol.configuration import Reconfiguration
+from unisono.replicated._log.protocol.local_state import LocalState
+from unisono.replicated._log.protocol.messages import MEMBER_ID_BYTES
+from unisono.replicated._log.protocol.settings import ReplicaSettings
+from unisono.replicated._log.protocol.snapshot import cut_into_chunks
+from unisono.replicated._log.protocol.storage import (
+    Change,
+    Contents,
+    InstallSnapshot,
+    Metadata,
+    StageChunk,
+    Transaction,
+)
+from unisono.testing._simulator.scheduler import Scheduler
+
+RECONFIGURATION_ATTEMPTS_NS: Final = (0, SECOND // 20, SECOND)
+RECONFIGURATION_TIMEOUT_NS: Final = 2 * SECOND
+DIRECT_DELAYS_NS: Final = (0, SECOND // 10_000, SECOND // 500, SECOND // 10, 2 * SECOND)
+
+
+class ModelCluster:
+    """A `System` whose members are `ReplicaCore`s."""
+
+    def __init__(
+        self,
+        plan: Plan,
+        scheduler: Scheduler,
+        observer: Observer,
+        log: Callable[[str], object] | None,
+    ) -> None:
+        self.scheduler = scheduler
+        self.observer = observer
+        self.log: Callable[[str], object] = log or (lambda text: None)
+        self.random = Random(f"{plan.seed}/model")
+        self.groups = Groups(scheduler, self.random)
+        self.counters: Counter[str] = Counter()
+        self._direct_random = Random(f"{plan.seed}/direct")
+        self._plan = plan
+        self._is_tracing = log is not None
+        self._hosts = {number: Host(number, Disk(self.random), scheduler) for number in HOSTS}
+        self._pids = count(1)
+        self._backup = Contents()
+
+    def count_events(self) -> Counter[str]:
+        """Return the event counts of all members so far."""
+        running = (host.member.core.counters for host in self._hosts.values() if host.member)
+        return sum(running, self.counters)
+
+    def send(self, message: Message) -> None:
+        """Multicast a member's message."""
+        if self._is_tracing and message.data:
+            self.log(f"{message.sender[0]}:   sends {describe_message(message.data)}")
+        self.groups.send(message)
+
+    def send_direct(self, source: int, target: int, data: bytes) -> None:
+        """Deliver a datagram late, twice or not at all. It may even cross a partition."""
+        random = self._direct_random
+        for delay in random.choices(DIRECT_DELAYS_NS, k=random.choice((0, 1, 1, 1, 2))):
+            self.scheduler.after(delay, self._deliver_direct, source, target, data)
+
+    def _deliver_direct(self, source: int, target: int, data: bytes) -> None:
+        if member := self._hosts[target].member:
+            member.deliver_direct(data, source)
+
+    def start(self, host: int, size: int) -> None:
+        """Start a member, and its daemon if necessary."""
+        plan, process = self._plan, (host, next(self._pids))
+        is_safe = host in plan.safe_hosts
+        settings = ReplicaSettings(
+            str(host), size, plan.is_durable, plan.is_mergeable, is_safe, plan.tuning
+        )
+        member = self._hosts[host].member = Member(self, self._hosts[host], process, settings)
+        self._connect(member)
+
+    def _connect(self, member: Member) -> None:
+        host = member.process[0]
+        if self._hosts[host].member is member:
+            self.groups.start_daemon(host)
+            self.groups.join(member.process, member.deliver)
+
+    def _member(self, host: int) -> Member:
+        member = self._hosts[host].member
+        assert member is not None
+        return member
+
+    def shut_down(self, host: int, action: Action) -> None:
+        """End a running member."""
+        self._member(host).exit(is_clean=action is Action.STOP)
+        self._hosts[host].member = None
+        if action is Action.POWER_OFF:
+            self.groups.kill_daemon(host)
+
+    def submit(self, request: Request) -> None:
+        """Submit a request to a running member."""
+        self._member(request.host).submit(request)
+
+    def read(self, host: int) -> Sequence[int]:
+        """Return the ledger of a running member."""
+        return self._member(host).ledger.writes
+
+    def partition(self, sides: Mapping[int, int]) -> None:
+        """Connect exactly those hosts that are on the same side."""
+        self.groups.partition(sides)
+
+    def disturb(self, host: int, action: Action, value: float) -> None:
+        """Apply a fault that destroys no stored data, or repair it."""
+        state = self._hosts[host]
+        member = state.member
+        match action:
+            case Action.RESTART_DAEMON if member and self.groups.is_running(host):
+                self.groups.kill_daemon(host)
+                member.disconnect()
+                self.scheduler.after(int(value * SECOND), self._connect, member)
+            case Action.DELAY_PROCESS:
+                state.process_delay = value
+            case Action.DELAY_DISK:
+                state.disk_delay = value
+            case Action.FILL_DISK:
+                state.is_full = True
+            case Action.DISCARD_STATE if member:
+                member.core.discard_state()
+            case Action.SET_CLOCK:
+                state.clock_offset = value
+            case Action.REPAIR:
+                state.process_delay, state.disk_delay, state.is_full = 0, 0, False
+            case _:
+                pass
+        if member:
+            member.wake()
+
+    def alter_disk(self, host: int, action: Action) -> None:
+        """Copy, damage or replace a member's store."""
+        self._hosts[host].disk.alter(action)
+
+    def reconfigure(self, host: int, add: Collection[int], remove: Collection[int]) -> None:
+        """Ask a running member to change the voters, and repeat the request a few times."""
+        member = self._member(host)
+        request = Reconfiguration(tuple(map(str, sorted(add))), tuple(map(str, sorted(remove))))
+        for delay in RECONFIGURATION_ATTEMPTS_NS:
+            self.scheduler.after(delay, member.reconfigure, request)
+        self.scheduler.after(RECONFIGURATION_TIMEOUT_NS, member.reconfigure, None)
+
+    def back_up(self, host: int) -> bool:
+        """Remember the committed part of a member's store."""
+        contents = self._hosts[host].disk.read()
+        if contents.damage or not (contents.metadata and contents.metadata.commit):
+            return False
+        self._backup = contents
+        return True
+
+    def seed_cluster(self, host: int, action: Action) -> Sequence[int] | None:
+        """Replace a store with a snapshot that belongs to no cluster, as `unisono store` does."""
+        disk, ledger = self._hosts[host].disk, Ledger()
+        state = LocalState(ReplicaSettings("", 1), ledger, self.random.randbytes)
+        for _ in state.load(self._backup if action is Action.RESTORE else disk.read()):
+            pass
+        if action is Action.FORCE_NEW_CLUSTER and not state.is_damaged:
+            state.advance_commit(state.log.head.index)
+        state.execute_all()
+        header, records = state.executor.snapshot()
+        if (old := header.configuration) is None:
+            return None
+        new = replace(old, cluster=b"", voters=(), predecessor=old.cluster or old.predecessor)
+        changes: list[Change] = [*map(StageChunk, count(), cut_into_chunks(records, 1_000))]
+        header = replace(header, configuration=new)
+        changes.append(InstallSnapshot(header, len(changes), discards_log=True))
+        member, head = self.random.randbytes(MEMBER_ID_BYTES), header.position
+        metadata = Metadata(member, b"", b"", header.view, header.view, head, head.index)
+        disk.alter(Action.WIPE)
+        disk.write(Transaction(metadata, changes))
+        return ledger.writes
