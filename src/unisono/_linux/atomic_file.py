@@ -70,3 +70,13 @@ def sync_directory(directory: Path) -> None:
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
+
+
+def create_directory(directory: Path) -> None:
+    """Durably create a directory and its parents, unless it exists."""
+    if not directory.is_dir():
+        if not directory.parent.exists():
+            create_directory(directory.parent)
+        with suppress(FileExistsError):  # a concurrent creator is fine; a file is reported later
+            directory.mkdir(0o700)
+        sync_directory(directory.parent)

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from unisono.replicated._client.elections import Leader, Leadership
     from unisono.replicated._client.lock_admin import LockHolder, LockInfo
     from unisono.replicated._client.locks import Lock
+    from unisono.replicated._log.status import StoreMember, StoreStatus
     from unisono.replicated._server.admin.live import StoreAdmin
     from unisono.replicated._server.admin.offline import (
         StoreReport,
@@ -37,7 +38,6 @@ if TYPE_CHECKING:
         restore_backup,
     )
     from unisono.replicated._server.admin.quota import MemoryQuota
-    from unisono.replicated._server.admin.status import StoreMember, StoreStatus
     from unisono.replicated._state.catalog import ObjectInfo
     from unisono.replicated._state.collection_types import Counter, Queue, Set
     from unisono.replicated._state.keys.dictionary import Dict
@@ -57,7 +57,7 @@ else:
                 "restore_backup",
             ),
             "unisono.replicated._server.admin.quota": ("MemoryQuota",),
-            "unisono.replicated._server.admin.status": ("StoreMember", "StoreStatus"),
+            "unisono.replicated._log.status": ("StoreMember", "StoreStatus"),
             "unisono.replicated._state.catalog": ("ObjectInfo",),
             "unisono.replicated._client.barriers": ("Barrier",),
             "unisono.replicated._client.elections": ("Leader", "Leadership"),

@@ -18,14 +18,14 @@ from typing import Final
 
 from unisono._base.errors import ClusterError, ClusterTimeout, CsError, UsageError, WireError
 from unisono._base.ids import MS, SECOND, Pid
+from unisono._base.lease_timing import FAILURE_DETECTION_SECONDS, default_lease
 from unisono._base.wire.ipc import cpg, qb
 from unisono._client.cmap_settings import count_configured_nodes, read_failure_detection_ms
 from unisono._client.discovery import find_instance
 from unisono._client.quorum_watch import QuorumWatch
 from unisono._client.service import Service
 from unisono._linux.guardian import now
-from unisono.replicated._client.leases import RENEWALS_PER_LEASE, default_lease
-from unisono.replicated._client.lock_client import FAILURE_DETECTION_SECONDS
+from unisono.replicated._client.leases import RENEWALS_PER_LEASE
 from unisono.sam.cluster import is_unresponsive
 from unisono.sam.lease import Lease
 

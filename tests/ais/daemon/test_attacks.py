@@ -24,7 +24,6 @@ from unisono.ais._wire.identity import ALL_RIGHTS, Entry, Right
 from unisono.ais._wire.messages import Operation, OperationType, encode_message, encode_operation
 from unisono.ais._wire.objects import END, Close, Done, Kind, SetPolicy, Unlink
 from unisono.ais._wire.stream import FrameKind, Hello, encode_frame
-from unisono.replicated._log.replica import commit
 
 pytestmark = pytest.mark.root
 ANN, BOB = 1001, 1002
@@ -312,7 +311,7 @@ async def test_at_41_replicas_recheck_permissions(victim: Victim) -> None:
     bob = next(connection for connection in connections if connection.node == 2)
     body = encode_message(Unlink(Kind.CHECKPOINT, b"x"))
     operation = Operation(OperationType.REQUEST, bob, 0, 1000, body=body)
-    await commit(state.driver, *pack([encode_operation(operation)]))
+    await state.driver.commit(*pack([encode_operation(operation)]))
     await victim.services.until(
         lambda: len(victim.services.audit("res=deny", f"uid={BOB}", "kind=checkpoint")) == 2
     )

@@ -17,7 +17,6 @@ from unisono.ais._wire.lck import Lock, LockMode, LockStatus, OpenResource
 from unisono.ais._wire.messages import Operation, OperationType, encode_operation
 from unisono.ais._wire.objects import END, Kind, QuorumChanged
 from unisono.ais._wire.records import encode
-from unisono.replicated._log.replica import commit
 
 ATTRIBUTES = CheckpointAttributes(1, 1000, END, 1, 1000, 0)
 
@@ -105,7 +104,7 @@ async def test_at_39_operation_for_another_nodes_client_is_rejected(
     assert state.driver is not None
     root = encode(Principal, Principal(2, 0, 0))
     forged = Operation(OperationType.CONNECT, ConnectionId(2, END, 1), 1, body=root)
-    await commit(state.driver, *pack([encode_operation(forged)]))
+    await state.driver.commit(*pack([encode_operation(forged)]))
     await cluster.agree()
     assert [cluster.state(node).rejected for node in (1, 2, 3)] == [1, 1, 1]
     await cluster.until(lambda: len(cluster.audit("op=write", "res=deny", "user=node:1")) == 3)

@@ -23,7 +23,6 @@ from unisono.ais._wire.messages import (
 )
 from unisono.ais._wire.objects import END, Done, Kind, Settings, Unlink
 from unisono.ais._wire.records import encode
-from unisono.replicated._log.replica import commit
 
 pytestmark = pytest.mark.root
 ANN, BOB = 1001, 1002
@@ -186,7 +185,7 @@ async def forge(services: Services, node: int, *operations: Operation) -> None:
     state = services.services[node]._state
     assert state is not None
     assert state.driver is not None
-    await commit(state.driver, *pack([encode_operation(operation) for operation in operations]))
+    await state.driver.commit(*pack([encode_operation(operation) for operation in operations]))
 
 
 async def test_at_40_root_on_untrusted_node_is_anonymous(

@@ -22,10 +22,10 @@ from tests.replicated.aio.lease_model import (
     ModelProcess,
 )
 from unisono import ClusterTimeout
+from unisono._base.lease_timing import FAILURE_DETECTION_SECONDS, default_lease
 from unisono.replicated import LockLost
 from unisono.replicated._client.coordinator import Claim
-from unisono.replicated._client.leases import LeaseSession, default_lease
-from unisono.replicated._client.lock_client import FAILURE_DETECTION_SECONDS
+from unisono.replicated._client.leases import LeaseSession
 from unisono.replicated._server import lease_expiry
 from unisono.replicated._state.lock_messages import Break, Mode
 from unisono.replicated._state.lock_records import LockQueue

@@ -4,7 +4,6 @@ import asyncio
 import shutil
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +13,7 @@ from tests.replicated.storage.model import replace_in
 from unisono._base.errors import StorageError
 from unisono.replicated._log.driver import ReplicaDriver
 from unisono.replicated._log.protocol.configuration import Configuration
-from unisono.replicated._log.replica import _Adapter, commit, settings_for
+from unisono.replicated._log.replica import _Adapter, create_driver
 from unisono.replicated._log.storage import maintenance
 from unisono.replicated._log.store import open_store
 from unisono.testing import Cluster
@@ -54,18 +53,17 @@ class Members:
         async with AsyncExitStack() as stack:
             for number in numbers:
                 node = await stack.enter_async_context(self.cluster.connect(number))
-                settings = replace(await settings_for(node, size), is_durable=True)
                 self.states[number] = Words()
                 machine = _Adapter(self.states[number], None)
                 store = open_store(self.directory(number), NAME)
-                self.drivers[number] = ReplicaDriver(settings, machine, store=store)
+                self.drivers[number] = await create_driver(node, machine, voters=size, store=store)
                 await stack.enter_async_context(self.drivers[number].run(node, NAME))
             yield
 
     async def write(self, number: int, *words: bytes) -> list[bytes]:
         """Commit words, or just a barrier, and return the state."""
         async with asyncio.timeout(PATIENCE_SECONDS):
-            await commit(self.drivers[number], *words)
+            await self.drivers[number].commit(*words)
         return [*self.states[number]]
 
     async def read_all(self) -> list[list[bytes]]:
@@ -207,5 +205,22 @@ def test_forced_cluster_continues_from_the_survivor(members: Members, size: int)
         for expected in ([b"kept", b"new"], [b"kept", b"new", b"new"]):
             async with members.running(*(3, 2, 1)[:size], size=size):
                 assert await members.write(4 - size, b"new") == expected
+
+    members.run(main)
+
+
+def test_compaction_discards_more_entries_than_one_trim(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("unisono.replicated._log.protocol.log.TRIM_ENTRIES_MAX", 1)
+
+    async def main() -> None:
+        async with members.running(1, size=1):
+            await members.write(1, b"a", b"b", b"c")
+            driver = members.drivers[1]
+            driver.compact()
+            assert driver.core.state.log.base == driver.position
+        async with members.running(1, size=1):
+            assert await members.write(1) == [b"a", b"b", b"c"]
 
     members.run(main)

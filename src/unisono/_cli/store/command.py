@@ -14,6 +14,7 @@ from unisono._cli.store.terminal import confirm, progress_bar
 from unisono._cli.store.text import format_members, format_objects, format_status, format_value
 from unisono._runtime.cli_arguments import EXIT_FAILED, report_error
 from unisono._runtime.printable import printable
+from unisono.replicated._log.status import StoreStatus
 from unisono.replicated._server.admin import offline
 from unisono.replicated._server.admin.json_values import to_json
 from unisono.replicated._server.admin.quota import MemoryQuota
@@ -28,7 +29,6 @@ from unisono.replicated._server.admin.socket_protocol import (
     Request,
     ShowObject,
 )
-from unisono.replicated._server.admin.status import StoreStatus
 from unisono.replicated._state.catalog import ObjectInfo
 
 __all__ = ["parser", "run"]

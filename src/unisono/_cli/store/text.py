@@ -4,7 +4,7 @@ import json
 from collections.abc import Iterable, Sequence
 
 from unisono._base.levels import Levels
-from unisono.replicated._server.admin.status import StoreStatus
+from unisono.replicated._log.status import StoreStatus
 from unisono.replicated._state.catalog import ObjectInfo
 
 

@@ -11,8 +11,8 @@ from unisono.replicated._server.admin.live import TIMEOUT_SECONDS
 
 if TYPE_CHECKING:
     from unisono._client.sync.loop_thread import LoopThread
+    from unisono.replicated._log.status import StoreMember, StoreStatus
     from unisono.replicated._server.admin.quota import MemoryQuota
-    from unisono.replicated._server.admin.status import StoreMember, StoreStatus
     from unisono.replicated._state.catalog import ObjectInfo
 
 

@@ -41,9 +41,13 @@ from unisono._fencing.daemon.local_host import LocalHost, Report
 from unisono._fencing.daemon.node_list import read_voters
 from unisono._fencing.daemon.version_exchange import exchange_versions
 from unisono._fencing.wire.protocol import OFF, ON, REBOOT
-from unisono.replicated._log.driver import ReplicaDriver
-from unisono.replicated._log.protocol.log import Entry, ViewRecord
-from unisono.replicated._log.replica import BufferedReceiver, commit, settings_for
+from unisono.replicated._log import (
+    BufferedReceiver,
+    Entry,
+    ReplicaDriver,
+    ViewRecord,
+    create_driver,
+)
 
 HEARTBEAT_INTERVAL_SECONDS: Final = 1.0
 """Interval between heartbeats; see `unisono._fencing.core.heartbeats`."""
@@ -138,7 +142,7 @@ class HostGroup:
     @property
     def mismatches(self) -> list[str]:
         """A description of each daemon whose formats or replication protocol are incompatible."""
-        replication = self._replica.core.mismatches.values() if self._replica else ()
+        replication = self._replica.mismatches if self._replica else ()
         return [*self.cluster.roster.incompatible.values(), *replication]
 
     # -- Interface for request handlers ------------------------------------------------------------
@@ -161,7 +165,7 @@ class HostGroup:
             self._announced = None  # the operations may have included the inventory
             raise
         level = self.cluster.roster.level
-        await commit(replica, *(encode_operation(each, level) for each in operations))
+        await replica.commit(*(encode_operation(each, level) for each in operations))
 
     async def announce_to_all(self) -> None:
         """Wait until every daemon in a quorate group has this host's current report.
@@ -265,7 +269,7 @@ class HostGroup:
         cluster, replica = self.cluster, self._replica
         if replica and replica.is_synced and cluster.logged_levels - {cluster.roster.level}:
             cluster.logged_levels.clear()
-            replica.core.state.log.trim(0, replica.core.state.executor.position.index)
+            replica.compact()
 
     async def _follow_versions(self) -> None:
         """Report incompatible hosts, and leave the group if this is one of them."""
@@ -294,14 +298,16 @@ class HostGroup:
         if node.protocol != "qb":
             self._check_provider("votes" in await node.status())
         await self._read_node_list(node, instance)
-        replica = ReplicaDriver(
-            await settings_for(node, settings.hosts or None, is_mergeable=True),
+        replica = await create_driver(
+            node,
             self,
+            voters=settings.hosts or None,
+            is_mergeable=True,
             watch=self._watch,
             needs_ring_quorum=True,
         )
         replica.on_status = lambda: self._notify(is_change=True)
-        self._client_id = replica.core.client.id
+        self._client_id = replica.client_id
         async with replica.run(node, settings.group):
             self._replica = replica
             self._notify(is_change=True)

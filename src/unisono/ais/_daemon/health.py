@@ -9,7 +9,7 @@ from unisono._base.levels import Levels
 from unisono.ais._daemon.shared_state import SharedState
 from unisono.ais._services.state import Origin
 from unisono.ais._wire.versions import CLIENT_LEVELS, GROUP_PROTOCOL
-from unisono.replicated._server.admin.status import describe_cluster
+from unisono.replicated._log import describe_cluster
 
 TWO_VOTERS: Final = (
     "with two voters, the services stop if either fails, even with two_node or a quorum device"

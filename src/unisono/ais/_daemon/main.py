@@ -17,6 +17,7 @@ from typing import Final
 from unisono._base.errors import ConfigError, StorageError, UnisonoError
 from unisono._base.version import VERSION
 from unisono._client.discovery import AIS_STATUS_SOCKET, ais_endpoint
+from unisono._linux.atomic_file import create_directory
 from unisono._linux.listen_socket import ListenError
 from unisono._linux.memory import disable_core_dumps
 from unisono._runtime.arguments import DaemonParser, exit_statuses
@@ -36,7 +37,6 @@ from unisono._runtime.status_server import StatusServer
 from unisono.ais._daemon.config_file import DEFAULT_FILE, Configuration, read_configuration
 from unisono.ais._daemon.service import AisService, LogFunction
 from unisono.ais._daemon.storage import STATE_DIR, find_state_dir
-from unisono.replicated._log.storage.layout import create_directory
 
 NAME: Final = "unisono-aisd"
 EXIT_STATUSES: Final = exit_statuses(

@@ -22,7 +22,7 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from unisono.ais._limits import AIS_NONCES_MAX
-from unisono.replicated._log.protocol.configuration import ProcessId
+from unisono.replicated._log import ProcessId
 
 _MEMBER: Final = Struct("<II")
 

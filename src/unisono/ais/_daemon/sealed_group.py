@@ -15,6 +15,7 @@ from typing import Final, Self
 import unisono
 from unisono._base.errors import ClusterError, UsageError, WireError
 from unisono._base.ids import NodeId, Pid
+from unisono._base.lease_timing import FAILURE_DETECTION_SECONDS, default_lease
 from unisono._base.levels import Levels
 from unisono._base.values import Batch, BatchEvent, Gap, Member, Reason, Ring, View
 from unisono._client.quorum_watch import QuorumWatch
@@ -24,8 +25,6 @@ from unisono.ais._daemon.ring_lease import RingLease
 from unisono.ais._daemon.sealed_members import SealedMembers
 from unisono.ais._limits import AIS_AUTH_TIMEOUT_SECONDS
 from unisono.ais._wire.versions import LEVELS
-from unisono.replicated._client.leases import default_lease
-from unisono.replicated._client.lock_client import FAILURE_DETECTION_SECONDS
 
 HALVINGS_MAX: Final = 6
 """How often the authentication timeout can be halved. The minimum of 16 ms fits a few messages."""

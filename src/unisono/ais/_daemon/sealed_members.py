@@ -26,7 +26,7 @@ from unisono.ais._wire.versions import (
     UNVERSIONED_GROUP_PROTOCOL,
     PeerVersion,
 )
-from unisono.replicated._log.protocol.configuration import ProcessId
+from unisono.replicated._log import ProcessId
 
 PURPOSE: Final = b"unisono-aisd group protocol %d" % GROUP_PROTOCOL
 NONCE: Final = b"n"

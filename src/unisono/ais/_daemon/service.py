@@ -285,7 +285,7 @@ class AisService:
         if self._unsupported_level is not None:
             return [str(self._unsupported_level)]
         driver = self._state.driver if self._state else None
-        replication = driver.core.mismatches.values() if driver else ()
+        replication = driver.mismatches if driver else ()
         return [*(self._sealed.mismatches if self._sealed else ()), *replication]
 
     def work(self) -> int:

@@ -33,7 +33,7 @@ from unisono.ais._daemon.reasons import (
 )
 from unisono.ais._daemon.ring_probe import RingProbe
 from unisono.ais._daemon.sealed_group import SealedNode
-from unisono.ais._daemon.storage import create_driver, describe_daemons, serve_admin_socket
+from unisono.ais._daemon.storage import describe_daemons
 from unisono.ais._limits import AIS_BATCH_BYTES_MAX, AIS_DEFERRED_OUTPUTS_MAX
 from unisono.ais._services.cost import is_costly, weigh
 from unisono.ais._services.nodes import find_rule
@@ -67,10 +67,16 @@ from unisono.ais._wire.versions import (
     UnsupportedLevel,
     check_level,
 )
-from unisono.replicated._log.driver import ReplicaDriver
-from unisono.replicated._log.protocol.executor import SnapshotReceiver
-from unisono.replicated._log.protocol.log import Entry, Position, ViewRecord
-from unisono.replicated._log.replica import commit
+from unisono.replicated._log import (
+    Entry,
+    Position,
+    ReplicaDriver,
+    SnapshotReceiver,
+    ViewRecord,
+    create_driver,
+    open_store,
+)
+from unisono.replicated._server.admin.ais_log import AIS_LOG_NAME, serve_admin_socket
 
 
 class SharedState:
@@ -161,7 +167,7 @@ class SharedState:
     @property
     def position(self) -> Position | None:
         """The position of the last applied log entry, or None if the replica is not running."""
-        return None if self.driver is None else self.driver.core.state.executor.position
+        return None if self.driver is None else self.driver.position
 
     @property
     def unavailable_reason(self) -> str:
@@ -175,10 +181,9 @@ class SharedState:
 
     def _add_hint(self, reason: str) -> str:
         """Add what the operator can do while a new cluster is waiting for all of its daemons."""
-        core = self.driver and self.driver.core
-        if not core or not core.blocked or self._node.mismatches:
+        if not self.driver or not self.driver.is_blocked or self._node.mismatches:
             return reason
-        if not any(each.commit for each in core.peers.values()):
+        if not self.driver.has_history:
             return f"{reason}. {FIRST_START}"
         return f"{reason}. {FEWER_NODES}" if reason.startswith("a new cluster") else reason
 
@@ -291,7 +296,12 @@ class SharedState:
                 cluster's or with this release.
         """
         driver = self.driver = await create_driver(
-            node, nodes, state_dir, self, self._handle_group_event
+            node,
+            self,
+            voters=nodes,
+            store=None if state_dir is None else open_store(state_dir, AIS_LOG_NAME),
+            watch=self._handle_group_event,
+            needs_ring_quorum=True,
         )
         driver.on_status, self._node = self._on_status, node
         node.has_locks = lambda: self.state.locks.has_holder_on(self.node)
@@ -324,7 +334,8 @@ class SharedState:
             self._wakeup.clear()
             while True:
                 if self._must_compact and self._is_in_sync:
-                    self._compact()
+                    self._must_compact = False
+                    driver.compact()  # not every release can execute entries of the previous level
                 if not (batch := self._take_batch()):
                     break
                 await self._commit(driver, batch)
@@ -333,7 +344,7 @@ class SharedState:
         self._on_space_available()
         try:
             with self._probe.writing():
-                await commit(driver, *pack(batch))
+                await driver.commit(*pack(batch))
         except CommitUnknown:
             self._notify_clients(Closed(0, LOST))
         if not self.has_quorum and self._unavailable_reason == STALLED:
@@ -432,16 +443,6 @@ class SharedState:
             self._log(Level.NOTICE, f"The format level has changed from {previous} to {level}")
         self._must_compact = True
 
-    def _compact(self) -> None:
-        """Replace the log with a snapshot, since not every release can execute the old entries."""
-        assert self.driver is not None
-        self._must_compact = False
-        replica = self.driver.core.state
-        replica.log.trim(0, replica.executor.position.index)
-        if self.driver.core.settings.is_durable:
-            replica.begin_checkpoint()
-            self.driver.poll()
-
     def _deliver_or_defer(self, outputs: list[Output]) -> None:
         """Deliver outputs, unless the replica is catching up.
 
@@ -505,8 +506,7 @@ class SharedState:
         assert self.driver is not None
         self._suspend_service(DIVERGED)
         self._notify_clients(Closed(0, DIVERGED))
-        self.driver.core.discard_state()
-        self.driver.poll()
+        self.driver.discard_state()
 
     # -- Membership --------------------------------------------------------------------------------
 

@@ -2,31 +2,18 @@
 
 import os
 import stat
-from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager
-from dataclasses import dataclass, field, replace
-from functools import partial
 from pathlib import Path
 from typing import Final
 
-from unisono._base.errors import StorageError, UsageError
+from unisono._base.errors import StorageError
 from unisono._base.inline_calls import run_inline
 from unisono._client.discovery import AIS_RUN_DIR
+from unisono._linux.atomic_file import create_directory
 from unisono.ais._services.daemons import DaemonProcess, Daemons
 from unisono.ais._services.settings import DaemonSettings
-from unisono.replicated._log.driver import ReplicaDriver
-from unisono.replicated._log.events import Watch
-from unisono.replicated._log.interfaces import GroupProvider
-from unisono.replicated._log.protocol.executor import StateMachine
-from unisono.replicated._log.protocol.log import ViewRecord
-from unisono.replicated._log.replica import settings_for
-from unisono.replicated._log.storage.layout import create_directory
-from unisono.replicated._log.store import open_store
-from unisono.replicated._server.admin.offline import AIS_LOG_NAME, NO_OBJECTS
-from unisono.replicated._server.admin.requests import execute_request
-from unisono.replicated._server.admin.socket_protocol import ListObjects, Quota, Request, ShowObject
-from unisono.replicated._server.admin.socket_server import AdminServer
-from unisono.replicated._state.catalog import Catalog
+from unisono.replicated._log import (
+    ViewRecord,
+)
 
 STATE_DIR: Final = Path("/var/lib/unisono-aisd")
 INSTANCE_STATE_DIR: Final = "ais-state"
@@ -72,19 +59,6 @@ def _check_permissions(directory: Path) -> None:
         )
 
 
-async def create_driver(
-    node: GroupProvider,
-    size: int | None,
-    state_dir: Path | None,
-    machine: StateMachine,
-    watch: Watch,
-) -> ReplicaDriver:
-    """Return the driver of a replica that is stored in `state_dir`, or in memory if it is None."""
-    store = None if state_dir is None else open_store(state_dir, AIS_LOG_NAME)
-    settings = replace(await settings_for(node, size), is_durable=store is not None)
-    return ReplicaDriver(settings, machine, store=store, watch=watch, needs_ring_quorum=True)
-
-
 def describe_daemons(view: ViewRecord) -> Daemons:
     """Return the membership in a view record."""
     processes = {*view.lagging, *(each.process for each in view.participants)}
@@ -99,36 +73,3 @@ def describe_daemons(view: ViewRecord) -> Daemons:
         tuple(sorted(int(node) for node in nodes if node.isdecimal())),
         {},
     )
-
-
-@dataclass
-class _Member:
-    """The replica, as `unisono store` sees it."""
-
-    data_dir: Path | None
-    driver: ReplicaDriver
-    drivers: dict[bytes, ReplicaDriver]
-    catalogs: list[Catalog] = field(default_factory=list)
-
-    def count_clients(self) -> dict[str, int]:
-        """Return no counters, since the daemon has no remote clients."""
-        return {}
-
-
-@asynccontextmanager
-async def serve_admin_socket(
-    state_dir: Path | None, driver: ReplicaDriver
-) -> AsyncGenerator[None, None]:
-    """Let `unisono store` back up the running replica and change its voters."""
-    if state_dir is None or run_inline.get():  # simulations have no real sockets
-        yield
-        return
-    member = _Member(state_dir, driver, {AIS_LOG_NAME: driver})
-    async with AdminServer(state_dir, partial(_execute, member)).run():
-        yield
-
-
-async def _execute(member: _Member, request: Request) -> object:
-    if isinstance(request, ListObjects | Quota | ShowObject):
-        raise UsageError(NO_OBJECTS)
-    return await execute_request(member, request)

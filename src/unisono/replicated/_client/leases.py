@@ -36,14 +36,6 @@ LEASE_EXPIRED: Final = "its lease expired because this process was partitioned o
 BROKEN: Final = "it was broken with break_lock()"
 
 
-def default_lease(failure_detection_seconds: float) -> float:
-    """Return a lease that outlasts the failure of another member.
-
-    The ring may have to detect a second failure while it re-forms, and a view change follows.
-    """
-    return 2 * failure_detection_seconds + 2
-
-
 class Terms(NamedTuple):
     """The timing of a lease, in seconds. Requests with equal terms share a session."""
 

@@ -8,14 +8,12 @@ from contextlib import suppress
 from typing import Final
 
 from unisono._base.errors import UnisonoError, UsageError
+from unisono._base.lease_timing import FAILURE_DETECTION_SECONDS, default_lease
 from unisono._os import forks
 from unisono._os.lease_host import lease_host
 from unisono.replicated._client.coordinator import Coordinator
-from unisono.replicated._client.leases import default_lease
 from unisono.replicated._client.session import Session
 
-FAILURE_DETECTION_SECONDS: Final = 8.0
-"""The failure detection time to assume if the daemon does not report it."""
 _CLOSED: Final = "the node was closed"
 _FORKED: Final = "the locks belong to the parent process: open a new node after fork()"
 

@@ -13,6 +13,7 @@ from types import TracebackType
 from typing import Self, TypeAlias
 
 from unisono._base.errors import ClusterTimeout, LockLost, UsageError
+from unisono._os.loss_guard import LossGuard
 from unisono.replicated._client.coordinator import Claim, Coordinator
 from unisono.replicated._client.leases import LeasedRequest, Terms
 from unisono.replicated._client.lock_checks import (
@@ -22,7 +23,6 @@ from unisono.replicated._client.lock_checks import (
     raise_if_rejected,
 )
 from unisono.replicated._client.lock_client import LockClient
-from unisono.replicated._client.loss_guard import LossGuard
 from unisono.replicated._client.session import LOG
 from unisono.replicated._state.lock_messages import LOCKS, Mode, Renew
 

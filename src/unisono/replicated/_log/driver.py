@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from functools import partial
 from typing import Final
 
 from unisono._base.errors import CommitUnknown, StorageError, UsageError
@@ -27,7 +28,7 @@ from unisono.replicated._log.pacing import run_in_slices
 from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._log.protocol.configuration import ProcessId
 from unisono.replicated._log.protocol.executor import StateMachine
-from unisono.replicated._log.protocol.log import ViewRecord
+from unisono.replicated._log.protocol.log import Position, ViewRecord
 from unisono.replicated._log.protocol.negotiation import check_level
 from unisono.replicated._log.protocol.replica import Established, Mismatch, ReplicaCore
 from unisono.replicated._log.protocol.settings import TICK_SECONDS, ReplicaSettings
@@ -96,6 +97,31 @@ class ReplicaDriver:
         """Whether the replica takes part in an established view."""
         return self.core.is_synced and not (self._is_in_doubt or self.stopped.is_set())
 
+    @property
+    def is_blocked(self) -> bool:
+        """Whether no view can start with the replicas that are present."""
+        return self.core.blocked is not None
+
+    @property
+    def has_history(self) -> bool:
+        """Whether any replica that is present has reported a committed entry."""
+        return any(each.commit for each in self.core.peers.values())
+
+    @property
+    def position(self) -> Position:
+        """The position of the last entry that has been executed, or is being executed."""
+        return self.core.state.executor.position
+
+    @property
+    def client_id(self) -> bytes:
+        """The `Entry.client` of the operations that this replica submits."""
+        return self.core.client.id
+
+    @property
+    def mismatches(self) -> tuple[str, ...]:
+        """Why each running replica with an incompatible version is left out."""
+        return tuple(self.core.mismatches.values())
+
     def explain_unavailability(self) -> str:
         """Return why the replica cannot commit operations, or an empty string if it can."""
         core = self.core
@@ -115,7 +141,7 @@ class ReplicaDriver:
 
     def _explain_blockage(self) -> str:
         reason = self.core.blocked.reason if self.core.blocked else ""
-        mismatches = (each for each in self.core.mismatches.values() if each not in reason)
+        mismatches = (each for each in self.mismatches if each not in reason)
         return "; ".join((reason, *mismatches))
 
     def submit(self, operations: tuple[bytes, ...], callback: CommitCallback) -> None:
@@ -132,6 +158,12 @@ class ReplicaDriver:
         self.core.client.submit(operations, callback)
         self._may_send.set()
 
+    def commit(self, *operations: bytes) -> asyncio.Future[None]:
+        """Submit operations, or a barrier if there are none, and return a future for the commit."""
+        future = self._loop.create_future()
+        self.submit(operations or (b"",), partial(_finish, future))
+        return future
+
     def read(self, callback: CommitCallback) -> None:
         """Call `callback`, perhaps immediately, once all earlier operations have run here.
 
@@ -145,6 +177,24 @@ class ReplicaDriver:
         while self.core.client.is_full:
             self._has_space.clear()
             await self._has_space.wait()
+
+    def compact(self) -> None:
+        """Replace all executed entries with a snapshot, so that no peer is sent them any more.
+
+        The stored log is replaced in the background. The state machine may call this while it
+        applies an entry only if the replica has no store.
+        """
+        state = self.core.state
+        while state.log.base.index < self.position.index:
+            state.log.trim(0, self.position.index)
+        if self._store is not None:
+            state.begin_checkpoint()
+            self.poll()
+
+    def discard_state(self) -> None:
+        """Start replacing the local state with another replica's, because it is wrong."""
+        self.core.discard_state()
+        self.poll()
 
     def poll(self) -> None:
         """Act on the core's output. Call this after calling one of its methods directly."""
@@ -444,3 +494,13 @@ def _replica_group(
     if hasattr(group, "_is_replica"):  # a `unisono.Group`, which this layer cannot import
         group._is_replica = True
     return group
+
+
+def _finish(future: asyncio.Future[None], unknown: CommitUnknown | None) -> None:
+    if future.done():
+        return
+    if unknown is None:
+        future.set_result(None)
+    else:
+        future.set_exception(unknown)
+        future.exception()

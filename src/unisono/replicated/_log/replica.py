@@ -5,15 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager
-from functools import partial
 from typing import Protocol, TypeAlias
 
-from unisono._base.errors import CommitUnknown
 from unisono._base.ids import NodeId, Pid
 from unisono._base.values import Member
 from unisono.replicated._log.driver import ReplicaDriver
 from unisono.replicated._log.events import Watch
-from unisono.replicated._log.interfaces import GroupProvider
+from unisono.replicated._log.interfaces import GroupProvider, Store
+from unisono.replicated._log.protocol.executor import StateMachine
 from unisono.replicated._log.protocol.log import Entry, ViewRecord
 from unisono.replicated._log.protocol.settings import ReplicaSettings
 
@@ -70,30 +69,51 @@ async def replicate(
         ConnectionLost: If the connection to the daemon is lost and not restored.
         StorageError: If the local state belongs to another cluster than that of the other replicas.
     """
-    settings = await settings_for(node, voters, is_mergeable=merge is not None)
     machine = _Adapter(state, merge)
-    driver = ReplicaDriver(settings, machine, watch=watch, needs_ring_quorum=merge is not None)
+    is_mergeable = merge is not None
+    driver = await create_driver(
+        node,
+        machine,
+        voters=voters,
+        watch=watch,
+        is_mergeable=is_mergeable,
+        needs_ring_quorum=is_mergeable,
+    )
     async with driver.run(node, name):
         yield Replica(driver, machine)
 
 
-async def settings_for(
-    node: GroupProvider, size: int | None, *, is_mergeable: bool = False
-) -> ReplicaSettings:
-    """Return the settings of an in-memory replica. `size` defaults to all configured nodes."""
-    return ReplicaSettings(
+async def create_driver(
+    node: GroupProvider,
+    machine: StateMachine,
+    *,
+    voters: int | None = None,
+    store: Store | None = None,
+    watch: Watch | None = None,
+    is_mergeable: bool = False,
+    needs_ring_quorum: bool = False,
+) -> ReplicaDriver:
+    """Return a driver for the replica of `machine` on `node`. It is not running yet.
+
+    Args:
+        node: An open node.
+        machine: The state machine, in its initial state.
+        voters: The number of nodes that hold a replica. Defaults to all configured nodes.
+        store: The result of `open_store`, or None to keep the log in memory.
+        watch: Called with each event of the group and of the replica.
+        is_mergeable: Whether every partition accepts writes.
+        needs_ring_quorum: Whether to pause while the daemon reports that it has no quorum.
+    """
+    settings = ReplicaSettings(
         await node._member_name(),
-        size or await node._count_nodes(),
+        voters or await node._count_nodes(),
+        is_durable=store is not None,
         is_mergeable=is_mergeable,
         has_safe_delivery=node.protocol != "qb",
     )
-
-
-def commit(driver: ReplicaDriver, *operations: bytes) -> asyncio.Future[None]:
-    """Submit operations, or a barrier if there are none, and return a future for their commit."""
-    future = asyncio.get_running_loop().create_future()
-    driver.submit(operations or (b"",), partial(_finish, future))
-    return future
+    return ReplicaDriver(
+        settings, machine, store=store, watch=watch, needs_ring_quorum=needs_ring_quorum
+    )
 
 
 class _Adapter:
@@ -172,12 +192,12 @@ class Replica:
     @property
     def index(self) -> int:
         """The log index of the last entry that has been applied, or is being applied."""
-        return self._core.state.executor.position.index
+        return self._driver.position.index
 
     @property
     def digest(self) -> str:
         """A hex digest of the log up to `index`, for comparing replicas."""
-        return self._core.state.executor.position.digest.hex()
+        return self._driver.position.digest.hex()
 
     @property
     def writer(self) -> Member | None:
@@ -213,7 +233,7 @@ class Replica:
             ClusterError: With code TOO_BIG, if an operation exceeds the message size limit.
             UsageError: If the replica has stopped.
         """
-        return commit(self._driver, *operations)
+        return self._driver.commit(*operations)
 
     async def commit(self, *operations: bytes) -> None:
         """Apply operations in all replicas and wait until they are committed.
@@ -242,15 +262,4 @@ class Replica:
 
         The call does not wait. `is_synced` is False until the replacement has arrived.
         """
-        self._core.discard_state()
-        self._driver.poll()
-
-
-def _finish(future: asyncio.Future[None], unknown: CommitUnknown | None) -> None:
-    if future.done():
-        return
-    if unknown is None:
-        future.set_result(None)
-    else:
-        future.set_exception(unknown)
-        future.exception()
+        self._driver.discard_state()

@@ -7,6 +7,7 @@ from types import TracebackType
 from typing import Final, Self
 
 from unisono._base.errors import ClusterError, CsError, LockLost, UsageError
+from unisono._os.loss_guard import LossGuard  # only with an event loop
 from unisono.ais._client.aio.backend import now
 from unisono.ais._client.aio.link import Link
 from unisono.ais._client.aio.named_object import NamedObject
@@ -15,7 +16,6 @@ from unisono.ais._wire import lck as wire
 from unisono.ais._wire.identity import Entry
 from unisono.ais._wire.lck import LockFlag, LockMode, LockStatus
 from unisono.ais._wire.objects import Close
-from unisono.replicated._client.loss_guard import LossGuard  # only with an event loop
 
 _REFUSAL_ERRORS: Final = {
     LockStatus.DEADLOCK: (

@@ -3,7 +3,6 @@
 import fcntl
 import os
 import shutil
-from contextlib import suppress
 from hashlib import blake2b
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -99,16 +98,6 @@ def list_logs(directory: Path) -> list[LogFiles]:
         and (stem == MAIN_STEM or stem.startswith("object-"))
     }
     return [LogFiles(directory, stem) for stem in sorted(stems)]
-
-
-def create_directory(directory: Path) -> None:
-    """Durably create a directory and its parents, unless it exists."""
-    if not directory.is_dir():
-        if not directory.parent.exists():
-            create_directory(directory.parent)
-        with suppress(FileExistsError):  # a concurrent creator is fine; a file is reported later
-            directory.mkdir(0o700)
-        sync_directory(directory.parent)
 
 
 def check_restore_is_complete(directory: Path) -> None:

@@ -8,6 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from unisono._base.errors import StorageError
+from unisono._linux.atomic_file import create_directory
 from unisono._linux.memory import leak_reference
 from unisono._os import forks
 from unisono._os.entropy import random_bytes
@@ -24,7 +25,6 @@ from unisono.replicated._log.storage.layout import (
     ExclusiveLock,
     LogFiles,
     check_restore_is_complete,
-    create_directory,
 )
 from unisono.replicated._log.storage.object_files import refuse_object_file
 from unisono.replicated._log.storage.records import (

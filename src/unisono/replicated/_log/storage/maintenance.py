@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from unisono._base.errors import StorageError
 from unisono._base.version import VERSION
-from unisono._linux.atomic_file import sync_directory, write_atomically
+from unisono._linux.atomic_file import create_directory, sync_directory, write_atomically
 from unisono._os.entropy import random_bytes
 from unisono.replicated._levels import LEVELS, NO_LEVEL
 from unisono.replicated._log.protocol.configuration import Configuration
@@ -39,12 +39,7 @@ from unisono.replicated._log.protocol.storage import (
 )
 from unisono.replicated._log.protocol.view_change import MERGEABLE_CLUSTER
 from unisono.replicated._log.storage.backup_file import read_backup_file, write_backup_file
-from unisono.replicated._log.storage.layout import (
-    RESTORE_MARKER,
-    ExclusiveLock,
-    LogFiles,
-    create_directory,
-)
+from unisono.replicated._log.storage.layout import RESTORE_MARKER, ExclusiveLock, LogFiles
 from unisono.replicated._log.storage.log_store import LogStore
 from unisono.replicated._log.storage.object_files import refuse_object_file
 from unisono.replicated._log.storage.reader import read_directory, read_verified_prefix

@@ -11,7 +11,7 @@ from unisono._base.errors import UsageError
 from unisono._base.levels import clean_release
 from unisono.replicated._log.driver import ReplicaDriver
 from unisono.replicated._log.protocol.configuration import Reconfiguration
-from unisono.replicated._server.admin.status import StoreStatus, describe_cluster
+from unisono.replicated._log.status import StoreStatus, describe_cluster
 from unisono.replicated._server.admin.voters import RETRY_SECONDS, propose
 from unisono.replicated._server.admin.waiting import catch_up, observe
 from unisono.replicated._state.catalog import Catalog

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from unisono._base.inline_calls import run_inline
 from unisono.replicated._log.protocol.configuration import Reconfiguration
+from unisono.replicated._log.status import StoreMember, StoreStatus
 from unisono.replicated._server.admin.format_level import raise_level
 from unisono.replicated._server.admin.quota import MemoryQuota, change_quota
-from unisono.replicated._server.admin.status import StoreMember, StoreStatus
 from unisono.replicated._server.admin.voters import change_voters
 from unisono.replicated._server.admin.waiting import catch_up, observe, time_limit
 

@@ -10,8 +10,8 @@ from unisono._base.errors import StorageError, UsageError, WireError
 from unisono.replicated._levels import LEVELS
 from unisono.replicated._log.protocol.negotiation import check_level
 from unisono.replicated._log.protocol.storage import Contents
+from unisono.replicated._log.status import StoreMember, StoreStatus
 from unisono.replicated._log.storage import maintenance
-from unisono.replicated._server.admin.status import StoreMember, StoreStatus
 from unisono.replicated._state.catalog import Catalog, ObjectInfo
 
 StrPath: TypeAlias = str | os.PathLike[str]

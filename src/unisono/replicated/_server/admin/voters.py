@@ -12,7 +12,7 @@ from typing import Final
 from unisono._base.errors import UsageError
 from unisono.replicated._log.driver import ReplicaDriver
 from unisono.replicated._log.protocol.configuration import Reconfiguration, majority
-from unisono.replicated._server.admin.status import StoreStatus, describe_cluster
+from unisono.replicated._log.status import StoreStatus, describe_cluster
 from unisono.replicated._server.admin.waiting import catch_up, observe, time_limit, wait_until
 
 RETRY_SECONDS: Final = 0.5

@@ -7,7 +7,7 @@ from typing import Final
 
 from unisono._base.errors import ClusterTimeout, UsageError
 from unisono.replicated._log.driver import ReplicaDriver
-from unisono.replicated._server.admin.status import (
+from unisono.replicated._log.status import (
     StoreStatus,
     describe_cluster,
     find_slow_disks,
