@@ -3,11 +3,10 @@
     recovery_load.py NUMBER DIRECTORY
 
 The member prints a line once its dictionary is open. It then evaluates one command per input line
-and prints each result as JSON. It also runs against checkouts that predate `data_dir`.
+and prints each result as JSON.
 """
 
 import asyncio
-import inspect
 import json
 import os
 import signal
@@ -69,15 +68,13 @@ class Load:
 
 async def main(number: int, directory: str) -> None:
     peers = [f"127.0.0.1:{PORT + index}" for index in range(3)]
-    node_options: dict[str, Any] = {"key_file": f"{directory}/key"}
-    object_options: dict[str, Any] = {}
-    if "data_dir" in inspect.signature(unisono.embedded).parameters:
-        node_options["data_dir"] = f"{directory}/{number}"
-    else:
-        object_options["file"] = f"{directory}/{number}/items.db"
+    node_options: dict[str, Any] = {
+        "key_file": f"{directory}/key",
+        "data_dir": f"{directory}/{number}",
+    }
     events: list[Any] = []
     async with unisono.embedded("bench", listen=peers[number], peers=peers, **node_options) as node:
-        load = Load(await node.replicated("items", Dict, watch=events.append, **object_options))
+        load = Load(await node.replicated("items", Dict, watch=events.append))
         print(sum(getattr(event, "received_bytes", 0) for event in events), flush=True)
         while line := await asyncio.to_thread(sys.stdin.readline):
             name, *arguments = json.loads(line)

@@ -1,6 +1,6 @@
 """Negotiation of format levels, and the wording of a refusal."""
 
-from unisono._base.levels import UNVERSIONED, Levels, common, describe_mismatch
+from unisono._base.levels import Levels, common, describe_mismatch
 
 
 def test_common_level_is_the_highest_that_all_support() -> None:
@@ -25,7 +25,7 @@ def test_mismatch_names_both_releases_and_both_ranges() -> None:
     )
 
 
-def test_mismatch_identifies_an_unversioned_peer() -> None:
-    text = describe_mismatch("log format", "/x", theirs=UNVERSIONED, ours=Levels(1, 1), remedy="Go")
-    assert "/x (a build before 0.2.0) uses an unversioned log format" in text
+def test_mismatch_without_a_release_ends_with_the_remedy() -> None:
+    text = describe_mismatch("format", "/x", theirs=Levels(2, 2), ours=Levels(1, 1), remedy="Go")
+    assert "/x (unknown release) uses format level 2" in text
     assert text.endswith("supports level 1. Go")

@@ -10,7 +10,7 @@ from tests.cli.test_doctor_faults import formed
 from tests.engine.services.bus import cluster
 from tests.engine.services.test_releases import DISTANT, NEXT, restart
 from tests.simulation import knet_node
-from unisono._base.errors import ClusterError
+from unisono._base.errors import ClusterError, WireError
 from unisono._base.ids import NodeId
 from unisono._base.version import VERSION
 from unisono._base.wire.announcement import Announcement
@@ -45,8 +45,10 @@ def test_members_without_a_common_level_are_a_problem() -> None:
 def test_status_document_of_an_incompatible_daemon_is_refused() -> None:
     status = status_beside(NEXT)
     assert check_ring_status(status) is status
-    with pytest.raises(ClusterError, match=rf"release 0\.1\.0.*release {VERSION}"):
-        check_ring_status({"daemon": {"version": "0.1.0"}})
+    with pytest.raises(ClusterError, match=rf"release 9\.0.*release {VERSION}"):
+        check_ring_status({"daemon": {"version": "9.0"}, "stream_levels": [8, 9]})
+    with pytest.raises(WireError, match="unknown format"):
+        check_ring_status({"daemon": {"version": "9.0"}})
 
 
 @pytest.mark.long

@@ -21,7 +21,7 @@ from unisono._cli.events import read_events
 from unisono._cli.limits import WATCH_EVENTS_MAX, WATCH_GROUPS_MAX
 from unisono._cli.watch import poll
 from unisono._cli.watch.history import ALWAYS_SHOWN, History
-from unisono._cli.watch.snapshot import Link, Measurement
+from unisono._cli.watch.snapshot import Measurement
 from unisono._cli.watch.summary import summarize_status
 
 
@@ -205,16 +205,6 @@ def test_excluded_node_does_not_blame_its_peers() -> None:
     assert daemon.warnings == (
         "the other nodes have excluded this node: it loses too many packets",
     )
-
-
-def test_older_daemon_shows_its_own_links() -> None:
-    link = {"link": 0, "up": True, "one_way": False, "latency_us": 1_500}
-    status = healthy(transport={"peers": [{"node": 2, "links": [link]}]})
-    del status["diagnosis"], status["names"]
-    daemon = summarize_status(status)
-    assert daemon.nodes[1].name == "node 2"
-    assert daemon.nodes[1].links == (Link(2, 0, "up", False, Measurement(1.5, "good")),)
-    assert "no incident history" in daemon.warnings[0]
 
 
 def test_missing_quorum_provider_is_explained() -> None:

@@ -18,7 +18,7 @@ from unisono._base.errors import CsError, WireError
 from unisono._base.ids import NodeId, Pid, RingId, RingSeq
 from unisono._base.values import Reason
 from unisono._base.wire import stream_protocol
-from unisono._base.wire.announcement import UNVERSIONED_BUILD, Announcement
+from unisono._base.wire.announcement import Announcement
 from unisono._base.wire.batch import decode_batch
 from unisono._base.wire.stream_protocol import Member
 from unisono._linux.credentials import peer_credentials
@@ -194,8 +194,7 @@ class FakeDaemon:
         if self.announcement.level_with(theirs) is not None:
             client.send(stream_protocol.encode_welcome(self.node_id, client.pid, self.ring))
             return
-        if self.announcement != UNVERSIONED_BUILD:
-            client.send(stream_protocol.encode_incompatible(self.announcement))
+        client.send(stream_protocol.encode_incompatible(self.announcement))
         client.writer.close()
 
     def _busy_or_ok(self) -> CsError:

@@ -17,7 +17,7 @@ from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageErr
 from unisono._base.levels import Levels
 from unisono._base.version import VERSION
 from unisono._base.wire import stream_protocol
-from unisono._base.wire.announcement import UNVERSIONED_BUILD, Announcement
+from unisono._base.wire.announcement import Announcement
 from unisono._cli.reload import request_reload
 from unisono._client.discovery import cpg_endpoint, find_instance, stream_endpoint
 
@@ -125,24 +125,15 @@ async def test_rejected_handshake_reports_reason(tmp_path: Path) -> None:
     assert str(caught.value) == text
 
 
-@pytest.mark.parametrize(
-    ("announcement", "text"),
-    [
-        (Announcement(Levels(7, 8), "9.0.0"), "release 9.0.0.*level 7 to 8"),
-        (UNVERSIONED_BUILD, "a build before 0.2.0"),
-    ],
-)
-async def test_every_client_names_both_releases_of_a_mismatch(
-    tmp_path: Path, announcement: Announcement, text: str
-) -> None:
+async def test_every_client_names_both_releases_of_a_mismatch(tmp_path: Path) -> None:
     async with FakeDaemon(tmp_path) as daemon:
-        daemon.announcement = announcement
+        daemon.announcement = Announcement(Levels(7, 8), "9.0.0")
         for attempt in (
             lambda: unisono.connect(tmp_path, reconnect=True).open(),
             lambda: asyncio.to_thread(blocking.connect(tmp_path).open),
             lambda: asyncio.to_thread(request_reload, tmp_path),
         ):
-            with pytest.raises(ClusterError, match=f"{text}.*release {VERSION}") as caught:
+            with pytest.raises(ClusterError, match=f"9.0.0.*7 to 8.*release {VERSION}") as caught:
                 await attempt()
             assert caught.value.code is CsError.VERSION
 
@@ -206,12 +197,3 @@ def test_import_is_lazy_and_never_loads_engine() -> None:
         "assert 'unisono._engine' not in sys.modules\n"
     )
     subprocess.run([sys.executable, "-c", code], check=True, env=dict(os.environ))
-
-
-def test_native_protocol_name_is_deprecated(tmp_path: Path) -> None:
-    with (
-        pytest.warns(DeprecationWarning, match="is deprecated"),
-        pytest.raises(unisono.ClusterError),
-        unisono.blocking.connect(tmp_path, protocol="native", timeout=0.1),
-    ):
-        raise AssertionError("no daemon is listening")

@@ -367,7 +367,7 @@ class ReleaseStatus(TypedDict):
     node: int
     software: Literal["unisono", "corosync"]
     release: str
-    """Empty for Corosync and for builds before 0.2.0, which do not announce it."""
+    """Empty for Corosync, which does not announce it."""
     levels: list[int]
     """The lowest and the highest ring level that it supports."""
 

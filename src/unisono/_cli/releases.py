@@ -10,10 +10,8 @@ if TYPE_CHECKING:
 
 
 def release_name(member: ReleaseStatus) -> str:
-    """Return the release number of a member, or what is known instead."""
-    if member["software"] == "corosync":
-        return "Corosync"
-    return member["release"] or "a build before 0.2.0"
+    """Return the release number of a member, or "Corosync"."""
+    return "Corosync" if member["software"] == "corosync" else member["release"]
 
 
 def nodes_by_release(status: Status) -> dict[str, list[int]]:
@@ -25,7 +23,7 @@ def nodes_by_release(status: Status) -> dict[str, list[int]]:
 
 
 def describe_releases(status: Status, name: Callable[[int], str]) -> str:
-    """Describe who runs what, as in `0.2.0 on a, b; Corosync on c`, or return "" if unknown."""
+    """Describe who runs what, as in `0.3.0 on a, b; Corosync on c`, or return "" if unknown."""
     groups = nodes_by_release(status)
     if len(groups) == 1:
         return f"{next(iter(groups))} on all members"

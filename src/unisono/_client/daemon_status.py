@@ -4,7 +4,7 @@ import json
 from typing import Any, Final
 
 from unisono._base.errors import ClusterTimeout, ConnectionLost, WireError
-from unisono._base.levels import UNVERSIONED, Levels
+from unisono._base.levels import Levels
 from unisono._base.limits import STREAM_FRAME_BYTES_MAX
 from unisono._base.wire.announcement import Announcement
 from unisono._base.wire.stream_protocol import THIS_PROCESS
@@ -47,9 +47,13 @@ def check_ring_status(status: dict[str, Any]) -> dict[str, Any]:
 
     Raises:
         ClusterError: With code VERSION, if it has no level in common with this process.
+        WireError: If it does not state its levels.
     """
-    levels = Levels(*status.get("stream_levels", UNVERSIONED))
-    daemon = Announcement(levels, status.get("daemon", {}).get("version", ""))
+    match status.get("stream_levels"):
+        case [int(low), int(high)]:
+            daemon = Announcement(Levels(low, high), status.get("daemon", {}).get("version", ""))
+        case _:
+            raise WireError("unisonod's status has an unknown format: it states no version")
     if THIS_PROCESS.level_with(daemon) is None:
         raise version_error(daemon)
     return status

@@ -6,7 +6,6 @@ root, as the client's own user or as an explicitly trusted user.
 
 import os
 import socket
-import warnings
 from enum import Enum
 from pathlib import Path
 from typing import Final
@@ -48,12 +47,6 @@ def find_instance(instance: str | os.PathLike[str] | None) -> Path | None:
 
 def parse_protocol(protocol: str) -> Protocol:
     """Parse a protocol name. Raises UsageError if it is unknown."""
-    if protocol == "native":
-        text = (
-            "protocol='native' is deprecated and will be removed in the next release; use 'stream'"
-        )
-        warnings.warn(text, DeprecationWarning, stacklevel=3)
-        return Protocol.STREAM
     try:
         return Protocol(protocol)
     except ValueError:

@@ -19,7 +19,6 @@ from unisono._base.errors import (
     error_from_code,
 )
 from unisono._base.wire import stream_protocol
-from unisono._base.wire.announcement import UNVERSIONED_BUILD, Announcement
 from unisono._base.wire.framing import FrameDecoder
 from unisono._client.core import cs_error, version_error
 from unisono._client.discovery import connect_stream, stream_endpoint
@@ -77,7 +76,7 @@ def call(
 
 def _connect(directory: Path | None, deadline: float, on_wait: WaitCallback) -> socket.socket:
     """Connect and complete the handshake, retrying while the daemon is forming its ring."""
-    attempt = partial(_negotiate, directory, deadline, on_wait)
+    attempt = partial(_handshake, directory, deadline, on_wait)
     try:
         return retry(attempt, is_try_again, min(time.monotonic() + _REPORT_AFTER_SECONDS, deadline))
     except ClusterError as error:
@@ -87,27 +86,13 @@ def _connect(directory: Path | None, deadline: float, on_wait: WaitCallback) -> 
     return retry(attempt, is_try_again, deadline)
 
 
-def _negotiate(directory: Path | None, deadline: float, on_wait: WaitCallback) -> socket.socket:
-    """Perform the handshake, and recognise a daemon before 0.2.0, which hangs up on our HELLO."""
-    try:
-        return _handshake(directory, deadline, on_wait, stream_protocol.THIS_PROCESS)
-    except ConnectionLost as lost:
-        try:
-            _handshake(directory, deadline, on_wait, UNVERSIONED_BUILD).close()
-        except ClusterError:
-            raise lost from lost.__cause__
-        raise version_error(UNVERSIONED_BUILD) from None
-
-
-def _handshake(
-    directory: Path | None, deadline: float, on_wait: WaitCallback, announcement: Announcement
-) -> socket.socket:
+def _handshake(directory: Path | None, deadline: float, on_wait: WaitCallback) -> socket.socket:
     stream = connect_stream(stream_endpoint(directory))
     pid = peer_credentials(stream).pid
     on_slow_handshake = partial(on_wait, f"the daemon (process {pid})")
     try:
         stream.settimeout(max(deadline - time.monotonic(), _TIMEOUT_SECONDS_MIN))
-        stream.sendall(stream_protocol.encode_hello(announcement))
+        stream.sendall(stream_protocol.encode_hello())
         match stream_protocol.decode_to_client(
             next(_read_frames(stream, deadline, on_slow_handshake))
         ):

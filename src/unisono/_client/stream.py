@@ -14,7 +14,6 @@ from unisono._base.limits import BATCH_BYTES_MAX, CLIENT_UNSENT_BYTES_MAX, MESSA
 from unisono._base.ring_interface import Buffer
 from unisono._base.values import Member, Ring
 from unisono._base.wire import stream_protocol
-from unisono._base.wire.announcement import Announcement
 from unisono._base.wire.batch import (
     HEADER_BYTES,
     WORD_BYTES,
@@ -110,9 +109,9 @@ class StreamCore(Core):
                 self._start = 0
                 output.popleft()
 
-    def start_handshake(self, announcement: Announcement = stream_protocol.THIS_PROCESS) -> None:
+    def start_handshake(self) -> None:
         """Queue a HELLO frame."""
-        self._queue_frame(stream_protocol.encode_hello(announcement))
+        self._queue_frame(stream_protocol.encode_hello())
 
     def _queue_frame(self, frame: Buffer) -> None:
         length = len(frame)

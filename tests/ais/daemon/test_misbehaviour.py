@@ -9,11 +9,10 @@ import pytest
 from tests.ais.daemon.serving import Services, request_frame
 from tests.ais.services.samples import mutated, sample
 from unisono import ais
-from unisono._base.errors import ClusterError, CsError
+from unisono._base.errors import CsError
 from unisono._base.levels import Levels
 from unisono._base.limits import MIB
 from unisono._base.version import VERSION
-from unisono.ais._client.core import Core
 from unisono.ais._daemon import client_connection
 from unisono.ais._limits import AIS_ROOT_QUOTA_FACTOR, AIS_UNREAD_BYTES_SLOW
 from unisono.ais._services import delivery_queue
@@ -37,7 +36,7 @@ from unisono.ais._wire.msg import (
     TrackGroup,
 )
 from unisono.ais._wire.objects import Close, Done, GetLimits, Kind, Limits, Unlink
-from unisono.ais._wire.stream import HEADER, FrameKind, Goodbye, Hello, decode_body, encode_frame
+from unisono.ais._wire.stream import HEADER, FrameKind, Hello, decode_body, encode_frame
 from unisono.ais._wire.versions import CLIENT_LEVELS
 
 LARGE = CheckpointAttributes(1, 400_000, 0, 1, 400_000, 0)
@@ -91,25 +90,11 @@ async def test_client_level_is_negotiated_or_refused(services: Services) -> None
     newer = await services.connect(1, encode_frame(FrameKind.HELLO, Hello(Levels(high, high + 1))))
     await newer.until(lambda: newer.frames)
     assert decode_body(newer.frames[0]).version == high
-    refused = {
-        encode_frame(FrameKind.HELLO, Hello(Levels(98, 99), b"9.0")): b"(release 9.0) uses",
-        HEADER.pack(24, FrameKind.HELLO, bytes(3), 0) + bytes([1, *bytes(7)]): b"before 0.2.0",
-    }
-    for hello, words in refused.items():
-        client = await services.connect(1, hello)
-        await client.until_end()
-        assert client.goodbye and client.goodbye.code == CsError.VERSION
-        assert words in client.goodbye.reason
-        assert f"(release {VERSION}) supports level {high}".encode() in client.goodbye.reason
-
-
-def test_client_names_a_daemon_that_cannot_parse_its_hello() -> None:
-    core = Core()
-    goodbye = encode_frame(FrameKind.GOODBYE, Goodbye(CsError.MESSAGE_ERROR, b"invalid hello"))
-    core.space()[: len(goodbye)] = goodbye
-    core.received(len(goodbye))
-    assert isinstance(core.lost, ClusterError) and core.lost.code is CsError.VERSION
-    assert "before 0.2.0" in str(core.lost) and f"release {VERSION}" in str(core.lost)
+    client = await services.connect(1, encode_frame(FrameKind.HELLO, Hello(Levels(98, 99), b"9.0")))
+    await client.until_end()
+    assert client.goodbye and client.goodbye.code == CsError.VERSION
+    assert b"(release 9.0) uses" in client.goodbye.reason
+    assert f"(release {VERSION}) supports level {high}".encode() in client.goodbye.reason
 
 
 async def test_at_43_silent_clients_time_out(

@@ -13,7 +13,6 @@ from hypothesis import strategies as st
 from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import NodeId, Pid, RingId, RingSeq
-from unisono._base.wire.announcement import ANNOUNCEMENT_BYTES
 from unisono._base.wire.ipc.cpg import encode_name
 from unisono._base.wire.service import cfg, cmap, cpg, extension, header, sync, votequorum
 from unisono._engine.totem.wire.pg import decode_prefix
@@ -256,8 +255,7 @@ def test_truncated_samples_are_rejected(name: str) -> None:
     encoded, decode, _ = SAMPLES[name]
     # A batch message has no length field. Its payload is validated separately.
     end = extension.HEADER_BYTES + len(GROUP) if name == "batch" else len(encoded)
-    unversioned = {end - ANNOUNCEMENT_BYTES} if name == "hello" else set()
-    for length in set(range(end)) - unversioned:
+    for length in range(end):
         with pytest.raises(WireError):
             decode(memoryview(encoded)[:length])
 

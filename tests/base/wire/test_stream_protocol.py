@@ -11,7 +11,7 @@ from unisono._base.ids import RingId
 from unisono._base.levels import Levels
 from unisono._base.limits import STREAM_FRAME_BYTES_MAX
 from unisono._base.wire import stream_protocol
-from unisono._base.wire.announcement import UNVERSIONED_BUILD, Announcement
+from unisono._base.wire.announcement import Announcement
 from unisono._base.wire.stream_protocol import Kind, Member
 
 U32 = st.integers(0, 0xFFFF_FFFF)
@@ -27,7 +27,7 @@ ANNOUNCEMENTS = st.builds(
     st.text("0123456789.+dev", max_size=30),
 )
 TO_DAEMON = st.one_of(
-    st.builds(stream_protocol.Hello, ANNOUNCEMENTS | st.just(UNVERSIONED_BUILD)),
+    st.builds(stream_protocol.Hello, ANNOUNCEMENTS),
     st.builds(stream_protocol.Join, NAMES, st.booleans()),
     st.just(stream_protocol.Leave()),
     st.builds(stream_protocol.Send, st.binary(max_size=50), st.booleans()),

@@ -68,7 +68,7 @@ class Rogue:
         _rogues.append(self)
         if says_hello:
             secret = next(_secrets).to_bytes(wire.SECRET_BYTES)
-            self.send(wire.Hello(wire.VERSION, secret, 1, 1, levels=LEVELS))
+            self.send(wire.Hello(wire.VERSION, secret, 1, 1, "", LEVELS, ""))
             await until(lambda: self.count(wire.Welcome) or not self.link.is_open)
         return self
 
@@ -156,7 +156,7 @@ async def test_invalid_messages_end_the_connection(scene: Scene) -> None:
         lambda rogue: rogue.send(b"\xff" * 8),
         lambda rogue: rogue.send(b"\x03\0\0\0abc"),
         lambda rogue: rogue.send(wire.Subscribe(b"x" * 2_000)),
-        lambda rogue: rogue.send(wire.Hello(wire.VERSION, bytes(32), 1, 1)),
+        lambda rogue: rogue.send(wire.Hello(wire.VERSION, bytes(32), 1, 1, "", LEVELS, "")),
         lambda rogue: rogue.submit(Attach(someone, 9, 1)),
         lambda rogue: rogue.submit(Detach(someone, 1, is_final=True)),
         lambda rogue: rogue.submit(Open(b"x" * 2_000, describe_program(Work), False, ())),

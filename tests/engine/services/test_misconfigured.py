@@ -8,8 +8,8 @@ from tests.engine.services.bus import Bus, Node, settings
 from unisono._base.config.settings import Settings
 from unisono._base.ids import NodeId
 from unisono._base.log_events import LogEvent
-from unisono._base.wire.service import extension
 from unisono._engine.services import ServiceManager
+from unisono._engine.services.sync import Sync
 
 
 def form(bus: Bus, *members: int) -> None:
@@ -39,10 +39,10 @@ def test_newcomer_cannot_claim_more_votes_than_the_nodelist_gives_it() -> None:
     assert first.engine.status()["votes"] == {"expected": 3, "total": 2, "quorum": 2}
 
 
-def test_votes_are_not_overruled_beside_a_build_that_has_counted_them(
+def test_votes_are_not_overruled_beside_corosync(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(extension, "encode_announcement", lambda _: b"")  # as before 0.2.0
+    monkeypatch.setattr(Sync, "hello", lambda *_: None)  # Corosync sends none
     bus = start_with_excess_votes_on_node_3()
     form(bus, 1, 2)
     form(bus, 1, 2, 3)

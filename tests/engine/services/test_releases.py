@@ -15,9 +15,7 @@ from unisono._base.levels import Levels
 from unisono._base.version import VERSION
 from unisono._base.wire import stream_protocol as stream
 from unisono._base.wire.announcement import (
-    ANNOUNCEMENT_BYTES,
     RING_LEVELS,
-    UNVERSIONED_BUILD,
     Announcement,
 )
 from unisono._base.wire.service import extension
@@ -65,29 +63,20 @@ def test_corosync_member_is_listed_as_such() -> None:
     assert [item["software"] for item in status["releases"]] == ["unisono", "corosync"]
 
 
-def test_hello_of_an_earlier_or_a_later_release_is_understood() -> None:
+def test_hello_of_a_later_release_is_understood() -> None:
     hello = extension.Hello(NO_RING, extension.SettingsFingerprints(1), NEXT)
     encoded = extension.encode_hello(hello)
     assert extension.decode_hello(memoryview(encoded + b"later fields")) == hello
-    unversioned = extension.decode_hello(memoryview(encoded[:-ANNOUNCEMENT_BYTES]))
-    assert unversioned.announcement == UNVERSIONED_BUILD
 
 
-@pytest.mark.parametrize(
-    ("announcement", "refusal"),
-    [
-        (DISTANT, stream.Incompatible(stream.THIS_PROCESS)),
-        (UNVERSIONED_BUILD, stream.Reply(stream.Kind.HELLO, CsError.VERSION)),
-    ],
-)
-def test_incompatible_client_is_refused(announcement: Announcement, refusal: object) -> None:
+def test_incompatible_client_is_refused() -> None:
     class OtherRelease(StreamClient):
         def send_hello(self) -> None:
-            self.welcome = self.answer(stream.encode_hello(announcement))
+            self.welcome = self.answer(stream.encode_hello(DISTANT))
 
     bus = cluster(1)
     client = OtherRelease(bus, node_of(bus, 1))
-    assert client.welcome == refusal and client.is_dropped
+    assert client.welcome == stream.Incompatible(stream.THIS_PROCESS) and client.is_dropped
 
 
 def test_client_of_the_next_release_gets_our_level() -> None:

@@ -410,8 +410,6 @@ def test_api_misuse_raises_helpful_errors() -> None:
             await node.replicated("carts", Set)
         with pytest.raises(unisono.UsageError, match="expected a subclass"):
             node.replicated("tags", "Set")  # type: ignore[arg-type]  # deliberate misuse
-        with pytest.raises(unisono.UsageError, match="pass `data_dir` to connect"):
-            node.replicated("tags", Set, file="tags.db")  # type: ignore[arg-type]  # removed
         with pytest.raises(unisono.UsageError, match="voters must be between 1"):
             unisono.connect(voters=0)
         with pytest.raises(unisono.UsageError, match="without a slash"):

@@ -7,7 +7,7 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from unisono._base.errors import WireError
-from unisono._base.levels import UNVERSIONED, Levels, clean_release, common, describe_mismatch
+from unisono._base.levels import Levels, clean_release, common, describe_mismatch
 from unisono._base.ring_interface import Buffer
 from unisono._base.version import VERSION
 
@@ -47,8 +47,6 @@ class Announcement(NamedTuple):
 
 
 THIS_NODE: Final = Announcement(RING_LEVELS)
-UNVERSIONED_BUILD: Final = Announcement(UNVERSIONED, "")
-"""Stands for a build before 0.2.0, which announces nothing."""
 
 
 def encode_announcement(announcement: Announcement) -> bytes:

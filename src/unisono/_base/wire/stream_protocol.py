@@ -18,7 +18,6 @@ from unisono._base.levels import Levels
 from unisono._base.limits import GROUP_NAME_BYTES_MAX, NODES_MAX, STREAM_FRAME_BYTES_MAX
 from unisono._base.ring_interface import Buffer
 from unisono._base.wire.announcement import (
-    UNVERSIONED_BUILD,
     Announcement,
     decode_announcement,
     encode_announcement,
@@ -59,7 +58,7 @@ class Kind(IntEnum):
 
 
 WITH_DIAGNOSIS: Final = b"diagnosis"
-"""The argument of a STATUS query that requests the diagnosis too. Older daemons ignore it."""
+"""The argument of a STATUS query that requests the diagnosis too."""
 
 
 class QueryType(IntEnum):
@@ -225,7 +224,6 @@ ToClient: TypeAlias = Welcome | Incompatible | Reply | View | Ring | Batch | Ans
 
 _HEADER: Final = Struct("<IBBH")
 _LENGTH: Final = Struct("<I")
-_UNVERSIONED_HELLO_BODY: Final = b"\1\0\0\0"
 _QUERY: Final = Struct("<II")
 _KEYRING: Final = Struct("<IB3xI")
 _WELCOME: Final = Struct("<IIIIQ")
@@ -337,9 +335,7 @@ def decode_frame(frame: memoryview) -> tuple[int, int, memoryview]:
 
 
 def encode_hello(announcement: Announcement = THIS_PROCESS) -> bytes:
-    """Encode a HELLO. Given `UNVERSIONED_BUILD`, encode the one that builds before 0.2.0 accept."""
-    is_unversioned = announcement == UNVERSIONED_BUILD
-    body = _UNVERSIONED_HELLO_BODY if is_unversioned else encode_announcement(announcement)
+    body = encode_announcement(announcement)
     return frame_header(Kind.HELLO, len(body)) + body
 
 
@@ -410,9 +406,7 @@ def split_send(frame: memoryview) -> memoryview | None:
 
 
 def decode_hello(frame: memoryview) -> Hello:
-    body = decode_frame(frame)[2]
-    is_unversioned = bytes(body) == _UNVERSIONED_HELLO_BODY
-    return Hello(UNVERSIONED_BUILD if is_unversioned else decode_announcement(body))
+    return Hello(decode_announcement(decode_frame(frame)[2]))
 
 
 def decode_join(frame: memoryview) -> Join:

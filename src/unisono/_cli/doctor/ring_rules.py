@@ -203,16 +203,14 @@ def _notes(evidence: Evidence, older: Sequence[Finding]) -> Iterator[str]:
     is_truncated = "diagnosis" in status and status["diagnosis"]["is_truncated"]
     if is_truncated:
         yield "its report was too large, so some incidents or links were not checked"
-    if "diagnosis" not in status:
-        yield "it predates the incident history, so only its present state was checked"
-    elif mute := evidence.members - evidence.rows.keys():
+    if mute := evidence.members - evidence.rows.keys():
         reason = "they did not answer"
         if not evidence.monitors_links:
             reason = "this transport cannot carry them"
         elif is_truncated:
             reason = "they did not answer or the report was too large"
         elif not status.get("all_unisono"):
-            reason = "Corosync and builds before 0.2.0 send none"
+            reason = "Corosync sends none"
         yield (
             f"there are no reports from {evidence.names(mute)}, because {reason}; their pauses, "
             "disks and clients were not checked"

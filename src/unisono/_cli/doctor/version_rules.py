@@ -24,8 +24,7 @@ def check_refused(evidence: Evidence) -> Iterator[Finding]:
             span(group),
             f"The release of {evidence.names(nodes)} is incompatible. The daemon of "
             f"{evidence.name(episode.reporter)} reports a {episode.detail.partition('. ')[0]}",
-            "Install the release that most nodes run, then upgrade one release at a time. Builds "
-            "before 0.2.0 must be replaced on all nodes at once",
+            "Install the release that most nodes run, then upgrade one release at a time",
         )
 
 

@@ -8,7 +8,7 @@ from unisono._cli.events import is_stale
 from unisono._cli.watch.snapshot import Link, Measurement, Report
 
 if TYPE_CHECKING:
-    from unisono._base.status import LinkStatus, MatrixCell, MatrixRow, Status
+    from unisono._base.status import MatrixCell, MatrixRow, Status
 
 # The values from which a measurement is rated `warn` and `bad`. From the second one on, the daemon
 # records an incident.
@@ -19,16 +19,9 @@ PAUSED_MS: Final = (100, 1_000)
 
 def read_reports(status: Status) -> dict[int, Report]:
     """Return the row of each node that has reported, by node ID."""
-    if "diagnosis" in status:
-        rows = status["diagnosis"]["matrix"]
-        widest = _widest_paths([cell for row in rows for cell in row["links"]])
-        return {row["node"]: _report(row, widest, is_stale(row, status)) for row in rows}
-    # An older daemon knows only its own links.
-    peers = status.get("daemon", {}).get("transport", {}).get("peers", ())
-    cells = [_cell(peer["node"], link) for peer in peers for link in peer["links"]]
-    widest = _widest_paths(cells)
-    links = tuple(_link(cell, widest) for cell in cells)
-    return {status.get("node_id", 0): Report(links, None, None)}
+    rows = status["diagnosis"]["matrix"] if "diagnosis" in status else []
+    widest = _widest_paths([cell for row in rows for cell in row["links"]])
+    return {row["node"]: _report(row, widest, is_stale(row, status)) for row in rows}
 
 
 def _widest_paths(cells: list[MatrixCell]) -> dict[int, int]:
@@ -46,18 +39,6 @@ def _report(row: MatrixRow, widest: dict[int, int], stale: bool) -> Report:
         paused_ms=_rate(row["paused_ms"], PAUSED_MS),
         stale_seconds=row["age_ms"] // 1_000 if stale else None,
     )
-
-
-def _cell(node: int, link: LinkStatus) -> MatrixCell:
-    return {
-        "node": node,
-        "link": link["link"],
-        "state": "up" if link["up"] else "one_way" if link["one_way"] else "down",
-        "active": link.get("is_active", False),
-        "latency_us": link["latency_us"],
-        "loss_percent": link.get("loss_percent", -1),
-        "mtu": link.get("mtu", 0),
-    }
 
 
 def _link(cell: MatrixCell, widest: dict[int, int]) -> Link:

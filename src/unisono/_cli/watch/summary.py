@@ -111,7 +111,5 @@ def _warnings(status: Status) -> Iterator[str]:
     if error := daemon.get("ring_seq_trouble"):
         yield error
     yield from map(format_rejection, daemon.get("transport", {}).get("complaints", ()))
-    if "diagnosis" not in status:
-        yield "the daemon keeps no incident history: restart it to run the installed version"
-    elif status["diagnosis"]["is_truncated"]:
+    if "diagnosis" in status and status["diagnosis"]["is_truncated"]:
         yield "the daemon's report was too large, so some incidents or links are missing"

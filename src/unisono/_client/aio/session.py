@@ -1,17 +1,14 @@
 """Connecting to the local daemon, and waiting for its replies."""
 
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
-from unisono._base.wire.announcement import UNVERSIONED_BUILD
 from unisono._client.aio.backend import Connection, open_qb, open_stream
 from unisono._client.aio.retry import retry
 from unisono._client.core import State, rejection_error, version_error
 from unisono._client.discovery import Protocol, cpg_endpoint, stream_endpoint
-from unisono._client.stream import StreamCore
 
 _BUSY: Final = (CsError.TRY_AGAIN, CsError.BUSY)
 """Transient errors, which occur while the ring is forming or a queue is full."""
@@ -36,12 +33,7 @@ async def open_session(
 
     async def attempt() -> tuple[Connection, Protocol]:
         connection, detected = await _open(directory, protocol, deadline)
-        try:
-            await handshake(connection, deadline)
-        except ConnectionLost:
-            if detected is Protocol.STREAM and await _is_unversioned(directory, deadline):
-                raise version_error(UNVERSIONED_BUILD) from None
-            raise
+        await handshake(connection, deadline)
         return connection, detected
 
     return await retry(attempt, _is_busy, deadline)
@@ -59,25 +51,10 @@ async def _open(
     return await open_qb(cpg_endpoint(directory), deadline), Protocol.QB
 
 
-async def _is_unversioned(directory: Path | None, deadline: float) -> bool:
-    """Return True for a daemon before 0.2.0, which hangs up on any HELLO but its own."""
-    try:
-        connection = await open_stream(stream_endpoint(directory))
-        core = connection.core
-        assert isinstance(core, StreamCore)
-        await handshake(connection, deadline, partial(core.start_handshake, UNVERSIONED_BUILD))
-    except ClusterError:
-        return False
-    connection.close()
-    return True
-
-
-async def handshake(
-    connection: Connection, deadline: float, start: Callable[[], None] | None = None
-) -> None:
+async def handshake(connection: Connection, deadline: float) -> None:
     """Perform the handshake, and close the connection if it fails."""
     try:
-        connection.run_locked(start or connection.core.start_handshake, deadline)
+        connection.run_locked(connection.core.start_handshake, deadline)
         await connection.flush(deadline)
         await wait_until(connection, lambda: connection.core.state is State.READY, deadline)
     except BaseException:

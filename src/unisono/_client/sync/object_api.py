@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, TypedDict, TypeVar, Unpack, overload
 
 from unisono._base.limits import GRACE_SECONDS
 from unisono._client.sync.binding import Binding
-from unisono.replicated._client.member_options import reject_file_argument
 
 if TYPE_CHECKING:
     from unisono._client.sync import object_types, user_classes
@@ -73,7 +72,6 @@ class ObjectApi(ABC):
         writes: Writes = "majority",
         watch: Watch | None = None,
         verify_replay: bool = True,
-        file: None = None,
     ) -> Any:
         """Open a replicated object, creating it if it does not exist.
 
@@ -91,7 +89,6 @@ class ObjectApi(ABC):
                 the node's background thread and must return quickly.
             verify_replay: Whether to raise `Diverged` if replaying stored commands has other
                 effects than they had originally. Pass False once to accept the new effects.
-            file: No longer supported. Pass `data_dir` when creating the node.
 
         Returns:
             A thread-safe proxy with the methods and attributes of the class. Commands block until
@@ -106,8 +103,6 @@ class ObjectApi(ABC):
         """
         from unisono._client.sync.objects import open_proxy
 
-        if file is not None:
-            reject_file_argument()
         return open_proxy(
             self._open_async_node,
             name,

@@ -2,15 +2,12 @@
 """Connecting to the local daemon, and waiting for its replies."""
 
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
-from unisono._base.wire.announcement import UNVERSIONED_BUILD
 from unisono._client.core import State, rejection_error, version_error
 from unisono._client.discovery import Protocol, cpg_endpoint, stream_endpoint
-from unisono._client.stream import StreamCore
 from unisono._client.sync.backend import Connection, open_qb, open_stream
 from unisono._client.sync.retry import retry
 
@@ -37,12 +34,7 @@ def open_session(
 
     def attempt() -> tuple[Connection, Protocol]:
         connection, detected = _open(directory, protocol, deadline)
-        try:
-            handshake(connection, deadline)
-        except ConnectionLost:
-            if detected is Protocol.STREAM and _is_unversioned(directory, deadline):
-                raise version_error(UNVERSIONED_BUILD) from None
-            raise
+        handshake(connection, deadline)
         return connection, detected
 
     return retry(attempt, _is_busy, deadline)
@@ -60,25 +52,10 @@ def _open(
     return open_qb(cpg_endpoint(directory), deadline), Protocol.QB
 
 
-def _is_unversioned(directory: Path | None, deadline: float) -> bool:
-    """Return True for a daemon before 0.2.0, which hangs up on any HELLO but its own."""
-    try:
-        connection = open_stream(stream_endpoint(directory))
-        core = connection.core
-        assert isinstance(core, StreamCore)
-        handshake(connection, deadline, partial(core.start_handshake, UNVERSIONED_BUILD))
-    except ClusterError:
-        return False
-    connection.close()
-    return True
-
-
-def handshake(
-    connection: Connection, deadline: float, start: Callable[[], None] | None = None
-) -> None:
+def handshake(connection: Connection, deadline: float) -> None:
     """Perform the handshake, and close the connection if it fails."""
     try:
-        connection.run_locked(start or connection.core.start_handshake, deadline)
+        connection.run_locked(connection.core.start_handshake, deadline)
         connection.flush(deadline)
         wait_until(connection, lambda: connection.core.state is State.READY, deadline)
     except BaseException:

@@ -16,11 +16,11 @@ def read_status(instance: str | os.PathLike[str] | None = None) -> dict[str, Any
     Raises:
         ConnectionLost: If the daemon is not running.
         ClusterTimeout: If it does not respond.
-        WireError: If its response is invalid, or it is a build that reports no versions.
+        WireError: If its response is invalid, or has an unknown format.
     """
     status = daemon_status.read_status(ais_status_endpoint(find_instance(instance)))
     if "versions" not in status.get("ais", ()):
-        raise WireError("unisono-aisd is an earlier build without format versions: upgrade it")
+        raise WireError("unisono-aisd's status has an unknown format: it states no version")
     return status
 
 
@@ -45,7 +45,7 @@ def format_status(status: dict[str, Any]) -> Iterator[str]:
         f"(this daemon supports {Levels(*versions['supported_levels'])})"
     )
     releases = versions.get("releases", {}).items()
-    daemons = (f"{node} {release or 'before 0.2.0'}" for node, release in releases)
+    daemons = (f"{node} {release or 'unknown'}" for node, release in releases)
     yield f"Daemons:   {', '.join(daemons) or 'unknown'}"
     for warning in ais["warnings"]:
         yield f"Warning:   {warning}"

@@ -10,7 +10,7 @@ from collections import deque
 from typing import Any, Final
 
 from unisono._base.errors import ClusterError, ClusterTimeout, ConnectionLost, CsError, WireError
-from unisono._base.levels import UNVERSIONED, Levels, describe_mismatch
+from unisono._base.levels import Levels, describe_mismatch
 from unisono._base.ring_interface import Buffer
 from unisono._client.core import cs_error
 from unisono._client.receive_buffer import ReceiveBuffer
@@ -343,7 +343,7 @@ class Core:
             case FrameKind.NOTICE:
                 self._on_notification(value)
             case FrameKind.GOODBYE:
-                self._on_goodbye(value)
+                self.fail(goodbye_error(value))
             case _:
                 raise WireError(f"unexpected frame kind {frame.kind} from the daemon")
 
@@ -351,11 +351,6 @@ class Core:
         if not CLIENT_LEVELS.supports(welcome.version):
             self.fail(_version_error(Levels(welcome.version, welcome.version)))
         self.welcome = welcome
-
-    def _on_goodbye(self, goodbye: Goodbye) -> None:
-        # Only a build before 0.2.0 cannot parse our HELLO.
-        is_unversioned = self.welcome is None and goodbye.code == CsError.MESSAGE_ERROR
-        self.fail(_version_error(UNVERSIONED) if is_unversioned else goodbye_error(goodbye))
 
     def _on_response(self, number: int, response: Response) -> None:
         request = self._pending.pop(number, None)

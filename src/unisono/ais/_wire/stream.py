@@ -16,7 +16,7 @@ from struct import Struct
 from typing import Any, Final, NamedTuple
 
 from unisono._base.errors import WireError
-from unisono._base.levels import UNVERSIONED, Levels
+from unisono._base.levels import Levels
 from unisono._base.limits import STREAM_FRAME_BYTES_MAX
 from unisono._base.version import VERSION
 from unisono.ais._limits import AIS_EVENT_BYTES_SMALL, AIS_EVENTS_ENCODED_MAX, AIS_RUN_BYTES_MAX
@@ -24,7 +24,7 @@ from unisono.ais._wire.evt import Event, EventDelivered
 from unisono.ais._wire.identity import ConnectionId
 from unisono.ais._wire.messages import NUMBERS, decode_message, encode_message
 from unisono.ais._wire.objects import Response
-from unisono.ais._wire.records import NUMBER, decode, encode
+from unisono.ais._wire.records import decode, encode
 from unisono.ais._wire.series import encode_run
 from unisono.ais._wire.versions import CLIENT_LEVELS
 
@@ -170,8 +170,6 @@ def decode_body(frame: Frame) -> Any:
         if frame.body:
             raise WireError(f"CONFIRMED frame has a body of {len(frame.body)} bytes: expected none")
         return None
-    if frame.kind == FrameKind.HELLO and len(frame.body) == NUMBER.size:  # a build before 0.2.0
-        return Hello(UNVERSIONED, b"")
     record = _RECORDS.get(frame.kind)
     return decode_message(frame.body) if record is None else decode(record, frame.body)
 

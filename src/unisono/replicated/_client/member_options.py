@@ -2,7 +2,7 @@
 
 import os
 from pathlib import Path
-from typing import Final, NamedTuple, NoReturn
+from typing import Final, NamedTuple
 
 from unisono._base.errors import UsageError
 from unisono._base.limits import NODES_MAX
@@ -37,12 +37,3 @@ def parse_member_options(
         raise UsageError("data_dir must not be empty: pass a directory, or None for memory only")
     directory = None if data_dir is None else Path(data_dir).absolute()
     return MemberOptions(directory, namespace, voters, directory is not None or voters is not None)
-
-
-def reject_file_argument() -> NoReturn:
-    """Explain what has replaced the `file` argument of `Node.replicated`."""
-    raise UsageError(
-        "`file` is no longer supported: pass `data_dir` to connect() or embedded(), which stores "
-        "all objects and locks. To keep the contents of an old file, read them with the release "
-        "that wrote it and write them to the new object"
-    )

@@ -7,7 +7,6 @@ from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING
 
 from unisono._base.limits import GRACE_SECONDS
-from unisono.replicated._client.member_options import reject_file_argument
 
 if TYPE_CHECKING:
     from unisono.replicated._client.barriers import Barrier
@@ -38,7 +37,6 @@ class ObjectApi(ABC):
         writes: Writes = "majority",
         watch: Watch | None = None,
         verify_replay: bool = True,
-        file: None = None,
     ) -> ReplicatedContextManager[S]:
         """Open a replicated object, creating it if it does not exist.
 
@@ -56,7 +54,6 @@ class ObjectApi(ABC):
             watch: Called with each `View`, `Ring`, `Gap`, `Synced` and `Waiting` event.
             verify_replay: Whether to raise `Diverged` if replaying stored commands has other
                 effects than they had originally. Pass False once to accept the new effects.
-            file: No longer supported. Pass `data_dir` when creating the node.
 
         Returns:
             An awaitable and asynchronous context manager that produces the object.
@@ -70,8 +67,6 @@ class ObjectApi(ABC):
         """
         from unisono.replicated._client.objects import ReplicatedContextManager
 
-        if file is not None:
-            reject_file_argument()
         return ReplicatedContextManager(
             self, name, kind, writes=writes, watch=watch, verify_replay=verify_replay
         )

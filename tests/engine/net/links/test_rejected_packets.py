@@ -7,8 +7,9 @@ from hypothesis import strategies as st
 
 from tests.support.cases import examples, in_one_test
 from unisono._base.ids import MS, NO_RING, SECOND, Nanos, NodeId, RingSeq
+from unisono._base.levels import Levels
 from unisono._base.version import VERSION
-from unisono._base.wire.announcement import THIS_NODE, UNVERSIONED_BUILD
+from unisono._base.wire.announcement import THIS_NODE, Announcement
 from unisono._engine.limits import BAD_PACKET_LOG_LINES_MAX, BAD_PACKET_SOURCES_MAX
 from unisono._engine.net.knet.foreign_packets import classify_for_knet
 from unisono._engine.net.links.rejected_packets import (
@@ -83,9 +84,10 @@ def test_plaintext_line_names_sender() -> None:
 
 def test_version_mismatch_line_shows_both_versions() -> None:
     rejected = RejectedPackets()
-    [entry] = rejected.note_incompatible(A, None, 0, THIS_NODE, UNVERSIONED_BUILD, at(0))
-    assert "a build before 0.2.0" in entry.text and f"release {VERSION}" in entry.text
-    assert not rejected.note_incompatible(A, None, 0, THIS_NODE, UNVERSIONED_BUILD, at(1))
+    theirs = Announcement(Levels(8, 9), "9.0")
+    [entry] = rejected.note_incompatible(A, None, 0, THIS_NODE, theirs, at(0))
+    assert "release 9.0" in entry.text and f"release {VERSION}" in entry.text
+    assert not rejected.note_incompatible(A, None, 0, THIS_NODE, theirs, at(1))
 
 
 # -- rate limiting ---------------------------------------------------------------------------------

@@ -58,14 +58,13 @@ def test_distant_release_is_refused_until_it_is_rolled_back(
     network.run_until(network.is_formed, limit_ms=30_000)
 
 
-@pytest.mark.parametrize("claimed", [2, 3])
-def test_unversioned_build_is_named_by_the_secure_transport(claimed: int) -> None:
-    """The embedded members of early builds have other node IDs than their peers now expect."""
+@pytest.mark.parametrize("version", [1, 3])
+def test_unknown_header_version_is_not_taken_for_another_transport(version: int) -> None:
     network = SecureNetwork(2)
-    hello = bytes.fromhex(f"5511 0000 01020304 {claimed:08x}").ljust(148, b"\0")
+    hello = bytes.fromhex(f"55{version}1 0000 01020304 00000002").ljust(148, b"\0")
     network.inject(1, [hello], 2)
-    [line] = network.logged(1, LogEvent.NODE_INCOMPATIBLE)
-    assert "node 2 (a build before 0.2.0)" in line.text
+    [line] = network.logged(1, LogEvent.INVALID_DIGEST)
+    assert "the releases are incompatible" in line.text
 
 
 def test_forged_announcement_is_not_reported_as_a_release() -> None:

@@ -16,7 +16,6 @@ from unisono._base.limits import GROUP_NAME_BYTES_MAX, HELD_GROUPS_MAX
 from unisono._base.ring_interface import Buffer
 from unisono._base.wire.announcement import (
     THIS_NODE,
-    UNVERSIONED_BUILD,
     Announcement,
     decode_announcement,
     encode_announcement,
@@ -57,8 +56,7 @@ class SettingsFingerprints:
 class Hello:
     """A Unisono daemon's first message in a synchronisation, sent before the level is known.
 
-    A later release may append fields. Builds before 0.2.0 send no announcement, and drop a hello
-    that has one, so they take its sender for Corosync.
+    A later release may append fields.
     """
 
     ring: RingId
@@ -140,8 +138,7 @@ def decode_hello(message: memoryview) -> Hello:
         )
     _, _, pending, rep, previous, seq, active = _HELLO.unpack_from(message)
     settings = SettingsFingerprints(active, pending, previous)
-    is_unversioned = len(message) == _HELLO.size
-    theirs = UNVERSIONED_BUILD if is_unversioned else decode_announcement(message, _HELLO.size)
+    theirs = decode_announcement(message, _HELLO.size)
     return Hello(RingId(NodeId(rep), RingSeq(seq)), settings, theirs)
 
 

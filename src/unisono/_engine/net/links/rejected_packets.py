@@ -166,12 +166,11 @@ class RejectedPackets:
         ours: Announcement,
         theirs: Announcement,
         now: Nanos,
-        count: int = 1,
     ) -> list[Log]:
-        """Count packets from a node that shares no ring level, and return any log event due."""
+        """Count a packet from a node with no common ring level, and return any log event due."""
         text = ours.describe_mismatch(RING_PROTOCOL, f"node {node}" if node else source, theirs)
         reason = Reason.PROTOCOL_VERSION
-        if self.note(source, link, node, reason, now, explanation=text, count=count) is None:
+        if self.note(source, link, node, reason, now, explanation=text) is None:
             return []
         return [Log(LogEvent.NODE_INCOMPATIBLE, node or 0, link, f"{source}: {text}")]
 

@@ -11,7 +11,7 @@ from unisono._base.errors import WireError
 from unisono._base.ids import Nanos, NodeId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Log
-from unisono._base.wire.announcement import UNVERSIONED_BUILD, Announcement
+from unisono._base.wire.announcement import Announcement
 from unisono._engine.limits import BAD_PACKET_SOURCES_MAX
 from unisono._engine.net.links.events import Transmit
 from unisono._engine.net.links.rejected_packets import Reason, RejectedPackets, classify, host_of
@@ -33,8 +33,8 @@ from unisono._engine.net.ust.wire.header import (
     VERSION,
     Header,
     PacketType,
+    claims_sender,
     decode_header,
-    is_unversioned,
 )
 
 if TYPE_CHECKING:
@@ -154,16 +154,13 @@ class PacketInput:
     def _on_foreign_packets(self, packets: list[Buffer], origin: Origin, now: Nanos) -> None:
         """Record packets of another protocol. They share a source, so the first explains all."""
         self.counters["not_ust"] += len(packets)
-        if is_unversioned(packets[0], origin.node):
-            self._log_incompatible(UNVERSIONED_BUILD, origin, now, len(packets))
-        else:
-            self.log_rejection(classify(packets[0]), origin, now, count=len(packets))
+        is_other_version = claims_sender(packets[0], origin.node)
+        reason = Reason.PROTOCOL_VERSION if is_other_version else classify(packets[0])
+        self.log_rejection(reason, origin, now, count=len(packets))
 
-    def _log_incompatible(
-        self, theirs: Announcement, origin: Origin, now: Nanos, count: int = 1
-    ) -> None:
+    def _log_incompatible(self, theirs: Announcement, origin: Origin, now: Nanos) -> None:
         ours = self._context.announcement
-        self.effects += self._rejected.note_incompatible(*origin, ours, theirs, now, count)
+        self.effects += self._rejected.note_incompatible(*origin, ours, theirs, now)
 
     def _channel_for(self, header: Header, origin: Origin, now: Nanos) -> Channel | None:
         """Return the sender's channel, or None if it is unknown or does not match the address."""

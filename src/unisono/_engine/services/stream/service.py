@@ -21,7 +21,6 @@ from unisono._base.limits import BATCH_BYTES_MAX, CPG_ATOMIC_BYTES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Delivered, Guarantee, Multicast
 from unisono._base.wire import stream_protocol as stream
-from unisono._base.wire.announcement import UNVERSIONED_BUILD
 from unisono._base.wire.batch import HEADER_BYTES, WORD_BYTES, count_batch, decode_batch
 from unisono._base.wire.ipc.cpg import Fragment
 from unisono._base.wire.service import extension as ring
@@ -251,10 +250,7 @@ class Stream(Service):
         if (level := ours.level_with(theirs)) is not None:
             client.set_handlers(self._session_requests)
             return stream.encode_welcome(self.context.node_id, client.pid, self.context.ring, level)
-        refusal = stream.encode_incompatible(ours)
-        if theirs == UNVERSIONED_BUILD:  # it knows only this reply
-            refusal = stream.encode_reply(stream.Kind.HELLO, CsError.VERSION)
-        self.context.reply(client.client, refusal)
+        self.context.reply(client.client, stream.encode_incompatible(ours))
         raise WireError(stream.describe_mismatch(f"process {client.pid}", theirs))
 
     def _on_join(self, client: StreamClient, frame: memoryview) -> bytes:

@@ -16,7 +16,6 @@ from unisono._base.ipc_interface import ExpectedVotesStored, StoreExpectedVotes
 from unisono._base.ipc_interface import Service as ServiceId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Delivered, Leave, QuorumRequired
-from unisono._base.wire.announcement import UNVERSIONED_BUILD
 from unisono._base.wire.ipc import votequorum as ipc
 from unisono._base.wire.ipc.cmap import ValueType
 from unisono._base.wire.ipc.qb import encode_status
@@ -402,11 +401,8 @@ class Votequorum(Service):
     def _overrule_excess_votes(self) -> None:
         """Count only the configured votes of a newcomer whose own file gives it more."""
         context, excess = self.context, self.state.excess_votes()
-        # Corosync and builds before 0.2.0 have counted the votes already, and would lose quorum in
-        # the correction.
-        hellos = context.hellos.reports.items()
-        versioned = {node for node, hello in hellos if hello.announcement != UNVERSIONED_BUILD}
-        if not set(context.members) - excess.keys() <= versioned:
+        # Corosync has counted the votes already, and would lose quorum in the correction.
+        if not set(context.members) - excess.keys() <= context.hellos.reports.keys():
             return
         for node, votes in excess.items():
             text = (

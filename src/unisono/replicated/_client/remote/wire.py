@@ -11,7 +11,7 @@ from typing import Annotated, Final, TypeAlias
 from msgspec import DecodeError, Meta, Struct, msgpack
 
 from unisono._base.errors import CsError, WireError
-from unisono._base.levels import RELEASE_CHARS_MAX, UNVERSIONED, Levels
+from unisono._base.levels import RELEASE_CHARS_MAX, Levels
 from unisono._base.limits import KIB, MIB
 from unisono.replicated._log.protocol import client
 from unisono.replicated._log.protocol.log import Entry, ViewRecord
@@ -47,11 +47,11 @@ class Hello(_Message, frozen=True, tag=1):
     """The proof that the session is this client's own."""
     attempt: Number
     pid: Annotated[int, Meta(ge=0, lt=2**32)]
-    scope: Annotated[str, Meta(max_length=128)] = ""
+    scope: Annotated[str, Meta(max_length=128)]
     """Where `pid` is valid, if the client's locks may be released as soon as it has exited."""
-    levels: Levels = UNVERSIONED
+    levels: Levels
     """The format levels at which the client can execute operations on its mirrors."""
-    release: Annotated[str, Meta(max_length=RELEASE_CHARS_MAX)] = ""
+    release: Annotated[str, Meta(max_length=RELEASE_CHARS_MAX)]
 
 
 class Subscribe(_Message, frozen=True, tag=2):

@@ -6,11 +6,12 @@ from collections.abc import Callable
 from functools import partial
 
 from unisono._base.errors import CommitUnknown, CsError, WireError
-from unisono._base.levels import UNVERSIONED, Levels, clean_release, describe_mismatch
+from unisono._base.levels import Levels, clean_release, describe_mismatch
 from unisono._base.version import VERSION
 from unisono._os.watched_socket import Socket
 from unisono.replicated._client.remote import wire
 from unisono.replicated._client.remote.link import Link
+from unisono.replicated._levels import NO_LEVEL
 from unisono.replicated._limits import REMOTE_SESSIONS_MAX
 from unisono.replicated._server.gateway import limits
 from unisono.replicated._server.gateway.budget import Budget
@@ -49,7 +50,7 @@ class Connection:
         self._pid = pid
         self._scope = ""
         """The scope of the client's process ID, provided that the kernel has confirmed that ID."""
-        self._levels, self._release = UNVERSIONED, ""
+        self._levels, self._release = Levels(NO_LEVEL, NO_LEVEL), ""
         self._is_attaching = False
         self._budget = Budget(limits.CONNECTION_SHARE)
         self._in_flight = self._bytes_in_flight = 0

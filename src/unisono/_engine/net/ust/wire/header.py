@@ -6,14 +6,11 @@ from typing import Final, NamedTuple
 
 from unisono._base.errors import WireError
 from unisono._base.ids import NodeId
-from unisono._base.limits import NODES_MAX
 from unisono._base.ring_interface import Buffer
 
 MAGIC: Final = 0x55
 VERSION: Final = 2
 """The version of the header and the HELLO, which announces the ring levels that cover the rest."""
-_UNVERSIONED: Final = 1
-"""The header version of the builds before 0.2.0, whose other formats changed without notice."""
 TAG_BYTES: Final = 16
 """The size of the authentication tag."""
 _LAYOUT: Final = Struct(">BBHIIIQ")
@@ -90,18 +87,15 @@ def is_group(packet: Buffer) -> bool:
     return len(packet) >= HEADER_BYTES and packet[0] == MAGIC and packet[1] == _GROUP
 
 
-def is_unversioned(packet: Buffer, sender: NodeId | None) -> bool:
-    """Return True for a packet of a build before 0.2.0 that comes from `sender`, if given.
+def claims_sender(packet: Buffer, sender: NodeId | None) -> bool:
+    """Return True if a packet has our magic number and names `sender`, whatever its version.
 
-    Early builds numbered embedded members from 1, so any small ID passes. Encrypted knet packets
-    look random, and almost never do.
+    Encrypted knet packets look random, and almost never do.
     """
     if len(packet) < HEADER_BYTES:
         return False
-    magic, first, flags, _, claimed, _, _ = _LAYOUT.unpack_from(packet)
-    is_sender = sender in (None, claimed) or claimed <= NODES_MAX
-    is_plausible = flags <= _KNOWN_FLAGS[PacketType.GROUP] and is_sender
-    return bool(magic == MAGIC and first >> 4 == _UNVERSIONED and is_plausible)
+    magic, _, _, _, claimed, _, _ = _LAYOUT.unpack_from(packet)
+    return bool(magic == MAGIC and claimed == sender)
 
 
 def encode_nonce(salt: int, counter: int) -> bytes:
