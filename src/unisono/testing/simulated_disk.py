@@ -6,6 +6,7 @@ from random import Random
 from typing import Final
 
 from unisono._base.errors import StorageError
+from unisono.replicated._log.interfaces import Loader
 from unisono.replicated._log.protocol.storage import Contents, Transaction
 from unisono.replicated._log.storage.layout import LogFiles
 from unisono.replicated._log.store import ThreadedStore
@@ -66,12 +67,15 @@ class SimulatedStore(ThreadedStore):
         self._disk = disk
         self._process = process
 
-    async def open(self) -> Contents:
+    async def open(self, load: Loader | None = None) -> Contents:
         """Lock and verify the store, creating it if necessary. Raises StorageError."""
         await self._process.block_if_killed()
-        contents = await super().open()
+        return await super().open(load)
+
+    async def _accept(self) -> None:
+        await self._process.block_if_killed()
+        await super()._accept()
         self._log.disable_fsync()
-        return contents
 
     async def write(self, transaction: Transaction) -> None:
         """Make a transaction durable. Raises StorageError if the disk is full."""

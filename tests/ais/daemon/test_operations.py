@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.file_tree import read_tree
 from unisono import ais
 from unisono._base.errors import ClusterError, UnisonoError
 from unisono._base.version import VERSION
@@ -244,10 +245,6 @@ def test_daemon_outlasts_an_absent_and_a_restarting_ring(site: Site) -> None:
     assert site.read(0, "k") == b"paid"
 
 
-def read_files(directory: Path) -> dict[Path, bytes]:
-    return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
-
-
 def test_rolling_upgrade_and_rollback_under_load(site: Site) -> None:
     site.start(0, 1, 2)
     is_done, sent = threading.Event(), [0]
@@ -279,13 +276,13 @@ def test_rolling_upgrade_and_rollback_under_load(site: Site) -> None:
             site.until(2, lambda status: status["versions"]["releases"] == releases)
 
             site.stop(2)  # a rollback without lowering the level first
-            files = read_files(site.state_dir(2))
+            files = read_tree(site.state_dir(2))
             site.start(2, wait=False)
             mismatch = f"format level {LEVELS.high + 1}, but this daemon supports level {LEVELS}"
             site.until(2, lambda status: not status["serves"] and mismatch in status["reason"])
             site.daemons[2].wait_until(lambda: mismatch in site.daemons[2].log_tail(), "log it")
             assert f"Release {VERSION} wrote the state directory" in site.daemons[2].log_tail()
-            assert read_files(site.state_dir(2)) == files
+            assert read_tree(site.state_dir(2)) == files
             replace(2, is_next=True)
 
             site.configure(f"max_format_level: {LEVELS.high}", 0)
@@ -300,3 +297,27 @@ def test_rolling_upgrade_and_rollback_under_load(site: Site) -> None:
         assert sum(area.messages for area in jobs.status().areas) == sent[0]
         assert [int(jobs.get(60).data) for _ in range(sent[0])] == [*range(sent[0])]
     assert not any("diverged" in each.log.read_text() for each in site.daemons)
+
+
+@pytest.mark.parametrize("site", [1], indirect=True)
+def test_unknown_state_is_refused_and_kept_after_a_crash(site: Site) -> None:
+    """The daemon learns the level only by replaying the log, which is still in the WAL."""
+    directory, [daemon] = site.state_dir(0), site.daemons
+    site.start(0, is_next=True)
+    site.until_level(0, LEVELS.high + 1)
+    site.write(0, "k", b"paid")
+    daemon.kill()
+    files = read_tree(directory)
+    assert files["main.db-wal"]
+    site.start(0, wait=False)
+    site.until(0, lambda status: "version mismatch" in status["reason"])
+    site.stop(0)
+    assert read_tree(directory) == files
+
+    for path in directory.glob("main.*"):
+        path.rename(path.with_stem("later"))
+    files = read_tree(directory)
+    site.start(0, wait=False)
+    daemon.wait(60)
+    assert daemon.exit_status == 16 and "unknown format" in daemon.log_tail()
+    assert read_tree(directory) == files

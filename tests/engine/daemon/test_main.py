@@ -15,6 +15,7 @@ import pytest
 
 from tests.support import forked
 from tests.support.cases import one_in
+from tests.support.file_tree import read_tree
 from tests.support.loopback import LOOP
 from unisono._linux.syscalls import pidfd_open
 
@@ -340,3 +341,18 @@ def test_daemon_in_corosyncs_place_has_its_process_name(host):
 def test_daemon_in_corosyncs_place_exits_with_8_for_a_bad_file(host):
     host.config.write_text("totem {\n")
     assert (host.run("-t").returncode, host.run("-t", "--corosync").returncode) == (1, 8)
+
+
+@pytest.mark.parametrize("name", ["ringid_1", "ev_tracking"])
+def test_state_in_an_unknown_format_is_refused_and_kept(host, name):
+    quorum = "quorum {\n provider: corosync_votequorum\n expected_votes_tracking: 1\n}\n"
+    host.config.write_text(host.config.read_text() + quorum)
+    host.instance.mkdir(0o700)
+    (host.instance / "ringid_1").write_bytes(struct.pack("=Q", 4))
+    (host.instance / ".ringid_1.new").write_bytes(b"left by a crash")
+    (host.instance / name).write_bytes(b"a later format")
+    before = read_tree(host.instance)
+    result = host.run("-f")
+    assert result.returncode != 0 and "Traceback" not in result.stderr
+    assert str(host.instance / name) in result.stderr.splitlines()[-1]
+    assert read_tree(host.instance) == before

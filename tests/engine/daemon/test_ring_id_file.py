@@ -91,7 +91,7 @@ def test_store_replaces_a_leftover_temporary_file(tmp_path):
     assert store.load() == 7
 
 
-@pytest.mark.parametrize("content", [b"", b"1234567", b"123456789"])
+@pytest.mark.parametrize("content", [b"", b"1234567"])
 def test_corrupt_file_loads_as_zero(tmp_path, content):
     store = RingIdFile(str(tmp_path), 1)
     store.path.write_bytes(content)

@@ -113,20 +113,6 @@ def test_other_namespace_is_refused(tmp_path: Path, missing: str) -> None:
     assert read_files(tmp_path) == before
 
 
-@pytest.mark.parametrize("missing", ["nothing", "main.witness"])
-def test_other_format_version_is_refused(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, missing: str
-) -> None:
-    with monkeypatch.context() as patch:
-        patch.setattr(records, "FORMAT_VERSION", 1)
-        create(tmp_path)
-    (tmp_path / missing).unlink(missing_ok=True)
-    before = read_files(tmp_path)
-    with pytest.raises(StorageError, match=r"storage format level 1, but .* level 2"):
-        load(tmp_path)
-    assert read_files(tmp_path) == before
-
-
 @pytest.mark.parametrize("name", ["main.db", "main.witness"])
 def test_unreadable_file_is_an_error_and_not_damage(tmp_path: Path, name: str) -> None:
     model = create(tmp_path)

@@ -1,7 +1,5 @@
 """Tests of inspection, backups, restores and forced clusters on the level of files."""
 
-import gzip
-import shutil
 from collections.abc import Callable
 from pathlib import Path
 
@@ -33,8 +31,6 @@ from unisono.replicated._log.storage.maintenance import (
     restore,
     verify,
 )
-
-VECTORS = Path(__file__).parents[2] / "vectors" / "object-file"
 
 
 def assert_is_forced(contents: Contents, model: Model, entries: int | None = None) -> None:
@@ -213,25 +209,3 @@ def test_damaged_snapshot_cannot_be_salvaged(tmp_path: Path) -> None:
     replace_in(tmp_path / "main.db", b"other chunk", b"wrong chunk")
     with pytest.raises(StorageError, match="no usable data"):
         force_new_cluster(tmp_path, salvage=True)
-
-
-@pytest.mark.parametrize("name", ["carts", "main"])
-@pytest.mark.parametrize("vector", ["closed", "killed"])
-def test_old_object_file_is_refused_with_instructions(
-    tmp_path: Path, vector: str, name: str
-) -> None:
-    for path in VECTORS.glob(f"{vector}.*"):
-        with (
-            gzip.open(path) as source,
-            (tmp_path / path.stem.replace(vector, name)).open("wb") as to,
-        ):
-            shutil.copyfileobj(source, to)
-    file, before = tmp_path / f"{name}.db", read_files(tmp_path)
-    actions: list[Callable[[Path], object]] = [load, read_logs, force_new_cluster]
-    for action in actions:
-        for path in (file, tmp_path):
-            with pytest.raises(StorageError, match=r"earlier release.*To migrate"):
-                action(path)
-    with pytest.raises(StorageError, match="To migrate"):
-        restore(file, tmp_path / "new")
-    assert read_files(tmp_path) == before

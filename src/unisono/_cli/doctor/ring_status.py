@@ -39,7 +39,7 @@ def _read(instance: Path | None) -> Status:
     try:
         return cast("Status", check_ring_status(read_status(status_endpoint(instance))))
     except (ConnectionLost, WireError):
-        # The daemon is absent, older or busy, or denies access. The stream protocol says which.
+        # The daemon is absent or busy, or denies access. The stream protocol says which.
         with blocking.connect(instance, protocol="stream") as node:
             return cast("Status", node.status(diagnosis=True))
 

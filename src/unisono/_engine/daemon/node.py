@@ -154,11 +154,12 @@ class Node:
         self._ring_seq = RingSeqWriter(
             instance.state_dir(settings), settings.node_id, self._on_reserved, self._on_log
         )
-        incarnation = self._ring_seq.begin_incarnation()
         tracks_votes = settings.quorum.expected_votes_tracking
         votes_file = self._votes_file = ExpectedVotesFile(
             instance.state_dir(settings), settings.node_id, self._report, self._on_log
         )
+        highest_expected_votes = votes_file.load() if tracks_votes else 0
+        incarnation = self._ring_seq.begin_incarnation()  # the first write, so after any refusal
         components = build_node(
             lambda: self._settings,
             self._ipc,
@@ -169,7 +170,7 @@ class Node:
             on_log=self.on_log,
             on_failure=self._on_failure,
             clock=clock,
-            highest_expected_votes=votes_file.load() if tracks_votes else 0,
+            highest_expected_votes=highest_expected_votes,
             config_file=config_file,
             load=load,
         )

@@ -28,6 +28,7 @@ from unisono._base.ring_interface import Log, StoreRingSeq
 from unisono._engine.limits import RING_SEQ_STORED_MAX
 from unisono._engine.totem.ring_sequence import Incarnation, next_incarnation
 from unisono._linux.atomic_file import sync_directory, write_atomically
+from unisono._linux.unknown_files import unknown_format
 from unisono._runtime.disk_writer import DiskWriter
 from unisono._runtime.errno_hints import errno_hint
 
@@ -57,6 +58,7 @@ class RingIdFile:
 
         Raises:
             RingIdFileError: If the file exists but cannot be read.
+            StorageError: If it is too long, which no interrupted write explains.
         """
         try:
             content = self.path.read_bytes()
@@ -64,7 +66,9 @@ class RingIdFile:
             return 0
         except OSError as error:
             raise RingIdFileError(f"cannot read {self.path}: {errno_hint(error)}") from error
-        if len(content) != RING_SEQ_LAYOUT.size:
+        if len(content) > RING_SEQ_LAYOUT.size:
+            raise unknown_format(self.path)
+        if len(content) < RING_SEQ_LAYOUT.size:
             return 0
         seq: int = RING_SEQ_LAYOUT.unpack(content)[0]
         return seq if seq <= RING_SEQ_STORED_MAX else 0
@@ -182,11 +186,12 @@ class RingSeqWriter:
 
         Raises:
             RingIdFileError: If the file cannot be read or written.
+            StorageError: If it has an unknown format.
         """
+        incarnation = next_incarnation(self._file.load())
         if self._file.is_corrupt:
             text = f"{self._file.path} is corrupt; starting with ring sequence 0"
             self._on_log(Log(LogEvent.RING_SEQ_UNREADABLE, text=text))
-        incarnation = next_incarnation(self._file.load())
         if error := self.writer.write_blocking(incarnation.reserved):
             raise RingIdFileError(error)
         return incarnation

@@ -258,7 +258,7 @@ class ReplicaDriver:
         deadline = None
         try:
             if self._store is not None:
-                await self._load(self._store)
+                await self._store.open(partial(self._load, self._store))
             async with asyncio.TaskGroup() as tasks:
                 writer = self._store and tasks.create_task(self._write(self._store))
                 async with _replica_group(node, name) as group:
@@ -325,8 +325,7 @@ class ReplicaDriver:
             self._has_space.set()
             self.on_status()
 
-    async def _load(self, store: Store) -> None:
-        contents = await store.open()
+    async def _load(self, store: Store, contents: Contents) -> None:
         if metadata := contents.metadata:
             self.stored_release = metadata.release
             check_level(metadata.level, self.core.settings.levels, store.location, metadata.release)

@@ -4,9 +4,9 @@
 and `OrderedGroup` with a group that authenticates its members.
 """
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from typing import Protocol, runtime_checkable
+from typing import Protocol, TypeAlias, runtime_checkable
 
 from unisono._base.values import BatchEvent, Member
 from unisono.replicated._log.protocol.storage import Contents, Transaction
@@ -111,6 +111,9 @@ class MemberHost(GroupProvider, Protocol):
         ...
 
 
+Loader: TypeAlias = Callable[[Contents], Awaitable[None]]
+
+
 class Store(Protocol):
     """A replica's durable storage. `protocol.storage` defines the contents."""
 
@@ -119,8 +122,11 @@ class Store(Protocol):
         """Where the data is, for messages."""
         ...
 
-    async def open(self) -> Contents:
-        """Lock and verify the store, creating it if necessary. Raises StorageError."""
+    async def open(self, load: Loader | None = None) -> Contents:
+        """Lock and verify the store, creating it if necessary. Raises StorageError.
+
+        `load` receives the contents before any file is changed, and may raise to refuse them.
+        """
         ...
 
     async def write(self, transaction: Transaction) -> None:

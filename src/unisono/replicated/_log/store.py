@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 from unisono._base.errors import StorageError
 from unisono._base.inline_calls import run_inline
 from unisono._os import forks
-from unisono.replicated._log.interfaces import Store
+from unisono.replicated._log.interfaces import Loader, Store
 from unisono.replicated._log.protocol.storage import Contents, Transaction
 from unisono.replicated._log.storage.layout import LogFiles
 from unisono.replicated._log.storage.log_store import LogStore
@@ -52,7 +52,7 @@ class ThreadedStore:
         """The running thread's queue. Callers await each call, so it stays short."""
         self._closed: asyncio.Future[None] | None = None
 
-    async def open(self) -> Contents:
+    async def open(self, load: Loader | None = None) -> Contents:
         """Lock and verify the store, creating it if necessary. Raises StorageError."""
         if not run_inline.get() and self._calls is None:
             self._calls = SimpleQueue()
@@ -63,13 +63,20 @@ class ThreadedStore:
             ).start()
             forks.watch(self)
         try:
-            return await self._call(self._load)
+            contents = await self._call(self._read)
+            if load is not None:
+                await load(contents)
+            await self._accept()
         except StorageError:
             await self.close()
             raise
+        return contents
 
-    def _load(self) -> Contents:
-        contents = self._log.open()
+    async def _accept(self) -> None:
+        await self._call(self._log.accept)
+
+    def _read(self) -> Contents:
+        contents = self._log.read()
         if contents.damage or contents.metadata is None:
             return contents
         return contents._replace(

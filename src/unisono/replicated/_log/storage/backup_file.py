@@ -13,20 +13,19 @@ from msgspec import msgpack
 
 from unisono._base.errors import StorageError
 from unisono._linux.atomic_file import sync_directory
+from unisono._linux.unknown_files import unknown_format
 from unisono.replicated._log.protocol.log import Entry
 from unisono.replicated._log.protocol.snapshot import SnapshotHeader
 from unisono.replicated._log.protocol.storage import Contents, Metadata
-from unisono.replicated._log.storage.object_files import (
-    SQLITE_MAGIC,
-    read_start,
-    refuse_object_file,
-)
+from unisono.replicated._log.storage.database import SQLITE_MAGIC
+from unisono.replicated._log.storage.layout import read_start
 from unisono.replicated._log.storage.records import (
     FORMAT_VERSION,
     Progress,
     check_version,
     cut_into_batches,
     decode_entries,
+    known_encoding,
     refuse_later_level,
 )
 
@@ -80,7 +79,7 @@ def read_backup_file(path: Path, progress: Progress) -> dict[bytes, Contents]:
     logs: dict[bytes, Contents] = {}
     chunks: list[bytes] = []
     entries: list[Entry] = []
-    with path.open("rb") as file:
+    with path.open("rb") as file, known_encoding(path):
         _check_preamble(file, path)
         for kind, payload in _read_frames(file, path, progress):
             if kind == _Kind.LOG:
@@ -90,15 +89,16 @@ def read_backup_file(path: Path, progress: Progress) -> dict[bytes, Contents]:
                 logs[name] = Contents(metadata, snapshot, chunks, entries)
             elif kind == _Kind.CHUNK:
                 chunks.append(payload)
-            else:
+            elif kind == _Kind.ENTRIES:
                 entries += decode_entries(payload)
+            else:
+                raise unknown_format(path)
     return logs
 
 
 def _check_preamble(file: BinaryIO, path: Path) -> None:
     magic, version = file.read(len(MAGIC)), file.read(_UINT32.size)
     if magic == SQLITE_MAGIC:
-        refuse_object_file(path)
         raise StorageError(
             f"{path} is a database, not a backup, and on its own it may lack recent writes: pass "
             "its whole data directory, or make a backup with `unisono store backup`"

@@ -14,6 +14,7 @@ from unisono._linux.atomic_file import write_atomically
 from unisono.replicated._log.storage.layout import LogFiles
 from unisono.replicated._log.storage.records import FORMAT_VERSION, Manifest, seal
 
+SQLITE_MAGIC: Final = b"SQLite format 3\0"
 APPLICATION_ID: Final = int.from_bytes(b"UNSN")
 WAL_FORMAT: Final = slice(18, 20)
 """The bytes of SQLite's header that are 2 in a database with a write-ahead log."""
@@ -71,10 +72,18 @@ def prepare_for_writing(database: sqlite3.Connection) -> None:
 
 
 @contextmanager
-def connect_read_only(files: LogFiles) -> Iterator[sqlite3.Connection]:
-    """Connect without creating or changing any file, which `mode=ro` alone does not guarantee."""
+def connect_read_only(files: LogFiles, *, is_owner: bool = False) -> Iterator[sqlite3.Connection]:
+    """Connect without creating or changing any file, which `mode=ro` alone does not guarantee.
+
+    `is_owner` means that the caller has locked the log. A missing index of the WAL is then replaced
+    by an empty one during the block, so that a member needs no space for a copy in order to start.
+    """
     with ExitStack() as stack:
-        if not _has_frames(files.wal):
+        has_frames = _has_frames(files.wal)
+        if is_owner and has_frames and not files.wal_index.exists():
+            files.wal_index.touch(0o600)
+            stack.callback(files.wal_index.unlink)
+        if not has_frames:
             database = connect(files.database, "immutable=1")
         elif files.wal_index.exists():
             database = connect(files.database, "mode=ro&readonly_shm=1")

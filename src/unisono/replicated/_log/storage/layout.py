@@ -9,10 +9,13 @@ from typing import Final, NamedTuple
 
 from unisono._base.errors import StorageError
 from unisono._linux.atomic_file import sync_directory
+from unisono._linux.unknown_files import refuse_unknown_files
 from unisono._os import forks
 
 MAIN_STEM: Final = "main"
 RESTORE_MARKER: Final = "restore-incomplete"
+_LEFTOVERS: Final = ("object-*.db*", "object-*.witness", "*.damaged-*", f"{MAIN_STEM}.db-shm")
+"""What may remain of our own files when the main log has been deleted."""
 SET_ASIDE_MAX: Final = 3
 """The number of damaged databases that are kept for each log."""
 
@@ -100,10 +103,18 @@ def list_logs(directory: Path) -> list[LogFiles]:
     return [LogFiles(directory, stem) for stem in sorted(stems)]
 
 
-def check_restore_is_complete(directory: Path) -> None:
-    """Raise StorageError if `directory` holds the remains of an interrupted restore."""
+def read_start(path: Path, size: int) -> bytes:
+    """Return up to `size` bytes from the start of a file."""
+    with path.open("rb") as file:
+        return file.read(size)
+
+
+def check_layout(directory: Path) -> None:
+    """Raise StorageError after an interrupted restore, or for unknown data without a main log."""
     if exists(directory / RESTORE_MARKER):
         raise StorageError(f"the restore into {directory} has not finished: empty it and try again")
+    if LogFiles(directory) not in list_logs(directory):
+        refuse_unknown_files(directory, _LEFTOVERS)
 
 
 class ExclusiveLock:

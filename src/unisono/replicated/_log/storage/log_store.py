@@ -18,15 +18,15 @@ from unisono.replicated._log.protocol.storage import (
 )
 from unisono.replicated._log.storage.database import (
     connect,
+    connect_read_only,
     create_database,
     prepare_for_writing,
 )
 from unisono.replicated._log.storage.layout import (
     ExclusiveLock,
     LogFiles,
-    check_restore_is_complete,
+    check_layout,
 )
-from unisono.replicated._log.storage.object_files import refuse_object_file
 from unisono.replicated._log.storage.records import (
     STORE_ID_BYTES,
     Extent,
@@ -52,36 +52,52 @@ class LogStore:
         self._resources = ExitStack()
         self._witness: WitnessWriter | None = None
         self._database: sqlite3.Connection | None = None
+        self._stored: StoredLog | None = None
         self._writer: Writer | None = None
         self._inodes: list[int] = []
         self._next_check = 0.0
 
     def open(self) -> Contents:
-        """Lock and verify the log, creating it if necessary. Raises StorageError."""
+        """Call `read` and `accept`, for a caller that has no checks of its own."""
+        contents = self.read()
+        self.accept()
+        return contents
+
+    def read(self) -> Contents:
+        """Lock and verify the log without changing any file. Raises StorageError."""
         forks.watch(self)
         with storage_errors("open", self._files.database), ExitStack() as resources:
             if self._locks_directory:
                 self._lock_directory(resources)
-            with ExitStack() as connection:
-                stored = self._read(connection, resources)
-                contents = stored.to_contents()
-                self._writer = self._recover(stored, connection, resources)
-                resources.push(connection.pop_all())
+            stored = self._stored = self._read(resources)
+            self._resources = resources.pop_all()
+        contents = stored.to_contents()
+        stored.chunks, stored.entries = [], []  # the caller releases them as it replays them
+        return contents
+
+    def accept(self) -> None:
+        """Create or recover the log that has been read, and allow writes.
+
+        Even closing a writable connection moves the WAL into the database, so every refusal of
+        the contents must come before this.
+
+        Raises:
+            StorageError: If that fails. The log is then closed.
+        """
+        stored, self._stored = self._stored, None
+        assert stored is not None
+        with storage_errors("open", self._files.database), self._resources as resources:
+            self._writer = self._recover(stored, resources)
             self._inodes = self._identify_files()
             self._resources = resources.pop_all()
-        return contents
 
     def _lock_directory(self, resources: ExitStack) -> None:
         directory = self._files.directory
-        refuse_object_file(directory)
         create_directory(directory)
         resources.enter_context(closing(ExclusiveLock(directory)))
-        check_restore_is_complete(directory)
-        if not self._files.witness.exists():
-            for path in directory.iterdir():
-                refuse_object_file(path)
+        check_layout(directory)
 
-    def _read(self, connection: ExitStack, resources: ExitStack) -> StoredLog:
+    def _read(self, resources: ExitStack) -> StoredLog:
         files = self._files
         create_directory(files.directory)
         stored = StoredLog(files, read_witness(files.witness))
@@ -89,8 +105,9 @@ class LogStore:
         if stored.witness is not None:
             self._witness = resources.enter_context(closing(WitnessWriter(files.witness)))
         if stored.check_file() and stored.check_header():
-            self._database = connection.enter_context(closing(connect(files.database)))
-            stored.read(self._database)
+            with connect_read_only(files, is_owner=True) as database:
+                stored.read(database)
+        stored.check_is_recognised()
         if (manifest := stored.best_manifest) and manifest.name != self._name:
             found, expected = (
                 each.decode(errors="replace") for each in (manifest.name, self._name)
@@ -101,9 +118,9 @@ class LogStore:
             )
         return stored
 
-    def _recover(self, stored: StoredLog, connection: ExitStack, resources: ExitStack) -> Writer:
+    def _recover(self, stored: StoredLog, resources: ExitStack) -> Writer:
         """Create or replace what is unusable. A crash at any point leaves the same findings."""
-        files, database, witness = self._files, self._database, self._witness
+        files, witness = self._files, self._witness
         witnessed = stored.witnessed
         if witness is None:
             # With a new store ID, an existing database keeps looking rolled back.
@@ -116,12 +133,10 @@ class LogStore:
             sequence = max(manifest.sequence, witnessed.sequence)
             manifest = replace(manifest, store_id=witnessed.store_id, sequence=sequence)
         if stored.new_damage:
-            # Move it while it is open, or SQLite would checkpoint the WAL into it on closing.
             manifest = _describe_damage(manifest, stored, files.set_aside())
-            connection.close()
-        if database is None or stored.new_damage:
+        if stored.manifest is None or stored.new_damage:
             create_database(files.database, manifest)
-            database = self._database = connection.enter_context(closing(connect(files.database)))
+        database = self._database = resources.enter_context(closing(connect(files.database)))
         prepare_for_writing(database)
         manifest = replace(manifest, witness=witness.file_id, is_rolled_back=False)
         return Writer(database, witness, manifest)
@@ -162,7 +177,7 @@ class LogStore:
 
     def close(self) -> None:
         """Close the log and release its locks. This is idempotent."""
-        self._writer = None
+        self._writer = self._stored = None
         self._resources.close()
 
     def disown(self) -> None:

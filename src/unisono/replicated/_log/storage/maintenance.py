@@ -41,7 +41,6 @@ from unisono.replicated._log.protocol.view_change import MERGEABLE_CLUSTER
 from unisono.replicated._log.storage.backup_file import read_backup_file, write_backup_file
 from unisono.replicated._log.storage.layout import RESTORE_MARKER, ExclusiveLock, LogFiles
 from unisono.replicated._log.storage.log_store import LogStore
-from unisono.replicated._log.storage.object_files import refuse_object_file
 from unisono.replicated._log.storage.reader import read_directory, read_verified_prefix
 from unisono.replicated._log.storage.records import Progress, cut_into_batches, storage_errors
 from unisono.replicated._log.storage.verification import StoredLog
@@ -217,7 +216,6 @@ def force_new_cluster(
             lose acknowledged writes. Without it, such a main log is an error.
     """
     progress = progress or _ignore_progress
-    refuse_object_file(data_dir)
     with storage_errors("force a new cluster from", data_dir), closing(ExclusiveLock(data_dir)):
         main, *others = read_directory(data_dir, progress)
         contents = main.to_contents()

@@ -7,8 +7,7 @@ from typing import Final
 
 from unisono._base.errors import StorageError
 from unisono.replicated._log.storage.database import connect_read_only
-from unisono.replicated._log.storage.layout import LogFiles, check_restore_is_complete, list_logs
-from unisono.replicated._log.storage.object_files import refuse_object_file
+from unisono.replicated._log.storage.layout import LogFiles, check_layout, list_logs
 from unisono.replicated._log.storage.records import Progress, storage_errors
 from unisono.replicated._log.storage.verification import StoredLog
 from unisono.replicated._log.storage.witness import Witness, read_witness
@@ -18,11 +17,9 @@ ATTEMPTS_MAX: Final = 3
 
 def read_directory(directory: Path, progress: Progress) -> list[StoredLog]:
     """Return the logs of a data directory, starting with the main log. `progress` counts bytes."""
-    check_restore_is_complete(directory)
+    check_layout(directory)
     logs = list_logs(directory)
     if not logs:
-        for path in directory.iterdir():
-            refuse_object_file(path)
         raise StorageError(f"{directory} is not a data directory: it has no main.db")
     total = sum(size for files in logs for _, size, _ in _stat(files))
     done = 0
@@ -56,6 +53,7 @@ def _read_once(files: LogFiles, on_bytes: Callable[[int], object]) -> StoredLog:
     if stored.check_file():
         with connect_read_only(files) as database:
             stored.read(database, on_bytes)
+    stored.check_is_recognised()
     return stored
 
 

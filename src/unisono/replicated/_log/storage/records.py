@@ -8,11 +8,12 @@ from struct import Struct as Layout
 from typing import Final, NamedTuple, TypeAlias
 from zlib import crc32
 
-from msgspec import Struct, msgpack
+from msgspec import DecodeError, Struct, msgpack
 
 from unisono._base.errors import StorageError
 from unisono._base.levels import Levels, describe_mismatch
 from unisono._base.limits import MIB
+from unisono._linux.unknown_files import unknown_format
 from unisono.replicated._levels import LEVELS
 from unisono.replicated._log.protocol.log import ENTRY_OVERHEAD_BYTES, Entry
 from unisono.replicated._log.protocol.negotiation import check_level
@@ -103,7 +104,7 @@ def find_latest(copies: Iterable[object], path: Path) -> Manifest | None:
 
     Raises:
         StorageError: If an intact copy has another format version, or the latest one has a format
-            level of a later release. The witness reveals that before SQLite touches any file.
+            level of a later release.
     """
     start = _UINT32.size + _ENVELOPE.size
     manifests = []
@@ -112,11 +113,21 @@ def find_latest(copies: Iterable[object], path: Path) -> Manifest | None:
             version, length = _ENVELOPE.unpack_from(data, _UINT32.size)
             if _UINT32.unpack_from(data) == (crc32(data[_UINT32.size : start + length]),):
                 check_version(version, path)
-                manifests.append(msgpack.decode(data[start : start + length], type=Manifest))
+                with known_encoding(path):
+                    manifests.append(msgpack.decode(data[start : start + length], type=Manifest))
     latest = max(manifests, key=lambda manifest: manifest.sequence, default=None)
     if latest is not None and latest.metadata is not None:
         refuse_later_level(latest.metadata, path)
     return latest
+
+
+@contextmanager
+def known_encoding(path: Path) -> Iterator[None]:
+    """Refuse data that has passed its checksum, and so is not damaged, but cannot be decoded."""
+    try:
+        yield
+    except DecodeError as error:
+        raise unknown_format(path) from error
 
 
 def refuse_later_level(metadata: Metadata, path: Path) -> None:

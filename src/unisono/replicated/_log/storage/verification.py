@@ -14,16 +14,18 @@ from typing import Final
 
 from msgspec import DecodeError
 
+from unisono._linux.unknown_files import unknown_format
 from unisono.replicated._log.protocol.log import ORIGIN, Entry, Position, follows
 from unisono.replicated._log.protocol.snapshot import SnapshotHeader
 from unisono.replicated._log.protocol.storage import Contents
-from unisono.replicated._log.storage.database import APPLICATION_ID, SCHEMA, TABLES, WAL_FORMAT
-from unisono.replicated._log.storage.layout import LogFiles, exists
-from unisono.replicated._log.storage.object_files import (
+from unisono.replicated._log.storage.database import (
+    APPLICATION_ID,
+    SCHEMA,
     SQLITE_MAGIC,
-    read_start,
-    refuse_object_file,
+    TABLES,
+    WAL_FORMAT,
 )
+from unisono.replicated._log.storage.layout import LogFiles, exists, read_start
 from unisono.replicated._log.storage.records import (
     Extent,
     Manifest,
@@ -102,11 +104,14 @@ class StoredLog:
             if exists(files.wal) or not is_new:
                 self.new_damage = f"{files.database.name} is missing"
             return False
-        if self.witness is None:
-            refuse_object_file(files.database)
         if files.database.stat().st_size < _HEADER_BYTES:
             self.new_damage = f"{files.database.name} is truncated"
         return not self.new_damage
+
+    def check_is_recognised(self) -> None:
+        """Refuse a database that neither a witness nor a manifest shows to be one of ours."""
+        if self.witness is None and self.manifest is None and exists(self.files.database):
+            raise unknown_format(self.files.database)
 
     def check_header(self) -> bool:
         """Return True unless the header would make SQLite refuse writes or ignore its WAL.
