@@ -1,6 +1,5 @@
 """unisono-aisd under clients of both releases on every node."""
 
-import itertools
 from typing import Any, Final
 
 from tests.upgrade.deployment import OnRing
@@ -32,10 +31,9 @@ class Ais(OnRing):
     def arguments(self, n: int) -> tuple[str, ...]:
         return "-f", "-c", CONFIGURATION, "--instance", AIS_INSTANCE
 
-    def start_clients(self) -> None:
-        for n, release in itertools.product(NODES, self.client_releases):
-            name = f"{release.name}-client{n}"
-            self.hosts.start_client(name, n, release, "ais", progress=("written", "locked"))
+    def start_clients(self, release: Release) -> list[str]:
+        progress = ("written", "locked")
+        return [self.hosts.start_client(n, release, "ais", progress=progress) for n in NODES]
 
     def _status(self, n: int) -> Any:
         return self.hosts.query(

@@ -23,6 +23,7 @@ class Deployment(ABC):
         self.hosts = hosts
         self.old, self.new = old, new
         self.client_releases = tuple(dict.fromkeys((old, new)))
+        self._client_names: list[str] = []
         self.installed: dict[int, Release] = {}
 
     @abstractmethod
@@ -38,8 +39,8 @@ class Deployment(ABC):
         self.hosts.stop(self.process(n))
 
     @abstractmethod
-    def start_clients(self) -> None:
-        """Start the load, after the service has been started on all nodes."""
+    def start_clients(self, release: Release) -> list[str]:
+        """Start the clients of one release, and return their names."""
 
     @abstractmethod
     def check_cluster(self) -> None:
@@ -60,14 +61,15 @@ class Deployment(ABC):
         return nodes
 
     def other_release(self, n: int) -> Release:
-        """Return the release that node `n` is not running, whose commands must work with it."""
-        return self.new if self.installed[n] is self.old else self.old
+        """Return the release whose commands query node `n`: not its own, if possible."""
+        return min(self.client_releases, key=lambda release: release is self.installed[n])
 
     def boot(self) -> None:
         """Start the old release on all nodes, and the load."""
         with self.hosts.outage(*self.outage_of(*NODES)):
             self._install(self.old, *NODES)
-            self.start_clients()
+            for release in self.client_releases:
+                self._client_names += self.start_clients(release)
         self.check_cluster()
 
     def replace(self, n: int, release: Release) -> None:
@@ -84,6 +86,20 @@ class Deployment(ABC):
             for n in NODES:
                 self.stop(n)
             self._install(release, *NODES)
+        self.check_cluster()
+
+    def upgrade_with_full_stop(self) -> None:
+        """Run the old release and then the new one, so that they share nothing but the disks."""
+        self.client_releases = (self.old,)
+        self.boot()
+        with self.hosts.outage(*self.outage_of(*NODES)):
+            for name in self._client_names:
+                self.hosts.stop(name)
+            for n in NODES:
+                self.stop(n)
+            self.client_releases = (self.new,)
+            self._install(self.new, *NODES)
+            self._client_names = self.start_clients(self.new)
         self.check_cluster()
 
     def _install(self, release: Release, *nodes: int) -> None:

@@ -4,6 +4,8 @@ Whether a VM is running is determined from its process, never from a daemon.
 """
 
 import itertools
+import os
+from functools import partial
 from typing import Final
 from uuid import NAMESPACE_DNS, uuid5
 
@@ -17,7 +19,7 @@ CONFIGURATION: Final = """
 fence_virtd {{ listener = "multicast"; backend = "qmp"; }}
 listeners {{ multicast {{ key_file = "{key}"; interface = "eth0"; }} }}
 backends {{ qmp {{ path = "/run/machines"; }} }}
-cluster {{ host_name = "host{n}"; pacemaker = "no"; }}
+cluster {{ host_name = "host{n}"; pacemaker = "no"; key_file = "/run/hosts_key"; }}
 """
 AGENT: Final = "unisono-fence-virt"
 QEMU: Final = ("qemu-system-x86_64", "-m", "16", "-S", "-nodefaults", "-display", "none")
@@ -31,7 +33,12 @@ class Fencing(OnRing):
     def __init__(self, hosts: Hosts, old: Release, new: Release) -> None:
         super().__init__(hosts, old, new)
         self._numbers = itertools.count(1)
+        self._served = dict.fromkeys(NODES, b"")
+        """The replay cache of each host at the last check."""
+        hosts_key = os.urandom(128)
         for n in NODES:
+            hosts.path(n, "/run/hosts_key").touch(0o600)
+            hosts.path(n, "/run/hosts_key").write_bytes(hosts_key)
             hosts.path(n, "/run/fenced.conf").write_text(CONFIGURATION.format(key=KEY_FILE, n=n))
             hosts.path(n, "/run/machines").mkdir()
             self._start_machine(f"web{n}", n)
@@ -49,11 +56,9 @@ class Fencing(OnRing):
     def outage_of(self, *nodes: int) -> tuple[int, ...]:
         return (*nodes, CLIENT_HOST)
 
-    def start_clients(self) -> None:
-        for release in self.client_releases:
-            arguments = ("agent", release.command(AGENT), *(f"web{n}" for n in NODES))
-            name = f"{release.name}-agent"
-            self.hosts.start_client(name, CLIENT_HOST, release, *arguments, progress=("on",))
+    def start_clients(self, release: Release) -> list[str]:
+        arguments = ("agent", release.command(AGENT), *(f"web{n}" for n in NODES))
+        return [self.hosts.start_client(CLIENT_HOST, release, *arguments, progress=("on",))]
 
     def _ask(self, action: str, name: str, *options: str, seconds: int = SECONDS_MAX) -> int:
         argv = (self.old.command(AGENT), "-k", KEY_FILE, "-t", str(seconds), *options)
@@ -82,3 +87,17 @@ class Fencing(OnRing):
         name = self._start_machine(f"victim{number}", holder)
         assert self._ask("off", name, "--hosts", Network.addresses(asked)[0]) == 0
         assert self.hosts.has_exited(name), f"false off: {name} is running"
+        self.hosts.wait("the request to be stored", partial(self._has_extended_cache, asked))
+
+    def _has_extended_cache(self, n: int) -> bool:
+        """Return True once a host has appended to the replay cache that its predecessors wrote."""
+        path = self.hosts.path(n, "/run/fenced/served-requests")
+        before, self._served[n] = self._served[n], path.read_bytes() if path.exists() else b""
+        assert self._served[n].startswith(before), f"host {n} has lost its replay cache"
+        return self._served[n] != before
+
+    def upgrade_with_full_stop(self) -> None:
+        """Go on until the host that served the old release's request has served another."""
+        super().upgrade_with_full_stop()
+        for _ in NODES[1:]:
+            self.check_cluster()

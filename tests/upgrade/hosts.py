@@ -1,5 +1,6 @@
 """The programs that run on the hosts of an upgrade test, and the journal of its clients."""
 
+import itertools
 import json
 import select
 import signal
@@ -35,6 +36,7 @@ class Hosts:
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self._clients: dict[str, tuple[int, tuple[str, ...]]] = {}
         """For each running client, its host and the kinds of event that show its progress."""
+        self._starts = itertools.count(1)
         self._outages: list[Outage] = []
         self._counts: Counter[tuple[str, str]] = Counter()
         (directory / "journal").touch()
@@ -65,13 +67,18 @@ class Hosts:
             )
 
     def start_client(
-        self, name: str, n: int, release: Release, *arguments: str, progress: tuple[str, ...]
-    ) -> None:
-        """Start load.py, which is expected to keep recording events of the kinds in `progress`."""
+        self, n: int, release: Release, *arguments: str, progress: tuple[str, ...]
+    ) -> str:
+        """Start load.py, which is expected to keep recording events of the kinds in `progress`.
+
+        Return its name, which is new for each start because a client counts from 1.
+        """
+        name = f"{release.name}-{arguments[0]}{n}.{next(self._starts)}"
         self.start(
             name, n, release.command("python"), str(LOAD), self._journal.name, name, *arguments
         )
         self._clients[name] = n, progress
+        return name
 
     def stop(self, name: str) -> None:
         """Stop a process with SIGTERM, which must be a clean exit."""
@@ -81,15 +88,17 @@ class Hosts:
         self._forget(name)
 
     @contextmanager
-    def expendable(self, name: str) -> Iterator[None]:
-        """Allow a process to exit during the block, and kill it afterwards."""
-        process = self._processes[name]
-        self._forget(name)
+    def expendable(self, *names: str) -> Iterator[None]:
+        """Allow processes to exit during the block, and kill them afterwards."""
+        processes = [self._processes[name] for name in names]
+        for name in names:
+            self._forget(name)
         try:
             yield
         finally:
-            process.kill()
-            process.wait()
+            for process in processes:
+                process.kill()
+                process.wait()
 
     def reload(self, name: str) -> None:
         self._processes[name].send_signal(signal.SIGHUP)

@@ -136,6 +136,8 @@ class Client:
                     )
                     self.take_lock(session.lock("turns"))
         except (unisono.ClusterError, unisono.LockLost) as error:
+            if isinstance(error, unisono.ClusterError) and error.code is unisono.CsError.VERSION:
+                raise
             self.record("interrupted", value=repr(error))
             time.sleep(PAUSE_SECONDS)
 

@@ -1,6 +1,5 @@
 """Embedded members, and `unisono member` under remote clients of both releases."""
 
-import itertools
 from functools import partial
 from typing import Any, Final
 
@@ -51,19 +50,17 @@ class EmbeddedMembers(Members):
 
     def __init__(self, hosts: Hosts, old: Release, new: Release) -> None:
         super().__init__(hosts, old, new)
-        self._starts = itertools.count(1)
         self._names: dict[int, str] = {}
 
     def start(self, n: int, release: Release) -> None:
-        name = self._names[n] = f"{release.name}-member{n}.{next(self._starts)}"
         progress = ("committed", "delivered", "written", "locked")
-        self.hosts.start_client(name, n, release, "embedded", *PEERS, progress=progress)
+        self._names[n] = self.hosts.start_client(n, release, "embedded", *PEERS, progress=progress)
 
     def process(self, n: int) -> str:
         return self._names[n]
 
-    def start_clients(self) -> None:
-        pass
+    def start_clients(self, release: Release) -> list[str]:
+        return []
 
 
 class StandaloneMembers(Members):
@@ -79,14 +76,14 @@ class StandaloneMembers(Members):
     def process(self, n: int) -> str:
         return f"member{n}"
 
-    def start_clients(self) -> None:
-        argv = ("credentials", "load", "--key-file", KEY_FILE, "-o", CREDENTIALS)
-        self.hosts.query(CLIENT_HOST, self.old, *argv)
-        for first, release in enumerate(self.client_releases):
-            name = f"{release.name}-client"
-            arguments = ("remote", *SERVED[first:], *SERVED[:first])
-            progress = ("written", "locked")
-            self.hosts.start_client(name, CLIENT_HOST, release, *arguments, progress=progress)
-        self.hosts.start_client(
-            "holder", CLIENT_HOST, self.old, "holder", *SERVED, progress=("kept",)
-        )
+    def start_clients(self, release: Release) -> list[str]:
+        """All clients use credentials that the old release has issued."""
+        if not self.hosts.path(CLIENT_HOST, CREDENTIALS).exists():
+            argv = ("credentials", "load", "--key-file", KEY_FILE, "-o", CREDENTIALS)
+            self.hosts.query(CLIENT_HOST, self.old, *argv)
+        start = partial(self.hosts.start_client, CLIENT_HOST, release)
+        addresses = SERVED if release is self.old else [*SERVED[1:], SERVED[0]]
+        names = [start("remote", *addresses, progress=("written", "locked"))]
+        if release is self.client_releases[0]:
+            names.append(start("holder", *SERVED, progress=("kept",)))
+        return names

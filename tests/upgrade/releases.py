@@ -15,7 +15,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-PINNED: Final = "4c7271ee5b496dead04de8e6d7dbf3c355fe86cb"
+PINNED: Final = "a125ea7cd501b9e19ea069916b77f23318de1586"
 """The commit of the previous release. See "Making a release" in CONTRIBUTING.md."""
 
 ROOT: Final = Path(__file__).resolve().parents[2]

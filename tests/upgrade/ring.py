@@ -21,7 +21,6 @@ class SecureRing(Deployment):
         """The name of the latest Python client of each node and release."""
         self._lab = hosts.lab
         self._numbers = itertools.count(1)
-        self._starts = itertools.count(1)
         self._reloads = itertools.count(1)
         self._timeout_ms = self._ring_seq = 0
 
@@ -35,14 +34,13 @@ class SecureRing(Deployment):
         super().stop(n)
         self._lab.clients.pop(n).close()
 
-    def start_clients(self) -> None:
-        for n, release in itertools.product(NODES, self.client_releases):
-            self.start_client(n, release)
+    def start_clients(self, release: Release) -> list[str]:
+        return [self.start_client(n, release) for n in NODES]
 
-    def start_client(self, n: int, release: Release) -> None:
-        """Each start has its own name, because a client numbers its messages from 1."""
-        name = self.clients[n, release] = f"{release.name}-client{n}.{next(self._starts)}"
-        self.hosts.start_client(name, n, release, "ring", progress=("committed", "delivered"))
+    def start_client(self, n: int, release: Release) -> str:
+        name = self.hosts.start_client(n, release, "ring", progress=("committed", "delivered"))
+        self.clients[n, release] = name
+        return name
 
     def check_cluster(self) -> None:
         self._check_libcpg()

@@ -1,6 +1,5 @@
 """Incompatible builds: one that says so is refused, and one that does not fails the tests."""
 
-import re
 from collections.abc import Callable
 
 import pytest
@@ -9,41 +8,14 @@ from tests.upgrade import releases
 from tests.upgrade.ais import Ais
 from tests.upgrade.deployment import Deployment
 from tests.upgrade.fencing import Fencing
-from tests.upgrade.hosts import Hosts
 from tests.upgrade.members import EmbeddedMembers, StandaloneMembers
+from tests.upgrade.refusal import assert_clients_refused, assert_refused, try_release
 from tests.upgrade.releases import Release
 from tests.upgrade.ring import KnetRing, SecureRing
 
 pytestmark = [pytest.mark.slow, pytest.mark.interop, pytest.mark.timeout(600)]
 
 Deploy = Callable[..., Deployment]
-
-
-def wait_for_refusal(hosts: Hosts, name: str, *both: Release) -> None:
-    def is_reported() -> bool:
-        lines = re.findall("version mismatch.*", hosts.log(name))
-        return any(all(release.version in line for release in both) for line in lines)
-
-    hosts.wait(f"{name} to report a refusal that names both releases", is_reported)
-
-
-def try_release(deployment: Deployment, refused: Release, running: Release, *clients: str) -> None:
-    """Run `refused` on node 3. It and `clients` must report the mismatch while the others serve."""
-    deployment.start(3, refused)
-    name = deployment.process(3)
-    with deployment.hosts.expendable(name):
-        for each in (name, *clients):
-            wait_for_refusal(deployment.hosts, each, refused, running)
-        deployment.check_absence(3)
-
-
-def assert_refused(deployment: Deployment, refused: Release, running: Release) -> None:
-    """Try `refused` on node 3, which must then recover with the release that it ran before."""
-    with deployment.hosts.outage(*deployment.outage_of(3)):
-        deployment.stop(3)
-        try_release(deployment, refused, running)
-        deployment.start(3, running)
-    deployment.check_cluster()
 
 
 @pytest.mark.parametrize("kind", [SecureRing, KnetRing])
@@ -74,6 +46,8 @@ def test_release_without_a_common_level_is_refused(
     deployment = deploy(kind, head, head)
     deployment.boot()
     assert_refused(deployment, distant, head)
+    if kind is not Fencing:  # its agents use fence_virt's protocol
+        assert_clients_refused(deployment, distant, head)
 
 
 @pytest.mark.parametrize("kind", [Ais, EmbeddedMembers])
@@ -108,7 +82,7 @@ def test_ignored_data_directory_is_caught(
 ) -> None:
     """The member recovers from its peers, so its clients notice nothing."""
     broken = releases.from_working_tree("broken")
-    broken.replace("replicated/_log/storage/layout.py", 'Final = "main"', 'Final = "primary"')
+    broken.replace("replicated/_log/store.py", "data_dir.absolute()", 'data_dir.absolute() / "new"')
     deployment = deploy(EmbeddedMembers, release("head"), broken)
     deployment.boot()
     with pytest.raises(AssertionError, match=r"^node 1 did not reuse its data directory"):

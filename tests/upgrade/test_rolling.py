@@ -15,9 +15,17 @@ from tests.upgrade.ring import KnetRing, SecureRing
 pytestmark = [pytest.mark.slow, pytest.mark.interop, pytest.mark.timeout(1200)]
 
 
-@pytest.mark.parametrize(("old", "new"), [("pinned", "head"), ("head", "next")])
+RINGS = (SecureRing, KnetRing)
+SERVICES = (Ais, Fencing, EmbeddedMembers, StandaloneMembers)
+"""test_full_stop.py upgrades these from the pinned release."""
+
+
 @pytest.mark.parametrize(
-    "kind", [SecureRing, KnetRing, Ais, Fencing, EmbeddedMembers, StandaloneMembers]
+    ("kind", "old", "new"),
+    [
+        *((kind, "pinned", "head") for kind in RINGS),
+        *((kind, "head", "next") for kind in (*RINGS, *SERVICES)),
+    ],
 )
 def test_upgrade_and_rollback(
     deploy: Callable[..., Deployment],
