@@ -15,6 +15,7 @@ import pytest
 
 from tests.ais.wire.formats import describe
 from tests.fencing.core.test_records import OPERATIONS, WEB
+from tests.support.file_tree import read_tree
 from unisono._base.errors import StorageError
 from unisono._base.levels import Levels
 from unisono._base.version import VERSION
@@ -73,6 +74,8 @@ async def test_state_directory_is_unchanged(tmp_path: Path) -> None:
         saved.add(WEB.uuid, WEB.name)
 
     def read() -> None:
+        (tmp_path / "format.json").unlink()  # as if the disk had been full at the first start
+        check_state_format(tmp_path)
         files = sorted(path for path in tmp_path.rglob("*") if path.is_file())
         lines = (f"{path.relative_to(tmp_path)} {path.read_bytes()!r}" for path in files)
         compare(f"state-level-{STATE_LEVELS.low}.txt", (x.replace(VERSION, "X") for x in lines))
@@ -96,3 +99,10 @@ def test_state_of_another_level_is_refused_and_kept(tmp_path: Path) -> None:
     with pytest.raises(StorageError, match=rf"release 9.0\) .* level 99, .*release {VERSION}"):
         check_state_format(tmp_path)
     assert [path.read_text() for path in tmp_path.iterdir()] == [text]
+
+
+def test_unknown_layout_is_not_taken_for_a_new_directory(tmp_path: Path) -> None:
+    (tmp_path / "state.db").write_bytes(b"data")
+    with pytest.raises(StorageError, match=r"unknown format.*state\.db"):
+        check_state_format(tmp_path)
+    assert read_tree(tmp_path) == {"state.db": b"data"}

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.file_tree import read_tree
 from unisono._fencing.daemon.main import main
 from unisono._linux.key_file import restrict_key_file
 from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
@@ -93,3 +94,33 @@ def test_readable_key_is_made_private(tmp_path: Path, capsys: pytest.CaptureFixt
         assert main([option, "-f", str(file)]) == 0
         assert "(found mode 0644); replace the key" in capsys.readouterr().err
         assert key.stat().st_mode & 0o777 == mode
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [('{"level": 99, "release": "9.0"}', "version mismatch"), ("?", "cannot read")],
+)
+def test_refused_state_is_not_repaired_after_a_crash(
+    tmp_path: Path, port: int, text: str, message: str
+) -> None:
+    file, state = str(tmp_path / "conf"), tmp_path / "state"
+    options = ["--listener", "tcp", "--port", str(port), "--backend", "null", "--uri", "web"]
+    assert main(["-c", "-f", file, "--key-file", str(tmp_path / "key"), *options]) == 0
+    state.mkdir(0o700)
+    (state / "format.json").write_text(text)
+    (state / "served-requests").write_bytes(b"torn")
+    before = read_tree(state)
+    argv = [
+        sys.executable,
+        "-m",
+        "unisono._fencing.daemon",
+        "-f",
+        file,
+        "--instance",
+        str(state),
+        "-F",
+    ]
+    done = subprocess.run(argv, capture_output=True, text=True, timeout=SECONDS_MAX)
+    assert done.returncode == 1 and done.stderr.count(message) == 1
+    assert read_tree(state) == before

@@ -106,6 +106,10 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
     daemon.foreground = daemon.foreground or settings.foreground
     state_dir = daemon.instance.directory or daemon.start_directory / settings.state_dir
     daemon.detach(str(state_dir), option="fence_virtd.state_dir")
+    try:
+        check_state_format(state_dir, is_shared=daemon.instance.directory is not None)
+    except StorageError as error:
+        raise StartupError(str(error)) from error
     serve = partial(_serve, configuration, read, state_dir, daemon.instance.directory)
     return daemon.serve(serve, settings.logging, state_dir=state_dir)
 
@@ -136,7 +140,6 @@ async def _serve(
         )
     log.write(Level.NOTICE, "MAIN", f"{NAME} {VERSION} starting up")
     try:
-        check_state_format(state_dir)
         service = FencingService(configuration, state_dir, log, read, instance)
     except StorageError as error:
         raise StartupError(str(error)) from error

@@ -12,8 +12,13 @@ from unisono._base.levels import Levels, describe_mismatch
 from unisono._base.version import VERSION
 from unisono._fencing.core.versions import STATE_LEVELS
 from unisono._linux.atomic_file import write_atomically
+from unisono._linux.unknown_files import refuse_unknown_files
 
 FILE_NAME: Final = "format.json"
+_LEVEL_1_FILES: Final = (
+    "served-requests", "placement.json", "other-hosts", "saved-domains-*", "discarded-images-*",
+)  # fmt: skip
+"""What a daemon may have stored after it had failed to write `FILE_NAME`."""
 
 
 class _Format(Struct):
@@ -22,19 +27,17 @@ class _Format(Struct):
     """The release that set the level."""
 
 
-def check_state_format(state_dir: Path) -> None:
+def check_state_format(state_dir: Path, *, is_shared: bool = False) -> None:
     """Raise StorageError unless this release can use the directory, and mark it if it is new.
 
-    A new directory gets the lowest level, so that the previous release can use it too. Builds
-    before 0.2.0 wrote level 1 without saying so.
+    A new directory gets the lowest level, so that the previous release can use it too.
+    `is_shared` is for an instance directory, which also holds the files of other programs.
     """
     path = state_dir / FILE_NAME
     try:
         found = convert(json.loads(path.read_bytes()), _Format)
     except FileNotFoundError:
-        data = json.dumps({"level": STATE_LEVELS.low, "release": VERSION}).encode()
-        with suppress(OSError):  # fencing must work even if the disk is full or read-only
-            write_atomically(path, data, mode=0o600)
+        _mark(state_dir, is_shared=is_shared)
         return
     except (OSError, ValueError) as reason:
         raise StorageError(
@@ -48,3 +51,14 @@ def check_state_format(state_dir: Path) -> None:
                 remedy="Nothing was changed. Run the release that wrote it",
             )
         )  # fmt: skip
+
+
+def _mark(state_dir: Path, *, is_shared: bool) -> None:
+    try:
+        if not is_shared:
+            refuse_unknown_files(state_dir, _LEVEL_1_FILES)
+    except OSError as reason:
+        raise StorageError(f"cannot read {state_dir}: {reason}") from reason
+    data = json.dumps({"level": STATE_LEVELS.low, "release": VERSION}).encode()
+    with suppress(OSError):  # fencing must work even if the disk is full or read-only
+        write_atomically(state_dir / FILE_NAME, data, mode=0o600)
