@@ -53,6 +53,7 @@ def test_acknowledged_writes_survive_crashes_and_partitions(
         record_property(name, value)
 
 
+@pytest.mark.mutant
 @pytest.mark.long
 def test_checker_detects_store_that_acknowledges_before_commit(lab: Lab, tmp_path: Path) -> None:
     text = PROGRAM.read_text()

@@ -24,6 +24,7 @@ def is_caught(mutant: Mutant) -> bool:
     return False
 
 
+@pytest.mark.mutant
 @pytest.mark.long
 @pytest.mark.parametrize("mutant", CUTS, ids=[mutant.name for mutant in CUTS])
 def test_mutant_is_caught_by_link_cuts(mutant: Mutant) -> None:

@@ -19,6 +19,7 @@ def run(case: GrayCase) -> None:
     cluster.wait(28)
 
 
+@pytest.mark.mutant
 @pytest.mark.long
 @each_case
 def test_mutant_is_caught_by_gray_faults(case: GrayCase) -> None:

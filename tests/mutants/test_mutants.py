@@ -41,6 +41,7 @@ def test_most_mutants_are_caught_by_a_checker() -> None:
     assert len(crashes) <= len(RECORDED) // 10
 
 
+@pytest.mark.mutant
 @pytest.mark.long
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("name", MUTANTS)
@@ -53,6 +54,7 @@ def test_mutant_is_caught(name: str) -> None:
     )
 
 
+@pytest.mark.mutant
 @pytest.mark.parametrize(
     ("mutant", "scenario"),
     [

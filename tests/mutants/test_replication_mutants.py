@@ -21,11 +21,13 @@ def run_protocol_tests() -> int:
     ).returncode
 
 
+@pytest.mark.mutant
 @pytest.mark.long
 def test_protocol_tests_pass_without_a_mutant() -> None:
     assert run_protocol_tests() == pytest.ExitCode.OK
 
 
+@pytest.mark.mutant
 @pytest.mark.long
 @pytest.mark.parametrize(
     "mutant", one_in(4, REPLICATION, pytest.mark.slow), ids=lambda mutant: mutant.name

@@ -66,12 +66,9 @@ async def inject_faults(c: Cluster, random: Random) -> None:
         c.resume(each)
 
 
-@pytest.mark.parametrize(
-    # With seed 114, all daemons crash and the first replica to return has missed writes.
-    "seed",
-    [114, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(12))],
-)
+@pytest.mark.parametrize("seed", [114])
 def test_replicas_converge_on_all_committed_writes_after_faults(seed: int) -> None:
+    """With seed 114, all daemons crash and the first replica to return has missed writes."""
     c, random = Cluster(NODES, seed=seed), Random(f"{seed}/kv-store")
     replicas_by_node: dict[int, ReplicaRecord] = {}
 

@@ -154,9 +154,9 @@ async def intrude(instance: Process, ledger: Ledger) -> None:
 class FaultyRun:
     """The run for one seed."""
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, kind: type[Cluster]) -> None:
         self.random = Random(f"AIS faults {seed}")
-        self.cluster = Cluster(3, seed=seed, settings=QUICK, ais=True)
+        self.cluster = kind(3, seed=seed, settings=QUICK, ais=True)
         self.ledger = Ledger()
         self.processes: list[Process] = []
 
@@ -249,8 +249,8 @@ class FaultyRun:
         assert not ledger.confirmed["trespassed"]
 
 
-def run_with_faults(seed: int) -> Ledger:
+def run_with_faults(seed: int, kind: type[Cluster] = Cluster) -> Ledger:
     """Run and check one seed, and return its ledger."""
-    faulty_run = FaultyRun(seed)
+    faulty_run = FaultyRun(seed, kind)
     faulty_run.cluster.run(faulty_run.run())
     return faulty_run.ledger

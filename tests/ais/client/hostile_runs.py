@@ -313,9 +313,9 @@ class HostileRun:
     uniform mix does (Groce et al., "Swarm Testing", ISSTA 2012).
     """
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, kind: type[Cluster]) -> None:
         self.random = random = Random(f"AIS hostile user {seed}")
-        self.cluster = Cluster(3, seed=seed, settings=QUICK, ais=True)
+        self.cluster = kind(3, seed=seed, settings=QUICK, ais=True)
         self.consent = Consent()
         self.generosity = random.choice((0.0, 0.0, 0.1, 0.3))
         """The probability that a call of the victim's consents to sharing."""
@@ -415,12 +415,12 @@ class HostileRun:
         await asyncio.sleep(2)
 
 
-def run_with_hostile_user(seed: int) -> HostileRun:
+def run_with_hostile_user(seed: int, kind: type[Cluster] = Cluster) -> HostileRun:
     """Run and check one seed, and return the finished run."""
-    run = HostileRun(seed)
+    run = HostileRun(seed, kind)
     try:
         run.cluster.run(run.run())
     except AssertionError as error:
-        error.add_note("\n".join([f"run_with_hostile_user({seed})", *run.history[-40:]]))
+        error.add_note("\n".join(run.history[-40:]))
         raise
     return run

@@ -10,7 +10,6 @@ import pytest
 
 from tests.mutants.ais import AIS_GROUP
 from tests.mutants.mutant import Mutant
-from tests.support.cases import one_in
 from tests.support.ordered_group import Member, OrderedGroup
 from unisono._base.errors import WireError
 from unisono._base.version import VERSION
@@ -136,7 +135,7 @@ SEEDS = 100
 """The number of seeds tried per mutant."""
 
 
-@pytest.mark.parametrize("seed", one_in(5, range(30)))
+@pytest.mark.parametrize("seed", range(2))
 def test_replaying_attacker_never_enters_a_view(
     seed: int,
 ) -> None:
@@ -179,6 +178,7 @@ def test_replaying_attacker_never_enters_a_view(
     assert all(daemon.view.members == group.daemons.keys() for daemon in group.daemons.values())
 
 
+@pytest.mark.mutant
 @pytest.mark.long
 @pytest.mark.parametrize("mutant", AIS_GROUP, ids=[mutant.name for mutant in AIS_GROUP])
 def test_mutant_is_detected(mutant: Mutant) -> None:

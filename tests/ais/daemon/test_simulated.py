@@ -110,7 +110,7 @@ def test_committed_increments_survive_partition() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(2, 8))
+@pytest.mark.parametrize("seed", [2])
 def test_committed_increments_survive_repeated_partitions(seed: int) -> None:
     random = Random(seed)
     run(seed, 15, random.uniform(1, 20), random.uniform(1, 20))

@@ -6,8 +6,6 @@ No exception may escape, the replicas must agree, and no client may exceed its q
 from random import Random
 from typing import Any
 
-import pytest
-
 from tests.ais.services.cluster import Client, Cluster
 from tests.ais.services.samples import mutated
 from tests.ais.services.test_random import (
@@ -23,8 +21,6 @@ from unisono.ais._wire.messages import encode_message
 from unisono.ais._wire.objects import Settings
 
 KINDS = sorted(State()._handlers, key=lambda kind: kind.__name__)
-BLOCK = 500
-"""The number of requests after which a new cluster is used."""
 VARIANTS = 5
 """The number of mutations of each request."""
 
@@ -65,13 +61,3 @@ def attack(kind: Any, seed: str, count: int) -> None:
 @in_one_test("kind", KINDS)
 def test_at_50_mutated_requests_keep_replicas_equal_and_within_quota(kind: Any) -> None:
     attack(kind, kind.__name__, 20)
-
-
-@pytest.mark.parametrize(
-    "count",
-    [pytest.param(100, marks=pytest.mark.long), pytest.param(100_000, marks=pytest.mark.slow)],
-)
-@pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.__name__)
-def test_at_50_many_mutated_requests_keep_replicas_equal(kind: Any, count: int) -> None:
-    for start in range(0, count, BLOCK):
-        attack(kind, f"{kind.__name__} {start}", min(BLOCK, count))

@@ -21,6 +21,7 @@ def is_detected(mutant: Mutant) -> bool:
     return False
 
 
+@pytest.mark.mutant
 @pytest.mark.long
 @pytest.mark.parametrize("mutant", AIS, ids=[mutant.name for mutant in AIS])
 def test_mutant_is_detected(mutant: Mutant) -> None:

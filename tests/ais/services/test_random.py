@@ -7,7 +7,6 @@ import pytest
 
 from tests.ais.services.cluster import Client, Cluster
 from tests.ais.services.samples import sample
-from tests.support.cases import one_in
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono.ais._limits import AIS_ROOT_QUOTA_FACTOR
@@ -159,7 +158,7 @@ def check_limits(state: State) -> None:
             assert sum(len(message.data) for message in area.messages()) == area.used <= area.size
 
 
-@pytest.mark.parametrize("seed", one_in(6, range(6)))
+@pytest.mark.parametrize("seed", [0])
 def test_random_requests_keep_replicas_equal_and_match_dry_run(seed: int) -> None:
     random = Random(seed)
     cluster = Cluster(Settings(limits=SMALL_LIMITS))

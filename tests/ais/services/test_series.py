@@ -7,7 +7,6 @@ import pytest
 
 from tests.ais.services.cluster import START_TIME, restored
 from tests.ais.services.samples import mutated
-from tests.support.cases import one_in
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import SECOND
 from unisono.ais._limits import AIS_EVENT_BYTES_MAX, AIS_REQUESTS_PER_CONNECTION_MAX
@@ -110,7 +109,7 @@ def random_message(random: Random, table: int, channel: int) -> bytes:
     return mutated(message, random) if random.random() < 0.1 else message
 
 
-@pytest.mark.parametrize("seeds", one_in(2, [range(25), range(25, 150)]))
+@pytest.mark.parametrize("seeds", [range(25)])
 def test_run_is_equivalent_to_individual_requests(seeds: range) -> None:
     for seed in seeds:
         random = Random(seed)

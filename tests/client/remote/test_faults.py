@@ -132,17 +132,9 @@ def check(seed: int, faults: int = 4) -> int:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", [0])
 def test_clients_are_linearizable_under_faults(seed: int) -> None:
     assert check(seed) > 50
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(3_600)
-def test_clients_are_linearizable_over_many_seeds(
-    record_property: Callable[[str, object], None],
-) -> None:
-    record_property("calls", sum(check(seed, 6) for seed in range(100, 150)))
 
 
 def forget_executed_requests(patch: pytest.MonkeyPatch) -> None:
@@ -185,6 +177,7 @@ def drop_some_entries(patch: pytest.MonkeyPatch) -> None:
     )
 
 
+@pytest.mark.mutant
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "plant", [forget_executed_requests, keep_old_mirror, ignore_state_transfer, drop_some_entries]

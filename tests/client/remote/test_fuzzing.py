@@ -13,7 +13,6 @@ import pytest
 from msgspec import msgpack, structs
 
 from tests.replicated.aio.workload import Sum
-from tests.support.cases import one_in
 from unisono._base.errors import WireError
 from unisono.replicated._log.protocol.configuration import Configuration
 from unisono.replicated._log.protocol.log import Entry, Participant, ViewRecord
@@ -192,7 +191,7 @@ def fuzz(seed: int) -> Catalog:
     return fuzzer.replicas[0]
 
 
-@pytest.mark.parametrize("seed", one_in(8, range(8)))
+@pytest.mark.parametrize("seed", [0])
 def test_members_survive_arbitrary_operations(seed: int) -> None:
     objects = fuzz(seed).objects
     assert all(objects[name.encode()].state.written for name in BUILTIN_TYPES)
@@ -205,10 +204,3 @@ def test_members_survive_a_default_that_cannot_be_printed() -> None:
     fuzzer.apply(Attach(CLIENTS[0], 1, 1))
     fuzzer.apply(Forward(CLIENTS[0], 1, 1, operations.encode_operation(vet(request))))
     assert [*fuzzer.replicas[0].objects[b"hosted"].state.holders] == [MEMBER]
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(3_600)
-def test_members_survive_many_seeds() -> None:
-    for seed in range(100, 600):
-        fuzz(seed)

@@ -132,9 +132,7 @@ def test_client_keeps_its_lock_when_its_member_loses_power() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "seed", [1, *(pytest.param(n, marks=pytest.mark.slow) for n in range(2, 9))]
-)
+@pytest.mark.parametrize("seed", [1])
 def test_readers_and_writers_never_conflict_under_random_faults(seed: int) -> None:
     cluster, random, resource = Cluster(3, seed=seed), Random(seed), Exclusion()
     servers = Members(cluster)

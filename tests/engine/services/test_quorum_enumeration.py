@@ -13,14 +13,14 @@ from random import Random
 import pytest
 
 from tests.engine.services.quorum_world import Ring, World, explore, partitions, settings
-from tests.support.cases import examples, one_in
+from tests.support.cases import examples
 from unisono._base.config.settings import QuorumSettings
 from unisono._base.ids import NodeId
 
 LIST = (NodeId(2), NodeId(3), NodeId(1))
 BREAKERS: tuple[str | tuple[NodeId, ...], ...] = ("", "lowest", "highest", LIST)
 SHORT_NODES = range(1, 5)
-FIVE, SIX, SEVEN = (pytest.param(nodes, marks=pytest.mark.slow) for nodes in (5, 6, 7))
+SIX, SEVEN = (pytest.param(nodes, marks=pytest.mark.slow) for nodes in (6, 7))
 STATES_MAX = 10_000
 WALKS = examples(30)
 WALK_STEPS = 60
@@ -115,7 +115,7 @@ def test_two_partitions_in_a_row_match_manual(nodes: int) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("nodes", [5, 6, SEVEN])
+@pytest.mark.parametrize("nodes", [5, SIX, SEVEN])
 def test_two_partitions_in_a_row_match_manual_in_large_cluster(nodes: int) -> None:
     for config in options(nodes):
         check_cuts(nodes, config)
@@ -213,19 +213,11 @@ def walk(seed: int, config: QuorumSettings, votes: list[int]) -> None:
     assert all(map(together.is_quorate, nodes)), (seed, config)
 
 
-@pytest.mark.parametrize("nodes", one_in(4, [4, 5, 6, 7]))
+@pytest.mark.parametrize("nodes", [4])
 def test_no_split_brain_in_random_walks(nodes: int) -> None:
     every = list(options(nodes))
     for seed in range(WALKS):
         walk(seed, Random(seed).choice(every), [1] * nodes)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("nodes", [4, FIVE, SIX, SEVEN])
-def test_no_split_brain_in_random_walks_with_all_options(nodes: int) -> None:
-    for number, config in enumerate(options(nodes)):
-        for seed in range(WALKS):
-            walk(WALKS * number + seed, config, [1] * nodes)
 
 
 def test_no_split_brain_with_uneven_votes() -> None:

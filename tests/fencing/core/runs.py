@@ -16,6 +16,7 @@ from unisono._base.errors import UsageError
 from unisono._fencing.core.backend import Outcome
 from unisono._fencing.core.decision import PowerState
 from unisono._fencing.wire.protocol import OFF, ON, REBOOT, STATUS
+from unisono.testing import Cluster
 
 ACTIONS = (OFF, OFF, OFF, REBOOT, STATUS, STATUS, ON)
 EVASIONS_MAX = 300
@@ -391,9 +392,9 @@ class Run(Simulation):
                     raise Violation("an answer in the end", f"{machine.name}: none, or a failure")
 
 
-def run(seed: int, hosts: int = 0) -> Run:
+def run(seed: int, hosts: int = 0, kind: type[Cluster] = Cluster) -> Run:
     """Run one seed, attaching the event log to any exception."""
-    simulation = Run(seed, hosts)
+    simulation = Run(seed, hosts, kind=kind)
     try:
         simulation.cluster.run(simulation.main())
     except BaseException as error:

@@ -104,11 +104,13 @@ class Client:
 class Simulation:
     """A simulated cluster with its ground truth and clients."""
 
-    def __init__(self, seed: int, hosts: int = 0, machines: int = 3) -> None:
+    def __init__(
+        self, seed: int, hosts: int = 0, machines: int = 3, kind: type[Cluster] = Cluster
+    ) -> None:
         self.seed = seed
         self.random = Random(f"{seed}/fencing")
         count = hosts or self.random.choice((3, 3, 4, 5))
-        self.cluster = Cluster(count, seed=seed, settings=ring_settings(TOKEN_MS))
+        self.cluster = kind(count, seed=seed, settings=ring_settings(TOKEN_MS))
         self.world = World(count, machines, self.random, lambda: self.cluster.now)
         self.hosts = {number: Host(number) for number in self.world.hosts}
         self.lines: list[str] = []

@@ -93,7 +93,7 @@ class RunWithHangs(Run):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", [0])
 def test_responses_are_correct_while_daemons_hang(
     monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:

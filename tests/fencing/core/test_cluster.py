@@ -219,6 +219,7 @@ def test_hook_of_lost_host_counts_only_in_a_strict_majority(size: int, is_truste
     assert cluster.known_hosts()[2].is_guarded is is_trusted
 
 
+@pytest.mark.mutant
 @in_one_test(
     ("name", "test"),
     [

@@ -115,6 +115,7 @@ def test_rules_hold_for_all_three_host_situations() -> None:
 PURE = [mutant for mutant in (*FENCING, *RULES) if mutant.owner in (decision, HostState)]
 
 
+@pytest.mark.mutant
 @pytest.mark.long
 @pytest.mark.parametrize("mutant", PURE, ids=[mutant.name for mutant in PURE])
 def test_exhaustive_check_kills_mutant(mutant: Mutant) -> None:

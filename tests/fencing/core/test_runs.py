@@ -1,27 +1,16 @@
 """Safety and liveness of cluster mode on a simulated cluster with random faults."""
 
 import asyncio
-from collections.abc import Callable
-
-import pytest
 
 from tests.fencing.core.runs import run
 from tests.fencing.core.simulation import Simulation
-from tests.support.seeds import five_thousand_seeds
 from unisono._fencing.core.backend import Outcome
 from unisono._fencing.wire.protocol import OFF, REBOOT
 
-SEEDS = [
-    12,
-    *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 5)),
-    *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(5, 16) if seed != 12),
-]
-"""Seed 12 is the cheapest to run."""
 
-
-@pytest.mark.parametrize("seed", SEEDS)
-def test_responses_are_correct_under_random_faults(seed: int) -> None:
-    assert run(seed).answers
+def test_responses_are_correct_under_random_faults() -> None:
+    """Seed 12 is the cheapest to run."""
+    assert run(12).answers
 
 
 class Reboots(Simulation):
@@ -44,11 +33,3 @@ class Reboots(Simulation):
 def test_start_on_reboot_starts_stopped_vm_in_cluster() -> None:
     simulation = Reboots(1)
     simulation.cluster.run(simulation.main())
-
-
-@five_thousand_seeds
-def test_responses_are_correct_for_thousands_of_seeds(
-    seeds: range, record_property: Callable[[str, object], None]
-) -> None:
-    record_property("seeds", len(seeds))
-    record_property("answers", sum(run(seed).answers for seed in seeds))

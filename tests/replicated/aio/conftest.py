@@ -17,7 +17,11 @@ SMALL = Tuning(
 )
 
 
-@pytest.fixture
-def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
+def shrink_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shrink the log and the chunks, so that even small objects are sent as snapshots."""
     monkeypatch.setattr(member, "ReplicaSettings", partial(ReplicaSettings, tuning=SMALL))
+
+
+@pytest.fixture
+def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
+    shrink_chunks(monkeypatch)

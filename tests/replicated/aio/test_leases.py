@@ -100,13 +100,6 @@ def test_holders_never_conflict_under_random_faults(kind: str) -> None:
     assert (exclusion.most_inside > 1) == (kind != "exclusive")
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("kind", KINDS)
-def test_holders_never_conflict_for_many_seeds(kind: str) -> None:
-    for seed in range(1, 13):
-        assert not run_random_faults(seed, kind).violations, seed
-
-
 def _force_breaks(
     table: LockTable, client: bytes, command: Any, real: Any = LockTable._administer
 ) -> None:
@@ -130,6 +123,7 @@ BUGS: dict[str, tuple[str, object, str, object]] = {
 }
 
 
+@pytest.mark.mutant
 @pytest.mark.long
 @pytest.mark.parametrize("bug", BUGS)
 def test_model_catches_planted_bug(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -20,8 +20,6 @@ from unisono.replicated import Counter, Dict
 from unisono.testing import Cluster, Process
 
 pytestmark = pytest.mark.usefixtures("small_chunks")
-RUNS = [(0, 5.0), *(pytest.param(seed, 1.0, marks=pytest.mark.long) for seed in range(3))]
-"""Seeds and client pauses. The quick run has the same faults but fewer calls."""
 
 
 def check_dict(seed: int, *, pause_seconds: float = 1.0) -> int:
@@ -46,20 +44,24 @@ def check_user_class(seed: int, *, pause_seconds: float = 1.0) -> int:
     return len(history.calls)
 
 
-@pytest.mark.parametrize(("seed", "pause_seconds"), RUNS)
-def test_dict_is_linearizable_under_faults(seed: int, pause_seconds: float) -> None:
-    assert check_dict(seed, pause_seconds=pause_seconds) > 50
+def check_transactions(seed: int) -> set[bool]:
+    """Run one seed, and return the results that the transactions had."""
+    history, replicas = run(seed, Dict, call_accounts)
+    assert is_linearizable(history.calls, step_accounts, (None, None)), history.calls
+    assert all(copy.prefix("") == replicas[0].prefix("") for copy in replicas)
+    return {call.result for call in history.calls if call.name == "transact"}
+
+
+def test_dict_is_linearizable_under_faults() -> None:
+    assert check_dict(0, pause_seconds=5) > 50
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(2))
-def test_transactions_are_linearizable_under_faults(seed: int) -> None:
-    history, replicas = run(seed, Dict, call_accounts)
-    assert {call.result for call in history.calls if call.name == "transact"} == {False, True}
-    assert is_linearizable(history.calls, step_accounts, (None, None)), history.calls
-    assert all(copy.prefix("") == replicas[0].prefix("") for copy in replicas)
+def test_transactions_are_linearizable_under_faults() -> None:
+    assert check_transactions(0) == {False, True}
 
 
+@pytest.mark.mutant
 @pytest.mark.long
 def test_checker_detects_ignored_requirements(monkeypatch: pytest.MonkeyPatch) -> None:
     transaction = Dict.transaction
@@ -70,13 +72,8 @@ def test_checker_detects_ignored_requirements(monkeypatch: pytest.MonkeyPatch) -
     assert not is_linearizable(history.calls, step_accounts, (None, None))
 
 
-@pytest.mark.parametrize(("seed", "pause_seconds"), RUNS[1:])
-def test_counter_is_linearizable_under_faults(seed: int, pause_seconds: float) -> None:
-    assert check_counter(seed, pause_seconds=pause_seconds) > 50
-
-
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", [0])
 def test_dict_is_linearizable_without_transitional_delivery(
     monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
@@ -89,9 +86,8 @@ def test_persistent_counter_is_linearizable(tmp_path: Path) -> None:
     assert check_counter(0, tmp_path) > 50
 
 
-@pytest.mark.parametrize(("seed", "pause_seconds"), RUNS)
-def test_user_class_is_linearizable_under_faults(seed: int, pause_seconds: float) -> None:
-    assert check_user_class(seed, pause_seconds=pause_seconds) > 50
+def test_user_class_is_linearizable_under_faults() -> None:
+    assert check_user_class(0, pause_seconds=5) > 50
 
 
 def test_checker_detects_local_read_in_partition() -> None:

@@ -11,8 +11,6 @@ from unisono.replicated import Dict
 from unisono.testing import Cluster, Process
 
 pytestmark = pytest.mark.usefixtures("small_chunks")
-SHORT = 1
-LONG = pytest.param(1, 10, marks=pytest.mark.long)
 PAUSE_SECONDS = 0.05
 
 
@@ -100,13 +98,9 @@ def kill_all(seed: int, rounds: int, directory: Path) -> int:
     return cluster.run(main(), hours=0.05)
 
 
-@pytest.mark.parametrize(("seed", "rounds"), [(0, SHORT), LONG])
-def test_committed_writes_survive_minority_crashes(seed: int, rounds: int) -> None:
-    assert kill_minorities(seed, rounds) > 10 * rounds
+def test_committed_writes_survive_minority_crashes() -> None:
+    assert kill_minorities(0, rounds=1) > 10
 
 
-@pytest.mark.parametrize(("seed", "rounds"), [(0, SHORT), LONG])
-def test_committed_writes_survive_total_power_failure(
-    seed: int, rounds: int, tmp_path: Path
-) -> None:
-    assert kill_all(seed, rounds, tmp_path) > 10 * rounds
+def test_committed_writes_survive_total_power_failure(tmp_path: Path) -> None:
+    assert kill_all(0, 1, tmp_path) > 10

@@ -102,18 +102,7 @@ def check_expiry_under_faults(seed: int) -> None:
     assert revisions == sorted(revisions)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("seed", range(2))
-def test_keys_expire_once_and_never_early_under_faults(seed: int) -> None:
-    check_expiry_under_faults(seed)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(2, 30))
-def test_expiry_under_many_fault_schedules(seed: int) -> None:
-    check_expiry_under_faults(seed)
-
-
+@pytest.mark.mutant
 @pytest.mark.long
 def test_checker_detects_timers_that_start_from_a_stale_clock(
     monkeypatch: pytest.MonkeyPatch,

@@ -6,11 +6,8 @@ from random import Random
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 
 from tests.replicated.core.test_catalog import ANN, NAME, Log, Replica
-from tests.support.cases import examples
 from unisono.replicated import Dict
 from unisono.replicated._state.key_encoding import encode_key
 from unisono.replicated._state.keys import history, sorted_list, table
@@ -198,15 +195,8 @@ def compare(seed: int) -> None:
         Comparison(Random(seed)).run()
 
 
-@pytest.mark.long
-@settings(max_examples=examples(25))
-@given(st.integers(0, 2**32))
-def test_dict_matches_the_model(seed: int) -> None:
-    compare(seed)
-
-
 def test_dict_matches_the_model_for_a_few_seeds() -> None:
-    for seed in range(4):
+    for seed in range(2):
         compare(seed)
 
 
@@ -244,6 +234,7 @@ BUGS = {
 }
 
 
+@pytest.mark.mutant
 @pytest.mark.long
 @pytest.mark.parametrize("bug", BUGS)
 def test_generator_catches_planted_bug(monkeypatch: pytest.MonkeyPatch, bug: str) -> None:

@@ -1,27 +1,14 @@
 """Tests of quorum when links between particular nodes are cut in one or both directions.
 
-Trying every combination of one or two cuts among three to five nodes takes minutes, so the quick
-suite runs only a sample. The combinations are split into small batches to stay within the per-test
-timeout on slow machines.
+The `cuts` campaign tries the combinations of one or two cuts among three to five nodes.
 """
-
-from collections.abc import Iterator
 
 import pytest
 
 from tests.simulation.cuts import Cut, has_majority, one_way_cuts, run_cuts
 from unisono._base.ids import NodeId
 
-CUTS_PER_TEST = 10
 STACKS = pytest.mark.parametrize("is_secure", [False, True], ids=["udpu", "ust"])
-
-
-def parts(count: int, maximum: int) -> Iterator[object]:
-    """Yield all combinations of up to `maximum` cuts, in batches of pytest parameters."""
-    cuts = list(one_way_cuts(count, maximum))
-    for start in range(0, len(cuts), CUTS_PER_TEST):
-        part = cuts[start : start + CUTS_PER_TEST]
-        yield pytest.param(count, part, id=f"{count}-nodes-from-cut-{start}")
 
 
 def run_all(count: int, cuts: list[tuple[Cut, ...]], *, is_secure: bool) -> None:
@@ -44,17 +31,5 @@ def test_three_nodes_keep_one_quorate_majority_after_one_way_cut(is_secure: bool
 
 @pytest.mark.long
 @STACKS
-@pytest.mark.parametrize(("count", "cuts"), [*parts(3, 2), *parts(4, 1)])
-def test_one_majority_stays_quorate_after_link_cuts(
-    count: int, cuts: list[tuple[Cut, ...]], is_secure: bool
-) -> None:
-    run_all(count, cuts, is_secure=is_secure)
-
-
-@pytest.mark.slow
-@STACKS
-@pytest.mark.parametrize(("count", "cuts"), [*parts(4, 2), *parts(5, 2)])
-def test_one_majority_stays_quorate_after_any_two_cuts(
-    count: int, cuts: list[tuple[Cut, ...]], is_secure: bool
-) -> None:
-    run_all(count, cuts, is_secure=is_secure)
+def test_one_majority_stays_quorate_after_link_cuts(is_secure: bool) -> None:
+    run_all(3, list(one_way_cuts(3, 1))[1:], is_secure=is_secure)

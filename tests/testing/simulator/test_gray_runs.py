@@ -1,13 +1,11 @@
 """Runs with gray faults, under the safety and availability checkers."""
 
 from itertools import product
-from typing import Any
 
 import pytest
 
 from tests.simulation.gray.cluster import gray_cluster
 from tests.simulation.gray.deployment import Deployment
-from tests.simulation.run import Request, run_seed
 from unisono._base.ids import NodeId
 
 FAULTS = (
@@ -48,30 +46,14 @@ FAULTS = (
 )
 MODES = {"fast": 400, "tolerant": 0}
 TIMINGS = ("midlife", "joining")
-IN_CI = {
-    "delay 3 3000 out/knet/tolerant/midlife",
-    "stutter 3 5000 6000/ust/fast/midlife",
-    "mtu 3 1124/knet/fast/joining",
-}
+CELLS = list(product(FAULTS, ("ust", "knet"), MODES, TIMINGS))
 FAULT_SECONDS = 20
-SEEDS_IN_CI = (3, 14, 39)
 
 
-def cell(*values: str) -> Any:
-    name = "/".join(values)
-    return pytest.param(
-        *values, id=name, marks=pytest.mark.long if name in IN_CI else pytest.mark.slow
-    )
-
-
-@pytest.mark.parametrize(
-    ("fault", "transport", "mode", "timing"),
-    [cell(*values) for values in product(FAULTS, ("ust", "knet"), MODES, TIMINGS)],
-)
-def test_healthy_majority_keeps_serving(fault: str, transport: str, mode: str, timing: str) -> None:
+def run_cell(fault: str, transport: str, mode: str, timing: str, seed: int = 1) -> None:
     """Node 3 either falls sick in a running ring, or joins when the fault is already there."""
     links = 2 if "link=" in fault else 1
-    cluster = gray_cluster(5, Deployment(transport, MODES[mode], links, token_ms=1_000))
+    cluster = gray_cluster(5, Deployment(transport, MODES[mode], links, token_ms=1_000), seed=seed)
     cluster.form((1, 2, 4, 5) if timing == "joining" else None)
     cluster.degrade(fault)
     cluster.start(NodeId(3))
@@ -79,13 +61,14 @@ def test_healthy_majority_keeps_serving(fault: str, transport: str, mode: str, t
     assert cluster.run_until_converged(cluster.clear_faults(cluster.fabric.options))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
-    "seed",
+    "cell",
     [
-        pytest.param(seed, marks=pytest.mark.long if seed in SEEDS_IN_CI else pytest.mark.slow)
-        for seed in range(1, 101)
+        "delay 3 3000 out/knet/tolerant/midlife",
+        "stutter 3 5000 6000/ust/fast/midlife",
+        "mtu 3 1124/knet/fast/joining",
     ],
 )
-def test_random_gray_faults(seed: int) -> None:
-    outcome = run_seed(Request(seed, profile="gray"))
-    assert outcome.ok, outcome.text
+def test_healthy_majority_keeps_serving(cell: str) -> None:
+    run_cell(*cell.split("/"))

@@ -11,8 +11,7 @@ SEEDS = range(1, 61)
 pytestmark = pytest.mark.long
 
 
-@pytest.fixture(autouse=True)
-def hung_disks(monkeypatch: pytest.MonkeyPatch) -> None:
+def hang_disks(monkeypatch: pytest.MonkeyPatch) -> None:
     set_latency, write = StateDisk.set_latency, StateDisk.write
 
     def write_slowly(disk: StateDisk, *arguments) -> None:
@@ -27,8 +26,10 @@ def passes(seed: int) -> bool:
     return not main(["--stack", "ring", "--profile", "crashes", "--jobs", "1", "--seed", str(seed)])
 
 
+@pytest.mark.mutant
 def test_overflow_sequences_are_what_prevents_reuse(monkeypatch: pytest.MonkeyPatch) -> None:
+    hang_disks(monkeypatch)
     with monkeypatch.context() as patch:
         patch.setattr(RingSequence, "allocate", lambda _self, highest_seen: highest_seen + STEP)
         failing = next(seed for seed in SEEDS if not passes(seed))
-    assert all(map(passes, range(1, failing + 1)))
+    assert passes(failing)

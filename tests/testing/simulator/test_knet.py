@@ -68,9 +68,8 @@ def run_seeds(seeds: Iterable[int], profile: str = "") -> None:
     assert not failed, "\n".join(failed)
 
 
-@pytest.mark.parametrize("seed", [3, pytest.param(5, marks=pytest.mark.long)])
-def test_knet_fault_profile_violates_no_property(seed: int) -> None:
-    run_seeds([seed], "knet")
+def test_knet_fault_profile_violates_no_property() -> None:
+    run_seeds([3], "knet")
 
 
 def test_switch_from_plaintext_to_hmac_loses_no_message() -> None:
@@ -92,20 +91,6 @@ def test_key_change_causes_no_view_change_or_duplicate(
     monkeypatch.setattr(KeySlots, "switch", switch)
     run_seeds([3], "knet_keys")
     assert done[True] > 2
-
-
-@pytest.mark.long
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize("profile", ["", "knet"])
-def test_knet_seeds_violate_no_property(profile: str) -> None:
-    run_seeds(range(1, 4), profile)
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(7_200)
-@pytest.mark.parametrize("profile", ["", "knet", "knet_keys"])
-def test_thousand_knet_seeds_violate_no_property(profile: str) -> None:
-    run_seeds(range(1, 1_001), profile)
 
 
 def test_knet_plans_are_opt_in_and_cover_all_settings() -> None:

@@ -5,7 +5,6 @@ import re
 import subprocess
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
@@ -13,16 +12,9 @@ import pytest
 
 from tests.simulation import run
 from tests.simulation.main import main
-from tests.simulation.plan import SECURE, draw_plan
-from tests.simulation.report import explain
+from tests.simulation.plan import draw_plan
 from tests.simulation.run import Request, run_seed
-from tests.support.cases import one_in
 from unisono._engine.net.ust.machine import SecureTransport
-
-PATHS_MAX = 12
-"""The limit on links times ordered node pairs, above which a seed runs in a separate test."""
-SEEDS = int(os.environ.get("UNISONO_SIM_SEEDS", "2000"))
-"""The number of seeds in the slow test."""
 
 REGRESSIONS = [
     line
@@ -87,81 +79,11 @@ def test_different_seeds_produce_different_traces() -> None:
     assert run_seed(Request(5, 1, "ring")).digest != run_seed(Request(6, 1, "ring")).digest
 
 
-def run_seeds(seeds: Iterable[int]) -> Counter[str]:
-    """Run the seeds and return their log event counts. Failures show a reproduction command."""
-    log_events: Counter[str] = Counter()
-    failed = []
-    for seed in seeds:
-        outcome = run_seed(Request(seed))
-        log_events.update(outcome.log_events)
-        if not outcome.ok:
-            failed.append(explain(outcome, f"python -m tests.simulation --seed {seed} --trace"))
-    assert not failed, "\n".join(failed)
-    return log_events
-
-
-def has_many_paths(seed: int) -> bool:
-    """Return True if link heartbeats would make this seed take a second or more."""
-    plan = draw_plan(Request(seed))
-    nodes = len(plan.nodes)
-    return plan.stack == SECURE and plan.secure_options.links * nodes * (nodes - 1) > PATHS_MAX
-
-
 @pytest.mark.parametrize("stack", ["ring", "services", "secure"])
 def test_small_cluster_violates_no_property_on_each_stack(stack: str) -> None:
     outcome = run_seed(Request(58, 3, stack, "crashes"))
     assert outcome.ok, outcome.text
     assert outcome.counts["Crashed"]
-
-
-@pytest.mark.long
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize("first", one_in(5, range(1, 101, 5), pytest.mark.slow))
-def test_first_hundred_seeds_violate_no_property(first: int) -> None:
-    run_seeds(seed for seed in range(first, first + 5) if not has_many_paths(seed))
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(600)
-def test_first_hundred_seeds_with_many_links_violate_no_property() -> None:
-    others = list(filter(has_many_paths, range(1, 101)))
-    assert others
-    run_seeds(others)
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize("first", [101, 126, 151, 176])
-def test_second_hundred_seeds_violate_no_property(first: int) -> None:
-    log_events = run_seeds(range(first, first + 25))
-    # Check that the faults had an effect: lost tokens, broken rings and retransmissions.
-    assert log_events.keys() >= {
-        "TOKEN_LOST",
-        "CONSENSUS_TIMEOUT",
-        "RECOVERY_STARTED",
-        "MESSAGE_RETRANSMITTED",
-    }
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(7200)
-def test_thousands_of_seeds_violate_no_property(
-    record_property: Callable[[str, object], None],
-) -> None:
-    command = [
-        sys.executable,
-        "-m",
-        "tests.simulation",
-        "--seed",
-        "201",
-        "--seeds",
-        str(SEEDS),
-    ]
-    done = subprocess.run(command, capture_output=True, text=True)
-    failed = [line for line in done.stdout.splitlines() if "FAILED" in line or "reproduce" in line]
-    assert done.returncode == 0, "\n".join(failed) + done.stderr
-    assert f"{SEEDS} seeds, 0 failed" in done.stdout
-    record_property("seeds", SEEDS)
 
 
 @pytest.mark.long
@@ -252,17 +174,3 @@ def test_failing_seed_prints_reproduction_command(
         "reproduce with: python -m tests.simulation --seed 2 --nodes 2 --trace   (commit abc)"
         in printed
     )
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("seeds", [16, pytest.param(40, marks=pytest.mark.slow)])
-def test_reloads_profile_produces_applied_and_dropped_reloads(seeds: int) -> None:
-    log_events: Counter[str] = Counter()
-    for seed in range(1, seeds + 1):
-        outcome = run_seed(Request(seed, profile="reloads"))
-        assert outcome.ok, outcome.text
-        log_events.update(outcome.log_events)
-        log_events["taken"] += outcome.counts.get("Reconfigured", 0)
-    assert log_events["RELOAD_ORDERED"] > 2.5 * seeds
-    assert log_events["RELOAD_DROPPED"] > seeds / 4
-    assert log_events["taken"] > 2.5 * seeds

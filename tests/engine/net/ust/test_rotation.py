@@ -635,9 +635,3 @@ def test_cluster_converges_after_random_faults(
     seed: int,
 ) -> None:
     check_convergence(seed)
-
-
-@pytest.mark.long
-@in_one_test("seed", range(24, 150))
-def test_cluster_converges_for_more_seeds(seed: int) -> None:
-    check_convergence(seed)

@@ -1,0 +1,80 @@
+"""Single runs of the replication protocol, the objects and remote clients."""
+
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+
+from tests.client.remote import test_faults, test_fuzzing, test_locks
+from tests.replicated.aio import test_leases, test_linearizability, test_survival
+from tests.replicated.aio.conftest import shrink_chunks
+from tests.replicated.aio.workload import disable_safe_delivery
+from tests.replicated.keys import test_key_faults, test_model
+from tests.simulation.replication.generator import generate_plan
+from tests.simulation.replication.run import run_seed
+from tests.testing import test_kv_store
+from tests.testing.simulator.full_stack import run_on_full_stack
+
+replication = run_seed
+kv_example = test_kv_store.test_replicas_converge_on_all_committed_writes_after_faults
+keys = test_model.compare
+key_expiry = test_key_faults.check_expiry_under_faults
+remote_locks = test_locks.test_readers_and_writers_never_conflict_under_random_faults
+remote_fuzz = test_fuzzing.fuzz
+
+
+@contextmanager
+def _small_chunks() -> Iterator[pytest.MonkeyPatch]:
+    with pytest.MonkeyPatch.context() as patch:
+        shrink_chunks(patch)
+        yield patch
+
+
+def full_stack(seed: int) -> Counter[str]:
+    with TemporaryDirectory() as directory:
+        return run_on_full_stack(generate_plan(seed), Path(directory))
+
+
+def objects(seed: int) -> Counter[str]:
+    with _small_chunks() as patch, TemporaryDirectory() as directory:
+        match seed % 6:
+            case 0:
+                calls = test_linearizability.check_dict(seed)
+            case 1:
+                calls = test_linearizability.check_counter(seed)
+            case 2:
+                calls = test_linearizability.check_user_class(seed)
+            case 3:
+                calls = test_linearizability.check_counter(seed, Path(directory))
+            case 4:
+                disable_safe_delivery(patch)
+                calls = test_linearizability.check_dict(seed)
+            case _:
+                results = test_linearizability.check_transactions(seed)
+                return Counter(committed=True in results, aborted=False in results)
+    return Counter(calls=calls)
+
+
+def survival(seed: int) -> Counter[str]:
+    with _small_chunks(), TemporaryDirectory() as directory:
+        if seed % 2:
+            writes = test_survival.kill_all(seed, 5, Path(directory))
+        else:
+            writes = test_survival.kill_minorities(seed, 10)
+    assert writes > 10, f"only {writes} writes were committed"
+    return Counter(writes=writes)
+
+
+def leases(seed: int) -> Counter[str]:
+    kinds = test_leases.KINDS
+    exclusion = test_leases.run_random_faults(seed, kinds[seed % len(kinds)])
+    assert not exclusion.violations, exclusion.violations
+    return Counter(grants=len(exclusion.tokens))
+
+
+def remote(seed: int) -> Counter[str]:
+    with _small_chunks():
+        return Counter(calls=test_faults.check(seed, 6))
