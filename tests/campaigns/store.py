@@ -17,12 +17,12 @@ from tests.simulation.replication.generator import generate_plan
 from tests.simulation.replication.run import run_seed
 from tests.testing import test_kv_store
 from tests.testing.simulator.full_stack import run_on_full_stack
+from unisono.replicated._client.remote.session import RemoteSession
 
 replication = run_seed
 kv_example = test_kv_store.test_replicas_converge_on_all_committed_writes_after_faults
 keys = test_model.compare
 key_expiry = test_key_faults.check_expiry_under_faults
-remote_locks = test_locks.test_readers_and_writers_never_conflict_under_random_faults
 remote_fuzz = test_fuzzing.fuzz
 
 
@@ -73,6 +73,12 @@ def leases(seed: int) -> Counter[str]:
     exclusion = test_leases.run_random_faults(seed, kinds[seed % len(kinds)])
     assert not exclusion.violations, exclusion.violations
     return Counter(grants=len(exclusion.tokens))
+
+
+def remote_locks(seed: int) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(RemoteSession, "may_outlive_locks", False)  # the members have no disks
+        test_locks.test_readers_and_writers_never_conflict_under_random_faults(seed)
 
 
 def remote(seed: int) -> Counter[str]:

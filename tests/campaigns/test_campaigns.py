@@ -16,12 +16,27 @@ from tests.campaigns.table import CAMPAIGNS
 
 Capture = pytest.CaptureFixture[str]
 PASSING = Campaign("passing", "store", 1, lambda _: Counter(writes=1))
+TESTED_ELSEWHERE = {
+    "gray-matrix",
+    "survival",
+    "kv-example",
+    "remote",
+    "ais-faults-ring",
+    "ais-recovery",
+    "fencing-faults-ring",
+    "fencing-hangs",
+}
+"""Expensive campaigns whose generators have a smoke test beside them."""
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("campaign", CAMPAIGNS, ids=lambda campaign: campaign.name)
+@pytest.mark.parametrize(
+    "campaign",
+    [each for each in CAMPAIGNS if each.name not in TESTED_ELSEWHERE],
+    ids=lambda each: each.name,
+)
 def test_campaign_passes_one_seed(campaign: Campaign) -> None:
-    campaign.run(1)
+    campaign.run(3)
 
 
 def test_names_are_unambiguous_and_each_area_fits_15_minutes_on_two_cores() -> None:

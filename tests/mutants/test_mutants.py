@@ -25,7 +25,7 @@ def test_mutant_names_are_unique() -> None:
 
 
 def test_every_mutant_applies() -> None:
-    """A stale snippet raises SnippetMismatch. Only the long tests run the mutated code."""
+    """A stale snippet raises SnippetMismatch. Only the slow tests run the mutated code."""
     for mutant in (*MUTANTS.values(), *AIS, *AIS_GROUP, *CUTS, *RULES, *REPLICATION):
         with mutant.applied():
             pass
@@ -42,7 +42,7 @@ def test_most_mutants_are_caught_by_a_checker() -> None:
 
 
 @pytest.mark.mutant
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("name", MUTANTS)
 def test_mutant_is_caught(name: str) -> None:

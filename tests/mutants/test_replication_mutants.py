@@ -7,7 +7,6 @@ import pytest
 from tests.mutants.mutant import Mutant
 from tests.mutants.replication import REPLICATION
 from tests.support import forked
-from tests.support.cases import one_in
 
 PROTOCOL_TESTS = Path(__file__).parents[1] / "replicated" / "protocol"
 
@@ -22,16 +21,14 @@ def run_protocol_tests() -> int:
 
 
 @pytest.mark.mutant
-@pytest.mark.long
+@pytest.mark.slow
 def test_protocol_tests_pass_without_a_mutant() -> None:
     assert run_protocol_tests() == pytest.ExitCode.OK
 
 
 @pytest.mark.mutant
-@pytest.mark.long
-@pytest.mark.parametrize(
-    "mutant", one_in(4, REPLICATION, pytest.mark.slow), ids=lambda mutant: mutant.name
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("mutant", REPLICATION, ids=lambda mutant: mutant.name)
 def test_mutant_fails_the_protocol_tests(mutant: Mutant) -> None:
     with mutant.applied():
         assert run_protocol_tests() == pytest.ExitCode.TESTS_FAILED

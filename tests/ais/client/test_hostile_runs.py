@@ -5,7 +5,7 @@ import pytest
 from tests.ais.client.hostile_runs import Violation, run_with_hostile_user
 from unisono.ais._services.collection import Collection
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.mutant

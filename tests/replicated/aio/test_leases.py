@@ -124,7 +124,7 @@ BUGS: dict[str, tuple[str, object, str, object]] = {
 
 
 @pytest.mark.mutant
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("bug", BUGS)
 def test_model_catches_planted_bug(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
     kind, owner, attribute, replacement = BUGS[bug]

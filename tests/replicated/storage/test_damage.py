@@ -69,7 +69,7 @@ def directory() -> Iterator[Path]:
         yield path
 
 
-@pytest.mark.parametrize("stride", [9_001, pytest.param(401, marks=pytest.mark.long)])
+@pytest.mark.parametrize("stride", [9_001, pytest.param(401, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("prepare", [create, create_crashed])
 def test_damage_is_never_silent(directory: Path, prepare: Create, stride: int) -> None:
     model, files = prepare(directory), read_files(directory)

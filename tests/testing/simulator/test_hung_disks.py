@@ -8,7 +8,7 @@ from unisono._engine.totem.ring_sequence import STEP, RingSequence
 from unisono.testing._simulator.state_disk import StateDisk
 
 SEEDS = range(1, 61)
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 def hang_disks(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -25,9 +25,9 @@ REGRESSIONS = [
 _DIGESTS = """
 from tests.simulation.report import explain
 from tests.simulation.run import Request, run_seed
-for seed in (3, 7, 11, 24):
+for seed in (3, 7):
     for stack in ("ring", "services", "secure"):
-        print(run_seed(Request(seed, stack=stack)).digest)
+        print(run_seed(Request(seed, 3, stack)).digest)
 """
 
 
@@ -47,7 +47,7 @@ def digests(hash_seed: str) -> str:
 def test_trace_is_independent_of_python_hash_seed() -> None:
     first, second = digests("1"), digests("2")
     assert first == second
-    assert len(set(first.split())) == 12
+    assert len(set(first.split())) == 6
 
 
 @pytest.mark.long

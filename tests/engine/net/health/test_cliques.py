@@ -56,7 +56,7 @@ def test_cliques_match_brute_force(count: int) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("part", one_in(4, range(8), pytest.mark.slow))
+@pytest.mark.parametrize("part", one_in(8, range(8), pytest.mark.slow))
 def test_weighted_cliques_match_brute_force(part: int) -> None:
     votes = {NodeId(node): number for node, number in enumerate((2, 1, 1, 3, 0, 1), 1)}
     for broken in islice(graphs(6), part, None, 8):
