@@ -7,8 +7,9 @@ import json
 import re
 import sys
 
+from tests.simulation.checkers import all_checkers
 from tools.pages import REFERENCE, ROOT, finish
-from unisono.testing._simulator.checkers import Checker, all_checkers
+from unisono.testing._simulator.checkers import Checker
 
 TARGET = REFERENCE / "properties.md"
 RESULTS = ROOT / "tests" / "mutants" / "results.json"
@@ -17,7 +18,7 @@ HEAD = """\
 <!-- Written by tools/generate_properties.py from the checkers; do not edit. -->
 # Properties
 
-The simulator checks these properties in every run. Each checker sees only the merged trace of all
+The simulator checks these properties. Each checker sees only the merged trace of all
 nodes, not their internal state, and the first violation ends the run.
 
 P1 to P23 are the guarantees of extended virtual synchrony (Moser, Amir, Melliar-Smith, Agarwal:
@@ -25,9 +26,10 @@ P1 to P23 are the guarantees of extended virtual synchrony (Moser, Amir, Melliar
 Totem Single-Ring Ordering and Membership Protocol*, ACM TOCS 1995). The other properties cover the
 services and the secure transport.
 
-The checkers are in `src/unisono/testing/_simulator/checkers`. A run also fails if a state machine
-raises an exception, the simulation livelocks, a client receives an unexpected error, or the ring's
-fast path behaves differently from its general path.
+The checkers are in `src/unisono/testing/_simulator/checkers`. Those for the secure transport and
+for availability run only in the project's own campaigns, and are in `tests/simulation/checkers`. A
+run also fails if a state machine raises an exception, the simulation livelocks, a client receives
+an unexpected error, or the ring's fast path behaves differently from its general path.
 
 """
 

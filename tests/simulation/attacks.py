@@ -7,6 +7,7 @@ may replay, forge and flood packets and drop handshakes; none of this may cause 
 from random import Random
 from typing import Final
 
+from tests.simulation.attacker import FORGERIES
 from tests.simulation.fault import (
     Fault,
     FaultGenerator,
@@ -17,7 +18,6 @@ from tests.simulation.fault import (
 )
 from unisono._base.ids import MS
 from unisono._engine.limits import PAYLOAD_BYTES_MIN
-from unisono.testing._simulator.attacker import FORGERIES
 
 LINK_COUNT: Final = 3
 HANDSHAKES: Final = ("hello", "answer", "cookie")

@@ -6,6 +6,7 @@ Each handler's docstring documents its command.
 from collections.abc import Callable
 from typing import Final
 
+from tests.simulation.clients import ipc_of
 from tests.simulation.scenario_env import ScenarioEnv, is_safe
 from unisono._base.ids import MS, NodeId
 from unisono._base.ring_interface import Guarantee, Multicast
@@ -83,7 +84,7 @@ def join(env: ScenarioEnv, args: list[str]) -> None:
     names, node, group = args[0].split(","), NodeId(int(args[1])), args[2].encode()
     for name in names:
         env.lines.next_name = name
-        client = env.cluster.ipc[node].open(group, is_stream="libcpg" not in args)
+        client = ipc_of(env.cluster, node).open(group, is_stream="libcpg" not in args)
         if client is None:
             raise ValueError(f"cannot start client {name}: node {node} is down")
         env.clients[name] = client
@@ -126,7 +127,7 @@ def die(env: ScenarioEnv, args: list[str]) -> None:
     """
     for name in args[0].split(","):
         client = env.clients[name]
-        env.cluster.ipc[client.member.node].kill(client)
+        ipc_of(env.cluster, client.member.node).kill(client)
 
 
 def churn(env: ScenarioEnv, args: list[str]) -> None:
@@ -141,7 +142,7 @@ def churn(env: ScenarioEnv, args: list[str]) -> None:
         client.send([env.cluster.payload_generator.generate(100)], safe=False)
         env.cluster.run_until(env.cluster.now + (1 + number % 3) * MS)
         if number % 2:
-            env.cluster.ipc[client.member.node].kill(client)
+            ipc_of(env.cluster, client.member.node).kill(client)
         else:
             client.leave()
 

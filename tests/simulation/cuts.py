@@ -8,6 +8,7 @@ from functools import partial
 from itertools import combinations, permutations
 from typing import Final, TypeAlias
 
+from tests.simulation.clients import SimulatedIpc
 from unisono._base.ids import MS, NodeId
 from unisono._engine.services import ServiceManager
 from unisono.testing._simulator.checkers import Checker, group_checkers, ring_checkers
@@ -16,8 +17,7 @@ from unisono.testing._simulator.checkers.quorum import (
     SingleQuorum,
     StableMajority,
 )
-from unisono.testing._simulator.clients import SimulatedIpc, engine_settings
-from unisono.testing._simulator.cluster import Cluster, ring_settings
+from unisono.testing._simulator.cluster import Cluster, engine_settings, ring_settings
 from unisono.testing._simulator.network import NetworkOptions
 from unisono.testing._simulator.secure_cluster import SecureCluster
 from unisono.testing._simulator.secure_options import SecureOptions

@@ -8,6 +8,7 @@ import gc
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Final
 
+from tests.simulation.clients import ipc_of
 from unisono._base.ids import MS
 from unisono._base.log_events import LogEvent
 from unisono._engine.core.node_core import STALLED_CLIENT_POLL_NS
@@ -72,7 +73,7 @@ def check_idle(cluster: Cluster) -> None:
             merge_ns=settings.merge_ns,
         )
     )
-    clients = [client for server in cluster.ipc.values() for client in server.clients.values()]
+    clients = [client for node in cluster.ipc for client in ipc_of(cluster, node).clients.values()]
     groups = {client.group for client in clients}
     for host in cluster.nodes.values():
         _emit_memory(cluster, host, len(groups), len(clients))

@@ -19,6 +19,7 @@ from tests.simulation.faults import plan_faults
 from tests.simulation.gray.deployment import Deployment
 from tests.simulation.gray.generators import LINKS
 from tests.simulation.knet_node import KnetOptions
+from tests.simulation.workload import ClientAction, Message, plan_clients, plan_messages
 from unisono._base.config.failover import TIMEOUT_NS_MIN
 from unisono._base.config.settings import UST, QuorumSettings, RingSettings
 from unisono._base.ids import MS, SECOND, NodeId
@@ -29,7 +30,6 @@ from unisono.testing._simulator.cluster import ring_settings
 from unisono.testing._simulator.network import NetworkOptions
 from unisono.testing._simulator.quorum_options import draw_quorum
 from unisono.testing._simulator.secure_options import SecureOptions
-from unisono.testing._simulator.workload import ClientAction, Message, plan_clients, plan_messages
 
 RING: Final = "ring"
 SERVICES: Final = "services"

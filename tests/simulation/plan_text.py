@@ -15,13 +15,13 @@ from tests.simulation.knet_node import KnetOptions
 from tests.simulation.plan import RING, Plan
 from tests.simulation.run import Outcome, run_plan
 from tests.simulation.trace_text import TraceText
+from tests.simulation.workload import ClientAction, Message
 from unisono._base.config.settings import QuorumSettings, RingSettings
 from unisono._base.ids import MS, NodeId
 from unisono.testing._simulator import trace
 from unisono.testing._simulator.messages import size_of
 from unisono.testing._simulator.network import NetworkOptions
 from unisono.testing._simulator.secure_options import SecureOptions
-from unisono.testing._simulator.workload import ClientAction, Message
 
 PLAN: Final = "plan"
 """The keyword that marks a scenario block as a plan; see `script`."""

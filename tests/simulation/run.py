@@ -8,7 +8,15 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 
+from tests.simulation.attacked_cluster import AttackedCluster
 from tests.simulation.attacks import is_harmless
+from tests.simulation.checkers import (
+    attack_checkers,
+    knet_checkers,
+    robustness_checkers,
+    secure_checkers,
+)
+from tests.simulation.clients import SimulatedIpc, ipc_of
 from tests.simulation.fast_path import (
     RandomFastPath,
     choose_core_fast_path,
@@ -20,28 +28,17 @@ from tests.simulation.idle_check import check_idle
 from tests.simulation.knet_cluster import KnetCluster
 from tests.simulation.knet_faults import is_harmless_for_knet, writes_clear
 from tests.simulation.plan import GRAY, KNET, RING, SECURE, Plan, Request, draw_plan
+from tests.simulation.workload import Message
 from unisono._base.config.settings import RingSettings, TransportSettings
 from unisono._base.ids import MS, NodeId
 from unisono._engine.core.node_core import Services
 from unisono._engine.services import ServiceManager
 from unisono.testing._simulator import trace
-from unisono.testing._simulator.checkers import (
-    Checker,
-    Violation,
-    attack_checkers,
-    group_checkers,
-    knet_checkers,
-    ring_checkers,
-    robustness_checkers,
-    secure_checkers,
-)
-from unisono.testing._simulator.clients import SimulatedIpc, engine_settings
-from unisono.testing._simulator.cluster import Cluster
+from unisono.testing._simulator.checkers import Checker, Violation, group_checkers, ring_checkers
+from unisono.testing._simulator.cluster import Cluster, engine_settings
 from unisono.testing._simulator.quorum_options import with_options
 from unisono.testing._simulator.scheduler import Livelock
-from unisono.testing._simulator.secure_cluster import SecureCluster
 from unisono.testing._simulator.stub_services import StubServices
-from unisono.testing._simulator.workload import Message
 
 __all__ = ["Outcome", "Request", "run_plan", "run_seed"]
 
@@ -137,7 +134,7 @@ def _build(plan: Plan, checkers: Sequence[Checker]) -> Cluster:
 
     cluster_class: Callable[..., Cluster] = Cluster
     if plan.stack == SECURE:
-        cluster_class = partial(SecureCluster, secure_options=plan.secure_options)
+        cluster_class = partial(AttackedCluster, secure_options=plan.secure_options)
     elif plan.stack == KNET:
         cluster_class = partial(KnetCluster, knet_options=plan.knet_options)
     cluster = cluster_class(
@@ -202,7 +199,7 @@ def _fault_phase(plan: Plan, cluster: Cluster) -> None:
     for fault in plan.faults:
         at(fault.time, apply, fault, cluster)
     for action in plan.actions:
-        at(action.time, cluster.ipc[action.node].perform, action, cluster.payload_generator)
+        at(action.time, ipc_of(cluster, action.node).perform, action, cluster.payload_generator)
     for message in plan.messages:
         at(message.time, _send, cluster, message)
     cluster.run_until(plan.length_ns)
@@ -227,7 +224,7 @@ def _recovery_phase(plan: Plan, cluster: Cluster) -> None:
             cluster.send(node, 100, safe=False)
             cluster.send(node, 100, safe=True)
             continue
-        server = cluster.ipc[node]
+        server = ipc_of(cluster, node)
         client = server.pick(0) or server.open(b"red", is_stream=True)
         if client is not None:
             client.send([cluster.payload_generator.generate(100)], safe=False)

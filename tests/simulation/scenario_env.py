@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Any, Final
 
+from tests.simulation.clients import SimulatedClient, SimulatedIpc
 from tests.simulation.delivery_log import DeliveryLog
 from tests.simulation.gray.cluster import GrayCluster, gray_cluster
 from tests.simulation.gray.deployment import Deployment
@@ -20,8 +21,7 @@ from unisono._engine.core.node_core import Services
 from unisono._engine.services import ServiceManager
 from unisono.testing._simulator.checkers import Checker, Liveness, group_checkers, ring_checkers
 from unisono.testing._simulator.checkers.resources import BoundedQueues
-from unisono.testing._simulator.clients import SimulatedClient, SimulatedIpc, engine_settings
-from unisono.testing._simulator.cluster import Cluster, ring_settings
+from unisono.testing._simulator.cluster import Cluster, engine_settings, ring_settings
 from unisono.testing._simulator.messages import key_of
 from unisono.testing._simulator.network import NetworkOptions
 from unisono.testing._simulator.node import SimulatedNode

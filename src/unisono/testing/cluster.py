@@ -37,7 +37,7 @@ from unisono.replicated._log.store import store_factory
 from unisono.replicated._server.gateway.listeners import listener
 from unisono.testing._simulator import cluster as simulated
 from unisono.testing._simulator.checkers import Violation, group_checkers, ring_checkers
-from unisono.testing._simulator.clients import engine_settings
+from unisono.testing._simulator.cluster import engine_settings
 from unisono.testing._simulator.network import NetworkOptions
 from unisono.testing._simulator.trace import format_record
 from unisono.testing.client_network import ClientNetwork

@@ -25,9 +25,8 @@ from unisono._base.wire import stream_protocol
 from unisono._base.wire.batch import decode_batch
 from unisono._engine.services.readers import BOUNDS, Queue
 from unisono.testing._simulator import trace
-from unisono.testing._simulator.clients import Unread
 from unisono.testing._simulator.messages import key_of
-from unisono.testing._simulator.node import PendingRequest, SimulatedNode
+from unisono.testing._simulator.node import PendingRequest, SimulatedNode, Unread
 from unisono.testing.labels import Labels, connection_pid, strip_labels, visible_pid, visible_view
 from unisono.testing.simulated_socket import Direction, SimulatedSocket
 

@@ -18,7 +18,7 @@ from unisono._fencing.daemon.cluster import ClusterBackend
 from unisono._fencing.daemon.confirmation import CHECK_SECONDS, Confirmer
 from unisono._fencing.daemon.host_group import HEARTBEAT_INTERVAL_SECONDS
 from unisono._fencing.wire.protocol import OFF, ON, REBOOT, STATUS
-from unisono.testing._simulator.clients import engine_settings
+from unisono.testing._simulator.cluster import engine_settings
 
 pytestmark = pytest.mark.long
 ALL = (1, 2, 3)

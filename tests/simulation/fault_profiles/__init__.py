@@ -14,7 +14,7 @@ from random import Random
 from typing import Any, Final, TypeVar
 
 from tests.simulation.fault_generators import GENERATORS
-from unisono.testing._simulator.workload import CLIENT_VERBS, SIZES, Workload
+from tests.simulation.workload import CLIENT_VERBS, SIZES, Workload
 
 PROFILE_NODES_MAX: Final = 64
 PROFILE_FAULTS_MAX: Final = 200

@@ -5,10 +5,10 @@ Each is polled periodically and reconnects when its daemon has restarted.
 
 from typing import Final
 
+from tests.simulation.clients import SimulatedClient, SimulatedIpc
 from unisono._base.ids import SECOND
 from unisono._base.limits import KIB
 from unisono.testing._simulator import trace
-from unisono.testing._simulator.clients import SimulatedClient, SimulatedIpc
 from unisono.testing._simulator.messages import PayloadGenerator
 
 PROBE_BYTES: Final = 2_000

@@ -4,6 +4,10 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
+from tests.simulation.attacked_cluster import AttackedCluster
+from tests.simulation.checkers import availability_checkers
+from tests.simulation.checkers.availability import Bounds
+from tests.simulation.clients import SimulatedIpc, ipc_of
 from tests.simulation.gray.clients import Probe
 from tests.simulation.gray.deployment import CONFIG_VERSION, Deployment
 from tests.simulation.gray.fault import GrayFault, parse_fault
@@ -16,17 +20,9 @@ from unisono._base.config.settings import KNET, RingSettings, Settings
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono._engine.services import ServiceManager
 from unisono.testing._simulator import trace
-from unisono.testing._simulator.checkers import (
-    Checker,
-    availability_checkers,
-    group_checkers,
-    ring_checkers,
-)
-from unisono.testing._simulator.checkers.availability import Bounds
-from unisono.testing._simulator.clients import SimulatedIpc
+from unisono.testing._simulator.checkers import Checker, group_checkers, ring_checkers
 from unisono.testing._simulator.linked_cluster import LinkedCluster
 from unisono.testing._simulator.network import NetworkOptions
-from unisono.testing._simulator.secure_cluster import SecureCluster
 from unisono.testing._simulator.secure_options import SecureOptions
 
 POLL_NS: Final = 100 * MS
@@ -49,7 +45,7 @@ class GrayCluster(LinkedCluster):
         self.meter = Meter(self.scheduler, self.trace, self.bounds.stall_ns)
         self.poll_ns = POLL_NS
         self.ipc = {node: SimulatedIpc(host) for node, host in self.nodes.items()}
-        self.probes = {node: Probe(self.ipc[node], self.payload_generator) for node in node_ids}
+        self.probes = {node: Probe(ipc_of(self, node), self.payload_generator) for node in node_ids}
         """The nodes that write. The availability checkers need all of them."""
         self._injector = Injector(self, self._set_stale)
         self._oracle = Oracle(node_ids, deployment.links, self.bounds)
@@ -164,7 +160,7 @@ class GrayCluster(LinkedCluster):
             self.probes[record.process.node].on_commit()
 
 
-class _SecureGrayCluster(GrayCluster, SecureCluster):
+class _SecureGrayCluster(GrayCluster, AttackedCluster):
     pass
 
 

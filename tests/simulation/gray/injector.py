@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from tests.simulation.clients import ipc_of
 from tests.simulation.gray.clients import GreedyClient, StoppedClient
 from tests.simulation.gray.fault import NETWORK_KINDS, GrayFault
 from unisono._base.ids import MS, NodeId
@@ -86,7 +87,7 @@ class Injector:
             self._update_file(node)
         else:
             self._clients[fault, node] = _CLIENTS[fault.kind](
-                cluster.ipc[node], cluster.payload_generator
+                ipc_of(cluster, node), cluster.payload_generator
             )
 
     def _end_on_node(self, fault: GrayFault, node: NodeId) -> None:

@@ -2,9 +2,9 @@
 
 from dataclasses import dataclass, replace
 
+from tests.simulation.checkers.availability import is_probe_commit
 from unisono._base.ids import NodeId
 from unisono.testing._simulator import trace
-from unisono.testing._simulator.checkers.availability import is_probe_commit
 from unisono.testing._simulator.scheduler import Scheduler
 
 

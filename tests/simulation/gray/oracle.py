@@ -10,10 +10,10 @@ from enum import IntEnum
 from itertools import combinations
 from typing import Final, TypeAlias
 
+from tests.simulation.checkers.availability import Bounds
 from tests.simulation.gray.fault import CLIENT_KINDS, NETWORK_KINDS, GrayFault
 from unisono._base.ids import MS, NodeId
 from unisono.testing._simulator import trace
-from unisono.testing._simulator.checkers.availability import Bounds
 
 DELAY_MS: Final = (5, 100)
 LOSS: Final = (0.01, 0.1)

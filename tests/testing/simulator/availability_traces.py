@@ -2,10 +2,7 @@
 
 from collections.abc import Sequence
 
-from tests.testing.simulator.traces import R1, entering, p
-from unisono._base.ids import SECOND, NodeId
-from unisono.testing._simulator.checkers import Checker
-from unisono.testing._simulator.checkers.availability import (
+from tests.simulation.checkers.availability import (
     BackOff,
     BoundedOutage,
     ClientIsolation,
@@ -14,6 +11,9 @@ from unisono.testing._simulator.checkers.availability import (
     QuorumKept,
     Readmission,
 )
+from tests.testing.simulator.traces import R1, entering, p
+from unisono._base.ids import SECOND, NodeId
+from unisono.testing._simulator.checkers import Checker
 from unisono.testing._simulator.trace import (
     PROBE_GROUP,
     Fact,

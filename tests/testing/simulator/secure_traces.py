@@ -2,12 +2,7 @@
 
 from collections.abc import Sequence
 
-from tests.testing.simulator.traces import R1, R2, boot, crash, entering, p, view
-from unisono._base.ids import NodeId
-from unisono._engine.net.ust.wire.handshake import ANSWER_BYTES, HELLO_BYTES
-from unisono._engine.net.ust.wire.header import Header, PacketType
-from unisono.testing._simulator.checkers import Checker
-from unisono.testing._simulator.checkers.secure_transport import (
+from tests.simulation.checkers.secure_transport import (
     Authenticity,
     CommonKey,
     NonceUniqueness,
@@ -15,6 +10,11 @@ from unisono.testing._simulator.checkers.secure_transport import (
     ViewStability,
     WireSecrecy,
 )
+from tests.testing.simulator.traces import R1, R2, boot, crash, entering, p, view
+from unisono._base.ids import NodeId
+from unisono._engine.net.ust.wire.handshake import ANSWER_BYTES, HELLO_BYTES
+from unisono._engine.net.ust.wire.header import Header, PacketType
+from unisono.testing._simulator.checkers import Checker
 from unisono.testing._simulator.trace import (
     Fact,
     FrameAccepted,

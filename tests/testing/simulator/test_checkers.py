@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 import pytest
 
+from tests.simulation.checkers import all_checkers, robustness_checkers
 from tests.support.cases import in_one_test
 from tests.testing.simulator import (
     availability_traces,
@@ -14,12 +15,7 @@ from tests.testing.simulator import (
     wire_traces,
 )
 from tests.testing.simulator.traces import run_checker
-from unisono.testing._simulator.checkers import (
-    Checker,
-    Violation,
-    all_checkers,
-    robustness_checkers,
-)
+from unisono.testing._simulator.checkers import Checker, Violation
 from unisono.testing._simulator.trace import Fact, Record
 
 TABLES = (ring_traces, group_traces, wire_traces, secure_traces, cut_traces, availability_traces)

@@ -11,8 +11,8 @@ from tests.simulation.fault_profiles import (
     load_fault_profiles,
     read_fault_profile,
 )
+from tests.simulation.workload import Workload
 from tests.support.cases import in_one_test
-from unisono.testing._simulator.workload import Workload
 
 GOOD = """
 summary = "A test."

@@ -6,7 +6,10 @@ from typing import Any
 
 import pytest
 
+from tests.simulation.attacked_cluster import AttackedCluster
 from tests.simulation.attacks import ATTACKS
+from tests.simulation.checkers import secure_checkers
+from tests.simulation.clients import SimulatedIpc
 from tests.simulation.datagram_crafting import forge
 from tests.simulation.fault import Fault, FaultGenerator, FaultWindow
 from tests.simulation.fault_generators import GENERATORS
@@ -22,6 +25,13 @@ from tests.simulation.knet_cluster import KnetCluster
 from tests.simulation.knet_faults import KNET_FAULTS
 from tests.simulation.knet_node import KnetOptions
 from tests.simulation.process_faults import BYZANTINE_FAULTS
+from tests.simulation.workload import (
+    CLIENT_VERBS,
+    ClientAction,
+    Workload,
+    plan_clients,
+    plan_messages,
+)
 from tests.support.cases import in_one_test, one_in
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono._base.log_events import LogEvent
@@ -33,21 +43,11 @@ from unisono.testing._simulator.checkers import (
     Liveness,
     group_checkers,
     ring_checkers,
-    secure_checkers,
 )
-from unisono.testing._simulator.clients import SimulatedIpc, engine_settings
-from unisono.testing._simulator.cluster import Cluster, ring_settings
+from unisono.testing._simulator.cluster import Cluster, engine_settings, ring_settings
 from unisono.testing._simulator.network import Inlet, NetworkOptions
 from unisono.testing._simulator.node import SYNC
-from unisono.testing._simulator.secure_cluster import SecureCluster
 from unisono.testing._simulator.secure_options import SecureOptions
-from unisono.testing._simulator.workload import (
-    CLIENT_VERBS,
-    ClientAction,
-    Workload,
-    plan_clients,
-    plan_messages,
-)
 
 ONE, TWO, THREE, FOUR = (NodeId(number) for number in range(1, 5))
 QUIET = NetworkOptions(delay_min_ns=100_000, delay_mean_ns=0)
@@ -83,7 +83,7 @@ def build_knet() -> Cluster:
 
 
 def build_secure() -> Cluster:
-    cluster = SecureCluster(
+    cluster = AttackedCluster(
         (ONE, TWO, THREE, FOUR),
         seed="faults",
         settings=ring_settings(200),
@@ -508,7 +508,7 @@ def test_generated_faults_are_plain_data_with_known_verbs(generator: FaultGenera
         faults = generator(Random(seed), WINDOW, 7)
         assert min(fault.time for fault in faults) == 7
         for fault in faults:
-            kind = KnetCluster if generator in KNET_FAULTS.values() else SecureCluster
+            kind = KnetCluster if generator in KNET_FAULTS.values() else AttackedCluster
             assert fault.verb in _VERBS or callable(getattr(kind, fault.verb))
             assert is_plain(fault.arguments), fault
 

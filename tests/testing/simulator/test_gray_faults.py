@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.simulation.checkers.availability import Bounds
 from tests.simulation.gray.cluster import GrayCluster, gray_cluster
 from tests.simulation.gray.deployment import Deployment
 from tests.simulation.gray.fault import parse_fault
@@ -12,7 +13,6 @@ from tests.simulation.shrink_moves import without_node
 from tests.support.cases import in_one_test
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono.testing._simulator.checkers import Liveness
-from unisono.testing._simulator.checkers.availability import Bounds
 
 NODES = [NodeId(node) for node in range(1, 6)]
 ONE, TWO, THREE = NODES[:3]

@@ -5,6 +5,7 @@ from collections.abc import Iterable
 
 import pytest
 
+from tests.simulation.checkers import knet_checkers
 from tests.simulation.knet_cluster import KnetCluster
 from tests.simulation.knet_node import KnetOptions
 from tests.simulation.plan import KNET, SECURE, draw_plan
@@ -12,7 +13,7 @@ from tests.simulation.report import explain
 from tests.simulation.run import Request, run_seed
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono._engine.net.knet.key_slots import KeySlots
-from unisono.testing._simulator.checkers import knet_checkers, ring_checkers
+from unisono.testing._simulator.checkers import ring_checkers
 from unisono.testing._simulator.cluster import ring_settings
 from unisono.testing._simulator.network import NetworkOptions
 

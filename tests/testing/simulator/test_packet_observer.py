@@ -14,8 +14,7 @@ from unisono._engine.totem.retransmission import Retransmission
 from unisono.testing._simulator import trace
 from unisono.testing._simulator.checkers import Checker, Violation, ring_checkers
 from unisono.testing._simulator.checkers.ordering import SequenceUniqueness
-from unisono.testing._simulator.clients import engine_settings
-from unisono.testing._simulator.cluster import Cluster, ring_settings
+from unisono.testing._simulator.cluster import Cluster, engine_settings, ring_settings
 from unisono.testing._simulator.network import NetworkOptions
 from unisono.testing._simulator.stub_services import StubServices
 

@@ -6,13 +6,14 @@ from typing import Any
 
 import pytest
 
+from tests.simulation.attacked_cluster import AttackedCluster
+from tests.simulation.checkers import secure_checkers
+from tests.simulation.checkers.secure_transport import ViewStability
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono._base.log_events import LogEvent
-from unisono.testing._simulator.checkers import Checker, ring_checkers, secure_checkers
-from unisono.testing._simulator.checkers.secure_transport import ViewStability
+from unisono.testing._simulator.checkers import Checker, ring_checkers
 from unisono.testing._simulator.cluster import ring_settings
 from unisono.testing._simulator.network import NetworkOptions
-from unisono.testing._simulator.secure_cluster import SecureCluster
 from unisono.testing._simulator.secure_node import Keys
 from unisono.testing._simulator.secure_options import SecureOptions
 
@@ -23,8 +24,8 @@ PLAIN = SecureOptions()
 
 def create_cluster(
     secure_options: SecureOptions = PLAIN, *more: Checker, token_ms: int = 300
-) -> SecureCluster:
-    return SecureCluster(
+) -> AttackedCluster:
+    return AttackedCluster(
         (ONE, TWO, THREE),
         seed="test",
         settings=ring_settings(token_ms),
@@ -34,7 +35,7 @@ def create_cluster(
     )
 
 
-def formed_cluster(secure_options: SecureOptions = PLAIN, token_ms: int = 300) -> SecureCluster:
+def formed_cluster(secure_options: SecureOptions = PLAIN, token_ms: int = 300) -> AttackedCluster:
     cluster = create_cluster(secure_options, token_ms=token_ms)
     for node in cluster.nodes:
         cluster.start(node)
@@ -42,15 +43,15 @@ def formed_cluster(secure_options: SecureOptions = PLAIN, token_ms: int = 300) -
     return cluster
 
 
-def views(cluster: SecureCluster) -> int:
+def views(cluster: AttackedCluster) -> int:
     return cluster.trace.counts["Installed"]
 
 
-def log_events(cluster: SecureCluster, event: LogEvent) -> int:
+def log_events(cluster: AttackedCluster, event: LogEvent) -> int:
     return cluster.world.log_events.get(event, 0)
 
 
-def dropped(cluster: SecureCluster, reason: str) -> int:
+def dropped(cluster: AttackedCluster, reason: str) -> int:
     """Return the total number of packets that the nodes dropped for `reason`."""
     total = 0
     for node in cluster.nodes.values():
@@ -212,7 +213,7 @@ def test_queued_packets_are_read_in_batches() -> None:
 # -- the attacker ---------------------------------------------------------------------------------
 
 
-def busy(cluster: SecureCluster, times: int = 10) -> None:
+def busy(cluster: AttackedCluster, times: int = 10) -> None:
     for _ in range(times):
         cluster.send(ONE, 3_000, safe=False)
         cluster.run_until(cluster.now + 10 * MS)

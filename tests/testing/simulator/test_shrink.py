@@ -20,12 +20,12 @@ from tests.simulation.run import Outcome, Request, run_plan
 from tests.simulation.script import ScriptError, run_script
 from tests.simulation.shrink import describe, failure_of, shrink
 from tests.simulation.shrink_moves import compress_time, smaller_messages, without_node
+from tests.simulation.workload import ClientAction, Message
 from tests.support.cases import in_one_test
 from unisono._base.ids import MS, NodeId
 from unisono._engine.totem.delivery import Delivery
 from unisono._engine.totem.ring import Ring
 from unisono.testing._simulator.network import NetworkOptions
-from unisono.testing._simulator.workload import ClientAction, Message
 
 SEEDS_MAX = 60
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)

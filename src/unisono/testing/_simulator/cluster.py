@@ -9,15 +9,20 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from enum import IntEnum
 from random import Random
-from typing import Final
+from typing import Final, Protocol
 
-from unisono._base.config.settings import RingSettings
+from unisono._base.config.settings import (
+    NodeSettings,
+    QuorumSettings,
+    RingSettings,
+    Settings,
+    TransportSettings,
+)
 from unisono._base.ids import MS, SECOND, NodeId, RingId, RingSeq
 from unisono._base.ring_interface import Guarantee, Multicast
 from unisono._engine.core.node_core import Services
 from unisono.testing._simulator import trace
 from unisono.testing._simulator.checkers import Checker, GroupIntegrity, Liveness, SelfDelivery
-from unisono.testing._simulator.clients import SimulatedIpc
 from unisono.testing._simulator.messages import PayloadGenerator
 from unisono.testing._simulator.network import (
     DatagramKind,
@@ -51,6 +56,35 @@ def ring_settings(token_ms: int) -> RingSettings:
     )
 
 
+def engine_settings(
+    node: NodeId,
+    nodes: Sequence[NodeId],
+    ring: RingSettings,
+    *,
+    votequorum: bool,
+    config_version: int = 0,
+) -> Settings:
+    """Return one daemon's settings, which differ between nodes only in the node ID."""
+    return Settings(
+        node_id=node,
+        nodes=tuple(NodeSettings(entry, f"node{entry}", (f"10.0.0.{entry}",)) for entry in nodes),
+        transport=TransportSettings("udpu", ""),
+        quorum=QuorumSettings(votequorum=votequorum, expected_votes=len(nodes)),
+        config_version=config_version,
+        ring=ring,
+    )
+
+
+class StallableClients(Protocol):
+    """The clients of one node, which a fault can stop from reading."""
+
+    def stall_all(self) -> None:
+        """Make all clients stop reading until they are woken."""
+
+    def wake_all(self) -> None:
+        """Make all stalled clients resume reading."""
+
+
 class Cluster:
     """The simulated cluster on which runs and scenarios operate."""
 
@@ -82,7 +116,7 @@ class Cluster:
                 self._self_delivery_checkers.append(checker)
         self.world = World(self.scheduler, self.network, self.trace, {}, {}, tuple(node_ids))
         self.payload_generator = PayloadGenerator()
-        self.ipc: dict[NodeId, SimulatedIpc] = {}
+        self.ipc: dict[NodeId, StallableClients] = {}
         """The simulated clients of each node. Empty if the nodes run no services."""
         self._create_services = create_services
         self.nodes = {node: self._create_node(node, settings) for node in node_ids}

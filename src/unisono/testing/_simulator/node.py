@@ -8,7 +8,7 @@ global time. The node never decides to inject a fault itself.
 from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
 from unisono._base.config.reload_interface import (
     ConfigurationRead,
@@ -89,6 +89,14 @@ Notification: TypeAlias = (
     ClientDisconnected | ClientBehind | ConfigurationRead | ExpectedVotesStored | ReloadRequested
 )
 """Inputs that reach the services even while client requests are paused."""
+
+
+class Unread(NamedTuple):
+    """The number of bytes that a client has yet to read, and the number it has read."""
+
+    client: ClientId
+    output_bytes: int
+    taken_bytes: int
 
 
 class IpcInterface(Protocol):

@@ -8,15 +8,9 @@ import contextlib
 from collections import deque
 from collections.abc import Callable, Sequence
 from itertools import count
-from typing import Final, NamedTuple
+from typing import Final
 
-from unisono._base.config.settings import (
-    NodeSettings,
-    QuorumSettings,
-    RingSettings,
-    Settings,
-    TransportSettings,
-)
+from tests.simulation.workload import ClientAction
 from unisono._base.errors import CsError, WireError, explain_uncertain_commit
 from unisono._base.ids import MS, ClientId, NodeId, Pid
 from unisono._base.ipc_interface import (
@@ -39,9 +33,9 @@ from unisono._base.wire.ipc.qb import decode_status, message_id
 from unisono._engine.services.readers import Bounds, Queue
 from unisono.testing._simulator import trace
 from unisono.testing._simulator.checkers import Violation
+from unisono.testing._simulator.cluster import Cluster
 from unisono.testing._simulator.messages import PayloadGenerator, key_of
-from unisono.testing._simulator.node import PendingRequest, SimulatedNode
-from unisono.testing._simulator.workload import ClientAction
+from unisono.testing._simulator.node import PendingRequest, SimulatedNode, Unread
 
 _FIRST_PID: Final = 1_000
 READER_BOUNDS: Final = Bounds(
@@ -54,25 +48,6 @@ READER_BOUNDS: Final = Bounds(
     queued_bytes=32 * KIB,
 )
 """Flow control limits, far below the daemon's defaults so that short runs reach them."""
-
-
-def engine_settings(
-    node: NodeId,
-    nodes: Sequence[NodeId],
-    ring: RingSettings,
-    *,
-    votequorum: bool,
-    config_version: int = 0,
-) -> Settings:
-    """Return one daemon's settings, which differ between nodes only in the node ID."""
-    return Settings(
-        node_id=node,
-        nodes=tuple(NodeSettings(entry, f"node{entry}", (f"10.0.0.{entry}",)) for entry in nodes),
-        transport=TransportSettings("udpu", ""),
-        quorum=QuorumSettings(votequorum=votequorum, expected_votes=len(nodes)),
-        config_version=config_version,
-        ring=ring,
-    )
 
 
 class SimulatedClient:
@@ -273,14 +248,6 @@ def _with_reasons(
     return tuple((trace.Member(*entry[:2]), entry[2]) for entry in members)
 
 
-class Unread(NamedTuple):
-    """The number of bytes that a client has yet to read, and the number it has read."""
-
-    client: ClientId
-    output_bytes: int
-    taken_bytes: int
-
-
 class SimulatedIpc:
     """The IPC layer and all simulated clients of one node."""
 
@@ -450,3 +417,10 @@ class SimulatedIpc:
 
     def _add(self, record: trace.Record) -> None:
         self._node.world.trace.add(record)
+
+
+def ipc_of(cluster: Cluster, node: NodeId) -> SimulatedIpc:
+    """Return the simulated clients of a node that runs the services."""
+    server = cluster.ipc[node]
+    assert isinstance(server, SimulatedIpc)
+    return server
