@@ -6,6 +6,7 @@ Without arguments, all images are recorded. The two web pages require Chromium. 
 runs and are not reproducible, so run this script by hand when the output changes.
 """
 
+import asyncio
 import codecs
 import os
 import pty
@@ -28,6 +29,7 @@ from typing import Final
 from unisono import blocking
 from unisono._cli.child_process import private_directory
 from unisono._cli.local_cluster import await_members, make_daemons
+from unisono.testing import Cluster, Process
 
 PROGRAM: Final = Path(sys.executable).with_name("unisono")
 TARGET: Final = Path(__file__).resolve().parents[1] / "docs" / "_static"
@@ -40,7 +42,6 @@ FINAL_FRAME_SECONDS: Final = 10.0
 CHARACTER_SIZE: Final = (8.4, 18)
 MARGIN: Final = (20, 44)
 FONT: Final = "ui-monospace,SFMono-Regular,Menlo,Consolas,'DejaVu Sans Mono',monospace"
-SIMULATION: Final = ("sim", "--nodes", "3", "--profile", "partitions", "--seed", "7")
 PAGE_SIZE: Final = "1280,672"
 VIEW_SIZE: Final = "1200,1040"
 VIEW_SECONDS: Final = 30
@@ -168,11 +169,32 @@ def screenshot(address: str, size: str, target: Path) -> None:
     subprocess.run([browser, *options, address], check=True, capture_output=True)
 
 
+async def send_orders(process: Process) -> None:
+    """Send a message every second or so."""
+    async with process.connect() as node, node.group("orders") as group:
+        while True:
+            await asyncio.sleep(0.6 + 0.2 * process.node)
+            await group.send(b"order")
+
+
+async def inject_faults(cluster: Cluster) -> None:
+    """Isolate two nodes of a busy simulated cluster, one after the other."""
+    for node in cluster.nodes:
+        cluster.spawn(node, send_orders)
+    for sides in ([1], [2, 3]), ([1, 2], [3]):
+        await asyncio.sleep(2)
+        cluster.partition(*sides)
+        await asyncio.sleep(2)
+        cluster.heal()
+    await asyncio.sleep(2)
+
+
 def screenshot_simulation(target: Path) -> None:
     """Save a screenshot of the simulator's HTML report."""
     with tempfile.TemporaryDirectory() as directory:
         page = Path(directory, "run.html")
-        subprocess.run([PROGRAM, *SIMULATION, "--html", page], check=True)
+        cluster = Cluster(3, seed=7, failover_timeout=0.4)
+        cluster.run(inject_faults(cluster), report=page)
         screenshot(page.as_uri(), PAGE_SIZE, target)
 
 

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
+from contextlib import closing, nullcontext
 from contextvars import Context, copy_context
 from dataclasses import replace
 from functools import partial
 from itertools import count
+from os import PathLike
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -38,6 +40,7 @@ from unisono.replicated._server.gateway.listeners import listener
 from unisono.testing._simulator import cluster as simulated
 from unisono.testing._simulator.checkers import Violation, group_checkers, ring_checkers
 from unisono.testing._simulator.cluster import engine_settings
+from unisono.testing._simulator.html_report import recording
 from unisono.testing._simulator.network import NetworkOptions
 from unisono.testing._simulator.trace import format_record
 from unisono.testing.client_network import ClientNetwork
@@ -524,7 +527,13 @@ class Cluster:
         records = list(self._world.trace.last)
         return [format_record(record) for record in records[-EXCERPT_RECORDS:]]
 
-    def run(self, main: Coroutine[Any, Any, _T], *, hours: float = HOURS_MAX) -> _T:
+    def run(
+        self,
+        main: Coroutine[Any, Any, _T],
+        *,
+        hours: float = HOURS_MAX,
+        report: str | PathLike[str] | None = None,
+    ) -> _T:
         """Start the cluster and run a coroutine in virtual time.
 
         Like `asyncio.run`, this method creates its own event loop and cannot be called while
@@ -536,6 +545,9 @@ class Cluster:
         Args:
             main: The coroutine to run.
             hours: The limit on virtual time, in hours.
+            report: A file to overwrite with a timeline of the run, whether it passes or fails. It
+                is a self-contained HTML page of at most about 3 MB, so a long run loses its oldest
+                events. Recording does not change the run.
 
         Returns:
             The return value of `main`.
@@ -544,6 +556,7 @@ class Cluster:
             PropertyBroken: If the cluster violates one of Unisono's guarantees.
             Deadlock: If `main` can make no progress or exceeds the time limit.
             UsageError: If `main` is not a coroutine, or the cluster has already been run.
+            OSError: If `report` cannot be written.
         """
         if not asyncio.iscoroutine(main):
             raise UsageError(
@@ -553,6 +566,11 @@ class Cluster:
         if self._loop is not None:
             main.close()
             raise UsageError(f"{self!r} has already been run: create a new Cluster")
+        page = nullcontext() if report is None else recording(self._world, self.seed, Path(report))
+        with closing(main), page:
+            return self._run(main, hours)
+
+    def _run(self, main: Coroutine[Any, Any, _T], hours: float) -> _T:
         loop = self._loop = VirtualLoop(self._world.scheduler)
         try:
             with asyncio.Runner(loop_factory=lambda: loop) as runner:
@@ -576,8 +594,6 @@ class Cluster:
         except BaseException as error:
             error.add_note(f"at {self.now:.6f} virtual seconds of {self!r}")
             raise
-        finally:
-            main.close()
         return result
 
     async def _run_with_ais(self, main: Coroutine[Any, Any, _T], ais: AisDaemons) -> _T:

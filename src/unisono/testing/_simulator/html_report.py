@@ -8,9 +8,11 @@ events are dropped, and the page reports how many.
 import json
 from collections import deque
 from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from html import escape
 from importlib.resources import files
+from pathlib import Path
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 from unisono._base.ids import NodeId
@@ -33,6 +35,8 @@ ARRIVAL_CHARS: Final = 25
 """The approximate size of a datagram entry. A token pass has one more number."""
 TEXT_CHARS_MAX: Final = 300
 """The length at which a record's text is truncated."""
+FAILURE_CHARS_MAX: Final = 10_000
+"""The length at which an exception's message is truncated."""
 _T = TypeVar("_T")
 _CATEGORIES: Final = {
     "Installed": "views",
@@ -56,7 +60,7 @@ _FREQUENT_KINDS: Final = frozenset({"GroupSent", "GroupDelivered", "GroupCommitt
 
 
 class RunSummary(Protocol):
-    """The parts of a `run.Outcome` that the page displays."""
+    """The result of a run, as the page displays it."""
 
     @property
     def seed(self) -> int:
@@ -64,11 +68,11 @@ class RunSummary(Protocol):
 
     @property
     def name(self) -> str:
-        """The name of the violated property, or "" if there is none."""
+        """The name of the violated property or the exception, or "" if the run passed."""
 
     @property
     def text(self) -> str:
-        """The checker's failure message."""
+        """The failure message."""
 
     @property
     def digest(self) -> str:
@@ -81,6 +85,15 @@ class RunSummary(Protocol):
     @property
     def datagrams(self) -> int:
         """The number of datagrams delivered."""
+
+
+class _Summary(NamedTuple):
+    seed: int
+    name: str
+    text: str
+    digest: str
+    simulated_ns: int
+    datagrams: int
 
 
 class _Row(NamedTuple):
@@ -130,7 +143,7 @@ class _BoundedBuffer(Generic[_T]):
 
 
 class Recorder:
-    """A watcher for `run_seed` and `run_plan` that collects the data for a page."""
+    """A trace watcher that collects the data for a page."""
 
     def __init__(self) -> None:
         self._rare = _BoundedBuffer[_Row](RARE_CHARS_MAX)
@@ -272,3 +285,24 @@ def render(recorder: Recorder, outcome: RunSummary) -> str:
     page = (folder / "page.html").read_text(encoding="utf-8")
     pieces = page.split("@@")
     return "".join(parts[piece] if number % 2 else piece for number, piece in enumerate(pieces))
+
+
+@contextmanager
+def recording(cluster: Cluster, seed: int, path: Path) -> Iterator[None]:
+    """Record `cluster` during the block, then write the page, with the block's exception if any."""
+    recorder = Recorder()
+    recorder.tap(cluster)
+    cluster.trace.watch(recorder)
+    name = text = ""
+    # Open the file first, so that a bad path cannot hide the failure of the run.
+    with path.open("w", encoding="utf-8", errors="replace") as file:
+        try:
+            yield
+        except BaseException as error:
+            name = type(error).__name__
+            lines = [str(error) or name, *getattr(error, "__notes__", ())]
+            text = "\n".join(lines)[:FAILURE_CHARS_MAX]
+            raise
+        finally:
+            digest, datagrams = cluster.trace.hexdigest(), cluster.network.delivered
+            file.write(render(recorder, _Summary(seed, name, text, digest, cluster.now, datagrams)))

@@ -73,7 +73,7 @@ function legend() {
     [`<path class="faults" d="M23 5l5 5.5l-5 5.5l-5 -5.5z"/>`, "fault injected or repaired"],
     [`<rect class="s0" x="2" width="42" y="0" height="11"/><rect class="s1" x="2" width="42" y="11"`
       + ` height="11"/>`, "partition: lanes with the same tint can still communicate"],
-    [`<line class="alarm" x1="23" x2="23" y1="0" y2="22"/>`, "property violated"],
+    [`<line class="alarm" x1="23" x2="23" y1="0" y2="22"/>`, "the run failed"],
   ];
   $("legend").innerHTML = items.map(([drawing, text]) =>
     `<li><svg aria-hidden="true">${drawing}</svg><span>${esc(text)}</span></li>`).join("");
