@@ -1,8 +1,9 @@
 """Measure replicated objects under the workloads of an application.
 
-The table "members" compares embedded members with those of an earlier commit. The table "clients"
-compares remote clients with those of etcd and Redis. The systems of a table run side by side and
-are measured alternately. The exit status is 1 if a target is missed.
+The table "fleet" compares twelve blocking web workers on durable servers with those of etcd and
+Redis, and "clients" does so for the tasks of one process. The table "members" compares embedded
+members with those of an earlier commit. The systems of a table run side by side and are measured
+alternately. The exit status is 1 if a target is missed or a store returns a wrong value.
 """
 
 import argparse
@@ -12,16 +13,18 @@ import statistics
 import sys
 import tempfile
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from bench.applications import report
+from bench.applications import fleet, report
 from bench.applications.systems import BASELINE, ROOT, Lab, Measurement, System
 from bench.applications.workloads import HAND_OVER, ROWS, Row
 from bench.objects import Programs
 from bench.ring import RESULTS, run_metadata
 
 TABLES: Final = {
+    "fleet": (partial(report.judge_clients, ours=report.CURRENT), report.fleet_table),
     "members": (report.judge_members, report.members_table),
     "clients": (report.judge_clients, report.clients_table),
 }
@@ -56,7 +59,10 @@ def measure_row(row: Row, systems: dict[str, System], seconds: float, repeats: i
 
 
 def measure_table(table: str, rows: list[Row], options: argparse.Namespace) -> report.Results:
-    """Start the systems of a table and measure `rows`."""
+    """Start the systems of a table and measure `rows`, or for the fleet its one workload."""
+    if table == "fleet":
+        programs, data = Programs(options.programs.resolve()), options.data or fleet.DATA
+        return fleet.measure(programs, data, options.seconds or 5, options.repeats)
     with tempfile.TemporaryDirectory(dir=options.data) as directory, ExitStack() as stack:
         lab = Lab(stack, Path(directory), is_durable=options.storage == "disk")
         systems = lock_systems = start_systems(table, lab, options.programs)
@@ -76,9 +82,10 @@ def measure_table(table: str, rows: list[Row], options: argparse.Namespace) -> r
 
 def write_docs(table: str, text: str, metadata: dict[str, Any]) -> None:
     """Replace a table in the pages that show it."""
+    storage = "on its disk" if table == "fleet" else "in memory"
     caption = (
         f"Measured at commit {metadata['commit']} with Python {metadata['python']}. All processes "
-        f"share {metadata['processors']} cores of one machine, and the data is in memory."
+        f"share {metadata['processors']} cores of one machine, and the data is {storage}."
     )
     if table == "clients":
         caption += " For locks over TLS, the members have data directories on tmpfs."
@@ -96,7 +103,9 @@ def parse_arguments() -> argparse.Namespace:
     add("--only", default="", help="run only rows that match this regular expression; do not save")
     add("--seconds", type=float, help="duration of each measurement")
     add("--repeats", type=int, default=3)
-    add("--storage", choices=["memory", "disk"], default="memory")
+    add(
+        "--storage", choices=["memory", "disk"], default="memory", help="the fleet always uses disk"
+    )
     add("--data", type=Path, help="parent of the data directories")
     add("--programs", type=Path, default=ROOT / ".venv/others", help="download directory")
     add("--json", action="store_true", help="print JSON instead of Markdown")
@@ -104,6 +113,10 @@ def parse_arguments() -> argparse.Namespace:
     add("--note", default="", help="note to save with the results")
     add("--no-save", action="store_true", help="do not append to results.jsonl")
     options = parser.parse_args()
+    if options.only and options.table == "fleet":
+        parser.error("--only does not apply to the table fleet, which has one workload")
+    tables = [table for table in TABLES if not (options.only and table == "fleet")]
+    options.tables = [options.table] if options.table else tables
     options.rows = [row for row in ROWS if re.search(options.only, row.name)]
     if not options.rows:
         parser.error(f"no row matches {options.only!r}")
@@ -116,7 +129,7 @@ def main() -> int:
     """Run the benchmark, print the results and append them to results.jsonl."""
     options, metadata = parse_arguments(), run_metadata()
     tables = {}
-    for table in [options.table] if options.table else TABLES:
+    for table in options.tables:
         judge, render = TABLES[table]
         results = tables[table] = measure_table(table, options.rows, options)
         judge(results)
@@ -124,7 +137,8 @@ def main() -> int:
             print(render(results), flush=True)
         if options.write_docs:
             write_docs(table, render(results), metadata)
-    record = metadata | {"note": options.note, "storage": options.storage, "applications": tables}
+    storage = "disk" if options.table == "fleet" else options.storage
+    record = metadata | {"note": options.note, "storage": storage, "applications": tables}
     if options.json:
         print(json.dumps(record, indent=1))
     if not options.only and not options.no_save:

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Final, TypeAlias
 
 from bench.applications.systems import BASELINE
-from bench.applications.workloads import ROWS, Row
+from bench.applications.workloads import ROWS
 
 CURRENT: Final = "Unisono"
 UNIX: Final = "Unisono, Unix socket"
@@ -12,11 +12,11 @@ TLS: Final = "Unisono, TLS"
 OTHERS: Final = ("etcd", "Redis")
 
 Results: TypeAlias = dict[str, dict[str, Any]]
-"""For each row: `unit`, and `figures` and `cpu_us` by system. `judge` adds to it."""
+"""For each row: `unit`, and `figures` and possibly `cpu_us` by system. `judge` adds to it."""
 
 
-def _is_at_least_as_good(row: Row, figure: float, reference: float) -> bool:
-    return figure >= reference if row.unit == "/s" else figure <= reference
+def _is_at_least_as_good(unit: str, figure: float, reference: float) -> bool:
+    return figure >= reference if unit == "/s" else figure <= reference
 
 
 def judge_members(results: Results) -> None:
@@ -29,20 +29,17 @@ def judge_members(results: Results) -> None:
         ratio = result["figures"][CURRENT] / reference[CURRENT if row.relative_to else BASELINE]
         result["ratio"] = round(ratio, 3)
         if row.target is not None:
-            is_met = _is_at_least_as_good(row, ratio, row.target)
+            is_met = _is_at_least_as_good(row.unit, ratio, row.target)
             result |= {"target": row.target, "verdict": "met" if is_met else "missed"}
 
 
-def judge_clients(results: Results) -> None:
-    """Add `loses_to`: the products that beat the client that uses TLS."""
-    for row in ROWS:
-        if result := results.get(row.name):
-            figures = result["figures"]
-            result["loses_to"] = [
-                name
-                for name in OTHERS
-                if not _is_at_least_as_good(row, figures[TLS], figures[name])
-            ]
+def judge_clients(results: Results, ours: str = TLS) -> None:
+    """Add `loses_to`: the products that beat the system `ours`."""
+    for result in results.values():
+        unit, figures = result["unit"], result["figures"]
+        result["loses_to"] = [
+            name for name in OTHERS if not _is_at_least_as_good(unit, figures[ours], figures[name])
+        ]
 
 
 def format_figure(figure: float | None, unit: str) -> str:
@@ -70,14 +67,22 @@ def members_table(results: Results) -> str:
     return _table(["Workload", f"Commit {BASELINE}", "Now", "Ratio", "Target", "Verdict"], lines)
 
 
+def fleet_table(results: Results) -> str:
+    """Return the comparison of web workers with those of other products."""
+    return _comparison(results, "Twelve web workers", (CURRENT, *OTHERS), "Loses to")
+
+
 def clients_table(results: Results) -> str:
-    """Return the comparison with other products."""
-    systems = (UNIX, TLS, *OTHERS)
+    """Return the comparison of one client with those of other products."""
+    return _comparison(results, "Workload", (UNIX, TLS, *OTHERS), "With TLS, loses to")
+
+
+def _comparison(results: Results, title: str, systems: Sequence[str], verdict: str) -> str:
     lines = [
         [name, *_figures(result, systems), ", ".join(result["loses_to"])]
         for name, result in results.items()
     ]
-    return _table(["Workload", *systems, "With TLS, loses to"], lines)
+    return _table([title, *systems, verdict], lines)
 
 
 def _table(header: Sequence[str], lines: Iterable[Sequence[str]]) -> str:

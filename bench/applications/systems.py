@@ -18,6 +18,7 @@ from bench.processes import cpu_seconds, resident_mb
 
 ROOT: Final = Path(__file__).parents[2]
 MEMBER_LOG: Final = ROOT / "build" / "applications.log"
+UNISONO: Final = (sys.executable, "-m", "unisono")
 BASELINE: Final = "807397e9"
 REDIS_PACKAGES: Final = ("redis-server", "redis-tools", "libjemalloc2", "liblzf1", "libatomic1")
 CLIENT_LIBRARIES: Final = ("redis==8.2.1", "aetcd==1.0.0", "grpcio==1.86.1", "protobuf==7.37.1")
@@ -31,6 +32,16 @@ class Measurement(NamedTuple):
     figure: float
     cpu_us: float
     """The CPU time per operation, summed over all processes of the system."""
+
+
+class Servers(NamedTuple):
+    """Three servers, and what their clients need."""
+
+    processes: list[Process]
+    addresses: list[Any]
+    """The addresses or ports that accept writes, starting with the leader's if there is one."""
+    library: Path
+    """The directory that holds the client library."""
 
 
 class System(NamedTuple):
@@ -74,10 +85,18 @@ class Lab:
         arguments = [module, function, json.dumps(options, default=str)]
         return self._start([sys.executable, "-m", "bench.applications.worker", *arguments], path)
 
-    def _connect(self, module: str, path: Path, servers: list[Process], **options: Any) -> System:
-        worker = self._start_worker(module, "client", path, **options)
+    def _connect(self, module: str, servers: Servers, **options: Any) -> System:
+        worker = self._start_worker(module, "client", servers.library, **options)
         read_line(worker)
-        return System(worker, servers)
+        return System(worker, servers.processes)
+
+    def web_worker(self, product: str, servers: Servers, number: int) -> Process:
+        """Start a blocking worker. Consecutive numbers use the servers' addresses in turn."""
+        address = servers.addresses[number % len(servers.addresses)]
+        command = [sys.executable, "-m", "bench.applications.sessions", product, address]
+        worker = self._start(command, servers.library)
+        read_line(worker)
+        return worker
 
     # -- Unisono -----------------------------------------------------------------------------------
 
@@ -102,8 +121,8 @@ class Lab:
             read_line(member)
         return System(members[0], members)
 
-    def client(self, *, tls: bool, has_data_dir: bool = False) -> System:
-        """Start three standalone members and a client of the first one.
+    def members(self, *, tls: bool, has_data_dir: bool = False) -> Servers:
+        """Start three standalone members.
 
         With `has_data_dir`, members that would keep their data in memory store it on tmpfs.
         """
@@ -114,30 +133,45 @@ class Lab:
         served = _free_addresses() if tls else [f"unix:{self._directory}/{n}.sock" for n in "abc"]
         MEMBER_LOG.parent.mkdir(exist_ok=True)
         log = self._stack.enter_context(MEMBER_LOG.open("a"))
-        unisono = [sys.executable, "-m", "unisono"]
         cluster = ["--name", "applications", "--key-file", self._key]
         for peer, address in zip(peers, served, strict=True):
-            command = [*unisono, "member", *cluster, "--listen", peer, "--peers", *peers]
+            command = [*UNISONO, "member", *cluster, "--listen", peer, "--peers", *peers]
             command += ["--serve", address, "--class", "Bank=bench.applications.unisono_store:Bank"]
             command += ["--data-dir", data / peer] if data else []
             members.append(self._start(command, ROOT / "src", errors=log.fileno()))
+        return Servers(members, served, ROOT / "src")
+
+    def client(self, *, tls: bool, has_data_dir: bool = False) -> System:
+        """Start three standalone members and a client of the first one."""
+        members = self.members(tls=tls, has_data_dir=has_data_dir)
+        served = members.addresses
         options: dict[str, Any] = {"members": served[:1], "timeout": SECONDS_MAX}
         if tls:
             options["credentials"] = file = self._directory / f"{served[0]}.pem"
-            command = [*unisono, "credentials", "bench", "--key-file", self._key, "--output", file]
+            command = [*UNISONO, "credentials", "bench", "--key-file", self._key, "--output", file]
             subprocess.run([*map(str, command)], check=True, stdout=subprocess.DEVNULL)
-        return self._connect("unisono_store", ROOT / "src", members, **options)
+        return self._connect("unisono_store", members, **options)
 
     # -- other products ----------------------------------------------------------------------------
 
     def etcd(self, programs: Programs) -> System:
         """Start three etcd members and a client of the leader."""
+        servers = self.etcd_servers(programs)
+        return self._connect("etcd_store", servers, port=servers.addresses[0])
+
+    def etcd_servers(self, programs: Programs) -> Servers:
+        """Start three etcd members."""
         etcd = Etcd(programs, self._directory, self._stack, fsync=self._is_durable)
-        port = _port(etcd.leader)
-        return self._connect("etcd_store", _client_libraries(programs), etcd.members, port=port)
+        urls = sorted(etcd.clients, key=lambda url: url != etcd.leader)
+        return Servers(etcd.members, [*map(_port, urls)], _client_libraries(programs))
 
     def redis(self, programs: Programs) -> System:
         """Start a Redis primary with two replicas, and a client of the primary."""
+        servers = self.redis_servers(programs)
+        return self._connect("redis_store", servers, port=servers.addresses[0])
+
+    def redis_servers(self, programs: Programs) -> Servers:
+        """Start a Redis primary with two replicas."""
         ports, servers = [*map(_port, _free_addresses())], []
         for port in ports:
             directory = self._directory / f"redis-{port}"
@@ -149,7 +183,7 @@ class Lab:
             libraries = str(programs.directory / LIBRARIES)
             servers.append(self._start(command, LD_LIBRARY_PATH=libraries))
             _wait_for_port(port)
-        return self._connect("redis_store", _client_libraries(programs), servers, port=ports[0])
+        return Servers(servers, ports[:1], _client_libraries(programs))
 
 
 def _redis_server(programs: Programs) -> Path:

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from bench.applications import report
+from bench.applications.sessions import Sessions, Worker
 from bench.applications.systems import BASELINE
 from bench.applications.workloads import hand_over
 
@@ -31,9 +32,30 @@ async def test_lock_that_does_not_exclude_is_not_timed() -> None:
 def test_rates_must_be_higher_and_times_lower() -> None:
     figures = {BASELINE: 100, report.CURRENT: 300, report.TLS: 300, "etcd": 200, "Redis": 400}
     results: report.Results = {
-        name: {"figures": figures} for name in ("counter", "linearizable read")
+        "counter": {"unit": "/s", "figures": figures},
+        "linearizable read": {"unit": "µs", "figures": figures},
     }
     report.judge_members(results)
     report.judge_clients(results)
     verdicts = [(each["verdict"], each["loses_to"]) for each in results.values()]
     assert verdicts == [("met", ["Redis"]), ("missed", ["etcd"])]
+
+
+def open_worker(items: dict[str, str]) -> Worker:
+    worker = Worker(lambda: Sessions(items.__getitem__, items.__setitem__, items.update))
+    worker.fill(1)
+    worker.open()
+    return worker
+
+
+def test_web_workers_detect_a_lost_write() -> None:
+    items: dict[str, str] = {}
+    writer, reader = open_worker(items), open_worker(items)
+    before = dict(items)
+    writer.serve(number=0, workers=1, sessions=1, seconds=0)
+    reader.verify(writer.written())
+    items.update(before)
+    with pytest.raises(SystemExit, match="expected version 1"):
+        reader.verify(writer.written())
+    with pytest.raises(SystemExit, match="expected version 1"):
+        writer.serve(number=0, workers=1, sessions=1, seconds=0)

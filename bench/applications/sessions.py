@@ -1,0 +1,140 @@
+"""One blocking web worker on a session store: `sessions PRODUCT ADDRESS`.
+
+It prints an empty JSON list once it has loaded its client library. It then answers each line
+`[method, *arguments]` on its standard input with the result of that method of `Worker`.
+"""
+
+import asyncio
+import json
+import random
+import signal
+import sys
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
+from importlib import import_module
+from typing import Any, Final, NamedTuple
+
+from bench.applications.etcd_store import Etcd
+from bench.applications.worker import LIFETIME_SECONDS
+from bench.applications.workloads import RECORDS_PER_UPDATE
+
+SESSION_CHARS: Final = 500
+
+
+class Sessions(NamedTuple):
+    """The blocking operations of a product. `read` returns the latest value."""
+
+    read: Callable[[str], str]
+    set: Callable[[str, str], object]
+    update: Callable[[dict[str, str]], object]
+
+
+def open_unisono(blocking: Any, address: str, stack: ExitStack) -> Sessions:
+    from unisono.replicated import Dict  # would add to the memory of the other products' workers
+
+    items = stack.enter_context(blocking.client(address)).replicated("sessions", Dict)
+    return Sessions(lambda key: items.latest().get(key), items.set, items.update)
+
+
+def open_etcd(aetcd: Any, port: str, stack: ExitStack) -> Sessions:
+    run = stack.enter_context(asyncio.Runner()).get_loop().run_until_complete
+    client = aetcd.Client("127.0.0.1", int(port))
+    stack.callback(lambda: run(client.close()))
+    store = Etcd(client)
+    return Sessions(
+        lambda key: run(client.get(key.encode())).value.decode(),
+        lambda key, value: run(store.set(key, value)),
+        lambda items: run(store.update(items)),
+    )
+
+
+def open_redis(redis: Any, port: str, stack: ExitStack) -> Sessions:
+    client = stack.enter_context(redis.Redis("127.0.0.1", int(port), decode_responses=True))
+
+    def write(items: dict[str, str], replicas: int) -> None:
+        _, reached = client.pipeline(transaction=False).mset(items).wait(replicas, 0).execute()
+        assert reached >= replicas
+
+    return Sessions(
+        client.get, lambda key, value: write({key: value}, 1), partial(write, replicas=2)
+    )
+
+
+PRODUCTS: Final = {
+    "Unisono": ("unisono.blocking", open_unisono),
+    "etcd": ("aetcd", open_etcd),
+    "Redis": ("redis", open_redis),
+}
+
+
+def session(key: str, version: int) -> str:
+    """Return the value of a session after `version` requests."""
+    return f"{key}:{version}:".ljust(SESSION_CHARS, "x")
+
+
+class Worker:
+    """Makes one call at a time, and checks every value that it reads."""
+
+    _store: Sessions
+
+    def __init__(self, connect: Callable[[], Sessions]) -> None:
+        self._connect = connect
+        self._versions: dict[str, int] = {}
+
+    def fill(self, sessions: int) -> None:
+        """Create the sessions."""
+        store, keys = self._connect(), [*map(str, range(sessions))]
+        for start in range(0, sessions, RECORDS_PER_UPDATE):
+            store.update({key: session(key, 0) for key in keys[start : start + RECORDS_PER_UPDATE]})
+
+    def open(self) -> float:
+        """Connect and read a session. Return the seconds that this took."""
+        start = time.perf_counter()
+        self._store = self._connect()
+        self._check("0", 0)
+        return time.perf_counter() - start
+
+    def serve(self, number: int, workers: int, sessions: int, seconds: float) -> list[float]:
+        """Serve requests for this worker's share of the sessions, and return their durations."""
+        times: list[float] = []
+        end = time.perf_counter() + seconds
+        while (start := time.perf_counter()) < end or not times:
+            key = str(random.randrange(number, sessions, workers))
+            version = self._versions.get(key, 0)
+            self._check(key, version)
+            self._store.set(key, session(key, version + 1))
+            self._versions[key] = version + 1
+            times.append(time.perf_counter() - start)
+        return times
+
+    def written(self) -> dict[str, int]:
+        """Return the version of each session that this worker has changed."""
+        return self._versions
+
+    def verify(self, versions: dict[str, int]) -> None:
+        """Check that the writes of another worker are visible."""
+        for key, version in versions.items():
+            self._check(key, version)
+
+    def _check(self, key: str, version: int) -> None:
+        value = self._store.read(key)
+        if value != session(key, version):
+            raise SystemExit(f"bench: session {key} is {value!r:.20}, expected version {version}")
+
+
+def main(product: str, address: str) -> None:
+    """Execute requests until the standard input is closed."""
+    signal.alarm(LIFETIME_SECONDS)
+    library, connect = PRODUCTS[product]
+    with ExitStack() as stack:
+        worker = Worker(partial(connect, import_module(library), address, stack))
+        print("[]", flush=True)
+        for line in sys.stdin:
+            method, *arguments = json.loads(line)
+            print(json.dumps(getattr(worker, method)(*arguments)), flush=True)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
