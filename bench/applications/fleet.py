@@ -39,14 +39,20 @@ def call(workers: Sequence[Process], requests: Iterable[Sequence[object]]) -> li
     return [json.loads(read_line(worker)) for worker in workers]
 
 
+def fill(lab: Lab, servers: dict[str, Servers]) -> None:
+    """Create the sessions in each product."""
+    print(f"storing {SESSIONS:,} sessions in each system", file=sys.stderr)
+    workers = [lab.web_worker(name, each, 0) for name, each in servers.items()]
+    call(workers, [["fill", SESSIONS]] * len(workers))
+    for worker in workers:
+        worker.communicate()
+
+
 class Fleet:
     """The workers of one product, connected to servers that hold all the sessions."""
 
     def __init__(self, lab: Lab, product: str, servers: Servers) -> None:
         self._product = product
-        filler = lab.web_worker(product, servers, 0)
-        call([filler], [["fill", SESSIONS]])
-        filler.communicate()
         self._workers = [lab.web_worker(product, servers, n) for n in range(WORKERS)]
         self._pids = [each.pid for each in (*self._workers, *servers.processes)]
         self._open_seconds = max(call(self._workers, [["open"]] * WORKERS))
@@ -88,6 +94,7 @@ def measure(programs: Programs, data: Path, seconds: float, repeats: int) -> rep
             "etcd": lab.etcd_servers(programs),
             "Redis": lab.redis_servers(programs),
         }
+        fill(lab, servers)
         fleets = {name: Fleet(lab, name, each) for name, each in servers.items()}
         names = [*fleets]
         runs: dict[str, list[list[float]]] = {name: [] for name in names}
