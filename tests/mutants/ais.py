@@ -6,8 +6,8 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono.ais._daemon.proven_members import ProvenMembers
-from unisono.ais._daemon.sealed_members import SealedMembers
+from unisono._runtime.sealed.proven_members import ProvenMembers
+from unisono._runtime.sealed.sealed_members import SealedMembers
 from unisono.ais._services import policy
 from unisono.ais._services.collection import Collection
 from unisono.ais._services.context import Context

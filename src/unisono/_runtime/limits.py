@@ -47,3 +47,17 @@ LIBQB_ENTRY_BYTES_MAX: Final = 64 * KIB
 """Maximum size of an entry in a libqb dump. Genuine entries are a few kilobytes at most."""
 PRINTF_WIDTH_MAX: Final = 1_024
 """Maximum printf width or precision, so that a corrupt dump cannot allocate gigabytes."""
+
+SEALED_AUTH_TIMEOUT_SECONDS: Final = 1.0
+"""The time that the members of a sealed group have to authenticate.
+
+Each group change in the meantime grants half of this time.
+"""
+SEALED_NONCES_MAX: Final = 4
+"""The maximum number of nonces accepted per member during authentication.
+
+Besides its current nonce, a member may have sent some before it lost its ring daemon. Each nonce
+forces all members to authenticate again.
+"""
+SEALED_HELLO_BYTES_MAX: Final = 64
+"""How much is kept of a member's unauthenticated hello: enough for its versions and release."""

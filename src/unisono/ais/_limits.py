@@ -134,11 +134,6 @@ AIS_UNREAD_BYTES_PER_USER_MAX: Final = 128 * MIB
 """The amount of unread output per user and node above which slow clients are disconnected."""
 AIS_OPERATION_OVERHEAD_BYTES: Final = 256
 """The overhead charged per request, in memory and in a batch. The cheapest take about 30 µs."""
-AIS_AUTH_TIMEOUT_SECONDS: Final = 1.0
-"""The time that members of the daemons' group have to authenticate.
-
-Each group change in the meantime grants half of this time.
-"""
 AIS_INVALID_HANDLES_MAX: Final = 1_000
 """The number of invalid handles after which a client is disconnected for probing."""
 AIS_DEFERRED_OUTPUTS_MAX: Final = 16_384
@@ -149,9 +144,3 @@ AIS_DIVERGENCES_MAX: Final = 3
 """The number of state transfers after divergence that a daemon attempts before it exits."""
 AIS_COMPARED_BYTES: Final = 128 * KIB
 """The amount of state hashed per comparison (a few milliseconds), unless one object is larger."""
-AIS_NONCES_MAX: Final = 4
-"""The maximum number of nonces accepted per member during authentication.
-
-Besides its current nonce, a member may have sent some before it lost its ring daemon. Each nonce
-forces all members to authenticate again.
-"""

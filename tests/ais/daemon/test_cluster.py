@@ -9,7 +9,7 @@ import pytest
 from tests.ais.daemon.serving import Services
 from unisono._base.config.settings import QuorumSettings
 from unisono._base.errors import ClusterError, CsError
-from unisono.ais._daemon import divergence, sealed_group
+from unisono.ais._daemon import divergence
 from unisono.ais._services.operation_queue import pack
 from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read
 from unisono.ais._wire.identity import ConnectionId, Principal
@@ -74,7 +74,7 @@ async def test_unauthenticated_group_member_is_excluded_and_logged(
     cluster: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await cluster.start(1, 2, 3)
-    monkeypatch.setattr(sealed_group, "AIS_AUTH_TIMEOUT_SECONDS", 0.03)
+    monkeypatch.setattr("unisono._runtime.sealed.group.SEALED_AUTH_TIMEOUT_SECONDS", 0.03)
     client = await cluster.connect(1)
     intruder = await asyncio.create_subprocess_exec(
         sys.executable, "-c", INTRUDER, cluster.ring.path(2), stdin=PIPE, stdout=PIPE

@@ -249,7 +249,7 @@ async def test_clients_of_denied_node_are_disconnected(pair: Services) -> None:
 async def test_daemon_with_different_node_rules_is_excluded(
     cluster: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("unisono.ais._daemon.sealed_group.AIS_AUTH_TIMEOUT_SECONDS", 0.1)
+    monkeypatch.setattr("unisono._runtime.sealed.group.SEALED_AUTH_TIMEOUT_SECONDS", 0.1)
     rules = "node {\n nodeid: 3\n trust: squash\n}"
     keys = "admit: everybody\n nodes: 2"
     await cluster.start(1, 2, keys=keys, sections=rules)

@@ -14,7 +14,7 @@ from tests.support.hanging import HungNodes
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono.ais._daemon import shared_state
-from unisono.ais._daemon.sealed_group import SealedNode
+from unisono.ais._daemon.sealed_group import AisNode
 from unisono.ais._daemon.shared_state import SharedState
 from unisono.ais._wire import ckpt, lck
 from unisono.ais._wire.identity import ConnectionId, Principal
@@ -48,7 +48,7 @@ class Daemon:
                 node.node_id, self.incarnation, Settings(), self._deliver, lambda *_: None
             )
             self.is_started = True
-            sealed = SealedNode(node, [b"key"], 0, lambda *_: None, print, "/nowhere")
+            sealed = AisNode(node, [b"key"], 0, lambda *_: None, print, "/nowhere")
             await self.shared.run(sealed, "ais")
 
     @property

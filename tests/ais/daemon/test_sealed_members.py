@@ -13,8 +13,9 @@ from tests.mutants.mutant import Mutant
 from tests.support.ordered_group import Member, OrderedGroup
 from unisono._base.errors import WireError
 from unisono._base.version import VERSION
-from unisono.ais._daemon.proven_members import ProvenView
-from unisono.ais._daemon.sealed_members import SealedMembers
+from unisono._runtime.sealed.proven_members import ProvenView
+from unisono._runtime.sealed.sealed_members import SealedMembers
+from unisono.ais._wire.versions import GROUP_PROTOCOL, LEVELS, PeerVersion
 
 ATTACKER_NODE = 4
 
@@ -24,7 +25,7 @@ class Daemon:
 
     def __init__(self, me: Member, random: Random) -> None:
         self.me = me
-        self.members = SealedMembers([b"key"], me, 0, lambda *_: None, random.randbytes)
+        self.members = SealedMembers([b"key"], b"test", me, random.randbytes)
         self.view = ProvenView(frozenset(), False)
         self.received: list[tuple[Member, bytes]] = []
 
@@ -193,17 +194,19 @@ def test_mutant_is_detected(mutant: Mutant) -> None:
 @pytest.mark.parametrize(
     ("versions", "words"),
     [
-        (b"", "(a build before 0.2.0) uses an unversioned AIS group protocol"),
         (pack("<III", 9, 1, 1) + b"4.0\0more", "(release 4.0) uses AIS group protocol level 9"),
         (pack("<III", 2, 8, 9) + b"3\n", "(release 3?) uses AIS format level 8 to 9"),
     ],
 )
 def test_incompatible_daemon_is_named_until_it_leaves(versions: bytes, words: str) -> None:
     me, peer = (1, 1), (2, 2)
-    members = SealedMembers([b"key"], me, 0, lambda *_: None, bytes)
+    members = SealedMembers([b"key"], b"test", me, bytes)
     members.view([me, peer], quorate=True)
     members.receive(b"n" + bytes(24) + versions, peer)
-    assert words in members.mismatches[peer]
-    assert f"(release {VERSION}) supports level" in members.mismatches[peer]
+    version = PeerVersion.decode(members.hellos[peer])
+    assert version is not None
+    mismatch = PeerVersion(GROUP_PROTOCOL, LEVELS).find_mismatch(version, 2)
+    assert words in mismatch
+    assert f"(release {VERSION}) supports level" in mismatch
     members.view([me], quorate=True)
-    assert not (members.mismatches or members.releases)
+    assert not members.hellos

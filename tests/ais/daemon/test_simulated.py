@@ -11,7 +11,7 @@ import pytest
 import unisono
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId, Pid
-from unisono.ais._daemon.sealed_group import SealedNode
+from unisono.ais._daemon.sealed_group import AisNode
 from unisono.ais._daemon.shared_state import SharedState
 from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read
 from unisono.ais._wire.identity import ConnectionId, Principal
@@ -66,7 +66,7 @@ class Counter:
             self.shared = SharedState(
                 node.node_id, 1, Settings(version=1), self.deliver, lambda _, text: self.log(text)
             )
-            sealed = SealedNode(node, [b"key"], 0, lambda *_: None, self.log, "/nowhere")
+            sealed = AisNode(node, [b"key"], 0, lambda *_: None, self.log, "/nowhere")
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self.shared.run(sealed, "ais"))
                 tasks.create_task(self.count())
@@ -173,7 +173,7 @@ class Words:
 
     async def replicate(self, instance: Process, word: bytes) -> None:
         async with unisono.connect(instance, reconnect=True) as node:
-            sealed = SealedNode(node, [b"key"], 0, lambda *_: None, lambda _: None, "/nowhere")
+            sealed = AisNode(node, [b"key"], 0, lambda *_: None, lambda _: None, "/nowhere")
             ring = cast("unisono.Node", sealed)
             async with unisono.replicate(ring, "ais", self, watch=self.watch) as replica:
                 await replica.commit(word)

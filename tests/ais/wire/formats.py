@@ -19,7 +19,8 @@ from tests.ais.services.test_random import OPEN_REQUESTS, RequestGenerator
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono._base.levels import Levels
-from unisono.ais._daemon.sealed_members import SealedMembers
+from unisono._runtime.sealed.sealed_members import SealedMembers
+from unisono.ais._daemon.sealed_group import BOOT_TIME, PURPOSE
 from unisono.ais._services import state as state_module
 from unisono.ais._services.absent_holders import Absence
 from unisono.ais._services.daemons import DaemonProcess, Daemons
@@ -29,7 +30,7 @@ from unisono.ais._wire.identity import ConnectionId, Principal
 from unisono.ais._wire.messages import Announcement, Operation, OperationType
 from unisono.ais._wire.objects import Reply, Response
 from unisono.ais._wire.records import encode
-from unisono.ais._wire.versions import CLIENT_LEVELS, GROUP_PROTOCOL, LEVELS
+from unisono.ais._wire.versions import CLIENT_LEVELS, GROUP_PROTOCOL, LEVELS, PeerVersion
 from unisono.replicated._log.protocol.log import Entry, ViewRecord
 from unisono.replicated._log.protocol.messages import Message
 from unisono.replicated._log.protocol.snapshot import SnapshotHeader
@@ -83,7 +84,8 @@ def describe_client_protocol() -> list[str]:
 def describe_group_protocol() -> list[str]:
     """Return the replication messages, and the bytes with which a sole member authenticates."""
     me = 1, 2
-    member = SealedMembers([b"key"], me, 3, lambda *_: None, bytes, Levels(4, 5), "6.7")
+    hello, claim = PeerVersion(GROUP_PROTOCOL, Levels(4, 5), "6.7").encode(), BOOT_TIME.pack(3)
+    member = SealedMembers([b"key"], PURPOSE, me, bytes, hello=hello, claim=claim)
     member.prepare_view([me])
     member.view([me], quorate=True)
     sent = []

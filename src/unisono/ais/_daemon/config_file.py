@@ -4,16 +4,14 @@ A key file that other users can read is rejected. Relative paths are resolved ag
 in which the daemon was started.
 """
 
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from unisono._base.config.diagnostics import ConfigErrors
-from unisono._base.crypto.keys import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN
 from unisono._base.errors import ConfigError
 from unisono._base.limits import CONFIG_BYTES_MAX
-from unisono._linux.key_file import MissingKeyFile, next_path, previous_path, read_key_file
 from unisono._runtime.host import SystemResolver
+from unisono._runtime.sealed.keys import read_group_keys
 from unisono.ais._services.configuration import load
 from unisono.ais._services.settings import DaemonSettings
 
@@ -43,25 +41,7 @@ def read_configuration(path: Path, directory: Path) -> Configuration:
     settings, warnings = load(text, str(path), SystemResolver())
     if settings.state_dir:
         settings = settings._replace(state_dir=str(directory / settings.state_dir))
-    return Configuration(settings, tuple(_read_keys(directory / settings.key_file)), warnings)
-
-
-def _read_keys(path: Path) -> Iterator[bytes]:
-    yield _read_key(path)
-    for other in (next_path(path), previous_path(path)):
-        if other.exists():
-            yield _read_key(other)
-
-
-def _read_key(path: Path) -> bytes:
     try:
-        secret = read_key_file(path, AUTHKEY_BYTES_MAX)
-    except MissingKeyFile as error:
-        hint = f"copy it from another node, or generate it with `unisono keygen -k {path}`"
-        raise ConfigErrors([f"{error}: {hint}"]) from error
+        return Configuration(settings, read_group_keys(directory / settings.key_file), warnings)
     except ConfigError as error:
         raise ConfigErrors([str(error)]) from error
-    if not AUTHKEY_BYTES_MIN <= len(secret) <= AUTHKEY_BYTES_MAX:
-        allowed = f"expected {AUTHKEY_BYTES_MIN} to {AUTHKEY_BYTES_MAX}"
-        raise ConfigErrors([f"key file {path} has {len(secret)} bytes: {allowed}"])
-    return secret

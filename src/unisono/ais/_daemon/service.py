@@ -28,7 +28,7 @@ from unisono.ais._daemon.client_connection import ClientConnection
 from unisono.ais._daemon.health import describe_health
 from unisono.ais._daemon.host import Host
 from unisono.ais._daemon.members import CLM_REQUESTS, Members
-from unisono.ais._daemon.sealed_group import SealedNode
+from unisono.ais._daemon.sealed_group import AisNode
 from unisono.ais._daemon.shared_state import SharedState
 from unisono.ais._daemon.storage import MEMORY_ONLY, check_directory, find_state_dir
 from unisono.ais._daemon.user_names import UserNames
@@ -87,7 +87,7 @@ class AisService:
         """Why the replica is not running, or an empty string."""
         self._last_logged_problem = ""
         self._fallbacks = 0
-        self._sealed: SealedNode | None = None
+        self._sealed: AisNode | None = None
         self._unsupported_level: UnsupportedLevel | None = None
         self._started = time.monotonic()
         self._host = host or Host()
@@ -191,7 +191,7 @@ class AisService:
             self._host.is_running,
         )  # fmt: skip
         self._state.configure(settings.common, settings.max_format_level, settings.state_id)
-        sealed = self._sealed = SealedNode(
+        sealed = self._sealed = AisNode(
             node, self._bind_rules(), self._host.boot_time(), self._members.record_boot_time,
             partial(self._log, Level.WARNING), self._instance, self._state.on_ring_status,
             self._host.levels,

@@ -32,7 +32,7 @@ from unisono.ais._daemon.reasons import (
     WRONG_STATE,
 )
 from unisono.ais._daemon.ring_probe import RingProbe
-from unisono.ais._daemon.sealed_group import SealedNode
+from unisono.ais._daemon.sealed_group import AisNode
 from unisono.ais._daemon.storage import describe_daemons
 from unisono.ais._limits import AIS_BATCH_BYTES_MAX, AIS_DEFERRED_OUTPUTS_MAX
 from unisono.ais._services.cost import is_costly, weigh
@@ -162,7 +162,7 @@ class SharedState:
         self._wakeup = asyncio.Event()
         self._probe = RingProbe(self._request_tick, self._on_stall)
         self.driver: ReplicaDriver | None = None
-        self._node: SealedNode
+        self._node: AisNode
 
     @property
     def position(self) -> Position | None:
@@ -276,7 +276,7 @@ class SharedState:
 
     async def run(
         self,
-        node: SealedNode,
+        node: AisNode,
         group: str,
         nodes: int | None = None,
         state_dir: Path | None = None,

@@ -11,23 +11,23 @@ There are three, and tests/ais/wire/golden records what each of them means:
   a new level onwards, because stored operations are executed again at start-up.
 """
 
+from struct import Struct
 from typing import Final, NamedTuple
 
 from unisono._base.errors import StorageError
-from unisono._base.levels import UNVERSIONED, Levels, clean_release, common, describe_mismatch
+from unisono._base.levels import Levels, clean_release, common, describe_mismatch
 from unisono._base.version import VERSION
 
 CLIENT_LEVELS: Final = Levels(3, 3)
 """The levels of the client protocol. Builds before 0.2.0 spoke 1 or 2 and stated no range."""
 GROUP_PROTOCOL: Final = 2
-UNVERSIONED_GROUP_PROTOCOL: Final = 1
-"""The number that stands for the builds that announced no version and kept no data on disk."""
 NO_LEVEL: Final = 0
 """The format level of a state that is still empty. Every release supports it."""
 LEVELS: Final = Levels(1, 2)
 """The format levels that this release supports."""
 LOCK_DELAY_LEVEL: Final = 2
 """The first level that has the lock delay and the EXITED operation."""
+_VERSIONS: Final = Struct("<III")
 
 
 class UnsupportedLevel(StorageError):
@@ -58,22 +58,29 @@ class PeerVersion(NamedTuple):
     levels: Levels
     release: str = VERSION
 
+    def encode(self) -> bytes:
+        """Return the hello. Later releases may append a zero byte and more."""
+        return _VERSIONS.pack(self.group_protocol, *self.levels) + self.release.encode()
+
+    @classmethod
+    def decode(cls, hello: bytes) -> "PeerVersion | None":
+        """Return the versions in a hello, or None if it is too short."""
+        if len(hello) < _VERSIONS.size:
+            return None
+        protocol, *levels = _VERSIONS.unpack_from(hello)
+        release = hello[_VERSIONS.size :].partition(b"\0")[0].decode("latin-1")
+        return cls(protocol, Levels(*levels), clean_release(release))
+
     def find_mismatch(self, peer: "PeerVersion", node: int) -> str:
         """Return why this daemon cannot work with the one on `node`, or an empty string."""
-        what, theirs, ours, remedy = "AIS format", peer.levels, self.levels, ""
+        what, theirs, ours = "AIS format", peer.levels, self.levels
         if peer.group_protocol != self.group_protocol:
             what = "AIS group protocol"
             theirs = Levels(peer.group_protocol, peer.group_protocol)
             ours = Levels(self.group_protocol, self.group_protocol)
-        if peer.group_protocol == UNVERSIONED_GROUP_PROTOCOL:
-            theirs = UNVERSIONED
-            remedy = (
-                "Such builds keep their objects in memory and cannot hand them over: save what you "
-                "need before you stop the last of them"
-            )
         if common([theirs, ours]) is not None:
             return ""
         return describe_mismatch(
             what, f"the daemon on node {node}", theirs=theirs, ours=ours,
-            their_release=peer.release, our_release=self.release, remedy=remedy,
+            their_release=peer.release, our_release=self.release,
         )  # fmt: skip

@@ -6,6 +6,9 @@ cannot replay another's messages as its own. Because PIDs are reused, a sender i
 after a *proof*: a message that authenticates a fresh challenge.
 
 A counter is never reused with the same key. Each message is accepted once, in the order sent.
+
+A process keeps its own key when the shared key is rotated, so that no message is lost. Its proofs
+then begin with that key, encrypted under the new shared key, for peers that never had the old one.
 """
 
 from collections.abc import Collection, Sequence
@@ -23,12 +26,15 @@ from unisono._base.errors import WireError
 
 MESSAGE: Final = 1
 PROOF: Final = 2
+REKEYED_PROOF: Final = 3
 SALT_BYTES: Final = 16
 _HEAD: Final = Struct(f"<B{SALT_BYTES}sQ")
 _PROCESS: Final = Struct("<II")
 _TAG_BYTES: Final = 16
 OVERHEAD_BYTES: Final = _HEAD.size + _TAG_BYTES
 _KEY_BYTES: Final = 32
+_REKEYED: Final = bytes([REKEYED_PROOF])
+_WRAPPED_END: Final = 1 + _KEY_BYTES + _TAG_BYTES
 Process = tuple[int, int]
 """A node ID and a PID."""
 
@@ -54,11 +60,18 @@ class GroupSeal:
         This process encrypts with the first of `secrets` and accepts any of them. `salt` must be
         random and unique to the process.
         """
-        self._roots = [hmac_sha256(purpose, secret) for secret in secrets]
+        self._purpose = purpose
+        self.rekey(secrets)
+        self._me = me
         self._salt = salt
         self._counter = 0
-        self._own = _derive(self._roots[0], me, salt)
+        self._own_key = _derive(self._roots[0], me, salt)
+        self._own = AESGCM(self._own_key)
         self._senders: dict[Process, _Sender] = {}
+
+    def rekey(self, secrets: Sequence[bytes]) -> None:
+        """Replace the keys with which this process proves itself and admits new senders."""
+        self._roots = [hmac_sha256(self._purpose, secret) for secret in secrets]
 
     # -- Sending -----------------------------------------------------------------------------------
 
@@ -68,7 +81,13 @@ class GroupSeal:
 
     def prove(self, data: bytes, challenge: bytes) -> bytes:
         """Encrypt a message that also authenticates `challenge`, which proves that it is fresh."""
-        return self._seal(PROOF, data, challenge)
+        proof = self._seal(PROOF, data, challenge)
+        current = _derive(self._roots[0], self._me, self._salt)
+        if current == self._own_key:
+            return proof
+        head = proof[: _HEAD.size]
+        covered = head + challenge + _REKEYED
+        return _REKEYED + AESGCM(current).encrypt(head[-12:], self._own_key, covered) + proof
 
     def _seal(self, kind: int, data: bytes, covered: bytes) -> bytes:
         self._counter += 1
@@ -99,13 +118,19 @@ class GroupSeal:
         Raises:
             WireError: If the proof does not verify against `challenge` with any key.
         """
+        wrapped = b""
+        if message[:1] == _REKEYED:
+            wrapped, message = message[1:_WRAPPED_END], message[_WRAPPED_END:]
         _, salt, _ = _read_head(message, PROOF)
         state = self._senders.get(sender)
         if state is not None and state.salt == salt:
             return _decrypt(state.cipher, message, challenge)
         for root in self._roots:
-            cipher = _derive(root, sender, salt)
+            cipher = AESGCM(_derive(root, sender, salt))
             with suppress(WireError):
+                if wrapped:
+                    head = message[: _HEAD.size]
+                    cipher = AESGCM(_decrypt(cipher, head + wrapped, challenge + _REKEYED))
                 data = _decrypt(cipher, message, challenge)
                 self._senders[sender] = _Sender(salt, cipher)
                 return data
@@ -117,9 +142,9 @@ class GroupSeal:
             del self._senders[departed]
 
 
-def _derive(root: bytes, process: Process, salt: bytes) -> AESGCM:
+def _derive(root: bytes, process: Process, salt: bytes) -> bytes:
     context = _PROCESS.pack(*process) + salt
-    return AESGCM(HKDFExpand(SHA256(), _KEY_BYTES, context).derive(root))
+    return HKDFExpand(SHA256(), _KEY_BYTES, context).derive(root)
 
 
 def _read_head(message: bytes, kind: int) -> tuple[int, bytes, int]:

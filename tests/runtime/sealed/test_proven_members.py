@@ -4,8 +4,8 @@ from random import Random
 from typing import Any
 
 from tests.support.cases import in_one_test
-from unisono.ais._daemon.proven_members import ProvenMembers, ProvenView, phase_id
-from unisono.ais._limits import AIS_NONCES_MAX
+from unisono._runtime.limits import SEALED_NONCES_MAX
+from unisono._runtime.sealed.proven_members import ProvenMembers, ProvenView, phase_id
 
 Member = tuple[int, int]
 A, B, C, X = (1, 1), (2, 1), (3, 1), (4, 666)
@@ -59,12 +59,12 @@ def test_non_member_cannot_stall_phase_with_nonces() -> None:
     assert prove(group, A) is None
     assert group.on_close() == view(A)
     challenges = set()
-    for number in range(2 * AIS_NONCES_MAX):
+    for number in range(2 * SEALED_NONCES_MAX):
         send_nonce(group, X, b"%d" % number)
         group.on_proof(A)
         assert group.on_close() is None
         challenges.add(group.challenge)
-    assert len(challenges) == AIS_NONCES_MAX - 1
+    assert len(challenges) == SEALED_NONCES_MAX - 1
 
 
 def test_late_member_is_added() -> None:

@@ -7,44 +7,23 @@ view, which `proven_members` computes.
 """
 
 from collections.abc import Callable, Collection, Sequence
-from struct import Struct, error
 from typing import Final
 
-from unisono._base.errors import WireError
-from unisono._base.levels import UNVERSIONED, Levels, clean_release
-from unisono._base.version import VERSION
-from unisono.ais._daemon.group_seal import PROOF, SALT_BYTES, GroupSeal
-from unisono.ais._daemon.proven_members import (
-    PHASE_BYTES,
-    ProvenMembers,
-    ProvenView,
-    phase_id,
-)
-from unisono.ais._wire.versions import (
-    GROUP_PROTOCOL,
-    LEVELS,
-    UNVERSIONED_GROUP_PROTOCOL,
-    PeerVersion,
-)
-from unisono.replicated._log import ProcessId
+from unisono._runtime.limits import SEALED_HELLO_BYTES_MAX
+from unisono._runtime.sealed.group_seal import PROOF, REKEYED_PROOF, SALT_BYTES, GroupSeal, Process
+from unisono._runtime.sealed.proven_members import PHASE_BYTES, ProvenMembers, ProvenView, phase_id
 
-PURPOSE: Final = b"unisono-aisd group protocol %d" % GROUP_PROTOCOL
 NONCE: Final = b"n"
-"""The type byte of an unencrypted message that carries a phase ID, a nonce and versions.
-
-The versions are the group protocol, the range of format levels and the release, which ends at a
-zero byte or with the message.
+"""The type byte of an unencrypted message that carries a phase ID, a nonce and a hello.
 
 Every version of the protocol must begin this way, so that daemons can name a mismatch.
 """
 NONCE_BYTES: Final = 16
 PRESENT: Final = b"h"
-"""The type byte of a proof that authenticates its sender and carries its boot time."""
+"""The type byte of a proof that authenticates its sender and carries its claim."""
 CLOSED: Final = b"c"
 """The type byte of a proof that ends the phase, excluding unauthenticated members."""
-_BOOTED: Final = Struct("<q")
-_VERSIONS: Final = Struct("<III")
-_PROOF: Final = bytes([PROOF])
+_PROOFS: Final = bytes([PROOF]), bytes([REKEYED_PROOF])
 
 
 class SealedMembers:
@@ -53,34 +32,33 @@ class SealedMembers:
     def __init__(
         self,
         secrets: Sequence[bytes],
-        me: ProcessId,
-        booted: int,
-        record_boot_time: Callable[[int, int], None],
+        purpose: bytes,
+        me: Process,
         random_bytes: Callable[[int], bytes],
-        levels: Levels = LEVELS,
-        release: str = VERSION,
+        *,
+        hello: bytes = b"",
+        claim: bytes = b"",
+        on_claim: Callable[[Process, bytes], None] = lambda sender, claim: None,
     ) -> None:
         """Initialise the protocol.
 
         Args:
             secrets: The group keys. The first is used for sending.
+            purpose: A name that no other service uses, which separates the derived keys.
             me: This process's identity in the group.
-            booted: This host's boot time, in nanoseconds since the epoch.
-            record_boot_time: Called with the ID and boot time of each authenticated node.
             random_bytes: A function that returns the given number of random bytes.
-            levels: The format levels that this daemon supports.
-            release: This daemon's release.
+            hello: What this member states in the clear, for peers that cannot authenticate it.
+            claim: What this member states in its proofs.
+            on_claim: Called with each authenticated claim. It may raise WireError.
         """
-        self._seal = GroupSeal(secrets, PURPOSE, me, random_bytes(SALT_BYTES))
+        self._seal = GroupSeal(secrets, purpose, me, random_bytes(SALT_BYTES))
         self._me = me
-        self._booted = booted
-        self._record_boot_time = record_boot_time
         self._random_bytes = random_bytes
-        self._version = PeerVersion(GROUP_PROTOCOL, levels, release)
-        self.mismatches: dict[ProcessId, str] = {}
-        """A description of each member whose versions are incompatible with ours."""
-        self.releases: dict[ProcessId, str] = {}
-        """The release that each member has stated. It is not authenticated."""
+        self._hello = hello
+        self._claim = claim
+        self._on_claim = on_claim
+        self.hellos: dict[Process, bytes] = {}
+        """Each member's hello. It is not authenticated, so use it for diagnostics only."""
         self._group = ProvenMembers()
         self._phase = self._nonce = b""
         self._is_nonce_sent = True
@@ -97,18 +75,22 @@ class SealedMembers:
         return self._group.is_complete and self._me not in self._group.unauthenticated
 
     @property
-    def all_members(self) -> frozenset[ProcessId]:
+    def all_members(self) -> frozenset[Process]:
         """All members of the group, authenticated or not."""
         return self._group.all_members
 
     @property
-    def unauthenticated(self) -> frozenset[ProcessId]:
+    def unauthenticated(self) -> frozenset[Process]:
         """The members that have not authenticated."""
         return self._group.unauthenticated
 
     # -- Input -------------------------------------------------------------------------------------
 
-    def prepare_view(self, members: Collection[ProcessId]) -> None:
+    def rekey(self, secrets: Sequence[bytes]) -> None:
+        """Use other group keys for future proofs. Members that have authenticated stay valid."""
+        self._seal.rekey(secrets)
+
+    def prepare_view(self, members: Collection[Process]) -> None:
         """Prepare a new nonce if the upcoming view has new members. Call this before `view`."""
         if not self._group.all_members.issuperset(members):
             self._phase, self._nonce = phase_id(members), self._random_bytes(NONCE_BYTES)
@@ -116,14 +98,13 @@ class SealedMembers:
             self._covered = None
             self._waits_for_nonces = True
 
-    def view(self, members: Collection[ProcessId], *, quorate: bool) -> ProvenView | None:
+    def view(self, members: Collection[Process], *, quorate: bool | None) -> ProvenView | None:
         """Handle a membership change, and return the replica's new view if it has changed."""
         self._seal.retain(members)
-        self.mismatches = {key: text for key, text in self.mismatches.items() if key in members}
-        self.releases = {key: text for key, text in self.releases.items() if key in members}
+        self.hellos = {key: hello for key, hello in self.hellos.items() if key in members}
         return self._group.view(members, quorate=quorate)
 
-    def receive(self, payload: bytes, sender: ProcessId) -> bytes | ProvenView | None:
+    def receive(self, payload: bytes, sender: Process) -> bytes | ProvenView | None:
         """Process a message and return a payload for the replica, a new view, or None.
 
         Raises:
@@ -132,36 +113,21 @@ class SealedMembers:
         kind = payload[:1]
         if kind == NONCE:
             phase, nonce = payload[1 : 1 + PHASE_BYTES], payload[1 + PHASE_BYTES :][:NONCE_BYTES]
-            self._check_version(payload[1 + PHASE_BYTES + NONCE_BYTES :], sender, nonce)
+            if sender in self._group.all_members:
+                hello = payload[1 + PHASE_BYTES + NONCE_BYTES :]
+                self.hellos[sender] = hello[:SEALED_HELLO_BYTES_MAX]
             if self._group.nonce(sender, phase, nonce) and sender == self._me:
                 self._is_nonce_delivered |= nonce == self._nonce
             return None
-        if kind == _PROOF:
+        if kind in _PROOFS:
             return self._on_proof(self._seal.admit(payload, sender, self._group.challenge), sender)
         data = self._seal.open(payload, sender)
         return data if sender in self._group.reported_members else None
 
-    def _check_version(self, data: bytes, sender: ProcessId, nonce: bytes) -> None:
-        if len(data) >= _VERSIONS.size:
-            protocol, *levels = _VERSIONS.unpack_from(data)
-            release = data[_VERSIONS.size :].partition(b"\0")[0].decode("latin-1")
-            peer = PeerVersion(protocol, Levels(*levels), clean_release(release))
-        elif not data and len(nonce) == NONCE_BYTES:
-            peer = PeerVersion(UNVERSIONED_GROUP_PROTOCOL, UNVERSIONED, "")
-        else:
-            return
-        if sender in self._group.all_members:
-            self.releases[sender] = peer.release
-            if mismatch := self._version.find_mismatch(peer, sender[0]):
-                self.mismatches[sender] = mismatch
-
-    def _on_proof(self, proof: bytes, sender: ProcessId) -> ProvenView | None:
+    def _on_proof(self, proof: bytes, sender: Process) -> ProvenView | None:
         if proof[:1] == CLOSED:
             return self._group.on_close()
-        try:
-            self._record_boot_time(sender[0], *_BOOTED.unpack(proof[1:]))
-        except error:
-            raise WireError(f"invalid proof of {len(proof)} bytes: expected {1 + _BOOTED.size}")
+        self._on_claim(sender, proof[1:])
         return self._group.on_proof(sender)
 
     # -- Output ------------------------------------------------------------------------------------
@@ -174,13 +140,12 @@ class SealedMembers:
         """Return the next control message to send, or None."""
         if not self._is_nonce_sent:
             self._is_nonce_sent = True
-            versions = _VERSIONS.pack(GROUP_PROTOCOL, *self._version.levels)
-            return NONCE + self._phase + self._nonce + versions + self._version.release.encode()
+            return NONCE + self._phase + self._nonce + self._hello
         challenge = self._group.challenge
         is_ready = self._group.is_challenged or not self._waits_for_nonces
         if self._is_nonce_delivered and is_ready and self._covered != challenge:
             self._covered = challenge
-            return self._seal.prove(PRESENT + _BOOTED.pack(self._booted), challenge)
+            return self._seal.prove(PRESENT + self._claim, challenge)
         if self._must_close:
             self._must_close = False
             return self._seal.prove(CLOSED, challenge)

@@ -1,10 +1,8 @@
 """The view of a process group, restricted to members that have the group key.
 
-CPG admits any process that can connect to the ring daemon, but only AIS daemons may take part in
-replication. Whenever a process joins, a new authentication *phase* therefore begins.
-Each member sends a nonce, then proves that it has the key with a message that covers the
-*challenge*, a hash of all nonces. Its own nonce assures each member that no proof was replayed by a
-process that reuses a dead member's PID.
+Whenever a process joins, a new authentication *phase* begins. Each member sends a nonce, then
+proves that it has the key with a message that covers the *challenge*, a hash of all nonces. Its own
+nonce assures each member that no proof was replayed by a process that reuses a dead member's PID.
 
 New members enter the view once all have authenticated. A member that sends no nonce in time is no
 longer waited for, and any authenticated member can close the phase without those that sent a nonce
@@ -21,8 +19,8 @@ from hashlib import sha256
 from struct import Struct
 from typing import Final, NamedTuple
 
-from unisono.ais._limits import AIS_NONCES_MAX
-from unisono.replicated._log import ProcessId
+from unisono._runtime.limits import SEALED_NONCES_MAX
+from unisono._runtime.sealed.group_seal import Process
 
 _MEMBER: Final = Struct("<II")
 
@@ -30,7 +28,7 @@ _MEMBER: Final = Struct("<II")
 PHASE_BYTES: Final = 8
 
 
-def phase_id(members: Iterable[ProcessId]) -> bytes:
+def phase_id(members: Iterable[Process]) -> bytes:
     """Return the ID of the phase that these members start, used to detect stale nonces."""
     return sha256(b"".join(_MEMBER.pack(*member) for member in sorted(members))).digest()[
         :PHASE_BYTES
@@ -38,10 +36,10 @@ def phase_id(members: Iterable[ProcessId]) -> bytes:
 
 
 class ProvenView(NamedTuple):
-    """The authenticated members of the group and whether they have quorum."""
+    """The authenticated members of the group and whether they have quorum, if that is known."""
 
-    members: frozenset[ProcessId]
-    quorate: bool
+    members: frozenset[Process]
+    quorate: bool | None
 
 
 class ProvenMembers:
@@ -51,15 +49,15 @@ class ProvenMembers:
     """
 
     def __init__(self) -> None:
-        self._members: frozenset[ProcessId] = frozenset()
-        self._quorate = False
+        self._members: frozenset[Process] = frozenset()
+        self._quorate: bool | None = False
         self._reported = ProvenView(frozenset(), False)
         self._phase = b""
         self.challenge = b""
         """The value that a proof must cover. Each nonce changes it."""
-        self._nonces: Counter[ProcessId] = Counter()
+        self._nonces: Counter[Process] = Counter()
         """The number of nonces that each member has sent in this phase."""
-        self._authenticated: set[ProcessId] = set()
+        self._authenticated: set[Process] = set()
         """The members that have sent a proof for the current challenge."""
         self._has_proof = False
         """Whether a proof has arrived in this phase, which ends the wait for nonces."""
@@ -77,21 +75,21 @@ class ProvenMembers:
         return self._has_proof or self._nonces.keys() == self._members
 
     @property
-    def all_members(self) -> frozenset[ProcessId]:
+    def all_members(self) -> frozenset[Process]:
         """All members of the group, authenticated or not."""
         return self._members
 
     @property
-    def reported_members(self) -> frozenset[ProcessId]:
+    def reported_members(self) -> frozenset[Process]:
         """The members of the last reported view. Only their messages reach the replica."""
         return self._reported.members
 
     @property
-    def unauthenticated(self) -> frozenset[ProcessId]:
+    def unauthenticated(self) -> frozenset[Process]:
         """The members that have not authenticated."""
         return self._members - self._authenticated
 
-    def view(self, members: Iterable[ProcessId], *, quorate: bool) -> ProvenView | None:
+    def view(self, members: Iterable[Process], *, quorate: bool | None) -> ProvenView | None:
         """Handle a change of the group's membership."""
         previous, self._members = self._members, frozenset(members)
         self._quorate = quorate
@@ -103,7 +101,7 @@ class ProvenMembers:
         if self._is_closed or self._all_authenticated():
             return self._finish_phase()
         remaining = self._reported.members & self._members
-        return self._report(remaining, quorate=quorate and self._reported.quorate)
+        return self._report(remaining, quorate=self._reported.quorate is not False and quorate)
 
     def _begin_phase(self) -> None:
         self.challenge = self._phase = phase_id(self._members)
@@ -111,10 +109,10 @@ class ProvenMembers:
         self._authenticated.clear()
         self._has_proof = self._is_closed = False
 
-    def nonce(self, member: ProcessId, phase: bytes, value: bytes) -> bool:
+    def nonce(self, member: Process, phase: bytes, value: bytes) -> bool:
         """Add a member's nonce to the challenge. Return False if it is stale or over the limit."""
         is_stale = member not in self._members or phase != self._phase
-        if is_stale or self._nonces[member] >= AIS_NONCES_MAX:
+        if is_stale or self._nonces[member] >= SEALED_NONCES_MAX:
             return False
         self._nonces[member] += 1
         self.challenge = sha256(self.challenge + _MEMBER.pack(*member) + value).digest()
@@ -122,7 +120,7 @@ class ProvenMembers:
         self._is_closed = False
         return True
 
-    def on_proof(self, member: ProcessId) -> ProvenView | None:
+    def on_proof(self, member: Process) -> ProvenView | None:
         """Record a member's valid proof."""
         self._authenticated.add(member)
         self._has_proof = True
@@ -139,7 +137,7 @@ class ProvenMembers:
         self._is_closed = True
         return self._report(frozenset(self._authenticated), quorate=self._quorate)
 
-    def _report(self, members: frozenset[ProcessId], *, quorate: bool) -> ProvenView | None:
+    def _report(self, members: frozenset[Process], *, quorate: bool | None) -> ProvenView | None:
         view = ProvenView(members, quorate)
         if view == self._reported:
             return None
