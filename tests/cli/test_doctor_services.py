@@ -28,6 +28,7 @@ from unisono._cli.local_cluster import (
     free_network,
     make_ais_daemons,
     make_daemons,
+    make_key,
 )
 from unisono._cli.main import main
 from unisono._client.daemon_status import read_status
@@ -187,7 +188,8 @@ def test_fencing_daemon_that_cannot_serve_reports_each_reason(
         stack,
         tmp_path,
         f'qmp {{ path = "{tmp_path / "silent.qmp"}";',
-        f'cluster {{ instance = "{tmp_path}"; pacemaker = "no"; }}',
+        f'cluster {{ instance = "{tmp_path}"; pacemaker = "no"; '
+        f'key_file = "{make_key(tmp_path, "hosts.key")}"; }}',
     )
 
     def names_all_reasons() -> bool:
@@ -220,10 +222,12 @@ def test_host_whose_fencing_daemon_has_stopped_is_reported_by_the_others(
         node.start()
     await_members(nodes)
     section = (
-        'cluster {{ instance = "{0.directory}"; host_name = "h{0.node_id}"; pacemaker = "no"; }}'
+        'cluster {{ instance = "{0.directory}"; host_name = "h{0.node_id}"; pacemaker = "no"; '
+        'key_file = "{1}"; }}'
     )
+    key = make_key(tmp_path, "hosts.key")
     first, second = (
-        start_fenced(stack, node.directory, extra=section.format(node)) for node in nodes
+        start_fenced(stack, node.directory, extra=section.format(node, key)) for node in nodes
     )
     check = partial(check_daemon, FENCING, nodes[0].directory)
     first.wait_until(lambda: check().state is State.HEALTHY, "become healthy")
@@ -240,6 +244,8 @@ def test_host_whose_fencing_daemon_has_stopped_is_reported_by_the_others(
         ({"hosts_lost": 1}, State.DEGRADED, "VMs on 1 absent host"),
         ({"hosts_lost": 1, "hosts_unaccounted": 1}, State.NOT_SERVING, "No VM can be confirmed"),
         ({"hook": {"is_installed": True, "problem": "reload it"}}, State.DEGRADED, "reload it"),
+        ({"unauthenticated": "process 7 on node 2"}, State.DEGRADED, "process 7 on node 2"),
+        ({"trusts_fence_virtd": True}, State.DEGRADED, "fence_virtd cannot authenticate"),
         ({"answers": False}, State.NOT_SERVING, "receives no messages"),
     ],
 )

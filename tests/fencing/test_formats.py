@@ -29,6 +29,7 @@ from unisono._fencing.daemon.hypervisors.domain_set import DomainSet
 from unisono._fencing.daemon.hypervisors.libvirt_hypervisor import _set_directory
 from unisono._fencing.daemon.neighbours import Neighbours
 from unisono._fencing.daemon.placement_file import PlacementFile
+from unisono._fencing.daemon.sealed_hosts import PURPOSE
 from unisono._fencing.daemon.state_format import check_state_format
 from unisono._fencing.daemon.version_exchange import GROUP_SUFFIX
 
@@ -45,6 +46,7 @@ def compare(name: str, lines: Iterable[str]) -> None:
 
 def test_permanent_formats_are_unchanged() -> None:
     """These must never change, because they are how releases find each other."""
+    assert PURPOSE == b"unisono-fenced group "
     assert GROUP_SUFFIX == b"/versions"
     assert HostVersion("1.0", Levels(2, 3)).encode() == b'["1.0",[2,3]]'
     assert HostVersion.decode(b'["1.0",[2,3],"a later addition"]') == ("1.0", (2, 3))

@@ -21,10 +21,13 @@ FENCED: Final = str(Path(sys.executable).with_name("unisono-fenced"))
 UNISONO: Final = str(Path(sys.executable).with_name("unisono"))
 AGENT: Final = str(Path(sys.executable).with_name("unisono-fence-virt"))
 CONFIGURATION: Final = """
-fence_virtd {{ listener = "multicast"; backend = "qmp"; }}
+fence_virtd {{ listener = "multicast"; backend = "qmp"; insecure = "{2}"; }}
 listeners {{ multicast {{ key_file = "/run/key"; interface = "eth0"; }} }}
 backends {{ qmp {{ path = "/run/machines"; }} }}
-cluster {{ host_name = "host{0}"; pacemaker = "no"; confirm_command = "sh /run/last_fenced"; {1} }}
+cluster {{
+    host_name = "host{0}"; key_file = "/run/hosts_key"; {1}
+    pacemaker = "no"; confirm_command = "sh /run/last_fenced";
+}}
 """
 VIRTD: Final = """
 fence_virtd { listener = "multicast"; backend = "cpg"; }
@@ -53,14 +56,16 @@ class FencingCluster:
         self.virtd = virtd
         self.hosts = tuple(n for n in self.lab.nodes if n != virtd)
         more = f'fence_virtd_group = "fence-agents"; hosts = "{len(self.hosts)}";' if virtd else ""
-        for name, key in (("key", os.urandom(4096)), ("virtd_key", os.urandom(4096))):
+        for name in ("key", "virtd_key", "hosts_key"):
+            key = os.urandom(4096)
             for n in (*self.lab.nodes, self.agent):
                 file = self.network.host(n).path(f"/run/{name}")
                 file.write_bytes(key)
                 file.chmod(0o600)
         for n in self.lab.nodes:
             host = self.network.host(n)
-            host.path("/run/fence_virt.conf").write_text(CONFIGURATION.format(n, more))
+            text = CONFIGURATION.format(n, more, "yes" if virtd else "no")
+            host.path("/run/fence_virt.conf").write_text(text)
             host.path("/run/machines").mkdir()
             host.path("/run/last_fenced").write_text("")
 

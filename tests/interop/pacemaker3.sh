@@ -162,15 +162,16 @@ hypervisor() { # executes requests from fence_lab
 fenced() { # HOST: start unisono-fenced in cluster mode with a simulated VM
   cat >"$folder/fence$1.conf" <<END
 fence_virtd { listener = "tcp"; backend = "null"; state_dir = "$folder/disk$1/fenced"; }
-listeners { tcp { key_file = "$folder/authkey"; address = "10.79.0.$1"; } }
+listeners { tcp { key_file = "$folder/agent.key"; address = "10.79.0.$1"; } }
 backends { null { machines = "vm$1"; } }
-cluster { }
+cluster { key_file = "$folder/authkey"; }
 END
-  chmod 600 "$folder/fence$1.conf" "$folder/authkey"
+  [ -e "$folder/agent.key" ] || head -c 4096 /dev/urandom >"$folder/agent.key"
+  chmod 600 "$folder/fence$1.conf" "$folder/authkey" "$folder/agent.key"
   on "$1" sh -c "cd /; setsid ${daemon%d}-fenced -F -f $folder/fence$1.conf >/var/log/fenced.log 2>&1 </dev/null &"
 }
 fence() { # HOST ACTION MACHINE: send a request to the host's unisono-fenced
-  on "$1" "${daemon%d}" fence "$2" "$3" --ipaddr "10.79.0.$1" --key-file "$folder/authkey" --timeout 40
+  on "$1" "${daemon%d}" fence "$2" "$3" --ipaddr "10.79.0.$1" --key-file "$folder/agent.key" --timeout 40
 }
 signal() { on "$2" sh -c "kill -$1 \$(cat /run/ring.pid)"; } # SIGNAL HOST: signal the ring daemon
 

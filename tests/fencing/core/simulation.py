@@ -18,6 +18,7 @@ from unisono._fencing.core.versions import HostVersion, Roster
 from unisono._fencing.daemon.cluster import ClusterBackend
 from unisono._fencing.daemon.confirmation import Confirmer
 from unisono._fencing.daemon.host_group import HostGroup
+from unisono._fencing.daemon.host_keys import HostKeys
 from unisono._fencing.wire.protocol import EXPLAIN, OFF, ON, REBOOT, STATUS
 from unisono.testing import Cluster, Process
 from unisono.testing._simulator.cluster import ring_settings
@@ -71,6 +72,7 @@ class Host:
         """The contents of the placement file."""
         self.version = HostVersion()
         """The release that is installed."""
+        self.keys = HostKeys([b"key"])
 
     def kill(self) -> None:
         """Kill the daemon, as SIGKILL would."""
@@ -138,7 +140,7 @@ class Simulation:
         clock = partial(self.world.clock, host.number)
         log = partial(self.log, f"host{host.number}")
         group = HostGroup(
-            hypervisor, settings, log, clock, partial(self.world.hooks.get, host.number)
+            hypervisor, settings, host.keys, log, clock, partial(self.world.hooks.get, host.number)
         )
         group.claims, group.cluster.roster = host.claims, Roster(host.version)
         history = History(self.world, host.number)

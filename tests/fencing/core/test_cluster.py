@@ -138,14 +138,6 @@ def test_node_that_never_ran_the_daemon_blocks_unless_it_is_ignored() -> None:
     assert absent == {3: Presence.LOST, 4: Presence.NO_DAEMON}
 
 
-def test_unversioned_peer_is_no_evidence() -> None:
-    cluster = make_state()
-    deliver(cluster, 2, HostInventory(20, 1, "host2", [], is_guarded=True))
-    assert cluster.known_hosts()[2].is_guarded
-    cluster.roster.on_hosts([(2, 4711)])
-    assert cluster.known_hosts()[2][1:3] == (Presence.NO_DAEMON, False)
-
-
 def test_confirmation_of_unknown_age_has_expired() -> None:
     for is_replayed in (False, True):
         cluster = make_state()

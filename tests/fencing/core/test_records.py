@@ -54,14 +54,14 @@ def test_operations_round_trip(operation: Operation) -> None:
 @in_one_test(
     "data",
     [
-        b"", b"7", b"[]", b"{}", b'{"Heartbeat": 1}', b"\xff", b'[2, "HostInventory"]',
-        b'[2, "Other"]', b"[[]]", b"[Infinity]", b'["Heartbeat"]',
-        b'[2, "Heartbeat", 1]', b'[2, "HostLost", 1, 2, "3"]', b'[2, "HostLost", 1, 2, true]',
+        b"", b"7", b"[]", b"{}", b'{"Heartbeat": 1}', b"\xff", b'[3, "HostInventory"]',
+        b'[3, "Other"]', b"[[]]", b"[Infinity]", b'["Heartbeat"]',
+        b'[3, "Heartbeat", 1]', b'[3, "HostLost", 1, 2, "3"]', b'[3, "HostLost", 1, 2, true]',
         b"[" * 100_000,
-        b'[2, "StatusReply", 1, 2, "MAYBE", 0, 0]',
-        b'[2, "StatusReply", 1, 2, [], 0, 0]',
-        b'[2, "HostInventory", 1, 2, "a", [["web", "", 1]], true]',
-        b'[2, "HostInventory", 1, 2, "a", {}, true]',
+        b'[3, "StatusReply", 1, 2, "MAYBE", 0, 0]',
+        b'[3, "StatusReply", 1, 2, [], 0, 0]',
+        b'[3, "HostInventory", 1, 2, "a", [["web", "", 1]], true]',
+        b'[3, "HostInventory", 1, 2, "a", {}, true]',
     ],
 )  # fmt: skip
 def test_malformed_operation_raises_wire_error(data: bytes) -> None:

@@ -5,7 +5,6 @@ from itertools import permutations
 
 import pytest
 
-import unisono
 from tests.fencing.core.simulation import Simulation
 from tests.support.cases import in_one_test
 from unisono._base.errors import WireError
@@ -14,7 +13,6 @@ from unisono._base.version import VERSION
 from unisono._fencing.core.backend import Outcome
 from unisono._fencing.core.versions import GROUP_LEVELS, HostVersion, Roster
 from unisono._fencing.wire.protocol import REBOOT
-from unisono.testing import Process
 
 LEVEL = GROUP_LEVELS.high
 THIS = HostVersion()
@@ -58,14 +56,7 @@ def test_hosts_upgrade_and_roll_back_one_at_a_time() -> None:
     simulation.cluster.run(main())
 
 
-async def run_unversioned_daemon(instance: Process) -> None:
-    async with unisono.connect(instance) as node, node.group("unisono-fenced") as group:
-        async for _ in group:
-            pass
-
-
-@pytest.mark.parametrize("name", ["release 9.0", "a build before 0.2.0"])
-def test_incompatible_host_may_run_any_vm(name: str) -> None:
+def test_incompatible_host_may_run_any_vm() -> None:
     """The host had an active hook and no VMs, which would otherwise count as evidence."""
     simulation = Simulation(1, hosts=3, machines=1)
     (machine,) = simulation.world.machines
@@ -77,14 +68,10 @@ def test_incompatible_host_may_run_any_vm(name: str) -> None:
         await asyncio.sleep(1.5)
         await simulation.stop_daemon(3)
         assert await simulation.explain(machine.name, 1) is Outcome.IS_OFF
-        if DISTANT.release in name:
-            await install(simulation, 3, DISTANT)
-            assert f"node 1 (release {VERSION})" in roster_of(simulation, 3).refusal
-        else:
-            simulation.hosts[3].process = simulation.cluster.spawn(3, run_unversioned_daemon)
-            await asyncio.sleep(2)
+        await install(simulation, 3, DISTANT)
+        assert f"node 1 (release {VERSION})" in roster_of(simulation, 3).refusal
         assert await simulation.explain(machine.name, 1) is Outcome.FAILED
-        words = "host1: version mismatch", f"node 3 ({name})", f"(release {VERSION})"
+        words = "host1: version mismatch", "node 3 (release 9.0)", f"(release {VERSION})"
         assert any(all(each in line for each in words) for line in simulation.lines)
         simulation.hosts[3].kill()
         await asyncio.sleep(0.2)

@@ -44,10 +44,12 @@ from unisono._fencing.daemon.confirmation import Confirmer
 from unisono._fencing.daemon.control_server import ControlServer
 from unisono._fencing.daemon.fencing_sources import Command, PacemakerHistory
 from unisono._fencing.daemon.host_group import HostGroup
+from unisono._fencing.daemon.host_keys import HostKeys
 from unisono._fencing.daemon.local_backend import LocalBackend
 from unisono._fencing.wire.protocol import OFF
 from unisono.replicated._log.protocol.log import ORIGIN, make_entry
 
+KEYS = HostKeys([b"key"])
 HISTORY = """\
 <pacemaker-result api-version="2.25" request="stonith_admin --history node2 --output-as=xml">
   <list name="fencing history" count="5">
@@ -207,10 +209,9 @@ async def test_control_server_explains_and_confirms(
 async def test_control_client_needs_a_common_level(server: tuple[Path, Confirmations]) -> None:
     path, confirmations = server
     request = b'{"command": "confirm", "host": "host2", "is_sure": true}'
-    refused = {"before 0.2.0": None, "release 9.0": {"release": "9.0", "levels": [8, 9]}}
-    for words, header in refused.items():
-        error = (await ask(path, request, header))["error"]
-        assert words in error and f"(release {VERSION})" in error
+    assert await ask(path, request, None) == {"error": "malformed request"}
+    error = (await ask(path, request, {"release": "9.0", "levels": [8, 9]}))["error"]
+    assert "release 9.0" in error and f"(release {VERSION})" in error
     assert not confirmations.created
     assert "text" in await ask(path, request, {"release": "9.0", "levels": [1, 9]})
 
@@ -326,7 +327,7 @@ async def test_released_request_is_left_to_other_hosts() -> None:
 
 
 async def test_unreadable_snapshot_or_operation_stops_the_replica() -> None:
-    group = HostGroup(LocalBackend(()), ClusterSettings(host_name="host1"), print)
+    group = HostGroup(LocalBackend(()), ClusterSettings(host_name="host1"), KEYS, print)
     for record, words in (b'["machine", "web"]', "malformed"), (b'["records", 99]', "level 99"):
         receiver = group.begin_restore()
         receiver.add(record)
@@ -340,7 +341,7 @@ async def test_unreadable_snapshot_or_operation_stops_the_replica() -> None:
 async def test_host_is_unavailable_if_cluster_daemon_goes_silent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    group = HostGroup(LocalBackend(()), ClusterSettings(host_name="host1"), print)
+    group = HostGroup(LocalBackend(()), ClusterSettings(host_name="host1"), KEYS, print)
     group._watch(View((), {}, {}, quorate=True))
     replica: Any = SimpleNamespace(is_synced=True)
     group._replica = replica
@@ -360,7 +361,7 @@ async def test_failed_component_is_reported_to_the_event_loop(
     reports: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
     monkeypatch.setattr(asyncio.get_running_loop(), "call_exception_handler", reports.put_nowait)
     settings = ClusterSettings(host_name="host1")
-    mode = ClusterMode(LocalBackend(()), settings, tmp_path / "control", tmp_path, print)
+    mode = ClusterMode(LocalBackend(()), settings, KEYS, tmp_path / "control", tmp_path, print)
     mode.start()
     try:
         async with asyncio.timeout(60):

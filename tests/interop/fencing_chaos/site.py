@@ -187,6 +187,7 @@ def _configure(host: Host, mode: Mode, key: bytes) -> None:
     )
     for path, text in files.items():
         host.disk(path).write_text(text)
-    key_file = host.disk("/etc/cluster/fence_xvm.key")
-    key_file.touch(0o600)
-    key_file.write_bytes(key)
+    keys = {"/etc/cluster/fence_xvm.key": key, "/etc/corosync/authkey": key[::-1]}
+    for path, secret in keys.items():
+        host.disk(path).touch(0o600)
+        host.disk(path).write_bytes(secret)

@@ -74,3 +74,28 @@ def test_restarted_process_uses_new_key() -> None:
         ann = seal(ANN, salt=salt)
         bob.admit(ann.prove(b"", TODAY), ANN, TODAY)
         assert bob.open(ann.seal(b"data"), ANN) == b"data"
+
+
+def test_same_key_with_another_purpose_is_rejected() -> None:
+    other_service = GroupSeal([b"secret"], b"other", ANN, b"s" * 16)
+    with pytest.raises(WireError):
+        seal(BOB).admit(other_service.prove(b"", TODAY), ANN, TODAY)
+
+
+def test_rekeyed_sender_reaches_old_and_new_peers() -> None:
+    ann, old, new = seal(ANN), seal(BOB), seal(BOB, b"new")
+    old.admit(ann.prove(b"", TODAY), ANN, TODAY)
+    ann.rekey([b"new"])
+    proof, message = ann.prove(b"here", TOMORROW), ann.seal(b"data")
+    # A thief of the old key knows the sender's own key, and can record the wrapped copy.
+    thief = seal(ANN)
+    thief.seal(b"")
+    forged = thief.prove(b"here", TODAY)
+    for wrong in (forged, proof[: -len(forged)] + forged, proof, proof[:20]):
+        with pytest.raises(WireError):
+            new.admit(wrong, ANN, TODAY)
+    for peer in (old, new):
+        assert peer.admit(proof, ANN, TOMORROW) == b"here"
+        assert peer.open(message, ANN) == b"data"
+    with pytest.raises(WireError):
+        ann.admit(old.prove(b"", TOMORROW), BOB, TOMORROW)

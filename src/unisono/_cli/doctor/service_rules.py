@@ -72,6 +72,7 @@ def examine_fencing(status: dict[str, Any], commands: Commands) -> Report:
         Finding(f"The fencing daemons are incompatible: {mismatch}", _COMPARE_VERSIONS)
         for mismatch in cluster.get("versions", {}).get("mismatches", ())
     )
+    problems += _check_authentication(cluster)
     if cluster["answers"]:
         problems += _check_other_hosts(cluster)
     hook = cluster["hook"]
@@ -95,6 +96,20 @@ def _check_cluster(cluster: dict[str, Any]) -> Iterator[Finding]:
         yield Finding(
             f"No VM can be confirmed as off, because it could be on {count} absent host(s)",
             _RECOVER_HOSTS,
+        )
+
+
+def _check_authentication(cluster: dict[str, Any]) -> Iterator[Finding]:
+    if warning := cluster.get("unauthenticated"):
+        yield Finding(
+            f"Authentication between the hosts failed: {warning}",
+            "Compare `sha256sum` of the hosts' cluster.key_file (by default the ring's authkey), "
+            "and restart the daemon whose key you replace",
+        )
+    if cluster.get("trusts_fence_virtd"):
+        yield Finding(
+            "Any user of the cluster daemon can fence VMs, because fence_virtd cannot authenticate",
+            "Once no host runs fence_virtd, remove cluster.fence_virtd_group from fence_virt.conf",
         )
 
 

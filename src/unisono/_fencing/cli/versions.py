@@ -25,5 +25,5 @@ def format_versions(versions: dict[str, Any]) -> Iterator[str]:
     yield f"Format level in use: {versions['format_level']}"
     for node, release in versions["releases"].items():
         levels = Levels(*versions["nodes"][node])
-        yield f"{node}: " + (f"release {release}, level {levels}" if release else "unversioned")
+        yield f"{node}: release {release}, level {levels}"
     yield from versions["mismatches"]

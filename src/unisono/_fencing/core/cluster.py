@@ -244,6 +244,14 @@ class Cluster:
         """The daemons in the group that do not receive what is being committed."""
         return self.members - self._participants
 
+    def find_rivals(self, nodes: Iterable[int]) -> frozenset[int]:
+        """Return the nodes on which a daemon with another key may still rely on this host's hook.
+
+        `nodes` have a process in the group, authenticated or not. If a host has been witnessed,
+        its daemon was one of us, and has since restarted or will learn that it was excluded.
+        """
+        return frozenset(nodes) - self.members - self.ignored - self.witness.nodes
+
     def apply(self, data: bytes, node: int, now: Nanos, wall: Nanos) -> bool:
         """Apply a message from `node`; return True if it concerns host state or inventories.
 

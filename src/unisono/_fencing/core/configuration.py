@@ -295,13 +295,27 @@ class _Reader:
             host_name=block.text("host_name"),
             hosts=block.number("hosts"),
             group=block.text("group"),
+            key_file=block.text("key_file"),
             instance=block.text("instance"),
             uses_pacemaker=block.text("pacemaker") == "yes",
             confirm_command=command,
             confirmation_seconds=block.number("confirmation_seconds"),
             ignore_nodes=frozenset(map(int, ignored)),
-            fence_virtd_group=block.text("fence_virtd_group"),
+            fence_virtd_group=self._checked_virtd_group(block),
         )
+
+    def _checked_virtd_group(self, block: _Block) -> str:
+        """Return `fence_virtd_group`, rejecting it unless `insecure` is set."""
+        key = "fence_virtd_group"
+        risk = (
+            "fence_virtd cannot authenticate, so any user that the cluster daemon admits on any "
+            "node can power off VMs or make them count as off"
+        )
+        if block.text(key) and self._is_insecure:
+            block.warning(key, f"{risk}; remove this key once no host runs fence_virtd")
+        elif block.text(key):
+            block.error(key, f'{risk}; to accept that, set insecure = "yes" in section fence_virtd')
+        return block.text(key)
 
     def _listener(self, name: str, kind: str, block: _Block) -> ListenerSettings | None:
         if kind == "serial":

@@ -245,7 +245,10 @@ def describe(host: HostState) -> str:
         Presence.MEMBER: (
             "has not replied: check its hypervisor, and the version and log of unisono-fenced"
         ),
-        Presence.NO_DAEMON: "is up without a compatible unisono-fenced: start the daemon there",
+        Presence.NO_DAEMON: (
+            "is up without a compatible unisono-fenced: start the daemon there, with the same "
+            "cluster.key_file"
+        ),
         Presence.LOST: (
             "is lost and has no current fencing confirmation: "
             f"run `unisono fence confirm {host.name}` on a remaining host if it is off"

@@ -16,6 +16,7 @@ from unisono._base.config.directive import (
     text,
 )
 from unisono._base.limits import NODES_MAX
+from unisono._fencing.core.settings import RING_KEY_FILE
 from unisono._fencing.limits import FENCING_REQUESTS_MAX
 
 PORT: Final = 1229
@@ -70,7 +71,8 @@ SECTIONS: Final[dict[str, SectionSchema]] = {row.path: row for row in (
             "mode behaves as if `unknown` were silent once it has detected another host with the "
             "same multicast address and key."),
         keyword("start_on_reboot", "no", "yes no", "Whether a reboot starts a VM that is off."),
-        keyword("insecure", "no", "yes no", "Allow `none` for hash and auth."),
+        keyword("insecure", "no", "yes no",
+            "Allow `none` for hash and auth, and cluster.fence_virtd_group."),
         text("state_dir", "Directory in which the replay cache is stored.",
             default="/var/lib/unisono-fenced"),
         number("requests_max", 2048,
@@ -163,6 +165,10 @@ SECTIONS: Final[dict[str, SectionSchema]] = {row.path: row for row in (
             "reported as off once that host is confirmed as fenced. Requires unisonod or "
             "Corosync with quorum on the hosts.",
         text("host_name", "Name of this host in its cluster manager.", derived_default="uname -n"),
+        text("key_file",
+            "Path of the key with which the hosts authenticate each other. It must be the same on "
+            "all hosts, and no VM or unprivileged user may have it. During a rotation, the files "
+            "with .next or .previous appended are accepted too.", default=RING_KEY_FILE),
         number("hosts", 0,
             "Number of hosts that run unisono-fenced. All must have joined before the first "
             "request is answered. 0 means all configured cluster nodes.", high=NODES_MAX),
@@ -184,7 +190,8 @@ SECTIONS: Final[dict[str, SectionSchema]] = {row.path: row for row in (
         text("fence_virtd_group",
             "Process group of hosts that still run fence_virtd with the cpg backend, such as "
             "fence-agents. Their lists of VMs are trusted, although they omit saved images and "
-            "can miss a VM that migrates repeatedly."),
+            "can miss a VM that migrates repeatedly. That group cannot be authenticated, so any "
+            "user of the cluster daemon can then fence VMs. Requires fence_virtd.insecure."),
     ),
     section("keys", "Per-VM keys."),
     section(

@@ -7,6 +7,7 @@ from typing import Final, TypeAlias
 from unisono._base.config.settings import LoggingSettings
 
 Network: TypeAlias = IPv4Network | IPv6Network
+RING_KEY_FILE: Final = "/etc/corosync/authkey"
 _LOCATION_FIELDS: Final = ("address", "port", "interface", "uri", "directory", "mode")
 
 
@@ -108,6 +109,8 @@ class ClusterSettings:
     hosts: int = 0
     """Number of hosts that run the daemon; 0 for all configured cluster nodes."""
     group: str = "unisono-fenced"
+    key_file: str = RING_KEY_FILE
+    """The key with which the hosts authenticate each other."""
     instance: str = ""
     """Instance directory of unisonod; empty for the system-wide daemon."""
     uses_pacemaker: bool = False

@@ -15,11 +15,11 @@ from typing import Final, NamedTuple
 from msgspec import convert
 
 from unisono._base.errors import StorageError, WireError
-from unisono._base.levels import UNVERSIONED, Levels, clean_release, common, describe_mismatch
+from unisono._base.levels import Levels, clean_release, common, describe_mismatch
 from unisono._base.version import VERSION
 
-GROUP_LEVELS: Final = Levels(2, 2)
-"""The levels of the operations and snapshots. Level 1 was never released and had no number."""
+GROUP_LEVELS: Final = Levels(3, 3)
+"""The levels of the operations and snapshots. Level 2 did not authenticate the daemons."""
 CONTROL_LEVELS: Final = Levels(1, 1)
 """The levels of the control socket's protocol, which the libvirt hook also speaks."""
 CONTROL_HEADER: Final = {"release": VERSION, "levels": [*CONTROL_LEVELS]}
@@ -45,15 +45,13 @@ class HostVersion(NamedTuple):
             release, levels = convert(json.loads(data)[:2], tuple[str, Levels])
         except (ValueError, TypeError, LookupError, RecursionError) as reason:
             raise WireError(f"malformed version announcement: {reason!r}") from reason
-        if not 0 < levels.low <= levels.high:
+        if not 0 < levels.low <= levels.high < 2**32:
             raise WireError(f"invalid range of levels: {levels}")
         return cls(clean_release(release), levels)
 
     def describe_mismatch(self, name: str, peer: "HostVersion") -> str:
         """Return why this daemon refuses `peer`."""
-        remedy = "Run the same or adjacent releases on all hosts"
-        if peer.levels == UNVERSIONED:
-            remedy = "Stop unisono-fenced on all such hosts, and upgrade them"
+        remedy = "Stop unisono-fenced on all hosts, and start the same release on each"
         return describe_mismatch(
             "fencing group protocol", name, theirs=peer.levels, ours=self.levels,
             their_release=peer.release, our_release=self.release, remedy=remedy,
@@ -72,7 +70,7 @@ class UnsupportedLevel(StorageError):
 
 
 class Roster:
-    """The versions of all host daemons, and the level at which this one sends.
+    """The versions of all authenticated daemons, and the level at which this one sends.
 
     If no level suits all running daemons, the one that suits most of them is used, and the others
     stay out of the records' group. A tie favours the older release, which is probably serving.
@@ -113,13 +111,6 @@ class Roster:
         """Record the version of a member of the versions group."""
         self.versions[node] = version
         self._announced.add(node)
-        self._negotiate()
-
-    def on_hosts(self, members: Iterable[tuple[int, int]]) -> None:
-        """Find the unversioned builds among the members of the records' group."""
-        for node, pid in members:
-            if node not in self._present and self._pids.get(node) != pid:
-                self.versions[node] = HostVersion("", UNVERSIONED)
         self._negotiate()
 
     def _negotiate(self) -> None:

@@ -16,6 +16,7 @@ from unisono._fencing.daemon.fencing_sources import Command, PacemakerHistory
 from unisono._fencing.daemon.hook_monitor import HookMonitor
 from unisono._fencing.daemon.hook_service import HookService
 from unisono._fencing.daemon.host_group import HostGroup
+from unisono._fencing.daemon.host_keys import HostKeys
 from unisono._fencing.daemon.link_probe import may_probe
 from unisono._fencing.daemon.local_backend import LocalBackend
 from unisono._fencing.daemon.node_list import read_addresses
@@ -34,6 +35,7 @@ class ClusterMode:
         self,
         local: LocalBackend,
         settings: ClusterSettings,
+        keys: HostKeys,
         control_socket: Path,
         state_dir: Path,
         log: Callable[[str], None],
@@ -45,7 +47,7 @@ class ClusterMode:
         self._log_message = log
         self._socket = control_socket
         self.hook = HookMonitor(log)
-        self._group = HostGroup(local, settings, log, hook=self.hook.active_version)
+        self._group = HostGroup(local, settings, keys, log, hook=self.hook.active_version)
         self.hook.on_change = self._group.local.is_stale.set
         self._confirmer = Confirmer(
             self._group, _make_sources(settings), settings.confirmation_seconds, self._is_reachable
@@ -113,6 +115,8 @@ class ClusterMode:
                 host.presence in (Presence.NO_DAEMON, Presence.LOST) and not host.is_guarded
                 for host in known
             ),
+            "unauthenticated": self._group.authentication_warning,
+            "trusts_fence_virtd": self._virtd is not None,
             "hook": {"is_installed": self.hook.is_installed, "problem": self.hook.problem},
             "versions": self._describe_versions(),
         }

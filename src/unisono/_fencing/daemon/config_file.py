@@ -1,13 +1,15 @@
 """Reads the configuration file and the key files that it refers to.
 
-A key file that other users can access is made private, as by fence_virtd, or else rejected.
+An agent's key file that other users can access is made private, as by fence_virtd, or rejected.
 Relative paths are resolved against the directory in which the daemon was started. Corresponds to
 config.c and simple_auth.c in fence-agents' agents/virt.
 """
 
 import socket
 from collections.abc import Iterable
+from functools import partial
 from importlib.util import find_spec
+from itertools import chain
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -22,8 +24,10 @@ from unisono._fencing.core.settings import (
     SerialSettings,
     SignedSettings,
 )
+from unisono._fencing.daemon.host_keys import HostKeys
 from unisono._fencing.wire.protocol import KEY_BYTES_MAX
 from unisono._linux.key_file import MissingKeyFile, read_key_file, restrict_key_file
+from unisono._runtime.sealed.keys import read_group_keys
 
 LIBVIRT_MISSING: Final = (
     "the libvirt bindings are not installed: run pip install 'unisono[libvirt]' or, with the "
@@ -40,6 +44,8 @@ class Configuration(NamedTuple):
     settings: FencingSettings
     keys: dict[str, list[Key]]
     warnings: list[str]
+    host_keys: HostKeys | None
+    """The keys of cluster mode, or None for a standalone host."""
 
 
 def read_configuration(path: Path, directory: Path, *, dry_run: bool = False) -> Configuration:
@@ -72,10 +78,28 @@ def read_configuration(path: Path, directory: Path, *, dry_run: bool = False) ->
                 for key in _read_keys(key_settings, directory, errors, warnings, dry_run=dry_run)
             ]
             keys[listener.name] = [*own, *machines] or [NO_KEY]
+    host_keys = None
+    if settings.cluster is not None:
+        shared = {key.secret for key in chain(machines, *keys.values())}
+        read = partial(_read_host_keys, directory / settings.cluster.key_file, shared)
+        try:
+            host_keys = HostKeys(read(), read)
+        except ConfigError as error:
+            errors.append(f"cluster.key_file, which authenticates the hosts: {error}")
     errors += _missing_packages(settings)
     if errors:
         raise ConfigErrors(list(dict.fromkeys(errors)))
-    return Configuration(settings, keys, list(dict.fromkeys(warnings)))
+    return Configuration(settings, keys, list(dict.fromkeys(warnings)), host_keys)
+
+
+def _read_host_keys(path: Path, shared_with_agents: set[bytes]) -> tuple[bytes, ...]:
+    secrets = read_group_keys(path)
+    if shared_with_agents.intersection(secrets):
+        raise ConfigError(
+            f"{path} holds a key that the fence agents have too: generate one for the hosts alone "
+            "with `unisono keygen -k FILE`"
+        )
+    return secrets
 
 
 def _resolve(name: str, version: int) -> str:

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from unisono._base.errors import CommitUnknown, UsageError
-from unisono._base.levels import UNVERSIONED, Levels, common, describe_mismatch
+from unisono._base.levels import Levels, common, describe_mismatch
 from unisono._fencing.core.versions import CONTROL_LEVELS
 from unisono._fencing.daemon.confirmation import Confirmer
 from unisono._fencing.daemon.hook_service import HookService
@@ -109,8 +109,6 @@ def _check_version(request: object) -> None:
     match request:
         case {"release": str(release), "levels": [int(low), int(high)]}:
             theirs = Levels(low, high)
-        case dict():
-            release, theirs = "", UNVERSIONED
         case _:
             raise UsageError(MALFORMED)
     if common([theirs, CONTROL_LEVELS]) is None:

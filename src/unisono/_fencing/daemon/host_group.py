@@ -36,9 +36,11 @@ from unisono._fencing.core.operations import (
 from unisono._fencing.core.records import Records
 from unisono._fencing.core.settings import ClusterSettings
 from unisono._fencing.core.versions import HostVersion, UnsupportedLevel
+from unisono._fencing.daemon.host_keys import HostKeys
 from unisono._fencing.daemon.local_backend import LocalBackend
 from unisono._fencing.daemon.local_host import LocalHost, Report
 from unisono._fencing.daemon.node_list import read_voters
+from unisono._fencing.daemon.sealed_hosts import SealedHosts
 from unisono._fencing.daemon.version_exchange import exchange_versions
 from unisono._fencing.wire.protocol import OFF, ON, REBOOT
 from unisono.replicated._log import (
@@ -82,6 +84,7 @@ class HostGroup:
         self,
         local: LocalBackend,
         settings: ClusterSettings,
+        keys: HostKeys,
         log: Callable[[str], None],
         clock: Callable[[], int] = time.time_ns,
         hook: Callable[[], object] = lambda: None,
@@ -106,6 +109,8 @@ class HostGroup:
         """Quorum tracker for Corosync, whose group views do not include quorum."""
         self._has_provider = True
         self._settings = settings
+        self._keys = keys
+        self._sealed: SealedHosts | None = None
         self._clock = clock
         self._replica: ReplicaDriver | None = None
         self._client_id = b""
@@ -143,7 +148,13 @@ class HostGroup:
     def mismatches(self) -> list[str]:
         """A description of each daemon whose formats or replication protocol are incompatible."""
         replication = self._replica.mismatches if self._replica else ()
-        return [*self.cluster.roster.incompatible.values(), *replication]
+        claimed = self._sealed.mismatches.values() if self._sealed else ()
+        return sorted({*self.cluster.roster.incompatible.values(), *claimed, *replication})
+
+    @property
+    def authentication_warning(self) -> str:
+        """A description of the processes in the group that have not authenticated, or ""."""
+        return self._sealed.warning if self._sealed else ""
 
     # -- Interface for request handlers ------------------------------------------------------------
 
@@ -185,13 +196,17 @@ class HostGroup:
         raise UsageError("unisono-fenced is shutting down")
 
     def _reaches_all(self) -> bool:
-        return not (self.unavailable_reason or self.cluster.lagging)
+        return not (self.unavailable_reason or self._find_unreached())
+
+    def _find_unreached(self) -> frozenset[int]:
+        processes = self._sealed.all_members if self._sealed else ()
+        return self.cluster.lagging | self.cluster.find_rivals(node for node, _ in processes)
 
     @property
     def announcement_obstacle(self) -> str:
         """The reason why `announce_to_all` has not returned."""
-        nodes = ", ".join(map(str, sorted(self.cluster.lagging)))
-        lagging = nodes and f"unisono-fenced is not responding on node {nodes}"
+        nodes = ", ".join(map(str, sorted(self._find_unreached())))
+        lagging = nodes and f"unisono-fenced is not responding on node {nodes}, or has another key"
         return self.unavailable_reason or lagging or "the cluster daemon is not responding"
 
     def find_losses(self) -> list[Operation]:
@@ -243,22 +258,24 @@ class HostGroup:
 
     async def run(self, instance: Any = None) -> None:
         """Participate in the group until `stop` is called, reconnecting when necessary."""
-        roster = self.cluster.roster
         while not self._is_stopping.is_set():
             try:
-                async with (
-                    unisono.connect(instance, reconnect=True) as node,
-                    exchange_versions(node, self._settings.group, self.cluster, self._on_versions),
-                ):
-                    while (refusal := roster.refusal) and not self._is_stopping.is_set():
-                        await self._pause(refusal, CONNECT_SECONDS)
-                    if not self._is_stopping.is_set():
-                        await self._participate(node, instance)
+                async with unisono.connect(instance, reconnect=True) as node:
+                    await self._join(node, instance)
             except* ClusterError as errors:
                 reason = f"cannot connect to the cluster daemon: {errors.exceptions[0]}"
                 await self._pause(reason, CONNECT_SECONDS)
             except* (StorageError, CommitUnknown, UsageError) as errors:
                 await self._pause(f"the replica stopped: {errors.exceptions[0]}", REJOIN_SECONDS)
+
+    async def _join(self, node: unisono.Node, instance: Any) -> None:
+        roster = self.cluster.roster
+        sealed = self._sealed = SealedHosts(node, self._keys, self.log)
+        async with exchange_versions(sealed, self._settings.group, roster, self._on_versions):
+            while (refusal := roster.refusal) and not self._is_stopping.is_set():
+                await self._pause(refusal, CONNECT_SECONDS)
+            if not self._is_stopping.is_set():
+                await self._participate(sealed, instance)
 
     def _on_versions(self) -> None:
         self._compact()
@@ -272,13 +289,13 @@ class HostGroup:
             replica.compact()
 
     async def _follow_versions(self) -> None:
-        """Report incompatible hosts, and leave the group if this is one of them."""
+        """Report excluded hosts, and leave the group if this one is incompatible."""
         roster = self.cluster.roster
         while not roster.refusal:
             await asyncio.sleep(HEARTBEAT_INTERVAL_SECONDS)
             roster.expect(self.cluster.expected_nodes)
             self._compact()
-            mismatches = {*self.mismatches}
+            mismatches = {*self.mismatches, self.authentication_warning} - {""}
             for mismatch in sorted(mismatches - self._logged_mismatches):
                 self.log(mismatch)
             self._logged_mismatches = mismatches
@@ -289,8 +306,8 @@ class HostGroup:
         self._notify(is_change=True)
         await _wait(self._is_stopping, seconds)
 
-    async def _participate(self, node: unisono.Node, instance: Any) -> None:
-        cluster, settings = self.cluster, self._settings
+    async def _participate(self, sealed: SealedHosts, instance: Any) -> None:
+        node, cluster, settings = sealed.node, self.cluster, self._settings
         cluster.node = node.node_id
         cluster.records, cluster.has_claimed = Records(), False
         self._sent_claims = False
@@ -308,7 +325,7 @@ class HostGroup:
         )
         replica.on_status = lambda: self._notify(is_change=True)
         self._client_id = replica.client_id
-        async with replica.run(node, settings.group):
+        async with replica.run(sealed, settings.group):
             self._replica = replica
             self._notify(is_change=True)
             try:
@@ -433,7 +450,6 @@ class HostGroup:
                 self.cluster.on_view(
                     {member.node_id for member in members}, failed, self.wall_time()
                 )
-                self.cluster.roster.on_hosts(members)
                 self._quorate = quorate
                 self._error = ""
             case unisono.Ring(ring_id=ring_id, members=nodes):
@@ -444,7 +460,8 @@ class HostGroup:
             case unisono.Waiting(nodes=nodes):
                 self._error = (
                     f"waiting for {nodes} more hosts to join; to start without a host that is "
-                    "down, lower cluster.hosts and restart the daemons"
+                    "down, lower cluster.hosts and restart the daemons; hosts that run "
+                    "fence_virtd also need cluster.fence_virtd_group"
                 )
                 self._missing = nodes
             case unisono.Synced():

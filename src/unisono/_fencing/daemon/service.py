@@ -343,7 +343,9 @@ class FencingService:
         paths = fenced_control_path(instance), self._state_dir
         from unisono._fencing.daemon.cluster_mode import ClusterMode  # slow to import
 
-        return ClusterMode(self._backend, settings.cluster, *paths, self._log_message)
+        keys = self._configuration.host_keys
+        assert keys is not None
+        return ClusterMode(self._backend, settings.cluster, keys, *paths, self._log_message)
 
     async def _await_hypervisors(self) -> None:
         """Signal readiness once all hypervisors are available or the wait has timed out."""

@@ -1,4 +1,8 @@
-"""Announces this daemon's version to the other hosts, and collects theirs."""
+"""Announces this daemon's version to the other hosts, and collects theirs.
+
+The announcement that counts is the claim in a daemon's proof. Each daemon also sends it in the
+clear, so that releases which cannot authenticate each other can still name the mismatch.
+"""
 
 import asyncio
 import os
@@ -7,36 +11,73 @@ from contextlib import asynccontextmanager, suppress
 from typing import Final
 
 import unisono
-from unisono._base.errors import WireError
-from unisono._fencing.core.cluster import Cluster
-from unisono._fencing.core.versions import HostVersion
+from unisono._base.levels import common
+from unisono._base.values import Batch
+from unisono._fencing.core.versions import HostVersion, Roster
+from unisono._fencing.daemon.sealed_hosts import HostsGroup, SealedHosts
+from unisono._os.entropy import random_bytes
+from unisono._runtime.limits import SEALED_AUTH_TIMEOUT_SECONDS
+from unisono._runtime.sealed.group_seal import Process
+from unisono._runtime.sealed.proven_members import ProvenView
+from unisono._runtime.sealed.sealed_members import SealedMembers
 
 GROUP_SUFFIX: Final = b"/versions"
 PREFIX_BYTES_MAX: Final = 100
 """How much of the name of the records' group is used, so that the suffix always fits."""
-SETTLE_SECONDS_MAX: Final = 1.0
+SETTLE_SECONDS_MAX: Final = 3 * SEALED_AUTH_TIMEOUT_SECONDS
 """How long a daemon waits for the others' announcements. One that hangs sends none."""
+
+
+class _VersionsGroup(HostsGroup):
+    def __init__(self, hosts: SealedHosts, name: str, own: HostVersion) -> None:
+        super().__init__(hosts, os.fsencode(name)[:PREFIX_BYTES_MAX] + GROUP_SUFFIX, rings=False)
+        self._own = own
+        self.versions: dict[Process, HostVersion] = {}
+        """The authenticated announcements."""
+
+    def _create_protocol(self) -> SealedMembers:
+        self.versions.clear()
+        self._hosts.mismatches.clear()
+        return SealedMembers(
+            self._hosts.keys.secrets, self._purpose, self.me, random_bytes,
+            claim=self._own.encode(), on_claim=self._on_claim,
+        )  # fmt: skip
+
+    def _on_claim(self, sender: Process, claim: bytes) -> None:
+        self.versions[sender] = HostVersion.decode(claim)
+
+    async def _on_view(self, event: unisono.View) -> ProvenView | None:
+        for member in {*self.versions, *self._hosts.mismatches}.difference(event.members):
+            self.versions.pop(member, None)
+            self._hosts.mismatches.pop(member, None)
+        if event.joined:
+            self._send_unsealed(self._own.encode())
+        return await super()._on_view(event)
+
+    def _receive(self, payload: bytes, batch: Batch) -> bytes | ProvenView | None:
+        if not payload.startswith(b"["):
+            return super()._receive(payload, batch)
+        peer, sender = HostVersion.decode(payload), batch.sender
+        if sender in self._members.all_members and not common([peer.levels, self._own.levels]):
+            name = f"unisono-fenced on node {sender.node_id}"
+            self._hosts.mismatches[sender] = self._own.describe_mismatch(name, peer)
+        return None
 
 
 @asynccontextmanager
 async def exchange_versions(
-    node: unisono.Node, name: str, cluster: Cluster, on_change: Callable[[], None]
+    hosts: SealedHosts, name: str, roster: Roster, on_change: Callable[[], None]
 ) -> AsyncGenerator[None, None]:
-    """Keep `cluster.roster` current during the block. `name` is the records' group."""
-    roster, is_settled = cluster.roster, asyncio.Event()
+    """Keep `roster` current during the block. `name` is the records' group."""
+    is_settled = asyncio.Event()
 
-    async def receive(group: unisono.Group) -> None:
-        async for event in group:
+    async def receive(group: _VersionsGroup) -> None:
+        async for event in group.batches():
             match event:
-                case unisono.View(members=members, joined=joined):
+                case unisono.View(members=members):
                     roster.on_view(members)
-                    if joined:
-                        await group.send(roster.own.encode())
-                case unisono.Message(sender=sender, data=data):
-                    try:
-                        roster.on_announcement(sender.node_id, HostVersion.decode(data))
-                    except WireError:
-                        cluster.malformed += 1
+                    for member in members:
+                        roster.on_announcement(member.node_id, group.versions[member])
                 case unisono.Gap():
                     roster.on_view(())
             if roster.is_settled:
@@ -44,9 +85,8 @@ async def exchange_versions(
             on_change()
 
     roster.on_view(())
-    group_name = os.fsencode(name)[:PREFIX_BYTES_MAX] + GROUP_SUFFIX
     try:
-        async with node.group(group_name) as group, asyncio.TaskGroup() as tasks:
+        async with _VersionsGroup(hosts, name, roster.own) as group, asyncio.TaskGroup() as tasks:
             receiving = tasks.create_task(receive(group))
             with suppress(TimeoutError):
                 async with asyncio.timeout(SETTLE_SECONDS_MAX):

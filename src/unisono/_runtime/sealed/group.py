@@ -73,12 +73,10 @@ class SealedGroup(ABC):
     def _create_protocol(self) -> SealedMembers:
         """Return the authentication state for a new connection to the ring daemon."""
 
-    @abstractmethod
-    def _on_progress(self) -> None:
+    def _on_progress(self) -> None:  # noqa: B027  # optional
         """Handle a change of the group's members or of their authentication."""
 
-    @abstractmethod
-    def _on_excluded(self, processes: frozenset[Process]) -> None:
+    def _on_excluded(self, processes: frozenset[Process]) -> None:  # noqa: B027  # optional
         """Report the members, if any, that have had enough time and have not authenticated."""
 
     async def __aenter__(self) -> Self:
