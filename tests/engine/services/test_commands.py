@@ -35,8 +35,8 @@ def multicast_from(bus: Bus, origin: int, payload: bytes) -> None:
 class RequestClient(Client):
     """A client that sends requests and expects no events."""
 
-    def __init__(self, bus: Bus, node_id: int, service: Service) -> None:
-        self.service = service
+    def __init__(self, bus: Bus, node_id: int, service: Service, uid: int = 0) -> None:
+        self.service, self.uid = service, uid
         super().__init__(bus, bus.nodes[NodeId(node_id)])
 
     def get(self, request: bytes) -> memoryview:
@@ -120,6 +120,16 @@ def test_killnode_stops_only_target() -> None:
     assert bus.nodes[NodeId(1)].shut_down is bus.nodes[NodeId(2)].shut_down is None
     assert bus.nodes[NodeId(3)].shut_down == ShutDown("killed by node 1: why", False, 255)
     assert all(node.logged(LogEvent.NODE_KILLED) for node in bus.nodes.values())
+
+
+def test_admitted_user_cannot_kill_a_node() -> None:
+    bus = cluster(2)
+    grant = cmap.encode_set(b"uidgid.uid.1001", cmap.ValueType.UINT8, b"\1")
+    assert decode_status(RequestClient(bus, 1, Service.CMAP).get(grant)) == CsError.OK
+    user = RequestClient(bus, 1, Service.CFG, uid=1001)
+    assert decode_status(user.get(cfg_ipc.encode_killnode(2, b"why"))) == CsError.ACCESS
+    bus.settle()
+    assert bus.nodes[NodeId(2)].shut_down is None
 
 
 def test_shutdown_message_stops_only_sender() -> None:

@@ -70,7 +70,7 @@ class Cfg(Service):
         self.requests = {
             Request.RINGSTATUSGET: Handler(self._on_ring_status),
             Request.RINGREENABLE: constant_reply(Response.RINGREENABLE, unsupported),
-            Request.KILLNODE: Handler(self._on_killnode, Role.WRITE, Response.KILLNODE),
+            Request.KILLNODE: Handler(self._on_killnode, admin, Response.KILLNODE),
             Request.TRYSHUTDOWN: Handler(self._on_try_shutdown, admin, Response.TRYSHUTDOWN),
             Request.REPLYTOSHUTDOWN: Handler(self._on_reply_to_shutdown),
             Request.GET_NODE_ADDRS: Handler(self._on_get_node_addrs),
