@@ -294,13 +294,14 @@ def test_member_without_a_majority_is_live_but_not_ready(tmp_path: Path) -> None
 @pytest.mark.long
 def test_programs_become_clients_of_the_member_on_their_daemon(instance: Path) -> None:
     selection = ("--instance", instance, "--namespace", "shop")
-    with member("--daemon", *selection) as running:
+    with member("--daemon", "--allow-user", "root", *selection) as running:
         with blocking.connect(instance, namespace="shop") as node, node.lock("job"):
             node.replicated("config", Dict).set("a", "1")
             assert [each.pid for each in node.members("unisono/shop")] == [running.process.pid]
             assert command("lock", "job", "-n", *selection, "--", "true").returncode == 1
         assert command("lock", "job", "-w", "60", *selection, "--", "true").returncode == 0
         assert command("get", "config", "a", *selection).stdout == "1\n"
+        assert "any user that the daemon admits can read" in running.stop()[1]
 
 
 def test_blocking_connections_share_a_replica_across_threads(instance: Path) -> None:

@@ -34,6 +34,10 @@ from unisono.replicated._server.gateway.server import Gateway
 from unisono.replicated._state.replicated_object import Replicated
 
 POLL_SECONDS: Final = 0.25
+SHARED_RING: Final = (
+    "Access rules and keys guard only this member's sockets: any user that the daemon admits can "
+    "read and write the data through its ring. To prevent that, use --peers instead of --daemon"
+)
 
 
 def serve(options: argparse.Namespace) -> int:
@@ -99,6 +103,8 @@ class _Service:
         options = self._options
         common = {name: getattr(options, name) for name in ("data_dir", "namespace", "timeout")}
         if options.daemon:
+            if options.allow_user or options.allow_group or options.key_file:
+                LOG.warning(SHARED_RING)
             return unisono.connect(options.instance, reconnect=True, voters=options.size, **common)
         return unisono.embedded(
             options.name,
