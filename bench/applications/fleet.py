@@ -67,7 +67,7 @@ class Fleet:
         cpu = sum(map(cpu_seconds, self._pids)) - cpu
         rate, others = len(times) / elapsed, max(0, busy_seconds() - busy - cpu) / elapsed
         progress = f"{self._product:8} {rate:7,.0f} requests/s"
-        print(f"{progress}, other processes used {others:.2f} cores", file=sys.stderr)
+        print(f"{progress}, the kernel and others used {others:.2f} cores", file=sys.stderr)
         return [
             rate,
             statistics.median(times) * 1e6,
