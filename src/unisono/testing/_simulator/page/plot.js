@@ -50,7 +50,7 @@ for (const spans of [...views, ...lives]) for (const span of spans) if (span.end
 const transitional = DATA.nodes.map((_, lane) => R.flatMap((record, row) =>
   KIND[record[1]] === "Installed" && !record[4] && record[2] === lane ? [row] : []));
 const CULPRIT = (() => {   // The last record of the node named in the violation, or else of any node.
-  if (FAILED_AT < 0) return -1;
+  if (!/at [\d.]+ ms: /.test(DATA.verdict.text)) return -1; // No checker has failed.
   const named = / ms: (?:client )?(\d+)\b/.exec(DATA.verdict.text);
   const lane = named ? DATA.nodes.indexOf(Number(named[1])) : -1;
   const last = (fits) => R.findLastIndex((record) => record[0] <= FAILED_AT && fits(record[2]));
