@@ -12,6 +12,7 @@ CONFIGURATION: Final = "/run/aisd.conf"
 
 class Ais(OnRing):
     daemon = "unisono-aisd"
+    hides_lost_state = True
 
     def __init__(self, hosts: Hosts, old: Release, new: Release) -> None:
         super().__init__(hosts, old, new)

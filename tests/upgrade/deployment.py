@@ -18,6 +18,8 @@ class Deployment(ABC):
 
     transport: ClassVar[str] = "ust"
     totem: ClassVar[Section] = OURS
+    hides_lost_state: ClassVar[bool] = False
+    """Whether only a full stop shows that a node has ignored its disk."""
 
     def __init__(self, hosts: Hosts, old: Release, new: Release) -> None:
         self.hosts = hosts
@@ -108,16 +110,17 @@ class Deployment(ABC):
             self.start(n, release)
 
     def upgrade_and_roll_back(self) -> None:
-        """Go forward and back one node at a time, and then again with a full stop."""
+        """Go forward and back one node at a time."""
         self.boot()
         for n in NODES:
             self.replace(n, self.new)
         self.prepare_rollback()
         for n in NODES:
             self.replace(n, self.old)
-        self.replace_all(self.new)
-        self.prepare_rollback()
-        self.replace_all(self.old)
+        if self.hides_lost_state:
+            self.replace_all(self.new)
+            self.prepare_rollback()
+            self.replace_all(self.old)
         with self.hosts.outage():
             pass
 

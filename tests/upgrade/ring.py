@@ -15,6 +15,8 @@ BURST: Final = (1_000_000, 2_000, 50_000)
 
 
 class SecureRing(Deployment):
+    hides_lost_state = True
+
     def __init__(self, hosts: Hosts, old: Release, new: Release) -> None:
         super().__init__(hosts, old, new)
         self.clients: dict[tuple[int, Release], str] = {}
@@ -101,3 +103,4 @@ class SecureRing(Deployment):
 class KnetRing(SecureRing):
     transport = "knet"
     totem = THEIRS
+    hides_lost_state = False  # it has the same files as on the secure transport
