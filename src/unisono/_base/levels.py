@@ -27,10 +27,6 @@ class Levels(NamedTuple):
         return self.low <= level <= self.high
 
 
-UNVERSIONED: Final = Levels(0, 0)
-"""The range that stands for a peer or file that states no level. Real levels start at 1."""
-
-
 def common(ranges: Iterable[Levels]) -> int | None:
     """Return the highest level that is in all `ranges`, or None if there is none or no range."""
     ranges = list(ranges)
@@ -60,21 +56,17 @@ def describe_mismatch(
     Args:
         what: The name of the format, such as "group protocol".
         peer: What is refused, such as "node 3" or a path.
-        theirs: The levels of the peer, or `UNVERSIONED`.
+        theirs: The levels of the peer.
         ours: The levels that this process supports.
         their_release: The release of the peer. Empty if it is unknown.
         our_release: The release of this process.
         remedy: What the administrator should do. The default is to upgrade the older side.
     """
     release = f"release {clean_release(their_release)}" if their_release else "unknown release"
-    uses = f"{what} level {theirs}"
-    if theirs == UNVERSIONED:
-        uses = f"an unversioned {what}"
-        release = release if their_release else "a build before 0.2.0"
     if not remedy:
         older = peer if theirs.high < ours.high else "this process"
         remedy = f"Upgrade {older}, one release at a time"
     return (
-        f"version mismatch: {peer} ({release}) uses {uses}, but this process "
+        f"version mismatch: {peer} ({release}) uses {what} level {theirs}, but this process "
         f"(release {our_release}) supports level {ours}. {remedy}"
     )

@@ -19,7 +19,7 @@ from unisono._base.levels import Levels, clean_release, common, describe_mismatc
 from unisono._base.version import VERSION
 
 CLIENT_LEVELS: Final = Levels(3, 3)
-"""The levels of the client protocol. Builds before 0.2.0 spoke 1 or 2 and stated no range."""
+"""The levels of the client protocol."""
 GROUP_PROTOCOL: Final = 2
 NO_LEVEL: Final = 0
 """The format level of a state that is still empty. Every release supports it."""
