@@ -37,7 +37,7 @@ EXPECTED: dict[type[Deployment], list[Callable[[Deployment], None]]] = {
     EmbeddedMembers: [old_peer_works],
     StandaloneMembers: [old_clients_work, old_peer_works],
     Ais: [old_clients_work, old_peer_works],
-    Fencing: [old_clients_work, old_peer_works],
+    Fencing: [old_clients_work, old_peer_is_refused],
 }
 """What each upgraded service does with the pinned release. docs/how-to/upgrade.md must agree."""
 
