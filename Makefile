@@ -4,7 +4,9 @@
 #   make check       check formatting, lint, types, layering, spelling and conventions (under a minute)
 #   make test        run the tests that need neither root nor external programs
 #   make test-all    run the remaining tests: root, interoperability, browser and long (20 minutes)
-#   make acceptance  run the acceptance tests (hours) and record the results in build/acceptance.jsonl
+#   make acceptance  run the slow tests and the fault campaigns (root, up to 90 minutes); AREA=store selects one area
+#   make soak        run every slow test and guest, then fault campaigns until one fails; also takes AREA
+#   make controls    run the tests whose subject is stock Corosync or the Spin model; also takes AREA
 #   make sim         simulate the ring with SEEDS seeds, starting at FIRST (SIM_ARGS=--help for more)
 #   make mutants     inject each known bug and find a seed for which a checker detects it
 #   make model       check the model of the replication protocol with spin (10 minutes; MODEL_ARGS=--quick)
@@ -28,7 +30,7 @@ FIRST ?= 1
 NODES ?= 0
 WORKERS ?= 2
 PYTEST_ARGS ?=
-ACCEPTANCE_ARGS ?=
+AREA ?=
 DEMO_ARGS ?=
 BENCH_ARGS ?=
 MUTANTS ?=
@@ -45,13 +47,13 @@ export PYTHON
 PYTEST := $(BIN)/pytest -n $(WORKERS) --dist loadfile
 
 .PHONY: run dev daemons spin setup demo check format test test-all acceptance sim mutants model bench \
-    faults failover docs deb rewrite all clean
+    guests soak controls faults failover docs deb rewrite all clean
 .NOTPARALLEL:
 
 run dev:
 	@bash tools/setup.sh $@ "$(VENV)"
 
-daemons spin:
+daemons spin guests:
 	@bash tools/setup.sh $@
 
 setup: dev daemons spin
@@ -76,9 +78,14 @@ test-all: setup
 	@echo 'about 20 minutes on two idle cores; failures are reported immediately'
 	@$(PYTEST) -m "(root or interop or long or hypothesis) and not slow" $(PYTEST_ARGS)
 
-acceptance: setup
-	@bash tools/setup.sh guests
-	@$(BIN)/pytest -v -p no:randomly -m slow --record $(ACCEPTANCE_ARGS)
+acceptance: setup guests
+	@$(BIN)/python -m tests.acceptance --jobs $(WORKERS) $(AREA)
+
+soak: setup guests
+	@$(BIN)/python -m tests.acceptance --jobs $(WORKERS) --soak $(AREA)
+
+controls: setup guests
+	@$(BIN)/pytest -v -p no:randomly -p tests.acceptance.plugin -m control $(AREA:%=--area=%) $(PYTEST_ARGS)
 
 sim: run
 	@$(BIN)/python -m tests.simulation --seed $(FIRST) --seeds $(SEEDS) --nodes $(NODES) --jobs $(WORKERS) $(SIM_ARGS)

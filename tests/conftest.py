@@ -22,7 +22,7 @@ import pytest
 from blockbuster import BlockBuster
 from hypothesis import HealthCheck, settings
 
-from tests.support import acceptance, requirements, selection
+from tests.support import requirements, selection
 from tests.support.cases import EXAMPLES
 from tests.support.quarantine import Quarantine
 
@@ -76,12 +76,6 @@ def anyio_backend() -> str:
 # -- selection and reporting -----------------------------------------------------------------------
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption(
-        "--record", action="store_true", help="keep the results: tests/support/acceptance.py"
-    )
-
-
 DESELECTED: pytest.StashKey[Counter[str]] = pytest.StashKey()
 """Number of deselected tests by mark. Every xdist worker arrives at the same counts."""
 
@@ -111,8 +105,6 @@ def pytest_configure(config: pytest.Config) -> None:
     reporter = config.pluginmanager.get_plugin("terminalreporter")
     if reporter is not None and not hasattr(config, "workerinput"):
         config.pluginmanager.register(_ImmediateFailureReporter(reporter))
-    if config.getoption("--record"):
-        config.pluginmanager.register(acceptance.Recorder(is_worker=hasattr(config, "workerinput")))
 
 
 @cache
@@ -127,6 +119,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         directory = _directory_of(item.path)
         if directory == "interop":
             item.add_marker(pytest.mark.interop)
+        if any(map(item.get_closest_marker, ("control", "soak"))):
+            item.add_marker(pytest.mark.slow)
         if not item.get_closest_marker("timeout"):
             is_long = any(map(item.get_closest_marker, ("long", "slow")))
             if is_long or directory in DAEMON_DIRECTORIES:

@@ -72,6 +72,7 @@ def directory() -> Iterator[Path]:
 
 
 @pytest.mark.parametrize("feature", SCENARIOS)
+@pytest.mark.rotate(3)
 def test_behave_feature(directory: Path, feature: str) -> None:
     tree = directory / feature
     shutil.copytree(directory / "patroni-4.0.7", tree)

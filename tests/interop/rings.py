@@ -14,7 +14,8 @@ from tests.interop.lab import Event, Lab
 _NUMBERS = itertools.count()
 """Counter that keeps marker labels unique."""
 SLOW = (pytest.mark.slow,)
-"""Marks for controls and for cases that repeat another case with another transport or ring size."""
+"""Marks for cases that repeat another case with another transport or ring size."""
+CONTROL = (pytest.mark.control,)
 NETS = (("udpu", 4), ("udp", 6), ("udp", 4), ("udpu", 6))
 
 

@@ -5,12 +5,12 @@ from collections.abc import Callable
 import pytest
 
 from tests.interop.lab import LONG_TIMEOUTS, Lab
-from tests.interop.rings import SLOW, assert_load_ordered, history, ring
+from tests.interop.rings import CONTROL, SLOW, assert_load_ordered, history, ring
 
 REASON_NODE_DOWN = 3
 REASON_NODE_UP = 4
 VICTIMS = [
-    ring("ccc", "udpu", 4, 2, marks=SLOW),
+    ring("ccc", "udpu", 4, 2, marks=CONTROL),
     ring("cuc", "udpu", 4, 1, marks=SLOW),
     ring("cuc", "udp", 6, 2),
     ring("ucu", "udp", 4, 1),
@@ -96,7 +96,7 @@ def test_node_joins_ring_during_traffic(
 @pytest.mark.parametrize(
     ("kinds", "transport", "family", "away"),
     [
-        ring("cccc", "udpu", 4, (3, 4), marks=SLOW),
+        ring("cccc", "udpu", 4, (3, 4), marks=CONTROL),
         ring("ccuu", "udpu", 4, (3, 4)),
         ring("cuuc", "udp", 4, (2, 4), marks=SLOW),
         ring("cuc", "udpu", 6, (1,), marks=SLOW),

@@ -1,8 +1,10 @@
 """The randomised fencing test, and checks that its oracle can fail."""
 
 import json
+import secrets
 import shutil
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -57,14 +59,25 @@ def tools() -> None:
 
 @pytest.mark.usefixtures("tools")
 @pytest.mark.parametrize(
-    "requests", [60, pytest.param(2000, marks=[pytest.mark.slow, pytest.mark.timeout(7200)])]
+    "requests",
+    [
+        pytest.param(120, marks=pytest.mark.slow),
+        pytest.param(2000, marks=[pytest.mark.soak, pytest.mark.timeout(7200)]),
+    ],
 )
 def test_answers_agree_with_qemu_processes(
-    requests: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    requests: int,
+    tmp_path: Path,
+    record_property: Callable[[str, object], None],
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
-    status = main(["--requests", str(requests), "--directory", str(tmp_path), "--json"])
+    seed = secrets.randbelow(10**9)
+    record_property("seed", seed)
+    status = main(
+        [f"--seed={seed}", f"--requests={requests}", "--directory", str(tmp_path), "--json"]
+    )
     output, progress = capsys.readouterr()
-    assert status == 0, progress
+    assert status == 0, f"seed {seed}: {progress}"
     summary = json.loads(output)
     assert summary["requests"] >= requests
     assert all(mode["required"] for mode in summary["modes"].values())

@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from tests.interop.lab import Lab
-from tests.interop.rings import NETS, SLOW, assert_same, ring
+from tests.interop.rings import CONTROL, NETS, SLOW, assert_same, ring
 
 RELAXED_TIMEOUTS = {"token": 3000}
 """A token timeout long enough that a busy machine is not mistaken for a node failure."""
@@ -13,7 +13,10 @@ SMALL, SMALL_BYTES = 5000, 64
 LARGE, LARGE_BYTES = 20, 300_000
 TWO_NETS = ("cu", "uc", "ccu", "cuc", "ucc", "cuu", "ucu", "uuc", "cccu", "cuuc")
 ONE_NET = ("cucc", "uccc", "uccu", "ccuu", "cucuc", "uccuc", "ccuuc")
-CONTROLS = [*(ring("ccc", *net, marks=SLOW) for net in NETS), ring("cc", "udpu", 4, marks=SLOW)]
+CONTROLS = [
+    *(ring("ccc", *net, marks=CONTROL) for net in NETS),
+    ring("cc", "udpu", 4, marks=CONTROL),
+]
 OURS = [ring("u", "udpu", 4), ring("uu", "udp", 4), ring("uuu", "udpu", 6), ring("uuu", "udp", 6)]
 RINGS = [
     *(
@@ -45,7 +48,7 @@ def test_small_and_large_messages_are_totally_ordered(
 
 
 @pytest.mark.parametrize("starts", [(1, 2, 3), (3, 2, 1), (2, 3, 1)])
-@pytest.mark.parametrize("kinds", [pytest.param("ccc", marks=SLOW), "cuc", "ucu"])
+@pytest.mark.parametrize("kinds", [pytest.param("ccc", marks=CONTROL), "cuc", "ucu"])
 def test_ring_forms_in_any_start_order(
     make_lab: Callable[..., Lab], kinds: str, starts: tuple[int, ...]
 ) -> None:

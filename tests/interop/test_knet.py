@@ -10,7 +10,7 @@ from typing import Any, Final
 import pytest
 
 from tests.interop.lab import CONF_PATH, Lab
-from tests.interop.rings import assert_load_ordered, assert_same
+from tests.interop.rings import CONTROL, assert_load_ordered, assert_same
 from tests.interop.secure_lab import (
     OTHER_AUTHKEY,
     UNISONO,
@@ -56,7 +56,9 @@ DATA_MTU_MIN: Final = 1_300
 def ring(kinds: str, family: int, links: int, crypto: tuple[str, str], *more: object) -> Any:
     """Return a pytest parameter set with a descriptive ID."""
     name = f"{kinds}-{'+'.join(crypto)}-ipv{family}-{links}links"
-    return pytest.param(kinds, family, links, crypto, *more, id=name)
+    return pytest.param(
+        kinds, family, links, crypto, *more, id=name, marks=() if "u" in kinds else CONTROL
+    )
 
 
 def knet(
@@ -134,6 +136,7 @@ def test_messages_are_totally_ordered(
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("kinds", "family", "links", "crypto"), [ring(*row) for row in LONG])
+@pytest.mark.rotate(3)
 def test_total_order_holds_under_load_loss_and_restarts(
     make_lab: Callable[..., Lab], kinds: str, family: int, links: int, crypto: tuple[str, str]
 ) -> None:

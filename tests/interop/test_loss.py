@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from tests.interop.lab import Lab
-from tests.interop.rings import SLOW, assert_same, ring
+from tests.interop.rings import CONTROL, SLOW, assert_same, ring
 
 LONG_TIMEOUTS = {"token": 8000, "token_retransmits_before_loss_const": 150}
 """Retransmit a lost token every 53 ms, as fast as Corosync allows, and in effect forever."""
@@ -15,7 +15,7 @@ LONG_TIMEOUTS = {"token": 8000, "token_retransmits_before_loss_const": 150}
 @pytest.mark.parametrize(
     ("kinds", "transport", "family"),
     [
-        ring("ccc", "udpu", 4, marks=SLOW),
+        ring("ccc", "udpu", 4, marks=CONTROL),
         ring("cuc", "udpu", 4),
         ring("ucu", "udp", 4),
         ring("ccuu", "udpu", 6, marks=SLOW),

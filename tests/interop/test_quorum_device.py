@@ -11,7 +11,7 @@ import pytest
 
 from tests.interop.device_lab import PROGRAMS, DeviceLab
 from tests.interop.lab import SECONDS_MAX
-from tests.interop.rings import SLOW
+from tests.interop.rings import CONTROL
 
 pytestmark = pytest.mark.skipif(
     not all(map(shutil.which, PROGRAMS)),
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.skipif(
 
 
 @pytest.mark.parametrize(
-    ("kinds", "secure"), [pytest.param("cc", False, marks=SLOW), ("uu", False), ("uu", True)]
+    ("kinds", "secure"), [pytest.param("cc", False, marks=CONTROL), ("uu", False), ("uu", True)]
 )
 def test_device_or_arbiter_failure_loses_only_device_vote(kinds: str, secure: bool) -> None:
     with DeviceLab(kinds, secure=secure) as lab:
@@ -39,7 +39,7 @@ def test_device_or_arbiter_failure_loses_only_device_vote(kinds: str, secure: bo
         lab.wait_summary("the nodes are partitioned", {1: "yes 2", 2: "no 1"})
 
 
-@pytest.mark.parametrize("kinds", [pytest.param("cc", marks=SLOW), "uu"])
+@pytest.mark.parametrize("kinds", [pytest.param("cc", marks=CONTROL), "uu"])
 def test_tools_are_served_while_sync_waits_for_stalled_device(kinds: str) -> None:
     """A restarted device must also be able to connect during the wait."""
     with DeviceLab(kinds, sync_timeout_ms=300_000) as lab:

@@ -113,7 +113,9 @@ def log_lines(lab: Lab, n: int) -> list[str]:
     return lab.log(n).read_text().splitlines()
 
 
-@pytest.mark.parametrize("quiet_seconds", [0, pytest.param(QUIET_SECONDS, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(
+    "quiet_seconds", [0, pytest.param(QUIET_SECONDS, marks=[pytest.mark.slow, pytest.mark.alone])]
+)
 def test_flood_preserves_view_and_half_of_throughput(
     make_lab: Callable[..., Lab], quiet_seconds: int
 ) -> None:

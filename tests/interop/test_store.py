@@ -28,7 +28,8 @@ def lab() -> Iterator[Lab]:
     ("kills", "cuts"),
     [
         pytest.param(KILLS, CUTS, marks=pytest.mark.long),
-        pytest.param(MANY_KILLS, MANY_CUTS, marks=[pytest.mark.slow, pytest.mark.timeout(3_600)]),
+        pytest.param(3 * KILLS, 3 * CUTS, marks=pytest.mark.slow),
+        pytest.param(MANY_KILLS, MANY_CUTS, marks=[pytest.mark.soak, pytest.mark.timeout(3_600)]),
     ],
 )
 def test_acknowledged_writes_survive_crashes_and_partitions(

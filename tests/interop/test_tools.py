@@ -7,12 +7,12 @@ from collections.abc import Callable
 import pytest
 
 from tests.interop.lab import Lab
-from tests.interop.rings import assert_load_ordered, assert_same, ring
+from tests.interop.rings import CONTROL, assert_load_ordered, assert_same, ring
 
 REASON_LEAVE = 2
 REASON_PROCESS_DOWN = 5
 IPC_KINDS = [pytest.param("shm", id="shm"), pytest.param("socket", id="socket")]
-ALONE_AND_MIXED = ["c", "u", "cu", "ucu"]
+ALONE_AND_MIXED = [pytest.param("c", marks=CONTROL), "u", "cu", "ucu"]
 
 
 @pytest.mark.parametrize("ipc", IPC_KINDS)
@@ -39,7 +39,7 @@ def test_libcpg_sends_messages_and_lists_members(
 
 
 @pytest.mark.parametrize("ipc", IPC_KINDS)
-@pytest.mark.parametrize("kinds", ["c", "u", "cu"])
+@pytest.mark.parametrize("kinds", [pytest.param("c", marks=CONTROL), "u", "cu"])
 def test_libcpg_delivers_messages_that_it_must_fragment(
     make_lab: Callable[..., Lab], kinds: str, ipc: str
 ) -> None:
@@ -52,7 +52,7 @@ def test_libcpg_delivers_messages_that_it_must_fragment(
 
 
 @pytest.mark.parametrize("ipc", IPC_KINDS)
-@pytest.mark.parametrize("kinds", ["cc", "cu", "uc", "uu"])
+@pytest.mark.parametrize("kinds", [pytest.param("cc", marks=CONTROL), "cu", "uc", "uu"])
 def test_views_distinguish_leave_from_client_crash(
     make_lab: Callable[..., Lab], kinds: str, ipc: str
 ) -> None:
@@ -73,7 +73,7 @@ def test_views_distinguish_leave_from_client_crash(
 
 
 @pytest.mark.parametrize("ipc", IPC_KINDS)
-@pytest.mark.parametrize("kinds", ["cc", "cu", "uu"])
+@pytest.mark.parametrize("kinds", [pytest.param("cc", marks=CONTROL), "cu", "uu"])
 def test_cpgtool_lists_same_members_on_every_node(
     make_lab: Callable[..., Lab], kinds: str, ipc: str
 ) -> None:
@@ -94,7 +94,12 @@ def test_cpgtool_lists_same_members_on_every_node(
 
 @pytest.mark.parametrize(
     ("kinds", "transport", "family"),
-    [ring("ccc", "udpu", 4), ring("cuc", "udpu", 4), ring("ucu", "udp", 6), ring("uc", "udp", 4)],
+    [
+        ring("ccc", "udpu", 4, marks=CONTROL),
+        ring("cuc", "udpu", 4),
+        ring("ucu", "udp", 6),
+        ring("uc", "udp", 4),
+    ],
 )
 def test_corosync_counts_all_votes_in_mixed_ring(
     make_lab: Callable[..., Lab], kinds: str, transport: str, family: int
@@ -110,7 +115,7 @@ def test_corosync_counts_all_votes_in_mixed_ring(
         assert votes == [(str(node), "1") for node in lab.nodes], result
 
 
-@pytest.mark.parametrize("kinds", ["cc", "cu", "uu"])
+@pytest.mark.parametrize("kinds", [pytest.param("cc", marks=CONTROL), "cu", "uu"])
 def test_daemon_survives_clients_killed_while_sending(
     make_lab: Callable[..., Lab], kinds: str
 ) -> None:
@@ -126,7 +131,7 @@ def test_daemon_survives_clients_killed_while_sending(
     assert_load_ordered(lab)
 
 
-@pytest.mark.parametrize("kinds", ["c", "u"])
+@pytest.mark.parametrize("kinds", [pytest.param("c", marks=CONTROL), "u"])
 @pytest.mark.parametrize("signum", [signal.SIGTERM, signal.SIGINT], ids=["term", "int"])
 def test_signal_stops_daemon_and_ring_sequence_persists(
     make_lab: Callable[..., Lab], kinds: str, signum: signal.Signals

@@ -11,9 +11,10 @@ from typing import Any
 import pytest
 
 from tests.interop.lab import Lab
+from tests.interop.rings import CONTROL, SLOW
 from tests.interop.votequorum_client import Program
 
-KINDS = ["ccc", "uuu", "cuc"]
+KINDS = [pytest.param("ccc", marks=CONTROL), "uuu", "cuc"]
 TIMEOUT_SECONDS = 60.0
 INVALID_PARAM, NOT_EXIST, EXIST, NAME_NOT_FOUND = 7, 12, 14, 17
 
@@ -66,7 +67,7 @@ def test_quorumtool_output_is_identical_with_both_daemons(
     assert answers["ccc"]["-s"][0] == 0
 
 
-@pytest.mark.parametrize("kinds", ["cc", "uu"])
+@pytest.mark.parametrize("kinds", [pytest.param("cc", marks=CONTROL), "uu"])
 def test_quorumtool_monitor_reports_quorum_loss(make_lab: Callable[..., Lab], kinds: str) -> None:
     lab = make_lab(kinds)
     lab.form()
@@ -126,7 +127,7 @@ OPTIONS = {
 
 
 @pytest.mark.parametrize(
-    "kinds", ["uuuu", *(pytest.param(row, marks=pytest.mark.slow) for row in ("cccc", "cucu"))]
+    "kinds", ["uuuu", pytest.param("cccc", marks=CONTROL), pytest.param("cucu", marks=SLOW)]
 )
 @pytest.mark.parametrize("options", OPTIONS)
 def test_quorum_survives_successive_failures_as_with_corosync(
@@ -174,7 +175,7 @@ def test_node_changing_partition_does_not_carry_quorum(
 
 
 @pytest.mark.parametrize(
-    "kinds", ["cu", "uc", *(pytest.param(row, marks=pytest.mark.slow) for row in ("cc", "uu"))]
+    "kinds", ["cu", "uc", pytest.param("cc", marks=CONTROL), pytest.param("uu", marks=SLOW)]
 )
 def test_device_vote_keeps_survivor_quorate(make_lab: Callable[..., Lab], kinds: str) -> None:
     device = (

@@ -10,8 +10,8 @@ import re
 import pytest
 
 from tests.servers.service_hosts import (
+    DROP_IN,
     FILE,
-    INSTALL,
     PACKAGE,
     STOCK,
     append,
@@ -30,7 +30,9 @@ PACEMAKER_IS_UP = "crmadmin --status one | grep -Eq 'S_(IDLE|NOT_DC|PENDING|ELEC
 BAD_FILE = "logging {"
 
 
-@pytest.fixture(scope="module", params=INSTALL)
+@pytest.fixture(
+    scope="module", params=[pytest.param(STOCK, marks=pytest.mark.control), PACKAGE, DROP_IN]
+)
 def route(request):
     return request.param
 

@@ -11,7 +11,9 @@ from typing import Final
 import pytest
 
 KINDS: Final = {
-    "slow": ("take minutes or hours", "make acceptance"),
+    "control": ("do not run Unisono", "make controls"),
+    "soak": ("take up to hours", "make soak"),
+    "slow": ("take minutes", "make acceptance"),
     "interop": ("run beside real Corosync daemons", "make test-all, as root"),
     "root": ("need root", "make test-all, as root"),
     "long": ("take longer", "make test-all"),

@@ -130,7 +130,7 @@ def test_failures_are_reported_immediately_and_deselected_tests_at_the_end(
     assert first_report < result.stdout.index("= FAILURES =")
     left_out = [line for line in result.stdout.splitlines() if line.startswith("left out:")]
     assert left_out == [
-        "left out: tests that take minutes or hours (2): make acceptance",
+        "left out: tests that take minutes (2): make acceptance",
         "left out: tests that need root (1): make test-all, as root",
         "left out: tests that take longer (1): make test-all",
     ]

@@ -7,7 +7,7 @@ import pytest
 from model.catalogue import CHECKS, REACHABILITY, Bounds, Check
 from model.verifier import Verifier, VerifierError, find_missing_tools, read_constants, read_verdict
 
-LARGE = [pytest.mark.slow, pytest.mark.timeout(900)]
+LARGE = [pytest.mark.control, pytest.mark.timeout(900)]
 
 
 @pytest.fixture(scope="module")
@@ -20,7 +20,7 @@ def verifier(tmp_path_factory: pytest.TempPathFactory) -> Verifier:
 @pytest.mark.parametrize(
     "check",
     [
-        pytest.param(check, id=name, marks=LARGE if check.is_large else pytest.mark.long)
+        pytest.param(check, id=name, marks=LARGE if check.is_large else pytest.mark.slow)
         for name, check in CHECKS.items()
     ],
 )
@@ -32,7 +32,7 @@ def test_verdict(
     assert result.verdict == check.expected, result.trace
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("goal", sorted({check.goal for check in REACHABILITY} - {"AFTER_CRASH"}))
 def test_goal_is_unreachable_without_its_event(verifier: Verifier, goal: str) -> None:
     check = Check(goal, Bounds(3, 3, views=2, busy_views=1), goal=goal)

@@ -6,9 +6,10 @@ import pytest
 
 from tests.servers.guests import cluster, observer
 from tests.servers.guests.cluster import MAIN_PID, Fencing, Resume
+from tests.servers.guests.marks import MARKS
 from tests.servers.guests.qemu import Lab
 
-pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(3600)]
+pytestmark = MARKS
 
 FAULTS: Final = {
     "killed": f"kill -KILL {MAIN_PID}",

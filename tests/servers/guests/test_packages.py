@@ -5,9 +5,10 @@ from pathlib import Path
 import pytest
 
 from tests.servers.guests import cluster
+from tests.servers.guests.marks import MARKS
 from tests.servers.guests.qemu import Guest, Lab
 
-pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(3600)]
+pytestmark = MARKS
 
 INSTALL = "apt-get install -y --no-install-recommends"
 

@@ -1,11 +1,10 @@
 """The life cycle of a cluster that pcs manages through pcsd."""
 
-import pytest
-
 from tests.servers.guests import cluster, observer
+from tests.servers.guests.marks import MARKS
 from tests.servers.guests.qemu import WAIT_SECONDS_MAX, Lab
 
-pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(3600)]
+pytestmark = MARKS
 
 
 def _states(lab: Lab) -> set[str]:

@@ -1,11 +1,10 @@
 """Orderly reboots and shutdowns of whole machines."""
 
-import pytest
-
 from tests.servers.guests import cluster
+from tests.servers.guests.marks import MARKS
 from tests.servers.guests.qemu import Lab
 
-pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(3600)]
+pytestmark = MARKS
 
 
 def test_reboot_and_shutdown_need_no_fencing(lab: Lab, resume: cluster.Resume, daemon: str) -> None:

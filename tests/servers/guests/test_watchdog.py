@@ -5,9 +5,10 @@ from pathlib import Path
 import pytest
 
 from tests.servers.guests import cluster
+from tests.servers.guests.marks import MARKS
 from tests.servers.guests.qemu import Lab
 
-pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(3600)]
+pytestmark = MARKS
 
 TIMEOUT_SECONDS = 10
 STATE = "cat /sys/class/watchdog/watchdog0/state"

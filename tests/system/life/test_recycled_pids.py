@@ -44,7 +44,7 @@ def test_bb2_pid_reuse_does_not_affect_daemon() -> None:
     _check(run_in_sandbox(reuse_pids, 800, 20, pids=PIDS_MIN), 800)
 
 
-@pytest.mark.slow
+@pytest.mark.soak
 @pytest.mark.timeout(1500)
 def test_bb2_thousands_of_pid_reuses_do_not_affect_daemon() -> None:
     _check(run_in_sandbox(reuse_pids, 16_000, 200, pids=PIDS_MIN, seconds=1400), 16_000)

@@ -7,8 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import acceptance
-from tests.support.acceptance import passed
+from tests.acceptance.results import passed
 
 
 def test_passed_tests_are_matched_against_the_current_source(
@@ -20,6 +19,7 @@ def test_passed_tests_are_matched_against_the_current_source(
         {"test": "old", "outcome": "passed", "commit": "b", "changed": False},
         {"test": "good", "outcome": "passed", "commit": "a", "changed": False},
         {"test": "good, too", "outcome": "passed", "commit": "c", "changed": False},
+        {"test": "bad", "outcome": "passed", "commit": "a", "changed": False},
         {"test": "bad", "outcome": "failed", "commit": "a", "changed": False},
         {"test": "unclear", "outcome": "passed", "commit": "a", "changed": True},
     ]
@@ -28,6 +28,7 @@ def test_passed_tests_are_matched_against_the_current_source(
         "old": False,
         "good": True,
         "good, too": True,
+        "unclear": False,
     }
 
 
@@ -54,8 +55,8 @@ def test_results_depend_on_the_packaging_and_the_guides(
     git("init")
     first = commit("src/code.py", "tests/test_code.py")
     commit(changed)
-    results = tmp_path / "results"
+    results = tmp_path / ".git" / "results"
     line = {"test": "removal", "outcome": "passed", "commit": first, "changed": False}
     results.write_text(json.dumps(line))
-    monkeypatch.setattr(acceptance, "ROOT", tmp_path)
+    monkeypatch.setattr("tests.acceptance.results.ROOT", tmp_path)
     assert passed(results) == {"removal": is_current}

@@ -1,8 +1,6 @@
-"""A pytest plugin that records the results of `make acceptance`, so that a run can be resumed.
+"""The results of acceptance runs, which let a run resume and a rotation advance.
 
-`pytest --record` appends one line per test to build/acceptance.jsonl, including any figures that
-the test passed to `record_property`. Tests that have already passed with the current `SOURCES` are
-deselected. Of the rest, those that never passed, or passed longest ago, run first.
+The file has one line per test, including any figures that the test passed to `record_property`.
 """
 
 import json
@@ -30,52 +28,47 @@ def _git(*arguments: str) -> str:
     return completed.stdout.strip()
 
 
+def _is_changed() -> bool:
+    return bool(_git("status", "--porcelain", "--", *SOURCES))
+
+
 def _has_same_source(commit: str) -> bool:
-    """Return True if `commit` exists and its `SOURCES` are identical to those of HEAD."""
+    """Return True if `commit` exists and its `SOURCES` are identical to the working tree."""
     exists = bool(_git("rev-parse", "--verify", f"{commit}^{{commit}}"))
-    return exists and not _git("diff", "--name-only", commit, "HEAD", "--", *SOURCES)
+    return (
+        exists
+        and not _is_changed()
+        and not _git("diff", "--name-only", commit, "HEAD", "--", *SOURCES)
+    )
 
 
 def passed(
     results: Path, has_same_source: Callable[[str], bool] = _has_same_source
 ) -> dict[str, bool]:
-    """Map each passed test to whether it ran on the current source, oldest result first."""
+    """Map each test whose last run passed to whether the source is the same, oldest first."""
     lines = [json.loads(line) for line in results.read_text().splitlines()]
     same = {commit: has_same_source(commit) for commit in {line["commit"] for line in lines}}
     tests: dict[str, bool] = {}
     for line in lines:
-        if line["outcome"] == "passed" and not line["changed"]:
-            tests.pop(line["test"], None)
-            tests[line["test"]] = same[line["commit"]]
+        tests.pop(line["test"], None)
+        if line["outcome"] == "passed":
+            tests[line["test"]] = same[line["commit"]] and not line["changed"]
     return tests
 
 
 class Recorder:
     """A pytest plugin that appends each test's result to a file."""
 
-    def __init__(self, results: Path = RESULTS, *, is_worker: bool = False) -> None:
-        """Create the results file if needed. Under xdist, only the controller writes to it."""
+    def __init__(self, results: Path) -> None:
         results.parent.mkdir(exist_ok=True)
         results.touch()
         self._results = results
-        self._is_worker = is_worker
-        # Read the commit now: the checkout may change during a run of several hours.
+        # Read the commit now: the checkout may change during the run.
         self._commit = _git("rev-parse", "--short", "HEAD")
-        self._changed = bool(_git("status", "--porcelain", "--", *SOURCES))
-
-    def pytest_collection_modifyitems(
-        self, config: pytest.Config, items: list[pytest.Item]
-    ) -> None:
-        completed = passed(self._results)
-        order = {test: index for index, test in enumerate(completed)}
-        items.sort(key=lambda item: order.get(item.nodeid, -1))
-        if not self._changed:
-            deselected = [item for item in items if completed.get(item.nodeid)]
-            items[:] = [item for item in items if not completed.get(item.nodeid)]
-            config.hook.pytest_deselected(items=deselected)
+        self._changed = _is_changed()
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        if self._is_worker or report.skipped or (report.when != "call" and not report.failed):
+        if report.skipped or (report.when != "call" and not report.failed):
             return
         line = {
             "test": report.nodeid,
