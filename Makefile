@@ -76,7 +76,7 @@ test: dev
 
 test-all: setup
 	@echo 'about 20 minutes on two idle cores; failures are reported immediately'
-	@$(PYTEST) -m "(root or interop or long or hypothesis) and not slow" $(PYTEST_ARGS)
+	@$(PYTEST) -m "(root or interop or long) and not slow" $(PYTEST_ARGS)
 
 acceptance: setup guests
 	@$(BIN)/python -m tests.acceptance --jobs $(WORKERS) $(AREA)

@@ -26,7 +26,9 @@ from tests.support import requirements, selection
 from tests.support.cases import EXAMPLES
 from tests.support.quarantine import Quarantine
 
-settings.register_profile("dev", deadline=None, max_examples=EXAMPLES)
+settings.register_profile(
+    "dev", deadline=None, max_examples=EXAMPLES, suppress_health_check=[HealthCheck.too_slow]
+)
 settings.register_profile(
     "ci",
     deadline=None,

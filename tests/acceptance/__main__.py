@@ -37,7 +37,7 @@ def list_stages(
 ) -> Iterator[Stage]:
     """Yield each stage when it is due, since its budget may depend on the time that is left."""
     tests = [*PYTEST, *(f"--area={area}" for area in areas)]
-    marks = "(slow or mutant) and not control"
+    marks = "(slow or mutant or hypothesis) and not control"
     if not is_soak:
         marks += " and not soak"
         tests.append(f"--rotate={secrets.randbelow(10**9)}")

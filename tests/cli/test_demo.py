@@ -71,7 +71,7 @@ def test_demo_ends_with_identical_replicas(tmp_path: Path) -> None:
     assert not processes_of(folder)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_demo_display_fits_80_columns(tmp_path: Path) -> None:
     terminal, side = pty.openpty()
     ioctl(side, TIOCSWINSZ, struct.pack("HHHH", 24, 80, 0, 0))

@@ -78,7 +78,7 @@ def test_demos_pass_side_by_side_and_clean_up(folder: Path) -> None:
     assert not processes_of(folder)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("name", command.SCENARIOS)
 def test_spoiled_outcome_fails_the_demo(name: str, folder: Path, tmp_path: Path) -> None:
     sabotage, claim = SABOTAGE[name]

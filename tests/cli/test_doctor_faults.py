@@ -38,16 +38,7 @@ FAULTS = {
 """Each fault and its cause. The network faults can also precede the start of node 3."""
 NETWORK_FAULTS = list(FAULTS)[list(FAULTS).index("cut 3 out") :]
 LOOKS_SILENT = ("pause 3 19000", "cut 3 out")
-SAMPLE = {
-    ("stop 3", "knet", False),
-    ("stutter 3 5000 6000", "ust", False),
-    ("cut 3 in", "knet", True),
-    ("cut 3 peers=4", "ust", False),
-    ("flap 3 4000 7000", "knet", False),
-    ("delay 3 3000 out", "ust", True),
-    ("loss 3 0.2", "ust", False),
-    ("mtu 3 1124", "knet", True),
-}
+SAMPLE = {("stop 3", "knet", False), ("cut 3 peers=4", "ust", False)}
 CELLS = [
     pytest.param(*cell, marks=pytest.mark.long if cell in SAMPLE else pytest.mark.slow)
     for fault in FAULTS

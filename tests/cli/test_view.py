@@ -194,7 +194,7 @@ def test_page_explains_earlier_fault_and_follows_recovery(tmp_path: Path) -> Non
         tab.await_text("#events", "no response from the daemon", "node3 dropped out: ring")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_matrix_marks_bad_links_in_small_and_large_clusters(tmp_path: Path) -> None:
     history = history_of()
     with serve(history) as address, open_page(address, tmp_path) as tab:

@@ -27,7 +27,7 @@ def run(generator: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_generator_detects_and_repairs_edited_file(tmp_path: Path) -> None:
     name = "group.py"
     for part in ("tools", "src"):

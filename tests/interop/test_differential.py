@@ -88,6 +88,7 @@ def test_script_results_match_across_implementations(
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.slow
 def test_random_script_results_match_across_implementations(
     make_lab: Callable[..., Lab], seed: int
 ) -> None:

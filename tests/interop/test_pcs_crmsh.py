@@ -71,6 +71,7 @@ def collect_output(kinds: str, program: str) -> dict[str, tuple[int, str, str]]:
 
 
 @pytest.mark.parametrize("program", CALLS)
+@pytest.mark.slow
 def test_output_is_identical_with_both_daemons(program: str) -> None:
     missing = [name for name in (program, *PROGRAMS) if not shutil.which(name)]
     if missing:

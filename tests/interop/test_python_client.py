@@ -17,12 +17,14 @@ PY_NODE = str(Path(__file__).with_name("py_node.py"))
     ("kinds", "protocols"),
     [
         pytest.param("cc", {1: "auto"}, id="corosync-auto"),
-        pytest.param("ccc", {1: "qb", 3: "qb"}, id="corosync-qb"),
-        pytest.param("cu", {2: "stream"}, id="mixed-stream"),
+        pytest.param("ccc", {1: "qb", 3: "qb"}, id="corosync-qb", marks=pytest.mark.slow),
+        pytest.param("cu", {2: "stream"}, id="mixed-stream", marks=pytest.mark.slow),
         pytest.param("cu", {1: "auto", 2: "auto"}, id="mixed-auto"),
         pytest.param("uu", {2: "qb"}, id="ours-qb"),
         pytest.param("uuu", {1: "stream", 3: "stream"}, id="ours-stream-beside-libcpg"),
-        pytest.param("uuu", {1: "stream", 2: "stream", 3: "stream"}, id="ours-stream"),
+        pytest.param(
+            "uuu", {1: "stream", 2: "stream", 3: "stream"}, id="ours-stream", marks=pytest.mark.slow
+        ),
     ],
 )
 def test_python_and_libcpg_clients_deliver_same_order(

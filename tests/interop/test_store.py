@@ -10,7 +10,7 @@ from tests.interop.lab import Lab
 from tests.interop.secure_lab import secure
 from tests.interop.store_lab import FAULTS, PROGRAM, LostWrite, Stores
 
-KILLS, CUTS = 6, 2
+KILLS, CUTS = 18, 6
 MANY_KILLS, MANY_CUTS = 200, 50
 MUTANT_KILLS_MAX = 30
 ORIGINAL_LINE = "await replica.commit(json.dumps(command).encode())"
@@ -27,8 +27,7 @@ def lab() -> Iterator[Lab]:
 @pytest.mark.parametrize(
     ("kills", "cuts"),
     [
-        pytest.param(KILLS, CUTS, marks=pytest.mark.long),
-        pytest.param(3 * KILLS, 3 * CUTS, marks=pytest.mark.slow),
+        pytest.param(KILLS, CUTS, marks=pytest.mark.slow),
         pytest.param(MANY_KILLS, MANY_CUTS, marks=[pytest.mark.soak, pytest.mark.timeout(3_600)]),
     ],
 )

@@ -16,7 +16,7 @@ CASE_CHARACTERS_MAX = 300
 
 
 def examples(number: int) -> int:
-    """Scale a count of Hypothesis examples, given for `make test-all`, to the current run."""
+    """Scale a count of Hypothesis examples, given for a full run, to the current run."""
     return max(1, number * EXAMPLES // 100)
 
 

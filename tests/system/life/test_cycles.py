@@ -20,8 +20,9 @@ def _check(count: int) -> None:
     assert results["ring sequence"] >= RING_SEQ_STEP_MIN * (count + cycles.WARM_UP)
 
 
-def test_dozens_of_restarts_leak_nothing() -> None:
-    _check(40)
+@pytest.mark.parametrize("count", [8, pytest.param(60, marks=pytest.mark.slow)])
+def test_restarts_leak_nothing(count: int) -> None:
+    _check(count)
 
 
 @pytest.mark.soak

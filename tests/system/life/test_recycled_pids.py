@@ -40,8 +40,9 @@ def _check(results: dict[str, Any], forks: int) -> None:
     assert dump["records"] > 100
 
 
-def test_bb2_pid_reuse_does_not_affect_daemon() -> None:
-    _check(run_in_sandbox(reuse_pids, 800, 20, pids=PIDS_MIN), 800)
+@pytest.mark.parametrize("forks", [160, pytest.param(800, marks=pytest.mark.slow)])
+def test_bb2_pid_reuse_does_not_affect_daemon(forks: int) -> None:
+    _check(run_in_sandbox(reuse_pids, forks, forks // 40, pids=PIDS_MIN), forks)
 
 
 @pytest.mark.soak
