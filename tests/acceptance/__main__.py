@@ -12,10 +12,10 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 import pytest
-from tests.campaigns.table import CAMPAIGNS
 
 from tests.acceptance.plugin import AREAS
 from tests.acceptance.results import ROOT
+from tests.campaigns.table import CAMPAIGNS
 
 MINUTES_MAX: Final = 90
 CLEANUP_MINUTES: Final = 1

@@ -24,6 +24,7 @@ from tests.support.cases import in_one_test
 from unisono import blocking
 from unisono._cli.member.command import parse
 from unisono._cli.member.health import Health
+from unisono._cli.member.sealed import SealedHost
 from unisono._cli.member.service import import_classes
 from unisono._runtime.cli_arguments import EXIT_REFUSED
 from unisono.replicated import Counter, Dict
@@ -76,6 +77,7 @@ def test_command_line_overrides_the_environment() -> None:
     ("arguments", "environment"),
     [
         ("--daemon --peers a:1", {}),
+        ("--daemon --allow-user root", {}),
         ("--instance here", {}),
         ("--peers a:1 b:1", {}),
         ("--class Stock", {}),
@@ -294,14 +296,54 @@ def test_member_without_a_majority_is_live_but_not_ready(tmp_path: Path) -> None
 @pytest.mark.long
 def test_programs_become_clients_of_the_member_on_their_daemon(instance: Path) -> None:
     selection = ("--instance", instance, "--namespace", "shop")
-    with member("--daemon", "--allow-user", "root", *selection) as running:
+    with member("--daemon", *selection) as running:
         with blocking.connect(instance, namespace="shop") as node, node.lock("job"):
             node.replicated("config", Dict).set("a", "1")
             assert [each.pid for each in node.members("unisono/shop")] == [running.process.pid]
             assert command("lock", "job", "-n", *selection, "--", "true").returncode == 1
         assert command("lock", "job", "-w", "60", *selection, "--", "true").returncode == 0
         assert command("get", "config", "a", *selection).stdout == "1\n"
-        assert "any user that the daemon admits can read" in running.stop()[1]
+
+
+@pytest.mark.long
+def test_key_keeps_the_daemons_users_out_of_the_log(instance: Path, tmp_path: Path) -> None:
+    key = tmp_path / "key"
+    key.write_text(KEY)
+    key.chmod(0o600)
+    with member("--daemon", "--instance", instance, "--key-file", key):
+        with blocking.connect(instance) as node:
+            node.replicated("config", Dict).set("a", "secret")
+        with blocking.connect(instance) as node, node.group("unisono/default") as group:
+            node.replicated("config", Dict).set("b", "secret")
+            group.send(b"end")
+            messages = (bytes(each.data) for each in group if isinstance(each, unisono.Message))
+            overheard = b"".join(iter(messages.__next__, b"end"))
+        assert overheard and b"secret" not in overheard
+        assert command("get", "config", "a", "--instance", instance).stdout == "secret\n"
+
+
+@pytest.mark.parametrize("key", [None, b"other"])
+def test_replica_without_the_key_cannot_write(key: bytes | None) -> None:
+    cluster = Cluster(3)
+
+    def connect(number: int, key: bytes | None) -> unisono.Node:
+        node = cluster.connect(number)
+        node._member_host = SealedHost(node, key) if key else None
+        return node
+
+    async def main() -> None:
+        async with connect(1, b"key") as one, connect(2, b"key") as two:
+            async with connect(3, b"key") as three:
+                opening = (node.replicated("config", Dict) for node in (one, two, three))
+                config, *_ = await asyncio.gather(*opening)
+            async with connect(3, key) as intruder:
+                with pytest.raises(TimeoutError):
+                    async with asyncio.timeout(8):
+                        await (await intruder.replicated("config", Dict)).set("forged", 1)
+                await config.set("genuine", 1)
+                assert [*config] == ["genuine"]
+
+    cluster.run(main())
 
 
 def test_blocking_connections_share_a_replica_across_threads(instance: Path) -> None:

@@ -75,7 +75,7 @@ complete -c unisono -n '_shtab_unisono_using member' -l peers -x -d 'addresses o
 complete -c unisono -n '_shtab_unisono_using member' -l listen -x -d 'address to bind for the other members (default: this host'"'"'s entry in --peers)'
 complete -c unisono -n '_shtab_unisono_using member' -l advertise -x -d 'address at which the other members reach this one, if it differs from --listen'
 complete -c unisono -n '_shtab_unisono_using member' -l size -x -d 'number of members (default: that of --peers, or of the daemon'"'"'s nodes)'
-complete -c unisono -n '_shtab_unisono_using member' -l key-file -xka "(__fish_complete_path (commandline -ct))" -d 'the cluster'"'"'s key; created if missing'
+complete -c unisono -n '_shtab_unisono_using member' -l key-file -xka "(__fish_complete_path (commandline -ct))" -d 'the cluster'"'"'s key; created if missing, except with --daemon'
 complete -c unisono -n '_shtab_unisono_using member' -l failover-timeout -x -d 'how long a member may be silent before the others continue without it (default: 0.4)'
 complete -c unisono -n '_shtab_unisono_using member' -l timeout -x -d 'how long to wait for name resolution and for the ring at start-up (default: 60)'
 complete -c unisono -n '_shtab_unisono_using member' -l daemon -d 'use the ring of the local daemon, and serve the programs that connect to that daemon'

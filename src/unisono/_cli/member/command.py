@@ -84,7 +84,10 @@ def _add_cluster(group: argparse._ArgumentGroup) -> None:
         help="number of members (default: that of --peers, or of the daemon's nodes)",
     )
     group.add_argument(
-        "--key-file", type=Path, metavar="FILE", help="the cluster's key; created if missing"
+        "--key-file",
+        type=Path,
+        metavar="FILE",
+        help="the cluster's key; created if missing, except with --daemon",
     )
     group.add_argument(
         "--failover-timeout",
@@ -181,6 +184,11 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> argparse.
         for name in _RING_OPTIONS:
             if getattr(options, name) not in (None, []):
                 command_parser.error(f"--{name.replace('_', '-')} cannot be used with --daemon")
+        if (options.allow_user or options.allow_group) and not options.key_file:
+            command_parser.error(
+                "an access list needs --key-file with --daemon: without a key, any user of the "
+                "daemon can run a replica"
+            )
     elif options.instance:
         command_parser.error("--instance needs --daemon")
     elif (options.size or len(options.peers)) > 1:

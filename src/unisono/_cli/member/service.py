@@ -18,6 +18,7 @@ from unisono._base.errors import StorageError, UnisonoError, UsageError
 from unisono._cli.http_server import Server
 from unisono._cli.member.health import Health
 from unisono._cli.member.output import announce, start_logging
+from unisono._cli.member.sealed import SealedHost
 from unisono._client.aio.node import Node
 from unisono._client.discovery import find_instance, member_socket
 from unisono._linux.listen_socket import UNIX, Listener
@@ -30,14 +31,11 @@ from unisono.replicated._client.session import LOG
 from unisono.replicated._log.storage.records import is_io_error
 from unisono.replicated._server.admin.requests import execute_request
 from unisono.replicated._server.admin.socket_server import AdminServer
+from unisono.replicated._server.gateway.access import read_cluster_key
 from unisono.replicated._server.gateway.server import Gateway
 from unisono.replicated._state.replicated_object import Replicated
 
 POLL_SECONDS: Final = 0.25
-SHARED_RING: Final = (
-    "Access rules and keys guard only this member's sockets: any user that the daemon admits can "
-    "read and write the data through its ring. To prevent that, use --peers instead of --daemon"
-)
 
 
 def serve(options: argparse.Namespace) -> int:
@@ -103,9 +101,10 @@ class _Service:
         options = self._options
         common = {name: getattr(options, name) for name in ("data_dir", "namespace", "timeout")}
         if options.daemon:
-            if options.allow_user or options.allow_group or options.key_file:
-                LOG.warning(SHARED_RING)
-            return unisono.connect(options.instance, reconnect=True, voters=options.size, **common)
+            node = unisono.connect(options.instance, reconnect=True, voters=options.size, **common)
+            if options.key_file:
+                node._member_host = SealedHost(node, read_cluster_key(options.key_file))
+            return node
         return unisono.embedded(
             options.name,
             listen=options.listen,

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from unisono.replicated._client.lock_client import LockClient
     from unisono.replicated._client.remote.client import Client
     from unisono.replicated._client.session import Session
+    from unisono.replicated._log.interfaces import MemberHost
     from unisono.replicated._server.admin.live import StoreAdmin
     from unisono.replicated._server.gateway.server import Gateway
     from unisono.replicated._server.member import Member as ClusterMember
@@ -121,6 +122,7 @@ class Node(ObjectApi):
         "_protocol",
         "_reconnect_lock",
         "_groups",
+        "_member_host",  # only with an event loop
         "_member_lock",  # only with an event loop
         "_member_options",  # only with an event loop
         "_reconnect",
@@ -144,6 +146,7 @@ class Node(ObjectApi):
         self._groups: WeakSet[Group] = WeakSet()
         """The groups that are joined through this node."""
         self._member_options = MemberOptions()  # only with an event loop
+        self._member_host: MemberHost | None = None  # only with an event loop
         self._member_lock = Mutex()  # only with an event loop
         self._cluster_member: ClusterMember | None = None  # only with an event loop
         self._access = ReplicaAccess(self)  # only with an event loop
@@ -282,7 +285,9 @@ class Node(ObjectApi):
             if member is None or member.session.is_stopping:
                 if member is not None:
                     await member.session.close()
-                member = ClusterMember(self, options.data_dir, options.namespace)
+                member = ClusterMember(
+                    self._member_host or self, options.data_dir, options.namespace
+                )
                 await member.start(options.voters)
                 self._cluster_member = member
             return member

@@ -21,8 +21,8 @@ HALVINGS_MAX: Final = 6
 NAMED_PROCESSES_MAX: Final = 8
 
 
-class SealedNode(ABC):
-    """A wrapper around `unisono.Node` for a replica. It has no channel that bypasses the seal."""
+class SealedNode:
+    """A replica's node, with no channel that bypasses the seal. Subclasses add `group`."""
 
     def __init__(self, node: unisono.Node) -> None:
         self.node = node
@@ -37,10 +37,6 @@ class SealedNode(ABC):
 
     async def _count_nodes(self) -> int:
         return await self.node._count_nodes()
-
-    @abstractmethod
-    def group(self, name: str | bytes, *, rings: bool) -> "SealedGroup":
-        """Return the sealed group with this name, without joining it."""
 
 
 class SealedGroup(ABC):
