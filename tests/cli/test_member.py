@@ -346,6 +346,25 @@ def test_replica_without_the_key_cannot_write(key: bytes | None) -> None:
     cluster.run(main())
 
 
+def test_replicas_without_the_key_pause_while_a_member_has_one() -> None:
+    """They would otherwise remain a second cluster, which grants the same locks."""
+    cluster = Cluster(1)
+
+    async def main() -> None:
+        async with cluster.connect(1) as early:
+            config = await early.replicated("config", Dict)
+            keyed = cluster.connect(1)
+            keyed._member_host = SealedHost(keyed, b"key")
+            async with keyed, keyed.lock("job"):
+                with pytest.raises(TimeoutError):
+                    async with asyncio.timeout(15), early.lock("job"):
+                        pass
+                assert "--key-file" in (await early._member()).driver.explain_unavailability()
+            await config.set("resumed", 1)
+
+    cluster.run(main())
+
+
 def test_blocking_connections_share_a_replica_across_threads(instance: Path) -> None:
     with blocking.connect(instance) as second:
         with blocking.connect(instance) as first, first.lock("refresh"):

@@ -10,6 +10,7 @@ from unisono._runtime.sealed.group import SealedGroup, SealedNode, describe_excl
 from unisono._runtime.sealed.group_seal import Process
 from unisono._runtime.sealed.sealed_members import SealedMembers
 from unisono.replicated._client.session import LOG
+from unisono.replicated._log.envelope import SEALED_HELLO
 from unisono.replicated._log.interfaces import OrderedGroup
 from unisono.replicated._server.member import log_name
 
@@ -43,7 +44,7 @@ class _MembersGroup(SealedGroup):
         self._reported: frozenset[Process] = frozenset()
 
     def _create_protocol(self) -> SealedMembers:
-        return SealedMembers([self._key], self._purpose, self.me, random_bytes)
+        return SealedMembers([self._key], self._purpose, self.me, random_bytes, hello=SEALED_HELLO)
 
     def _on_excluded(self, processes: frozenset[Process]) -> None:
         if new := processes - self._reported:

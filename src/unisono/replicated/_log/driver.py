@@ -15,7 +15,7 @@ from unisono._base.values import Batch, BatchEvent, Gap, Ring, View
 from unisono._os.entropy import random_bytes
 from unisono._os.wall_clock import wall_time
 from unisono.replicated._log.direct_reads import DirectReads
-from unisono.replicated._log.envelope import unwrap, wrap
+from unisono.replicated._log.envelope import SEALED_HELLO, unwrap, wrap
 from unisono.replicated._log.events import Synced, Waiting, Watch
 from unisono.replicated._log.interfaces import (
     DirectProvider,
@@ -41,6 +41,10 @@ FINAL_CHECKPOINT_BYTES_MAX: Final = 64 * MIB
 """The largest snapshot that is rewritten on shutdown. A larger one would delay it by seconds."""
 CLOSE_SECONDS_MAX: Final = 30.0
 """How long shutdown waits for the disk. Everything that was acknowledged is already on it."""
+KEY_MISSING: Final = (
+    "the members of this namespace have a key, and this replica has none: give a member the same "
+    "--key-file, or restart a program without `data_dir` and `voters` while its node's member runs"
+)
 
 
 class ReplicaDriver:
@@ -79,6 +83,8 @@ class ReplicaDriver:
         self._needs_ring_quorum = needs_ring_quorum
         self._loop = asyncio.get_running_loop()
         self._members: tuple[ProcessId, ...] = ()
+        self._sealed_peers: set[ProcessId] = set()
+        """The members of the group that use a key which this replica lacks."""
         self._was_synced = False
         self._is_in_doubt = False
         """Whether the daemon has lost its quorum, and perhaps its ring, since the view started."""
@@ -100,7 +106,7 @@ class ReplicaDriver:
     @property
     def is_blocked(self) -> bool:
         """Whether no view can start with the replicas that are present."""
-        return self.core.blocked is not None
+        return self.core.blocked is not None or bool(self._sealed_peers)
 
     @property
     def has_history(self) -> bool:
@@ -132,6 +138,7 @@ class ReplicaDriver:
             (self.storage_error, str(self.storage_error)),
             (core.is_suspended, "this member is waiting for its disk"),
             (self._is_disconnected, "this member has lost its daemon: check that it is running"),
+            (self._sealed_peers, KEY_MISSING),
             (core.blocked, self._explain_blockage()),
             (core.state.is_damaged, "this member is waiting for a peer to repair its damaged data"),
             (not core.peers, "this member has not joined the others yet"),
@@ -365,7 +372,7 @@ class ReplicaDriver:
             if type(event) is Batch:
                 for data in event.payloads:
                     if (message := unwrap(data, event.sender)) is None:
-                        self.core.counters["malformed_messages"] += 1
+                        self._on_unreadable(data, event.sender)
                     else:
                         receive(message, event.sender, is_safe=not event.transitional)
                 self.poll()
@@ -374,11 +381,24 @@ class ReplicaDriver:
                 self._handle(event)
         self._stop()  # the group was left or its node was closed
 
+    def _on_unreadable(self, data: bytes, sender: ProcessId) -> None:
+        """Pause beside members that have a key. They ignore us, so both sides could grant locks."""
+        self.core.counters["malformed_messages"] += 1
+        if data[-len(SEALED_HELLO) :] == SEALED_HELLO:
+            if self._sealed_peers:
+                self._sealed_peers.add(sender)
+            elif sender in self._members:
+                self._sealed_peers = {sender}
+                LOG.error("Replica paused: %s", KEY_MISSING)
+                self._on_view((), None)
+                self._watch(Waiting(0, KEY_MISSING))
+
     def _handle(self, event: BatchEvent) -> None:
         match event:
             case View(members=members, quorate=quorate):
                 self._is_disconnected = False
-                is_paused = quorate is False and self._needs_ring_quorum
+                self._sealed_peers.intersection_update(members)
+                is_paused = self._sealed_peers or (quorate is False and self._needs_ring_quorum)
                 self._on_view(() if is_paused else tuple(members), quorate)
             case Ring():
                 # Members may have delivered different messages even if none has left the group.

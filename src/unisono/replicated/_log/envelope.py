@@ -15,6 +15,8 @@ from unisono.replicated._log.protocol.configuration import ProcessId
 CHECKSUM_BYTES: Final = 4
 COVERED_BYTES: Final = 16 * KIB
 """The length of the prefix that is checked. Larger messages are bulk data from a known sender."""
+SEALED_HELLO: Final = b"\0unisono: this log is sealed"
+"""The end of the message that a member with a key sends in the clear whenever a process joins."""
 _SENDER: Final = Struct("<II")
 
 
