@@ -306,11 +306,15 @@ def test_programs_become_clients_of_the_member_on_their_daemon(instance: Path) -
 
 
 @pytest.mark.long
-def test_key_keeps_the_daemons_users_out_of_the_log(instance: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_file", [True, False])
+def test_key_keeps_the_daemons_users_out_of_the_log(
+    instance: Path, tmp_path: Path, is_file: bool
+) -> None:
     key = tmp_path / "key"
     key.write_text(KEY)
     key.chmod(0o600)
-    with member("--daemon", "--instance", instance, "--key-file", key):
+    variable = {"UNISONO_MEMBER_KEY_FILE": str(key)} if is_file else {"UNISONO_KEY": KEY}
+    with member("--daemon", "--instance", instance, "--allow-user=root", env=os.environ | variable):
         with blocking.connect(instance) as node:
             node.replicated("config", Dict).set("a", "secret")
         with blocking.connect(instance) as node, node.group("unisono/default") as group:

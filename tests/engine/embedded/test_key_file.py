@@ -12,8 +12,8 @@ import pytest
 from tests.support.cases import in_one_test
 from unisono._base.errors import ConfigError, UsageError
 from unisono._engine.driver.key_files import read_authkey
-from unisono._engine.embedded.key_file import KEY_BYTES, choose_key, ensure_key_file
 from unisono._linux import key_file
+from unisono._linux.cluster_key import KEY_BYTES, choose_key, ensure_key_file
 
 STARTERS = 8
 

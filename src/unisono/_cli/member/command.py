@@ -180,20 +180,20 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> argparse.
             inherited += _read_variable(command_parser, action, environment)
     options = command_parser.parse_args([*inherited, *arguments])
     options.peers = [peer for each in options.peers or () for peer in each.split(",")]
+    has_key = options.key_file or environment.get("UNISONO_KEY")
     if options.daemon:
         for name in _RING_OPTIONS:
             if getattr(options, name) not in (None, []):
                 command_parser.error(f"--{name.replace('_', '-')} cannot be used with --daemon")
-        if (options.allow_user or options.allow_group) and not options.key_file:
+        if (options.allow_user or options.allow_group) and not has_key:
             command_parser.error(
                 "an access list needs --key-file with --daemon: without a key, any user of the "
                 "daemon can run a replica"
             )
     elif options.instance:
         command_parser.error("--instance needs --daemon")
-    elif (options.size or len(options.peers)) > 1:
-        if not (options.key_file or environment.get("UNISONO_KEY")):
-            command_parser.error("a cluster with several members needs --key-file or UNISONO_KEY")
+    elif (options.size or len(options.peers)) > 1 and not has_key:
+        command_parser.error("a cluster with several members needs --key-file or UNISONO_KEY")
     for name, value in DEFAULTS.items():
         if getattr(options, name) is None:
             setattr(options, name, value)

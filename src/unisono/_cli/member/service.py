@@ -21,6 +21,7 @@ from unisono._cli.member.output import announce, start_logging
 from unisono._cli.member.sealed import SealedHost
 from unisono._client.aio.node import Node
 from unisono._client.discovery import find_instance, member_socket
+from unisono._linux.cluster_key import choose_key
 from unisono._linux.listen_socket import UNIX, Listener
 from unisono._linux.notify import Notifier
 from unisono._linux.process import raise_descriptor_limit
@@ -102,8 +103,9 @@ class _Service:
         common = {name: getattr(options, name) for name in ("data_dir", "namespace", "timeout")}
         if options.daemon:
             node = unisono.connect(options.instance, reconnect=True, voters=options.size, **common)
-            if options.key_file:
-                node._member_host = SealedHost(node, read_cluster_key(options.key_file))
+            key = read_cluster_key(options.key_file) if options.key_file else choose_key(None, None)
+            if key:
+                node._member_host = SealedHost(node, key)
             return node
         return unisono.embedded(
             options.name,

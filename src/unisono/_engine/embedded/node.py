@@ -17,7 +17,6 @@ from unisono._client.aio.node import TIMEOUT_SECONDS, Node
 from unisono._client.aio.session import handshake
 from unisono._client.aio.stream import StreamConnection
 from unisono._engine.embedded.direct import DirectChannel
-from unisono._engine.embedded.key_file import choose_key
 from unisono._engine.embedded.peer_table import PeerTable
 from unisono._engine.embedded.preload import (
     GATEWAY_MODULES,
@@ -35,6 +34,7 @@ from unisono._engine.embedded.running_member import (
 )
 from unisono._engine.embedded.settings import parse_failover
 from unisono._engine.embedded.thread_socket import open_thread_socket
+from unisono._linux.cluster_key import choose_key
 from unisono.replicated._client.member_options import (
     DEFAULT_NAMESPACE,
     parse_member_options,

@@ -18,13 +18,13 @@ from unisono._base.errors import AddressUnavailable, UnisonoError
 from unisono._engine.embedded.addresses import Addresses, NotResolved
 from unisono._engine.embedded.background_log import BACKGROUND_LOG
 from unisono._engine.embedded.direct import DirectChannel
-from unisono._engine.embedded.key_file import ensure_key_file
 from unisono._engine.embedded.member import Member
 from unisono._engine.embedded.member_log import MemberLog
 from unisono._engine.embedded.membership import PeerTracker
 from unisono._engine.embedded.names import NameResolver
 from unisono._engine.embedded.peer_table import PeerTable
 from unisono._engine.embedded.settings import make_settings
+from unisono._linux.cluster_key import ensure_key_file
 from unisono._os.watched_socket import Socket
 
 NO_KEY_FILE: Final = Path("/nonexistent")

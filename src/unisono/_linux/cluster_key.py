@@ -1,4 +1,4 @@
-"""The key of an embedded cluster, and the creation of its file on first use.
+"""The key of a cluster of members, and the creation of its file on first use.
 
 If several processes start concurrently, one of them creates the key and all of them use it. Only
 the owner can read the file.
