@@ -9,8 +9,8 @@ from typing import Final
 from unisono._base.errors import StorageError
 from unisono._base.version import VERSION
 
-_NOT_DATA: Final = (".*", "lost+found", "*.blackbox")
-"""Temporary files, what file systems and volume managers create, and the daemons' dumps."""
+_NOT_DATA: Final = (".*", "lost+found", "*.blackbox", "*.key", "*.key.*")
+"""Temporary files, what file systems and volume managers create, the daemons' dumps, and keys."""
 
 
 def refuse_unknown_files(directory: Path, known: Iterable[str]) -> None:
