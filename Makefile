@@ -3,7 +3,7 @@
 #   make demo        replicate a store across three local processes, and kill and restart one of them
 #   make check       check formatting, lint, types, layering, spelling and conventions (under a minute)
 #   make test        run the tests that need neither root nor external programs
-#   make test-all    run the remaining tests: root, interoperability, browser and long (20 minutes)
+#   make test-all    run the remaining tests: root, interoperability, browser and long (15 minutes)
 #   make acceptance  run the slow tests and the fault campaigns (root, up to 90 minutes); AREA=store selects one area
 #   make soak        run every slow test and guest, then fault campaigns until one fails; also takes AREA
 #   make controls    run the tests whose subject is stock Corosync or the Spin model; also takes AREA
@@ -75,7 +75,7 @@ test: dev
 	@UNISONO_EXAMPLES=25 $(PYTEST) --ignore tests/tidy -m "not (root or interop or long or slow)" $(PYTEST_ARGS)
 
 test-all: setup
-	@echo 'about 20 minutes on two idle cores; failures are reported immediately'
+	@echo '10 to 15 minutes on two idle cores; failures are reported immediately'
 	@$(PYTEST) -m "(root or interop or long) and not slow" $(PYTEST_ARGS)
 
 acceptance: setup guests

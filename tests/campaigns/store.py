@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Any
 
 import pytest
 
@@ -17,6 +18,8 @@ from tests.simulation.replication.generator import generate_plan
 from tests.simulation.replication.run import run_seed
 from tests.testing import test_kv_store
 from tests.testing.simulator.full_stack import run_on_full_stack
+from unisono import Node
+from unisono._cli.member.sealed import SealedHost
 from unisono.replicated._client.remote.session import RemoteSession
 
 replication = run_seed
@@ -36,6 +39,19 @@ def _small_chunks() -> Iterator[pytest.MonkeyPatch]:
 def full_stack(seed: int) -> Counter[str]:
     with TemporaryDirectory() as directory:
         return run_on_full_stack(generate_plan(seed), Path(directory))
+
+
+def sealed_objects(seed: int) -> Counter[str]:
+    """Run `objects` on members that have a key."""
+    create = Node.__init__
+
+    def create_sealed(node: Node, *arguments: Any, **options: Any) -> None:
+        create(node, *arguments, **options)
+        node._member_host = SealedHost(node, b"key")
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Node, "__init__", create_sealed)
+        return objects(seed)
 
 
 def objects(seed: int) -> Counter[str]:

@@ -27,7 +27,7 @@ from unisono._cli.member.health import Health
 from unisono._cli.member.sealed import SealedHost
 from unisono._cli.member.service import import_classes
 from unisono._runtime.cli_arguments import EXIT_REFUSED
-from unisono.replicated import Counter, Dict
+from unisono.replicated import Counter, Dict, LockLost
 from unisono.replicated._log.driver import ReplicaDriver
 from unisono.replicated._log.storage import records
 from unisono.testing import Cluster
@@ -341,7 +341,7 @@ def test_replica_without_the_key_cannot_write(key: bytes | None) -> None:
                 opening = (node.replicated("config", Dict) for node in (one, two, three))
                 config, *_ = await asyncio.gather(*opening)
             async with connect(3, key) as intruder:
-                with pytest.raises(TimeoutError):
+                with pytest.raises(TimeoutError if key else unisono.ClusterError):
                     async with asyncio.timeout(8):
                         await (await intruder.replicated("config", Dict)).set("forged", 1)
                 await config.set("genuine", 1)
@@ -350,21 +350,20 @@ def test_replica_without_the_key_cannot_write(key: bytes | None) -> None:
     cluster.run(main())
 
 
-def test_replicas_without_the_key_pause_while_a_member_has_one() -> None:
-    """They would otherwise remain a second cluster, which grants the same locks."""
+def test_lock_without_the_key_is_lost_before_members_with_one_grant_it() -> None:
     cluster = Cluster(1)
 
     async def main() -> None:
         async with cluster.connect(1) as early:
-            config = await early.replicated("config", Dict)
+            lock = early.lock("job")
+            assert await lock.acquire()
             keyed = cluster.connect(1)
             keyed._member_host = SealedHost(keyed, b"key")
             async with keyed, keyed.lock("job"):
-                with pytest.raises(TimeoutError):
-                    async with asyncio.timeout(15), early.lock("job"):
-                        pass
-                assert "--key-file" in (await early._member()).driver.explain_unavailability()
-            await config.set("resumed", 1)
+                with pytest.raises(LockLost):
+                    await lock.check()
+                with pytest.raises(unisono.ClusterError, match="--key-file"):
+                    await early.replicated("config", Dict)
 
     cluster.run(main())
 

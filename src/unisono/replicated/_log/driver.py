@@ -9,7 +9,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, context
 from functools import partial
 from typing import Final
 
-from unisono._base.errors import CommitUnknown, StorageError, UsageError
+from unisono._base.errors import ClusterError, CommitUnknown, CsError, StorageError, UsageError
 from unisono._base.limits import MIB
 from unisono._base.values import Batch, BatchEvent, Gap, Ring, View
 from unisono._os.entropy import random_bytes
@@ -83,8 +83,6 @@ class ReplicaDriver:
         self._needs_ring_quorum = needs_ring_quorum
         self._loop = asyncio.get_running_loop()
         self._members: tuple[ProcessId, ...] = ()
-        self._sealed_peers: set[ProcessId] = set()
-        """The members of the group that use a key which this replica lacks."""
         self._was_synced = False
         self._is_in_doubt = False
         """Whether the daemon has lost its quorum, and perhaps its ring, since the view started."""
@@ -106,7 +104,7 @@ class ReplicaDriver:
     @property
     def is_blocked(self) -> bool:
         """Whether no view can start with the replicas that are present."""
-        return self.core.blocked is not None or bool(self._sealed_peers)
+        return self.core.blocked is not None
 
     @property
     def has_history(self) -> bool:
@@ -138,7 +136,6 @@ class ReplicaDriver:
             (self.storage_error, str(self.storage_error)),
             (core.is_suspended, "this member is waiting for its disk"),
             (self._is_disconnected, "this member has lost its daemon: check that it is running"),
-            (self._sealed_peers, KEY_MISSING),
             (core.blocked, self._explain_blockage()),
             (core.state.is_damaged, "this member is waiting for a peer to repair its damaged data"),
             (not core.peers, "this member has not joined the others yet"),
@@ -372,7 +369,7 @@ class ReplicaDriver:
             if type(event) is Batch:
                 for data in event.payloads:
                     if (message := unwrap(data, event.sender)) is None:
-                        self._on_unreadable(data, event.sender)
+                        self._on_unreadable(data)
                     else:
                         receive(message, event.sender, is_safe=not event.transitional)
                 self.poll()
@@ -381,24 +378,18 @@ class ReplicaDriver:
                 self._handle(event)
         self._stop()  # the group was left or its node was closed
 
-    def _on_unreadable(self, data: bytes, sender: ProcessId) -> None:
-        """Pause beside members that have a key. They ignore us, so both sides could grant locks."""
-        self.core.counters["malformed_messages"] += 1
+    def _on_unreadable(self, data: bytes) -> None:
         if data[-len(SEALED_HELLO) :] == SEALED_HELLO:
-            if self._sealed_peers:
-                self._sealed_peers.add(sender)
-            elif sender in self._members:
-                self._sealed_peers = {sender}
-                LOG.error("Replica paused: %s", KEY_MISSING)
-                self._on_view((), None)
-                self._watch(Waiting(0, KEY_MISSING))
+            # Those members ignore us, and would grant the locks that we hold. This message precedes
+            # their first view, and stopping revokes our locks without waiting for their leases.
+            raise ClusterError(CsError.ACCESS, KEY_MISSING)
+        self.core.counters["malformed_messages"] += 1
 
     def _handle(self, event: BatchEvent) -> None:
         match event:
             case View(members=members, quorate=quorate):
                 self._is_disconnected = False
-                self._sealed_peers.intersection_update(members)
-                is_paused = self._sealed_peers or (quorate is False and self._needs_ring_quorum)
+                is_paused = quorate is False and self._needs_ring_quorum
                 self._on_view(() if is_paused else tuple(members), quorate)
             case Ring():
                 # Members may have delivered different messages even if none has left the group.
