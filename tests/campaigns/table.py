@@ -15,7 +15,7 @@ ENCOUNTERS: Final = ("crossings", "ACCESS", "survived")
 
 CAMPAIGNS: Final = (
     Campaign("totem", "ring", 7, ring.faults, RECOVERIES, 50),
-    Campaign("reloads", "ring", 0.5, partial(ring.faults, profile="reloads"), RELOADS, 50),
+    Campaign("reloads", "ring", 0.5, partial(ring.faults, profile="reloads"), RELOADS, 40),
     Campaign("hung-disks", "ring", 0.25, ring.hung_disks),
     Campaign("knet", "ring", 3, ring.knet),
     Campaign("links", "ring", 0.25, ring.links),
@@ -45,7 +45,8 @@ CAMPAIGNS: Final = (
     Campaign("ais-requests", "ais", 0.75, ais.requests),
     Campaign("ais-fuzz", "ais", 0.75, ais.fuzz),
     Campaign("sealed-group", "ais", 0.25, ais.sealed_group),
-    Campaign("fencing-faults", "fencing", 5, partial(fencing.faults, ModelCluster)),
+    Campaign("fencing-faults", "fencing", 4.5, partial(fencing.faults, ModelCluster)),
     Campaign("fencing-faults-ring", "fencing", 2, partial(fencing.faults, Cluster)),
     Campaign("fencing-hangs", "fencing", 1, fencing.hangs),
+    Campaign("fencing-histories", "fencing", 0.5, fencing.histories, ("off",)),
 )

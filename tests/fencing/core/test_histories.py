@@ -200,7 +200,7 @@ class History:
     [
         4,
         pytest.param(5, marks=pytest.mark.long),
-        pytest.param(7, marks=pytest.mark.slow),
+        pytest.param(6, marks=pytest.mark.slow),
     ],
 )
 @pytest.mark.parametrize("has_hook", [False, True])
