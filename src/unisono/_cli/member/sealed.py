@@ -48,5 +48,6 @@ class _MembersGroup(SealedGroup):
 
     def _on_excluded(self, processes: frozenset[Process]) -> None:
         if new := processes - self._reported:
-            LOG.warning("%s; all members need the same --key-file", describe_exclusion(new))
+            hint = "all members need the same --key-file, and release 0.3.0 or later"
+            LOG.warning("%s; %s", describe_exclusion(new), hint)
         self._reported = processes
