@@ -57,11 +57,18 @@ SPREAD_ACROSS_WORKERS = (
 """Tests that may run on any worker. In other files, tests share addresses and stay on one worker.
 """
 LONGEST = (
+    "tests/servers/test_service.py",
+    "tests/servers/test_packages.py",
+    "tests/upgrade/test_rolling.py",
+    "tests/contrib/test_patroni.py",
+    "tests/interop/test_quorum_device_scenarios.py",
+    "tests/interop/test_pacemaker_rounds.py",
+    "tests/interop/test_move.py",
     "tests/interop/test_fencing_cluster.py",
     "tests/interop/test_votequorum.py",
     "tests/interop/test_pacemaker_guests.py",
 )
-"""Files that take about a minute. They start first, so that no worker is idle at the end."""
+"""Files that take a minute or more. They start first, so that no worker is idle at the end."""
 GC_THRESHOLD = 20_000
 """Number of allocations between garbage collections of the youngest generation."""
 THREAD_SECONDS_MAX = 2.0
