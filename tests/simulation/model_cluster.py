@@ -13,9 +13,9 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
-from tests.simulation.replication.groups import Groups, Message
+from tests.simulation.replication.groups import Groups, Membership, Message
 from unisono._base.errors import CsError
-from unisono._base.ids import MS, NO_RING, SECOND, RingId
+from unisono._base.ids import MS, NO_RING, SECOND, NodeId, Pid, RingId, RingSeq
 from unisono._base.values import Reason
 from unisono._base.wire import stream_protocol as stream
 from unisono.testing import Cluster
@@ -131,11 +131,14 @@ class _Daemon:
 
     # -- from the model ----------------------------------------------------------------------------
 
-    def deliver(self, message: Message) -> None:
+    def deliver(self, message: Message | Membership) -> None:
+        assert isinstance(message, Message) and message.data is not None
         sender, body = pickle.loads(message.data)  # noqa: S301  # pickled by `_multicast`
         if isinstance(body, bytes):
             flags = 0 if message.is_safe else stream.BATCH_TRANSITIONAL
-            self._notify(sender.group, stream.encode_batch_frame(*sender[:2], body, flags))
+            self._notify(
+                sender.group, stream.encode_batch_frame(sender.node, sender.pid, body, flags)
+            )
             return
         self._change({sender}, body)
         if sender in self._local and body is Reason.JOIN:
@@ -191,7 +194,11 @@ def _groups_of(members: Iterable[_Member]) -> set[bytes]:
 
 
 def _list(group: bytes, members: set[_Member], reason: int = 0) -> list[stream.Member]:
-    return [stream.Member(*each[:2], reason) for each in sorted(members) if each.group == group]
+    return [
+        stream.Member(NodeId(each.node), Pid(each.pid), reason)
+        for each in sorted(members)
+        if each.group == group
+    ]
 
 
 class _Rings(Groups):
@@ -227,7 +234,8 @@ class _Rings(Groups):
 
     def _form_ring(self, hosts: tuple[int, ...]) -> None:
         super()._form_ring(hosts)
-        ring, daemons = RingId(hosts[0], self._rings), [self.hosts[host] for host in hosts]
+        ring = RingId(NodeId(hosts[0]), RingSeq(self._rings))
+        daemons = [self.hosts[host] for host in hosts]
         for daemon in daemons:
             daemon.install(ring, daemons, is_quorate=2 * len(hosts) > len(self.hosts))
 
@@ -243,12 +251,13 @@ class ModelCluster(Cluster):
         status = json.dumps(
             {"nodes": self.nodes, "votes": {}, "failure_detection_ms": detection_ms}
         )
-        self._ipc_servers = self._rings.hosts = {
+        self._rings.hosts = {
             node: _Daemon(node, self._rings, self._create_direction, status.encode())
             for node in self.nodes
         }
+        self._ipc_servers = self._rings.hosts  # type: ignore[assignment]  # the same interface
 
-    def start(self, node: int) -> None:
+    def start(self, node: int, *, keep_store: bool = True) -> None:
         self._start_daemon(node)
         if self._ais is not None:
             self._ais.start(node)
@@ -298,7 +307,7 @@ class ModelCluster(Cluster):
 
         def reaches(source: int, target: int) -> bool:
             is_paused = self._rings.hosts[source].backlog is not None
-            return not is_paused and self._world.network.is_open((source, target))
+            return not is_paused and self._world.network.is_open((NodeId(source), NodeId(target)))
 
         sides: dict[int, int] = {}
         for node in self.nodes:
