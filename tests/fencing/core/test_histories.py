@@ -201,6 +201,7 @@ class History:
         4,
         pytest.param(5, marks=pytest.mark.long),
         pytest.param(6, marks=pytest.mark.slow),
+        pytest.param(7, marks=pytest.mark.soak),
     ],
 )
 @pytest.mark.parametrize("has_hook", [False, True])
