@@ -36,7 +36,7 @@ class RequestClient(Client):
     """A client that sends requests and expects no events."""
 
     def __init__(self, bus: Bus, node_id: int, service: Service, uid: int = 0) -> None:
-        self.service, self.uid = service, uid
+        self.service, self.uid = service, uid or self.uid
         super().__init__(bus, bus.nodes[NodeId(node_id)])
 
     def get(self, request: bytes) -> memoryview:
