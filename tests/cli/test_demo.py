@@ -54,7 +54,7 @@ def processes_of(folder: Path) -> list[str]:
     return found
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_demo_ends_with_identical_replicas(tmp_path: Path) -> None:
     text = tmp_path / "text"
     text.write_bytes(b"".join(b"line %d\n" % number for number in range(5_000)))

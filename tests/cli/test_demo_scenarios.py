@@ -58,7 +58,7 @@ def checks(result: dict[str, Any]) -> list[dict[str, Any]]:
     return [event for event in result["events"] if event["type"] == "check"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_demos_pass_side_by_side_and_clean_up(folder: Path) -> None:
     """The fencing demo runs twice, the second time without QEMU on the PATH."""
     runs = [*((name, os.environ["PATH"]) for name in command.SCENARIOS), ("fence", "/nonexistent")]
@@ -103,6 +103,7 @@ def test_spoiled_outcome_fails_the_demo(name: str, folder: Path, tmp_path: Path)
 @pytest.mark.parametrize(
     ("name", "number"), [("fence", signal.SIGINT), ("sam", signal.SIGTERM)], ids=["int", "term"]
 )
+@pytest.mark.slow
 def test_interrupted_demo_stops_even_frozen_processes(name: str, number: int, folder: Path) -> None:
     with reaped(start_demo(folder, name)) as demo:
         assert demo.stdout is not None

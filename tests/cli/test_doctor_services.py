@@ -212,7 +212,7 @@ def test_listener_without_its_interface_is_reported(key: str, expected: State) -
     assert "br0" in finding.text
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_host_whose_fencing_daemon_has_stopped_is_reported_by_the_others(
     tmp_path: Path, stack: ExitStack
 ) -> None:
@@ -262,7 +262,7 @@ def test_cluster_mode_status_is_classified(
     assert [text in finding.text for finding in report.findings] == [True] * bool(text)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_ais_daemon_in_each_state(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,

@@ -114,7 +114,7 @@ def test_missing_daemon_prints_one_line_error(name: str, tmp_path: Path) -> None
         assert errors.count("\n") == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_run_restarts_killed_daemon_and_cleans_up() -> None:
     with _command("run", "2") as cluster:
         directory = Path(_expect(cluster, "starting 2 nodes in").split()[-1])
@@ -139,7 +139,7 @@ def test_run_passes_instance_to_command_and_returns_its_status() -> None:
     assert not Path(output.strip()).exists()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_run_serves_ais_and_restarts_its_killed_daemon() -> None:
     with _command("run", "1") as cluster:
         instance = Path(_expect(cluster, "export UNISONO_INSTANCE=").partition("=")[2].strip())

@@ -147,7 +147,7 @@ def count(tab: Tab, selector: str) -> int:
     return tab.evaluate(f"document.querySelectorAll({json.dumps(selector)}).length")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_page_explains_earlier_fault_and_follows_recovery(tmp_path: Path) -> None:
     daemons = make_daemons(tmp_path, 3, failover_ms=800)
     first, second, third = daemons

@@ -23,6 +23,7 @@ from tests.interop.differential_script import Observation, ScriptRunner
 from tests.interop.differential_scripts import FAIL_RECV_CONST, NODES, SCRIPTS, generate_script
 from tests.interop.differential_simulated import SimulatedDriver
 from tests.interop.lab import Lab
+from tests.support.cases import one_in
 
 ALLOWED_DIFFERENCES: Final = {
     "departures": {Difference.STOP, Difference.AFTER_LEAVE},
@@ -79,7 +80,7 @@ def _assert_matches(observation: Observation, expected: Facts, allowed: set[Diff
     assert differences_in(observation) <= allowed, observation.driver
 
 
-@pytest.mark.parametrize("title", SCRIPTS)
+@pytest.mark.parametrize("title", one_in(4, SCRIPTS, pytest.mark.slow))
 def test_script_results_match_across_implementations(
     make_lab: Callable[..., Lab], title: str
 ) -> None:

@@ -17,7 +17,7 @@ VICTIMS = [
     ring("ucu", "udpu", 6, 2, marks=SLOW),
     ring("ucc", "udpu", 4, 3, marks=SLOW),
     ring("ccu", "udp", 4, 3, marks=SLOW),
-    ring("ccuu", "udpu", 4, 4),
+    ring("ccuu", "udpu", 4, 4, marks=SLOW),
 ]
 
 

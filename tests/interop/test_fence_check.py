@@ -67,6 +67,7 @@ def test_check_detects_local_firewall(host: FencingHost) -> None:
     )
 
 
+@pytest.mark.slow
 def test_check_warns_if_only_fallback_port_is_open(host: FencingHost) -> None:
     filter_input(host, 2, "tcp dport 49152-65535 reject with tcp reset")
     stages = check(host, "test", "-t", "8")

@@ -15,7 +15,6 @@ from tests.interop.agents import Agents, missing_tools
 from tests.interop.fencing_host import OURS, THEIRS, FencingHost
 from tests.interop.hypervisor import Hypervisor, node
 from tests.interop.netns import Network
-from tests.support.cases import one_in
 
 Start: TypeAlias = Callable[..., Agents]
 HOSTS = {"fence_virtd": THEIRS, "unisono-fenced": OURS}
@@ -157,7 +156,8 @@ def test_off_terminates_qemu_process(tmp_path: Path, program: Sequence[str]) -> 
             assert libvirt_host.processes_of("guest") != [process]
 
 
-@pytest.mark.parametrize("auth", one_in(2, ["none", "sha1", "sha256", "sha512"], pytest.mark.slow))
+@pytest.mark.parametrize("auth", ["none", "sha1", "sha256", "sha512"])
+@pytest.mark.slow
 def test_agents_agree_for_all_hash_combinations(start: Start, auth: str) -> None:
     for signature in ("none", "sha1", "sha256", "sha512"):
         agents = start("multicast", f'interface = "eth0"; hash = "{signature}"; auth = "{auth}";')
@@ -165,6 +165,7 @@ def test_agents_agree_for_all_hash_combinations(start: Start, auth: str) -> None
         assert agents.compare("fence_xvm", "status", *options) == 0
 
 
+@pytest.mark.slow
 def test_agents_agree_on_rejected_requests(start: Start, tmp_path: Path) -> None:
     agents = start("multicast", 'interface = "eth0";', "test:///default", OTHERS_GROUP)
     assert agents.compare("fence_xvm", "off", "-n", "test") == 3

@@ -71,6 +71,7 @@ def daemon(host: Namespace) -> Iterator[None]:
         process.communicate(timeout=20)
 
 
+@pytest.mark.slow
 def test_setup_guide_commands_produce_documented_output(tmp_path: Path) -> None:
     if missing := [tool for tool in TOOLS if not shutil.which(tool)]:
         pytest.skip(f"make daemons, as root; not installed: {missing}")
@@ -106,6 +107,7 @@ def follow(host: Namespace, machine: Namespace) -> None:
     assert ran == 9
 
 
+@pytest.mark.slow
 def test_replacing_fence_virtd_is_transparent_to_agents(
     tmp_path: Path,
 ) -> None:

@@ -17,10 +17,15 @@ CONTROLS = [
     *(ring("ccc", *net, marks=CONTROL) for net in NETS),
     ring("cc", "udpu", 4, marks=CONTROL),
 ]
-OURS = [ring("u", "udpu", 4), ring("uu", "udp", 4), ring("uuu", "udpu", 6), ring("uuu", "udp", 6)]
+OURS = [
+    ring("u", "udpu", 4),
+    ring("uu", "udp", 4),
+    ring("uuu", "udpu", 6),
+    ring("uuu", "udp", 6, marks=SLOW),
+]
 RINGS = [
     *(
-        ring(kinds, *NETS[row % len(NETS)], marks=SLOW if row % 3 else ())
+        ring(kinds, *NETS[row % len(NETS)], marks=SLOW if row % 6 else ())
         for row, kinds in enumerate(TWO_NETS)
     ),
     *(ring(kinds, *NETS[(row + 1) % len(NETS)], marks=SLOW) for row, kinds in enumerate(TWO_NETS)),
@@ -32,6 +37,7 @@ RINGS = [
 
 
 @pytest.mark.parametrize(("kinds", "transport", "family"), CONTROLS + OURS + RINGS)
+@pytest.mark.rotate(10)
 def test_small_and_large_messages_are_totally_ordered(
     make_lab: Callable[..., Lab], kinds: str, transport: str, family: int
 ) -> None:
@@ -49,6 +55,7 @@ def test_small_and_large_messages_are_totally_ordered(
 
 @pytest.mark.parametrize("starts", [(1, 2, 3), (3, 2, 1), (2, 3, 1)])
 @pytest.mark.parametrize("kinds", [pytest.param("ccc", marks=CONTROL), "cuc", "ucu"])
+@pytest.mark.slow
 def test_ring_forms_in_any_start_order(
     make_lab: Callable[..., Lab], kinds: str, starts: tuple[int, ...]
 ) -> None:

@@ -50,6 +50,7 @@ def run_tool(lab: Lab, *program: str) -> tuple[str, str, int]:
 
 
 @pytest.mark.parametrize(("kinds", "transport"), [("cc", "knet"), ("uu", "udpu")])
+@pytest.mark.slow
 def test_tool_output_matches_corosync_tools(
     make_lab: Callable[..., Lab], kinds: str, transport: str
 ) -> None:
@@ -74,8 +75,9 @@ def test_cfgtool_shows_local_address_where_corosync_shows_peer(
 
 @pytest.mark.parametrize(
     ("kinds", "transport"),
-    [("cc", "knet"), pytest.param("cc", "udpu", marks=pytest.mark.slow), ("uu", "udpu")],
+    [("cc", "knet"), ("cc", "udpu"), ("uu", "udpu")],
 )
+@pytest.mark.slow
 def test_quorumtool_output_matches_corosync_quorumtool(
     make_lab: Callable[..., Lab], kinds: str, transport: str
 ) -> None:
@@ -113,6 +115,7 @@ def test_cmapctl_tracks_changes_until_quit(make_lab: Callable[..., Lab], kind: s
 
 
 @BOTH_DAEMONS
+@pytest.mark.slow
 def test_quorumtool_monitor_reports_quorum_loss(make_lab: Callable[..., Lab], kind: str) -> None:
     lab = make_lab(kind * 2)
     lab.form()
@@ -134,6 +137,7 @@ def test_cmapctl_tracker_fails_when_daemon_exits(make_lab: Callable[..., Lab], k
 
 
 @BOTH_DAEMONS
+@pytest.mark.slow
 def test_notifyd_reports_failed_node_by_nodelist_name(
     make_lab: Callable[..., Lab], kind: str
 ) -> None:

@@ -84,6 +84,7 @@ def states(host: FencingHost) -> dict[str, str]:
     return {line.split()[0]: line.split()[2] for line in done.stdout.splitlines()}
 
 
+@pytest.mark.slow
 def test_pcs_validates_our_agent_options(host: FencingHost) -> None:
     node = host.network.host(2)
     create = ("pcs", "-f", "/run/cib.xml", "stonith", "create", "kvm", "fence_xvm")

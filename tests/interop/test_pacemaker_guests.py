@@ -24,6 +24,7 @@ def guests(tmp_path: Path) -> Iterator[Guests]:
         yield created
 
 
+@pytest.mark.slow
 def test_resource_fails_over_only_after_guest_is_dead(
     guests: Guests,
 ) -> None:

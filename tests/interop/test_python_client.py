@@ -12,7 +12,7 @@ from tests.interop.rings import assert_same
 PY_NODE = str(Path(__file__).with_name("py_node.py"))
 
 
-@pytest.mark.parametrize("ipc", ["shm", "socket"])
+@pytest.mark.parametrize("ipc", ["shm", pytest.param("socket", marks=pytest.mark.slow)])
 @pytest.mark.parametrize(
     ("kinds", "protocols"),
     [

@@ -5,6 +5,7 @@ import pytest
 from tests.interop.lab import LONG_TIMEOUTS, Lab
 from tests.interop.secure_lab import ring_counts, secure, status
 from tests.interop.two_links import CUT, add_second_link, filter_packets
+from tests.support.cases import one_in
 
 pytestmark = pytest.mark.root
 
@@ -24,7 +25,7 @@ def wait_for_links(lab: Lab, n: int, link: int, *, up: bool) -> None:
     lab.wait(f"link {link} of host {n} is up: {up}", condition)
 
 
-@pytest.mark.parametrize("mode", ["passive", "active", "rr"])
+@pytest.mark.parametrize("mode", one_in(3, ["passive", "active", "rr"], pytest.mark.slow))
 def test_link_failure_and_recovery_keep_ring_stable(mode: str) -> None:
     with secure("uuu", totem=LONG_TIMEOUTS) as lab:
         add_second_link(lab, mode)

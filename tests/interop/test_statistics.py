@@ -69,6 +69,7 @@ def test_force_gather_reforms_ring(make_lab: Callable[..., Lab], kind: str) -> N
 
 
 @BOTH_DAEMONS
+@pytest.mark.slow
 def test_corosync_notifyd_reports_clients_nodes_and_quorum(
     make_lab: Callable[..., Lab], kind: str
 ) -> None:

@@ -54,7 +54,7 @@ def test_acknowledged_writes_survive_crashes_and_partitions(
 
 
 @pytest.mark.mutant
-@pytest.mark.long
+@pytest.mark.slow
 def test_checker_detects_store_that_acknowledges_before_commit(lab: Lab, tmp_path: Path) -> None:
     text = PROGRAM.read_text()
     assert text.count(ORIGINAL_LINE) == 1

@@ -29,7 +29,7 @@ def run_pytest(directory: Path, *arguments: str) -> subprocess.CompletedProcess[
     return subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=50)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_guide_example_passes_with_every_seed(project: Path) -> None:
     done = run_pytest(project, "--cluster-seeds", "10")
     assert done.returncode == 0, done.stdout
@@ -63,7 +63,7 @@ def test_example_tests_pass() -> None:
     assert "6 passed" in done.stdout
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_digest_is_independent_of_python_hash_seed() -> None:
     program = "from tests.testing.test_cluster import run_workload; print(run_workload(3))"
     outputs = {

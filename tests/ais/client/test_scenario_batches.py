@@ -53,6 +53,7 @@ def test_scenarios_without_faults_pass_on_one_simulated_cluster() -> None:
         pytest.param("msg", marks=pytest.mark.slow),
     ],
 )
+@pytest.mark.slow
 def test_scenarios_pass_with_real_daemons(tmp_path: Path, service: str) -> None:
     world = Daemons(tmp_path)
     with world.running():

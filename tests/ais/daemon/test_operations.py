@@ -245,6 +245,7 @@ def test_daemon_outlasts_an_absent_and_a_restarting_ring(site: Site) -> None:
     assert site.read(0, "k") == b"paid"
 
 
+@pytest.mark.slow
 def test_rolling_upgrade_and_rollback_under_load(site: Site) -> None:
     site.start(0, 1, 2)
     is_done, sent = threading.Event(), [0]

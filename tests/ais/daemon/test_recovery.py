@@ -218,7 +218,7 @@ def run_with_faults(seed: int, *, creates_only: bool) -> list[Daemon]:
     return cluster.run(main())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0])
 def test_dist_13_replicas_converge_after_partitions_and_restarts(seed: int) -> None:
     daemons = run_with_faults(seed, creates_only=False)

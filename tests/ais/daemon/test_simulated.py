@@ -109,7 +109,7 @@ def test_committed_increments_survive_partition() -> None:
     run(1, 15)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [2])
 def test_committed_increments_survive_repeated_partitions(seed: int) -> None:
     random = Random(seed)

@@ -556,7 +556,7 @@ def test_cancelled_get_stays_cancelled_when_object_closes() -> None:
     run_everywhere(work, nodes=1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_chunks")
 def test_writes_continue_during_large_state_transfer() -> None:
     cluster = Cluster(3)

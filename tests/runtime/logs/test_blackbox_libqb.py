@@ -14,7 +14,7 @@ from unisono._runtime.blackbox.wire.printf import render
 from unisono._runtime.limits import BLACKBOX_DEFECTS_MAX, LIBQB_MESSAGE_BYTES_MAX, PRINTF_WIDTH_MAX
 
 VECTORS = Path(__file__).parents[2] / "vectors" / "blackbox"
-MUTATIONS = [10_000, pytest.param(100_000, marks=pytest.mark.slow)]
+MUTATIONS = [2_000, pytest.param(100_000, marks=pytest.mark.slow)]
 RING_AT = 40
 """Offset of the ring, after the marker and the header."""
 MAGIC = struct.pack("<I", 0xA1A1A1A1)

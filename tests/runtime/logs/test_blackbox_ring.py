@@ -36,7 +36,7 @@ from unisono._runtime.limits import (
 )
 
 CELLS = 160
-MUTATIONS = [10_000, pytest.param(100_000, marks=pytest.mark.slow)]
+MUTATIONS = [2_000, pytest.param(100_000, marks=pytest.mark.slow)]
 BLOCKS = -(-(CELLS * CELL_BYTES + FAULT_REPORT_BYTES) // BLOCK_BYTES)
 HEADER = RingHeader(CELLS, bytes(range(16)), 4711, 3, 123_456, 1_000, 10**18)
 

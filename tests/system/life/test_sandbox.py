@@ -24,6 +24,7 @@ def fork_repeatedly(is_chosen: bool) -> list[int]:
 
 
 @pytest.mark.parametrize("is_chosen", [True, False])
+@pytest.mark.slow
 def test_pids_can_be_limited_and_reused(is_chosen: bool) -> None:
     pids = run_in_sandbox(fork_repeatedly, is_chosen, pids=PIDS_MIN)
     assert max(pids) < PIDS_MIN

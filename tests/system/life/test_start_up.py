@@ -105,10 +105,11 @@ def interrupt_start_up(method: str, mode: str, seed: int) -> dict[str, Any]:
     [
         ("exec", "background"),
         ("fork", "foreground"),
-        pytest.param("exec", "foreground", marks=pytest.mark.slow),
-        pytest.param("fork", "background", marks=pytest.mark.slow),
+        ("exec", "foreground"),
+        ("fork", "background"),
     ],
 )
+@pytest.mark.slow
 def test_interrupted_start_is_reported_and_cleaned_up(method: str, mode: str) -> None:
     results = run_in_sandbox(interrupt_start_up, method, mode, 20_251)
     assert results["problems"] == []

@@ -70,5 +70,6 @@ def run_cell(fault: str, transport: str, mode: str, timing: str, seed: int = 1) 
         "mtu 3 1124/knet/fast/joining",
     ],
 )
+@pytest.mark.slow
 def test_healthy_majority_keeps_serving(cell: str) -> None:
     run_cell(*cell.split("/"))

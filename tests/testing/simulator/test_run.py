@@ -43,14 +43,14 @@ def digests(hash_seed: str) -> str:
     return done.stdout
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_trace_is_independent_of_python_hash_seed() -> None:
     first, second = digests("1"), digests("2")
     assert first == second
     assert len(set(first.split())) == 6
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_transport_fast_path_does_not_affect_trace(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -117,7 +117,7 @@ DECODERS: dict[str, tuple[Callable[[bytes], object], Sequence[bytes], int]] = {
 
 
 @pytest.mark.parametrize("name", DECODERS)
-@pytest.mark.long
+@pytest.mark.slow
 def test_decoder_raises_only_wire_error_on_forgeries(name: str) -> None:
     decode, genuine, count = DECODERS[name]
     outcomes: Counter[str] = Counter()
@@ -174,7 +174,7 @@ def busy(count: int = 3) -> Network:
         ((PacketType.GROUP,), FORGERIES // 2),
     ],
 )
-@pytest.mark.parametrize("source", [1, None])
+@pytest.mark.parametrize("source", [1, pytest.param(None, marks=pytest.mark.slow)])
 @pytest.mark.long
 def test_forgeries_are_counted_and_change_nothing(
     kinds: Sequence[PacketType], count: int, source: int | None

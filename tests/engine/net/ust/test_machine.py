@@ -180,7 +180,7 @@ def test_session_renewal_loses_no_frames(monkeypatch: pytest.MonkeyPatch) -> Non
     assert len(sessions) >= 2
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_hourly_sender_key_renewal_loses_no_frames() -> None:
     network = Network(2)
     network.form()
