@@ -1,5 +1,6 @@
 """The pytest plugin that chooses the tests of an acceptance run and records their results."""
 
+import json
 import re
 import time
 from collections import Counter
@@ -51,6 +52,12 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     items[:] = [item for item in items if area_of(item.nodeid) in (options.area or AREAS)]
     if options.rotate is not None:
         items[:] = _choose(items, passed(options.results), options.rotate)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_makereport(item: pytest.Item) -> None:
+    """Reduce a test's figures to plain types, because xdist cannot send even a `Counter`."""
+    item.user_properties[:] = map(tuple, json.loads(json.dumps(item.user_properties)))
 
 
 def _choose(

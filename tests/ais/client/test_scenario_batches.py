@@ -46,11 +46,11 @@ def test_scenarios_without_faults_pass_on_one_simulated_cluster() -> None:
 @pytest.mark.parametrize(
     "service",
     [
-        pytest.param("clm", marks=pytest.mark.long),
-        pytest.param("lck", marks=pytest.mark.long),
-        pytest.param("ckpt", marks=pytest.mark.slow),
-        pytest.param("evt", marks=pytest.mark.slow),
-        pytest.param("msg", marks=pytest.mark.slow),
+        "clm",
+        "lck",
+        "ckpt",
+        "evt",
+        "msg",
     ],
 )
 @pytest.mark.slow

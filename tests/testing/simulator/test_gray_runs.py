@@ -61,7 +61,6 @@ def run_cell(fault: str, transport: str, mode: str, timing: str, seed: int = 1) 
     assert cluster.run_until_converged(cluster.clear_faults(cluster.fabric.options))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "cell",
     [
