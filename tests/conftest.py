@@ -237,7 +237,7 @@ def _descriptors() -> dict[str, str]:
             target = os.readlink(f"/proc/self/fd/{entry}")
         except FileNotFoundError:
             continue
-        if target.startswith(KERNEL_OBJECTS):
+        if target.startswith(KERNEL_OBJECTS) and int(entry) > 2:  # pytest redirects the others
             found[entry] = target
     return found
 
