@@ -116,7 +116,7 @@ def attack_once(stream: socket.socket, attack: str, deadline: float) -> None:
     with stream:
         if attack == "handshake flood":
             return
-        hello = wire.Hello(wire.VERSION, os.urandom(32), 1, 1, levels=LEVELS)
+        hello = wire.Hello(wire.VERSION, os.urandom(32), 1, 1, "", LEVELS, "")
         stream.sendall(wire.encode_frame(hello))
         time.sleep(0.2)
         runs = encode([["_set", 1, [None] * 65_000]])
