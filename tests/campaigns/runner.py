@@ -36,6 +36,8 @@ class Campaign(NamedTuple):
     """The events that show that the runs exercise what they should."""
     within: int = 20
     """The number of runs in which a working generator is practically certain to produce them."""
+    rate: float = 0
+    """The average per run that each of them must exceed, so that refusing to work is a failure."""
 
 
 class Failure(NamedTuple):
@@ -58,8 +60,9 @@ class Tally:
 
     @property
     def missing(self) -> list[str]:
-        """The expected events that no run has produced."""
-        return [name for name in self.campaign.expects if not self.events[name]]
+        """The expected events that have been too rare."""
+        floor = self.campaign.rate * self.passed
+        return [name for name in self.campaign.expects if self.events[name] <= floor]
 
 
 def _count_resources() -> Counter[str]:
@@ -170,6 +173,8 @@ def run_all(
             worker.close()
     for tally in tallies:
         if tally.missing and tally.passed >= tally.campaign.within:
-            text = f"none of {tally.passed} runs produced {', '.join(tally.missing)}"
+            text = (
+                f"{tally.passed} runs produced too few of these events: {', '.join(tally.missing)}"
+            )
             tally.failures.append(Failure(None, text))
             yield tally, tally.failures[-1]

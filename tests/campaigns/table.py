@@ -28,8 +28,8 @@ CAMPAIGNS: Final = (
     Campaign("replication", "store", 6, store.replication, RARE_PATHS, 500),
     Campaign("replication-ring", "store", 1.5, store.full_stack, ("responses",)),
     Campaign("objects", "store", 2.75, store.objects, ("calls", "committed", "aborted"), 50),
-    Campaign("sealed-objects", "store", 0.75, store.sealed_objects, ("calls",)),
-    Campaign("survival", "store", 0.75, store.survival),
+    Campaign("sealed-objects", "store", 0.75, store.sealed_objects, ("calls",), 6, rate=30),
+    Campaign("survival", "store", 0.75, store.survival, ("writes",), 6, rate=100),
     Campaign("kv-example", "store", 0.25, store.kv_example),
     Campaign("leases", "store", 0.25, store.leases, ("grants",)),
     Campaign("keys", "store", 0.25, store.keys),
@@ -45,8 +45,17 @@ CAMPAIGNS: Final = (
     Campaign("ais-requests", "ais", 0.75, ais.requests),
     Campaign("ais-fuzz", "ais", 0.75, ais.fuzz),
     Campaign("sealed-group", "ais", 0.25, ais.sealed_group),
-    Campaign("fencing-faults", "fencing", 4.5, partial(fencing.faults, ModelCluster)),
-    Campaign("fencing-faults-ring", "fencing", 2, partial(fencing.faults, Cluster)),
+    Campaign(
+        "fencing-faults",
+        "fencing",
+        4.5,
+        partial(fencing.faults, ModelCluster),
+        ("answers",),
+        rate=1,
+    ),
+    Campaign(
+        "fencing-faults-ring", "fencing", 2, partial(fencing.faults, Cluster), ("answers",), rate=1
+    ),
     Campaign("fencing-hangs", "fencing", 1, fencing.hangs),
     Campaign("fencing-histories", "fencing", 0.5, fencing.histories, ("off",)),
 )

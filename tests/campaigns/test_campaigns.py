@@ -115,3 +115,8 @@ def test_time_is_divided_by_budget() -> None:
 def test_bad_argument_is_refused(argument: str) -> None:
     with pytest.raises(SystemExit, match="2"):
         main([argument])
+
+
+def test_event_below_its_rate_is_missing() -> None:
+    campaign = Campaign("stalled", "store", 1, print, ("reads", "writes"), rate=10)
+    assert Tally(campaign, passed=3, events=Counter(reads=31, writes=29)).missing == ["writes"]
