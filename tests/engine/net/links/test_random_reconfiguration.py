@@ -75,7 +75,7 @@ def heal(network: LinkedNetwork[Any]) -> None:
 @pytest.mark.parametrize("kind", [SecureNetwork, KnetNetwork])
 @pytest.mark.parametrize(
     ("seed", "steps"),
-    [(2, 20), *(pytest.param(n, 60, marks=pytest.mark.long) for n in (1, 7, 17, 25))],
+    [(2, 20), *(pytest.param(n, 60, marks=pytest.mark.long) for n in (1, 7, 17, 25, 221766034))],
 )
 def test_transport_recovers_from_random_reconfigurations(
     kind: type[LinkedNetwork[Any]], seed: int, steps: int

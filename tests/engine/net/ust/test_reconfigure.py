@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from tests.engine.net.links.paths import World, plan
 from tests.engine.net.ust.network import Network
 from unisono._base.ids import MS, NodeId
@@ -141,3 +143,16 @@ def test_link_changes_keep_session() -> None:
 
 def plan_with(network: Network, number: int, links: int) -> Reconfigure:
     return Reconfigure(LinkConfig({NodeId(3 - number): network.links[:links]}))
+
+
+@pytest.mark.parametrize(("number", "other"), [(1, 2), (2, 1)])
+def test_first_frame_arrives_after_a_removal_that_the_peer_missed(number: int, other: int) -> None:
+    network = Network(2)
+    network.form()
+    network.lose = lambda *_: True
+    network.submit(number, plan_for(network, number, set()))
+    network.submit(number, plan_for(network, number, {other}))
+    network.run(5_000)
+    network.lose = lambda *_: False
+    network.run(3_000)
+    network.exchange()

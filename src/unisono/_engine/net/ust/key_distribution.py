@@ -14,11 +14,13 @@ KEY_LIFETIME_MS: Final = 3_600_000
 class KeyDistribution:
     """Tracks which of our sender keys one peer has acknowledged."""
 
-    __slots__ = ("_acknowledged", "_keys", "retry_at")
+    __slots__ = ("_acknowledged", "_confirmed", "_keys", "retry_at")
 
     def __init__(self) -> None:
         self._keys: Sequence[OwnKey] = ()
         self._acknowledged: set[int] = set()
+        self._confirmed: set[int] = set()
+        """The generations acknowledged since the current session began."""
         self.retry_at: Nanos | None = None
         """When to resend the unacknowledged keys, or None."""
 
@@ -26,6 +28,7 @@ class KeyDistribution:
         """Set the keys that the peer needs, and forget acknowledgements of any others."""
         self._keys = keys
         self._acknowledged &= {key.generation for key in keys}
+        self._confirmed &= self._acknowledged
 
     def has(self, generation: int) -> bool:
         """Return True if the peer has acknowledged the key of this generation."""
@@ -35,6 +38,7 @@ class KeyDistribution:
         """Record the peer's acknowledgement of a key."""
         if any(key.generation == generation for key in self._keys):
             self._acknowledged.add(generation)
+            self._confirmed.add(generation)
         if not self._unacknowledged():
             self.retry_at = None
 
@@ -46,6 +50,14 @@ class KeyDistribution:
     def forget(self) -> None:
         """Forget all acknowledgements, because the peer has exited or restarted."""
         self._acknowledged.clear()
+        self._confirmed.clear()
+
+    def on_new_session(self) -> None:
+        """Offer the keys again, without interrupting the frames that use them.
+
+        A peer that removed this node from its configuration and added it back has lost them.
+        """
+        self._confirmed.clear()
 
     def resume(self, now: Nanos) -> None:
         """Resend the unacknowledged keys now that the peer is reachable again."""
@@ -59,9 +71,7 @@ class KeyDistribution:
 
     def _unacknowledged(self) -> list[OwnKey]:
         return [
-            key
-            for key in self._keys
-            if key.is_shareable and key.generation not in self._acknowledged
+            key for key in self._keys if key.is_shareable and key.generation not in self._confirmed
         ]
 
 

@@ -259,6 +259,7 @@ class Peer:
             self.boot = session.peer.boot
             self._forget_incarnation()
         self.keys.on_new_session()
+        self.distribution.on_new_session()
         # A late confirmation must not revive an older session.
         self._handshakes.drop(lambda pending: pending.created_at <= session.created_at)
         if self._previous is not None:
