@@ -3,7 +3,7 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono._engine.services.votequorum.calculation import Tally
+from unisono._base.quorum import Tally
 from unisono._engine.services.votequorum.state import QuorumState
 
 VOTEQUORUM: Final = (

@@ -5,13 +5,13 @@ to totempg_groups_* in Corosync's exec/totempg.h. The semantics are those of sec
 Single-Ring Ordering and Membership Protocol".
 """
 
-from collections.abc import Mapping
 from enum import Enum, IntEnum
 from typing import TypeAlias
 
 from unisono._base.event import event
 from unisono._base.ids import NodeId, RingId, Seq
 from unisono._base.log_events import LogEvent
+from unisono._base.quorum import Electorate
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
 
@@ -92,9 +92,8 @@ class Exclude:
 
     nodes: frozenset[NodeId]
     standby: frozenset[NodeId] = frozenset()
-    """Working nodes to wait for instead, whenever the others have fewer votes than `quorum`."""
-    votes: Mapping[NodeId, int] | None = None
-    quorum: int = 0
+    """Working nodes to wait for instead, whenever the others have no majority in `electorate`."""
+    electorate: Electorate | None = None
     pending: frozenset[NodeId] = frozenset()
     """The nodes to fail if the consensus timeout expires, instead of all that have not agreed."""
 
@@ -141,13 +140,6 @@ class RingInstalled:
 
     ring: RingId
     members: tuple[NodeId, ...]
-
-
-@event
-class QuorumRequired:
-    """Notification for the transport of the votes that a ring needs to be the only quorate one."""
-
-    votes: int
 
 
 @event

@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, cast
 from unisono._base.config.reload_interface import FailoverSuspended
 from unisono._base.config.settings import KnetSettings, Settings
 from unisono._base.ids import NodeId
-from unisono._base.ring_interface import Exclude, Log, QuorumRequired, RingInstalled
+from unisono._base.quorum import Electorate
+from unisono._base.ring_interface import Exclude, Log, RingInstalled
 from unisono._engine.driver.config_reloader import Load
 from unisono._engine.driver.driver import NodeDriver
 from unisono._engine.driver.local_clients import LocalClients
@@ -93,7 +94,7 @@ class Network:
     def open(self, settings: Settings) -> None:
         """Load the keys and open the sockets. Raises ConfigError if either fails."""
         self._driver.transport = self.transport = self._open_transport(settings)
-        self._driver.register_handler(self._notify, RingInstalled, QuorumRequired)
+        self._driver.register_handler(self._notify, RingInstalled, Electorate)
         if self._linked is not None:
             self._linked.register_handler(self._driver.submit, Exclude)
             for handler in self.on_control:
@@ -105,7 +106,7 @@ class Network:
         if self._linked is not None:
             self._linked.submit(message)
 
-    def _notify(self, notification: RingInstalled | QuorumRequired) -> None:
+    def _notify(self, notification: RingInstalled | Electorate) -> None:
         if self._linked is not None:
             self._linked.submit(notification)
 

@@ -39,6 +39,7 @@ from unisono._base.ipc_interface import (
 )
 from unisono._base.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
 from unisono._base.log_events import LogEvent
+from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import (
     Buffer,
     Delivered,
@@ -46,7 +47,6 @@ from unisono._base.ring_interface import (
     Leave,
     Log,
     Multicast,
-    QuorumRequired,
     ReformRing,
     SyncFinished,
 )
@@ -66,7 +66,7 @@ Effect: TypeAlias = (
     | SyncFinished
     | Leave
     | ReformRing
-    | QuorumRequired
+    | Electorate
     | Reply
     | Notify
     | NotifyAll

@@ -500,11 +500,10 @@ class Ring:
         member's clean exit would briefly cost the others their quorum.
         """
         request = self._exclude
-        votes = request.votes or {}
-        present = sum(
-            votes.get(node, 0) for node in self._candidates() if node not in request.nodes
-        )
-        return request.standby if present < request.quorum else frozenset()
+        if request.electorate is None:
+            return frozenset()
+        present = [node for node in self._candidates() if node not in request.nodes]
+        return frozenset() if request.electorate.is_majority(present) else request.standby
 
     def _propose_standby(self) -> None:
         """Add standby nodes to the proposal, excluded ones only if the others are not enough."""

@@ -12,11 +12,11 @@ from typing import Any, Final
 
 from unisono._base.config.settings import RingSettings, Settings
 from unisono._base.ids import MS, NodeId
+from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import (
     Exclude,
     Left,
     NodeDown,
-    QuorumRequired,
     RingInstalled,
     SendAll,
     SendTo,
@@ -103,7 +103,7 @@ class LinkedNode(SimulatedNode):
             PeerGone: self._peer_gone,
             Exclude: self._exclude,
             RingInstalled: self._notify_transport,
-            QuorumRequired: self._notify_transport,
+            Electorate: self._notify_transport,
             **self._extra_handlers(),
         }
         subscribers = world.trace.subscribers
@@ -382,7 +382,7 @@ class LinkedNode(SimulatedNode):
         if self.core is not None:
             self.core.submit(effect, self._clock.now)
 
-    def _notify_transport(self, effect: RingInstalled | QuorumRequired) -> None:
+    def _notify_transport(self, effect: RingInstalled | Electorate) -> None:
         if self.transport is not None:
             self.transport.submit(effect, self._clock.now)
 

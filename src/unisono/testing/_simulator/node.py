@@ -39,6 +39,7 @@ from unisono._base.ipc_interface import (
     StoreExpectedVotes,
 )
 from unisono._base.log_events import LogEvent
+from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import (
     ConfigurationChanged,
     ConfigurationKind,
@@ -49,7 +50,6 @@ from unisono._base.ring_interface import (
     Left,
     Log,
     Multicast,
-    QuorumRequired,
     RingInstalled,
     RingLost,
     SendAll,
@@ -237,7 +237,7 @@ class SimulatedNode:
             Discard: self._discard,
             RingLost: self._ring_lost,
             RingInstalled: self._ignore,
-            QuorumRequired: self._ignore,
+            Electorate: self._ignore,
             Multicast: self._sent,
             SyncFinished: self._sync_finished,
             Reply: self._client_effect,

@@ -3,8 +3,9 @@
 from collections.abc import Collection
 
 from unisono._base.ids import NodeId
+from unisono._base.quorum import Electorate
 from unisono._engine.net.health.reports import BROKEN, Entry, Report, Verdict
-from unisono._engine.net.health.selection import Electorate, Selection
+from unisono._engine.net.health.selection import Selection
 
 OK, SUSPECT, SILENT, LOSSY = (
     Entry(verdict) for verdict in (Verdict.HEALTHY, Verdict.SUSPECT, Verdict.SILENT, Verdict.LOSSY)
@@ -30,7 +31,7 @@ def select(
         if author not in corosync
     }
     reachable = weights.keys() - reports[NodeId(me)].nodes(BROKEN)
-    electorate = Electorate(weights, sum(weights.values()) // 2 + 1)
+    electorate = Electorate(weights, sum(weights.values()))
     return Selection(NodeId(me), reports, electorate, reachable, [*map(NodeId, corosync)])
 
 
@@ -59,7 +60,7 @@ def test_restarted_node_does_not_displace_a_member() -> None:
     """Node 2 has returned with a nodelist that lacks node 3, before anyone could exclude it."""
     one, two, three = nodes = [NodeId(node) for node in (1, 2, 3)]
     reports = {one: Report({}, 8), two: Report({}, 0), three: Report({two: SILENT}, 8)}
-    electorate = Electorate(dict.fromkeys(nodes, 1), 2)
+    electorate = Electorate(dict.fromkeys(nodes, 1), 3)
     assert Selection(one, reports, electorate, nodes, []).best == {1, 3}
 
 
@@ -86,7 +87,7 @@ def test_complaint_of_a_third_node_decides_which_end_is_degraded() -> None:
 
 def test_sick_member_stays_until_its_replacement_has_joined() -> None:
     one, two, three = nodes = [NodeId(node) for node in (1, 2, 3)]
-    electorate = Electorate(dict.fromkeys(nodes, 1), 2)
+    electorate = Electorate(dict.fromkeys(nodes, 1), 3)
     for ring, best in ((0, {1, 2, 3}), (8, {2, 3})):
         reports = {one: Report({}, 8), two: Report({one: LOSSY}, 8)}
         reports[three] = Report({one: LOSSY}, ring)

@@ -9,10 +9,11 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from unisono._base.ids import Nanos, NodeId
+from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import Exclude
 from unisono._engine.net.health.peer import PeerHealth
 from unisono._engine.net.health.reports import BROKEN, DEGRADED, Report, Verdict
-from unisono._engine.net.health.selection import Electorate, Selection
+from unisono._engine.net.health.selection import Selection
 from unisono._engine.net.health.timing import NEVER, Timing
 
 BACKUP_GRACES: Final = 3
@@ -78,7 +79,7 @@ class Exclusions:
 
     def has_quorum(self, electorate: Electorate) -> bool:
         """Return True if the current ring has a quorum without its excluded members."""
-        return electorate.is_quorum(self.members - self.effective)
+        return electorate.is_majority(self.members - self.effective)
 
     def make_request(self, selection: Selection, timing: Timing) -> Exclude:
         """Return the request that tells the ring about the current exclusions."""
@@ -90,8 +91,7 @@ class Exclusions:
         standby = frozenset(node for node in selection.sick if not selection.conflicts(node))
         if not standby or self._me not in selection.best:
             return Exclude(failed, pending=pending)
-        electorate = selection.electorate
-        return Exclude(failed, standby, electorate.votes, electorate.quorum, pending)
+        return Exclude(failed, standby, selection.electorate, pending)
 
     def postpone(self, until: Nanos) -> None:
         """Remove no member on the strength of the reports before `until`, as they may be stale."""
@@ -149,7 +149,7 @@ class Exclusions:
         current: list[NodeId] = []
         for node in sorted(nodes, key=self._current_at):
             current.append(node)
-            if selection.electorate.is_quorum(current):
+            if selection.electorate.is_majority(current):
                 return self._current_at(node)
         return NEVER
 

@@ -5,13 +5,15 @@ burst of reports costs one evaluation.
 """
 
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from unisono._base.errors import WireError
 from unisono._base.event import event
 from unisono._base.ids import MS, Nanos, NodeId
-from unisono._base.ring_interface import Exclude, Log, QuorumRequired, RingInstalled
+from unisono._base.quorum import Electorate
+from unisono._base.ring_interface import Exclude, Log, RingInstalled
 from unisono._engine.net.health.exclusions import Exclusions
 from unisono._engine.net.health.gossip import Gossip
 from unisono._engine.net.health.journal import Journal
@@ -24,7 +26,7 @@ from unisono._engine.net.health.reports import (
     Verdict,
     decode_report,
 )
-from unisono._engine.net.health.selection import Electorate, Selection
+from unisono._engine.net.health.selection import Selection
 from unisono._engine.net.health.timing import NEVER, Timing
 from unisono._engine.net.health.verdicts import find_verdicts, make_entries
 from unisono._engine.net.links.events import SendControl
@@ -70,8 +72,8 @@ class HealthMonitor:
         self._gossip = Gossip(me, incarnation=now)
         self._exclusions = Exclusions(me, self._peers)
         self._journal = Journal(me, self._peers)
-        self._quorum: int | None = None
-        """The votes that the quorum service requires, if there is one."""
+        self._quorum: Electorate | None = None
+        """The votes and options of the quorum service, if there is one."""
         self._ring_seq = 0
         self._successor: NodeId | None = None
         self._outbox: list[HealthEffect] = []
@@ -102,10 +104,10 @@ class HealthMonitor:
         self._update_timing()
         self._request_evaluation(now)
 
-    def submit(self, request: RingInstalled | QuorumRequired, now: Nanos) -> None:
-        """Take note of a new ring, or of a change in the votes that quorum requires."""
-        if isinstance(request, QuorumRequired):
-            self._quorum = request.votes
+    def submit(self, request: RingInstalled | Electorate, now: Nanos) -> None:
+        """Take note of a new ring, or of a change in the votes or quorum options."""
+        if isinstance(request, Electorate):
+            self._quorum = request
         else:
             self._ring_seq = request.ring.seq
             self._exclusions.members = members = frozenset(request.members)
@@ -354,8 +356,11 @@ class HealthMonitor:
         )
 
     def _electorate(self) -> Electorate:
-        votes = {node: self._config.votes.get(node, 1) for node in (self._me, *self._peers)}
-        return Electorate(votes, self._quorum or sum(votes.values()) // 2 + 1)
+        known = self._quorum.votes if self._quorum else self._config.votes
+        votes = {node: known.get(node, 1) for node in (self._me, *self._peers)}
+        if self._quorum is None:
+            return Electorate(votes, sum(votes.values()))
+        return replace(self._quorum, votes=votes)
 
     def _reachable(self) -> list[NodeId]:
         return [node for node, peer in self._peers.items() if peer.state not in BROKEN]

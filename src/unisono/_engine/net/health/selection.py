@@ -8,11 +8,11 @@ it, unless their votes are needed for quorum.
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
 from functools import cache
 from typing import Final
 
 from unisono._base.ids import NodeId
+from unisono._base.quorum import Electorate
 from unisono._engine.net.health.cliques import best_clique, clique_of
 from unisono._engine.net.health.reports import (
     BROKEN,
@@ -29,18 +29,6 @@ _PER_INCUMBENT_FIRST: Final = 1 << 104
 _PER_VOTE: Final = 1 << 56
 _PER_NODE: Final = 1 << 40
 _PER_INCUMBENT: Final = 1 << 24
-
-
-@dataclass(frozen=True, slots=True)
-class Electorate:
-    """The votes of the configured nodes, and how many of them make a quorum."""
-
-    votes: Mapping[NodeId, int]
-    quorum: int
-
-    def is_quorum(self, nodes: Collection[NodeId]) -> bool:
-        """Return True if `nodes` have enough votes."""
-        return sum(self.votes.get(node, 0) for node in nodes) >= self.quorum
 
 
 class Selection:
@@ -89,7 +77,7 @@ class Selection:
     @property
     def is_quorate(self) -> bool:
         """Whether `best` has a quorum."""
-        return self.electorate.is_quorum(self.best)
+        return self.electorate.is_majority(self.best)
 
     @property
     def is_arbiter(self) -> bool:
@@ -141,7 +129,7 @@ class Selection:
         if not opponents:
             return True
         rest = self.electorate.votes.keys() - opponents - self._reports[author].excluded
-        return self.electorate.is_quorum(rest)
+        return self.electorate.is_majority(rest)
 
     def _pairs(self, verdicts: frozenset[Verdict]) -> dict[NodeId, set[NodeId]]:
         """Return the symmetric relation in which either node has one of these verdicts."""
@@ -214,12 +202,12 @@ class Selection:
         def attempt(count: int) -> frozenset[NodeId]:
             nodes = self.live.difference(spared[count:])
             clique = best_clique({node: by_incumbency[node] for node in nodes}, self.broken)
-            if self.electorate.is_quorum(clique):
+            if self.electorate.is_majority(clique):
                 return clique
             return best_clique({node: by_votes[node] for node in nodes}, self.broken)
 
         def suffices(count: int) -> bool:
-            return self.electorate.is_quorum(attempt(count))
+            return self.electorate.is_majority(attempt(count))
 
         if suffices(0):
             return attempt(0)
@@ -235,7 +223,7 @@ class Selection:
         """
         ring = {*self.authorities, *self.corosync} - self._outsiders()
         for node in sorted((self.sick & ring) - clique, key=self._sickness):
-            if not self.electorate.is_quorum(ring & clique) and not self.broken[node] & clique:
+            if not self.electorate.is_majority(ring & clique) and not self.broken[node] & clique:
                 clique |= {node}
         return clique
 

@@ -12,7 +12,8 @@ from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Buffer, Log, QuorumRequired, RingInstalled, SendAll, SendTo
+from unisono._base.quorum import Electorate
+from unisono._base.ring_interface import Buffer, Log, RingInstalled, SendAll, SendTo
 from unisono._base.wire.announcement import decode_announcement, encode_announcement
 from unisono._engine.net.health.monitor import HealthMonitor, PingPeer
 from unisono._engine.net.health.timing import NEVER
@@ -172,7 +173,7 @@ class KnetTransport:
                 self._switch(now)
             case FinishCrypto():
                 self._slots.finish()
-            case RingInstalled() | QuorumRequired():
+            case RingInstalled() | Electorate():
                 self._health.submit(request, now)
             case Paused():
                 pass  # the links compensate for pauses themselves

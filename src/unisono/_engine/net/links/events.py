@@ -9,11 +9,11 @@ from typing import Final, TypeAlias
 
 from unisono._base.event import event
 from unisono._base.ids import NodeId
+from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import (
     Buffer,
     Exclude,
     Log,
-    QuorumRequired,
     RingInstalled,
     SendAll,
     SendTo,
@@ -109,7 +109,7 @@ CommonRequest: TypeAlias = (
     | Paused
     | Reconfigure
     | RingInstalled
-    | QuorumRequired
+    | Electorate
 )
 
 # -- effects ------------------------------------------------------------------------------------

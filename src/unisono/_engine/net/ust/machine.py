@@ -12,7 +12,8 @@ from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.ids import Nanos, NodeId
 from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Buffer, Log, QuorumRequired, RingInstalled, SendAll, SendTo
+from unisono._base.quorum import Electorate
+from unisono._base.ring_interface import Buffer, Log, RingInstalled, SendAll, SendTo
 from unisono._engine.net.health.monitor import HealthMonitor, PingPeer
 from unisono._engine.net.links.events import (
     ALL_NODES,
@@ -133,7 +134,7 @@ class SecureTransport:
                     self._effects += channel.take_effects()
             case Reconfigure():
                 self._reconfigure(request.config, now)
-            case RingInstalled() | QuorumRequired():
+            case RingInstalled() | Electorate():
                 self._health.submit(request, now)
             case KeysChanged():
                 pass

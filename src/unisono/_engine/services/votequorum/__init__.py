@@ -1,6 +1,6 @@
 """The votequorum service, which decides whether a partition is quorate by counting votes.
 
-`state` tracks the votes, `calculation` holds the quorum rules and `device` models the quorum
+`state` tracks the votes and applies the rules in `_base.quorum`, and `device` models the quorum
 device. `commands` and `trackers` serve local clients, and `service` ties them to the ring.
 """
 

@@ -17,7 +17,6 @@ from unisono._base.wire.ipc.votequorum import Response
 from unisono._base.wire.service import votequorum as wire
 from unisono._base.wire.service.votequorum import Parameter, Reconfigure
 from unisono._engine.services.service import ServiceContext
-from unisono._engine.services.votequorum.calculation import majority
 from unisono._engine.services.votequorum.device import MASTER_WINS, REGISTERED, QuorumDevice
 from unisono._engine.services.votequorum.state import QuorumState
 from unisono._engine.services.votequorum.trackers import VotequorumClient
@@ -85,8 +84,8 @@ class Commands:
     def set_expected(self, client: VotequorumClient, message: memoryview) -> bytes | None:
         """Handle SETEXPECTED, rejecting values that are below the votes present or lose quorum."""
         votes, state = ipc.decode_setexpected(message), self._state
-        quorum = 1 if state.is_two_node else majority(votes)
-        if votes < state.total_votes or (state.verdict.quorate and quorum > state.total_votes):
+        total = state.total_votes
+        if votes < total or (state.verdict.quorate and not state.is_enough(total, votes)):
             return status(CsError.INVALID_PARAM)
         self.change(Parameter.EXPECTED_VOTES, votes, state.node_id, client.client)
         return None
@@ -103,8 +102,7 @@ class Commands:
             total += votes - self._device.votes if self._device.votes_cast else 0
         elif node in state.members:
             total += votes - voter.votes
-        quorum = 1 if state.is_two_node else majority(max(state.expected_votes, total))
-        if not quorum <= total <= U32_MAX:
+        if total > U32_MAX or not state.is_enough(total, state.expected_votes):
             return status(CsError.INVALID_PARAM)
         self.change(Parameter.NODE_VOTES, votes, node, client.client)
         return None

@@ -15,7 +15,8 @@ from unisono._base.ids import Nanos, NodeId
 from unisono._base.ipc_interface import ExpectedVotesStored, StoreExpectedVotes
 from unisono._base.ipc_interface import Service as ServiceId
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Buffer, Delivered, Leave, QuorumRequired
+from unisono._base.quorum import Electorate
+from unisono._base.ring_interface import Buffer, Delivered, Leave
 from unisono._base.wire.ipc import votequorum as ipc
 from unisono._base.wire.ipc.cmap import ValueType
 from unisono._base.wire.ipc.qb import encode_status
@@ -64,7 +65,7 @@ class Votequorum(Service):
         """The nodes that have claimed more votes than the nodelist gives them."""
         self._has_corrections = False
         """Whether the members have yet to be told about overruled votes."""
-        self._published_required = 0
+        self._published_electorate: Electorate | None = None
         self._published_expected = self.state.expected_votes
         self._stored_expected = context.highest_expected
         if self.has_phase:
@@ -443,9 +444,9 @@ class Votequorum(Service):
         if state.expected_votes != self._published_expected:
             self._published_expected = state.expected_votes
             self.trackers.notify_expected(state.expected_votes)
-        if state.required_votes != self._published_required:
-            self._published_required = state.required_votes
-            context.effects.append(QuorumRequired(state.required_votes))
+        if (electorate := state.electorate) != self._published_electorate:
+            self._published_electorate = electorate
+            context.effects.append(electorate)
         if state.verdict.quorate != self._published_quorate:
             self._published_quorate = state.verdict.quorate
             context.find(Quorum).set_quorate(state.verdict.quorate)

@@ -16,9 +16,9 @@ from unisono._base.config.settings import Settings
 from unisono._base.event import event
 from unisono._base.ids import Nanos, NodeId
 from unisono._base.limits import NODES_MAX
+from unisono._base.quorum import Electorate, Tally, Verdict, wins_tie
 from unisono._base.wire.ipc.votequorum import NodeState
 from unisono._base.wire.service.votequorum import NodeFlag, NodeInfo
-from unisono._engine.services.votequorum.calculation import Tally, Verdict, majority, wins_tie
 from unisono._engine.services.votequorum.device import CASTS_VOTE, MASTER_WINS, QuorumDevice
 
 _QUORATE: Final = int(NodeFlag.QUORATE)
@@ -107,9 +107,23 @@ class QuorumState:
         return self.options.wait_for_all and not self.verdict.quorate
 
     @property
-    def required_votes(self) -> int:
-        """The votes that give quorum without the help of two_node or a tie breaker."""
-        return majority(self.expected_votes)
+    def electorate(self) -> Electorate:
+        """A snapshot of the votes and options, from which others can predict quorum."""
+        options = self.options
+        votes = {node.node_id: node.votes for node in self.settings.nodes}
+        votes |= {node: voter.votes for node, voter in self.voters.items() if node in votes}
+        needs_history = options.wait_for_all or options.auto_tie_breaker
+        return Electorate(
+            votes,
+            self.expected_votes,
+            device_votes=self.device.votes,
+            has_device_vote=bool(self.device.flags & CASTS_VOTE),
+            master_wins=bool(self.device.flags & MASTER_WINS),
+            is_two_node=self.is_two_node,
+            wait_for_all=options.wait_for_all,
+            tie_breaker=options.auto_tie_breaker_node if options.auto_tie_breaker else (),
+            incumbents=self._last_quorate_votes if needs_history else {},
+        )
 
     @property
     def is_two_node(self) -> bool:
@@ -150,8 +164,11 @@ class QuorumState:
     def _survivors_are_quorate(self) -> bool:
         """Return True if the survivors would be quorate on their own."""
         votes = sum(self._last_quorate_votes[node] for node in self._survivors)
-        quorum = 1 if self.is_two_node else majority(self.expected_votes)
-        return votes >= quorum or self._wins_tie()
+        return self.is_enough(votes, self.expected_votes) or self._wins_tie()
+
+    def is_enough(self, total: int, expected: int) -> bool:
+        """Return True if `total` of `expected` votes keep quorum without a tie breaker."""
+        return Tally(total, max(expected, total), self.is_two_node).evaluate().quorate
 
     def _wins_tie(self) -> bool:
         options = self.options

@@ -1,10 +1,14 @@
 """The rules that decide whether a partition is quorate.
 
+`Tally.evaluate` is the only function that makes this decision. The votequorum service applies it to
+the current ring, and `Electorate` applies it to rings that have not formed yet.
+
 By simple majority alone, two disjoint partitions are never both quorate. See votequorum(5), and
 calculate_quorum and are_we_quorate in Corosync's exec/votequorum.c.
 """
 
 from collections.abc import Collection, Mapping
+from dataclasses import field
 from typing import NamedTuple
 
 from unisono._base.event import event
@@ -57,6 +61,51 @@ class Tally:
         if self.has_master:
             return Verdict(True, quorum, f"{votes}, and the quorum device decides (master_wins)")
         return Verdict(False, quorum, f"{votes}, {quorum} needed")
+
+
+@event
+class Electorate:
+    """The votes and options in force on one node, for predicting whether a ring would be quorate.
+
+    The votequorum service emits it as an effect for the transport whenever it changes.
+    """
+
+    votes: Mapping[NodeId, int]
+    expected: int
+    """The votes of the whole cluster, after any change by last_man_standing or an administrator."""
+    device_votes: int = 0
+    has_device_vote: bool = False
+    """Whether the quorum device votes for the current ring. It decides again for each new one."""
+    master_wins: bool = False
+    is_two_node: bool = False
+    wait_for_all: bool = False
+    tie_breaker: str | tuple[NodeId, ...] = ()
+    """The value of auto_tie_breaker_node, or empty without auto_tie_breaker."""
+    incumbents: Mapping[NodeId, int] = field(default_factory=dict)
+    """The votes of this node's quorate partition, if wait_for_all or the tie breaker needs them."""
+
+    def is_majority(self, nodes: Collection[NodeId]) -> bool:
+        """Return True if `nodes` have enough votes without a quorum device or any option."""
+        return Tally(self._count(nodes), self.expected).evaluate().quorate
+
+    def is_quorate(self, nodes: Collection[NodeId], *, with_device: bool = False) -> bool:
+        """Return True if a ring of `nodes` would be quorate, with or without the device's vote.
+
+        Nodes outside this node's quorate partition are assumed not to be quorate at present.
+        """
+        survivors = self.incumbents.keys() & nodes
+        tally = Tally(
+            self._count(nodes) + self.device_votes * with_device,
+            self.expected,
+            is_two_node=self.is_two_node,
+            must_wait=self.wait_for_all and not survivors,
+            has_tie_breaker=wins_tie(self.incumbents, survivors, self.expected, self.tie_breaker),
+            has_master=self.master_wins and with_device,
+        )
+        return tally.evaluate().quorate
+
+    def _count(self, nodes: Collection[NodeId]) -> int:
+        return sum(self.votes.get(node, 0) for node in nodes)
 
 
 def wins_tie(
