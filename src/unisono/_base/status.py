@@ -50,6 +50,10 @@ class LinkStatus(TypedDict):
     """Whether the link carries the traffic to the peer."""
     degraded: bool
     """Whether the link is up but avoided if possible, because of loss or latency."""
+    lossy: bool
+    """Whether the link loses so many pings that it is avoided if possible."""
+    slow: bool
+    """Whether the link is avoided and much slower than another one to the same peer."""
     changes: int
     """Number of times the link has gone up or down."""
 

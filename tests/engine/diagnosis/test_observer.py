@@ -23,6 +23,7 @@ from unisono._engine.services.stream.diagnosis_size import limit_size
 EPOCH_NS = 1_700_000_000 * SECOND
 LINK = {
     "up": True, "one_way": False, "is_active": True, "is_narrow": False, "latency_us": 250,
+    "lossy": False, "slow": False,
     "last_latency_us": 250, "loss_percent": 0, "recent_losses": 0, "lost_pings": 0, "answers": 0,
     "arrivals_while_down": 0, "late_handshakes": 0, "changes": 1, "mtu": 1500,
 }  # fmt: skip

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 # The values from which a measurement is rated `warn` and `bad`. From the second one on, the daemon
 # records an incident.
 LATENCY_MS: Final = (25, 100)
-LOSS_PERCENT: Final = (2, 8)
+LOSS_PERCENT: Final = (2, 5)
 PAUSED_MS: Final = (100, 1_000)
 
 

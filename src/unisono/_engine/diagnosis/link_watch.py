@@ -11,12 +11,7 @@ if TYPE_CHECKING:
     from unisono._base.status import LinkStatus, RejectionStatus, TransportStatus
 
 LATENCY_US_MIN: Final = 100_000
-"""The round-trip time from which a link is slow. Every message waits for it at least once."""
-LOSS_PERCENT_MIN: Final = 8
-"""The round-trip loss from which a link is lossy."""
-LOST_PINGS_MIN: Final = 3
-LOSS_QUIET_NS: Final = 12 * SECOND
-"""The time without a lost ping after which a link is no longer lossy."""
+"""The round-trip time from which even the best link is slow. Every message waits for it."""
 QUIET_NS: Final = 4 * SECOND
 """The time without a packet after which a link counts as neither slow nor one-way."""
 REJECTION_QUIET_SECONDS: Final = 10
@@ -40,7 +35,7 @@ class _Previous:
     heard_at: int = 0
     lost: int = 0
     lost_at: int = 0
-    lossy_readings: int = 0
+    is_lossy: bool = False
 
 
 class LinkWatch:
@@ -93,29 +88,22 @@ class LinkWatch:
             track(Kind.LATENCY, is_late, "is too slow to complete a handshake")
         elif has_answer or is_quiet:
             latency_us = link["last_latency_us"]
-            is_slow = has_answer and latency_us >= LATENCY_US_MIN
+            is_slow = link["slow"] or (has_answer and latency_us >= LATENCY_US_MIN)
             track(Kind.LATENCY, is_slow, "has a round-trip time of {} ms", latency_us // 1_000)
         if has_answer:
             track(Kind.MTU, link["is_narrow"], "has a path MTU of {} bytes", link.get("mtu", 0))
 
     def _check_loss(self, node: int, link: "LinkStatus", before: _Previous, now: Nanos) -> None:
-        """Follow the loss, which stays in the link's window for a while after it has stopped."""
-        percent, lost = link["loss_percent"], link["recent_losses"]
-        if not (lost or before.lost):
-            return
-        subject = Subject(Kind.LOSS, node, link["link"])
-        has_grown = link["lost_pings"] > before.lost
-        before.lost = link["lost_pings"]
-        if has_grown:  # a single burst, as when the peer restarts, is not yet a lossy link
-            is_recent = now - before.lost_at < LOSS_QUIET_NS
-            before.lossy_readings = before.lossy_readings + 1 if is_recent else 1
-            before.lost_at = now
-        is_lossy = percent >= LOSS_PERCENT_MIN and lost >= LOST_PINGS_MIN
-        if has_grown and is_lossy and before.lossy_readings > 1:
-            detail = f"link {link['link']} loses {percent}% of the pings"
-            self._history.begin(subject, now, detail, percent)
-        elif now - before.lost_at >= LOSS_QUIET_NS or percent < LOSS_PERCENT_MIN // 2:
-            self._history.end(subject, before.lost_at)
+        """Follow the link's own verdict, and date the end of the loss at the last lost ping."""
+        if link["lost_pings"] > before.lost:
+            before.lost, before.lost_at = link["lost_pings"], now
+        number, percent = link["link"], link["loss_percent"]
+        if link["lossy"] and (before.lost_at == now or not before.is_lossy):
+            detail = f"link {number} loses {percent}% of the pings"
+            self._history.begin(Subject(Kind.LOSS, node, number), now, detail, percent)
+        elif before.is_lossy and not link["lossy"]:
+            self._history.end(Subject(Kind.LOSS, node, number), before.lost_at)
+        before.is_lossy = link["lossy"]
 
     def _track(self, subject: Subject, detail: str, now: Nanos, value: int = 0) -> None:
         """Account for one reading of a condition, which holds unless `detail` is empty."""

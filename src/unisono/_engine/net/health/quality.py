@@ -7,6 +7,7 @@ from typing import Final
 from unisono._base.ids import Nanos
 from unisono._engine.net.health.reports import Verdict
 from unisono._engine.net.health.timing import Timing
+from unisono._engine.net.links.loss import LossWindow
 
 ROUND_TRIPS: Final = 8
 """The number of samples whose minimum is taken as the path's round-trip time."""
@@ -15,10 +16,6 @@ PINGS: Final = 64
 PINGS_MIN: Final = 24
 LOSSY: Final = 0.17
 """The round-trip loss at which a peer becomes lossy. It recovers at half of that."""
-LOSS_RUN_MAX: Final = int(LOSSY * PINGS_MIN)
-"""The most consecutive losses that stay below the threshold. A longer run is an outage."""
-STEADY_ANSWERS: Final = 3
-"""The consecutive answers that must precede an outage. Without them, it is just very heavy loss."""
 STALL_WINDOW_TIMEOUTS: Final = 6
 STUTTERING: Final = 0.4
 """The share of the window that a stuttering peer spends in stalls. It recovers at half of that."""
@@ -28,18 +25,13 @@ class Quality:
     """Recent measurements for one peer, over whichever of its links answers first."""
 
     __slots__ = (
-        "_bad_since", "_loss_end", "_newest", "_outage_end", "_pauses", "_peaks", "_pings",
-        "_round_trips", "_stalls", "_streak", "degradation", "severity",
+        "_bad_since", "_loss", "_loss_end", "_outage_end", "_pauses", "_peaks",
+        "_round_trips", "_stalls", "degradation", "severity",
     )  # fmt: skip
 
     def __init__(self) -> None:
         self._round_trips: deque[int] = deque(maxlen=ROUND_TRIPS)
-        self._pings: dict[Nanos, bool] = {}
-        """Whether each recent ping was answered, by the time it was sent, oldest first."""
-        self._newest = Nanos(-1)
-        """When the newest answered ping was sent."""
-        self._streak = STEADY_ANSWERS
-        """The number of consecutive answers up to that one."""
+        self._loss = LossWindow(PINGS)
         self._loss_end = Nanos(0)
         """The time up to which loss is known, or in a flapping path expected, to continue."""
         self._outage_end: Nanos | None = None
@@ -89,34 +81,27 @@ class Quality:
 
     def on_ping(self, now: Nanos) -> None:
         """Record a ping that was sent over all links."""
-        if len(self._pings) >= PINGS:
-            del self._pings[next(iter(self._pings))]
-        self._pings[now] = False
+        self._loss.sent(now)
 
     def on_pong(self, sent: Nanos, round_trip_ns: int | None, timing: Timing) -> None:
         """Record an answer. The round trip is None if a pause of this process distorted it."""
-        if sent in self._pings:
-            self._pings[sent] = True
-            if sent > self._newest:
-                self._advance(sent, timing)
+        if self._loss.awaits(sent):
+            self._update_loss(sent, timing)
         if round_trip_ns is not None:
             self._round_trips.append(round_trip_ns)
 
-    def _advance(self, sent: Nanos, timing: Timing) -> None:
-        """Record the newest answer, and discard the pings that it overtook if it ends an outage."""
-        missed = [time for time in self._pings if self._newest < time < sent]
-        is_outage = len(missed) > LOSS_RUN_MAX and self._streak >= STEADY_ANSWERS
-        if is_outage and not self._record_outage(missed[0], sent, timing):
-            for time in missed:
-                del self._pings[time]
-        elif missed:
+    def _update_loss(self, sent: Nanos, timing: Timing) -> None:
+        loss = self._loss
+        missed = loss.overtaken_by(sent)
+        is_outage = loss.is_outage(missed)
+        is_excused = is_outage and not self._record_outage(Nanos(missed[0]), sent, timing)
+        loss.answered(sent, ends_outage=is_excused)
+        if missed and not is_excused:
             # A flapping path has failed twice already, which is evidence enough.
             margin_ns = timing.sustain_ns if is_outage else 0
             self._loss_end = Nanos(max(self._loss_end, sent + margin_ns))
-        self._streak = 1 if missed else self._streak + 1
-        self._newest = sent
-        if self._streak == PINGS_MIN:  # the loss is over, so do not wait for the window to pass
-            self._pings = {time: ok for time, ok in self._pings.items() if ok or time > sent}
+        if loss.streak == PINGS_MIN:  # the loss is over, so do not wait for the window to pass
+            loss.discard_losses()
 
     def _record_outage(self, start: Nanos, end: Nanos, timing: Timing) -> bool:
         """Return True if the path is flapping, in which case the outage counts as loss.
@@ -159,7 +144,7 @@ class Quality:
         stalled_ns = sum(min(length, timing.timeout_ns) for _, length in self._stalls)
         self.severity = {
             Verdict.SLOW: self.round_trip_ns / timing.slow_ns,
-            Verdict.LOSSY: self._loss() / LOSSY,
+            Verdict.LOSSY: self._loss.lost / max(self._loss.samples, PINGS_MIN) / LOSSY,
             Verdict.STUTTERING: stalled_ns / window_ns / STUTTERING,
         }
         self._bad_since = {
@@ -183,8 +168,3 @@ class Quality:
         lasted_ns = self._loss_end - since
         # Heavier loss is less likely to be chance, and stalls the ring while we wait.
         return lasted_ns >= timing.sustain_ns / self.severity[kind]
-
-    def _loss(self) -> float:
-        """Return the share of the pings that were overtaken by a later ping's answer."""
-        fates = [is_answered for sent, is_answered in self._pings.items() if sent <= self._newest]
-        return fates.count(False) / max(len(fates), PINGS_MIN)

@@ -5,6 +5,7 @@ from typing import Final
 
 from unisono._base.ids import MS, SECOND, Nanos
 from unisono._engine.limits import HEARTBEATS_OUTSTANDING_MAX
+from unisono._engine.net.links.loss import LOST_MIN, LossWindow
 
 LATE_NS: Final = 10 * SECOND
 """How long an overtaken heartbeat is remembered, in case its pong still arrives."""
@@ -14,34 +15,27 @@ SAMPLES_MAX: Final = 100
 """The number of samples in the loss window."""
 WINDOW_NS: Final = 60 * SECOND
 """The maximum age of a loss sample."""
+LOSSY_PERCENT: Final = 5
+RECOVERED_PERCENT: Final = 2
 ROUND_TRIPS_MAX: Final = 9
 """The number of round trips whose median is the link's typical latency."""
 
 
 class Heartbeats:
-    """Matches pongs to heartbeats, and estimates the round-trip loss over a sliding window.
-
-    A heartbeat is lost once a later one has been answered. A peer that pauses therefore causes no
-    loss, and neither does an outage, which the link's state reports instead.
-    """
+    """Matches pongs to heartbeats, and measures their loss and round-trip time."""
 
     __slots__ = (
-        "_lost", "_pending", "_round_trips", "_sampled_at", "_samples", "_unanswered", "median_ns",
-        "newest_answered", "total_lost", "unanswered_since",
+        "_round_trips", "_sampled_at", "_unanswered", "is_lossy", "loss", "median_ns",
+        "newest_answered", "unanswered_since",
     )  # fmt: skip
 
     def __init__(self, total_lost: int = 0) -> None:
         self._unanswered: dict[int, Nanos] = {}
         """The send time of each unanswered heartbeat by its timestamp, oldest first."""
-        self._pending: deque[int] = deque(maxlen=SAMPLES_MAX)
-        """The timestamps of the sampled heartbeats whose fate is still unknown."""
-        self._samples: deque[int] = deque()
-        """The timestamps of the heartbeats in the window."""
-        self._lost: set[int] = set()
-        """The samples that went unanswered."""
         self._sampled_at = Nanos(-SAMPLE_INTERVAL_NS)
-        self.total_lost = total_lost
-        """The number of samples that were ever counted as lost."""
+        self.loss = LossWindow(SAMPLES_MAX, total_lost)
+        self.is_lossy = False
+        """Whether the loss has reached `LOSSY_PERCENT`, and not fallen to `RECOVERED_PERCENT`."""
         self._round_trips: deque[int] = deque(maxlen=ROUND_TRIPS_MAX)
         self.median_ns = 0
         """The median of the recent round-trip times, or 0 before the first."""
@@ -49,21 +43,6 @@ class Heartbeats:
         """When the newest answered heartbeat was sent."""
         self.unanswered_since: Nanos | None = None
         """When the first heartbeat after that one was sent, or None if there is none."""
-
-    @property
-    def samples(self) -> int:
-        """The number of heartbeats in the window."""
-        return len(self._samples)
-
-    @property
-    def lost(self) -> int:
-        """The number of lost heartbeats in the window."""
-        return len(self._lost)
-
-    @property
-    def loss_percent(self) -> int:
-        """The share of the heartbeats in the window that were lost."""
-        return round(100 * self.lost / self.samples) if self._samples else 0
 
     def sent(self, time_ns: int, now: Nanos) -> None:
         """Record a heartbeat with the timestamp `time_ns`."""
@@ -74,7 +53,7 @@ class Heartbeats:
             self.unanswered_since = now
         if now - self._sampled_at >= SAMPLE_INTERVAL_NS:
             self._sampled_at = now
-            self._pending.append(time_ns)
+            self.loss.sent(time_ns)
 
     def answered(self, time_ns: int, outage_ns: int) -> Nanos | None:
         """Record a pong, and return when its heartbeat was sent, or None if there was none.
@@ -84,25 +63,15 @@ class Heartbeats:
         sent = self._unanswered.pop(time_ns, None)
         if sent is None:
             return None
-        self._lost.discard(time_ns)  # it was only reordered
-        is_first = not self.newest_answered  # the peer may not have been running before
+        self._update_loss(time_ns, outage_ns)
         if sent >= self.newest_answered:
             self.newest_answered, self.unanswered_since = sent, None
             for later, later_sent in reversed(self._unanswered.items()):
                 if later < time_ns:
                     break
                 self.unanswered_since = later_sent
-        pending = self._pending
-        is_outage = is_first or (bool(pending) and time_ns - pending[0] >= outage_ns)
-        while pending and pending[0] <= time_ns:
-            sample = pending.popleft()
-            if sample == time_ns:
-                self._samples.append(sample)
-            elif not is_outage:
-                self._samples.append(sample)
-                self._lost.add(sample)
-                self.total_lost += 1
-        self._discard_old(time_ns)
+        while self._unanswered and (oldest := next(iter(self._unanswered))) < time_ns - LATE_NS:
+            del self._unanswered[oldest]
         return sent
 
     def measure(self, round_trip_ns: int) -> None:
@@ -110,9 +79,14 @@ class Heartbeats:
         self._round_trips.append(max(1, round_trip_ns))
         self.median_ns = sorted(self._round_trips)[(len(self._round_trips) - 1) // 2]
 
-    def _discard_old(self, newest: int) -> None:
-        samples, unanswered = self._samples, self._unanswered
-        while samples and (len(samples) > SAMPLES_MAX or samples[0] < newest - WINDOW_NS):
-            self._lost.discard(samples.popleft())
-        while unanswered and (oldest := next(iter(unanswered))) < newest - LATE_NS:
-            del unanswered[oldest]
+    def _update_loss(self, time_ns: int, outage_ns: int) -> None:
+        loss, is_outage = self.loss, False
+        if missed := loss.overtaken_by(time_ns):
+            is_first = not self.newest_answered  # the peer may not have been running before
+            is_outage = is_first or time_ns - missed[0] >= outage_ns or loss.is_outage(missed)
+        loss.answered(time_ns, ends_outage=is_outage)
+        loss.discard_before(time_ns - WINDOW_NS)
+        if self.is_lossy:
+            self.is_lossy = loss.percent > RECOVERED_PERCENT
+        else:
+            self.is_lossy = loss.lost >= LOST_MIN and loss.percent >= LOSSY_PERCENT

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from unisono._base.config.settings import LinkSettings
 from unisono._base.ids import MS, Nanos
+from unisono._base.link_state import Latency, LinkState
 from unisono._engine.limits import PINGS_OUTSTANDING_MAX
 from unisono._engine.net.links.heartbeats import Heartbeats
 from unisono._engine.net.links.path_mtu import IDLE_FRAMES_MAX, PathMtu
@@ -29,7 +30,7 @@ class Link:
 
     __slots__ = (
         "_answers", "_arrivals", "_frames", "_is_postponed", "_is_running", "_last_heartbeat_at",
-        "_last_latency_ns", "_outstanding", "_ping_at", "_pings_second", "_pong_streak",
+        "_last_latency_ns", "_latency", "_outstanding", "_ping_at", "_pings_second", "_pong_streak",
         "_probes", "_resumed_at", "_silent_since", "_timely_at", "_was_late", "answered_at",
         "changes", "config", "heartbeats", "interval_ns", "is_idle", "is_one_way", "is_up",
         "late_handshakes", "latency_ns", "losses", "path", "quality",
@@ -59,6 +60,7 @@ class Link:
         self.latency_ns = 0
         """The smoothed round-trip time, or 0 before the first measurement."""
         self._last_latency_ns = 0
+        self._latency = Latency()
         self._answers = 0
         self._arrivals = 0
         self.late_handshakes = 0
@@ -156,7 +158,7 @@ class Link:
         self._is_running = False
         self._outstanding.clear()
         self._probes.clear()
-        self.heartbeats = Heartbeats(self.heartbeats.total_lost)
+        self.heartbeats = Heartbeats(self.heartbeats.loss.total_lost)
         self.quality = Quality(self.heartbeats)
         self.path.stop()
         if was_up:
@@ -270,7 +272,7 @@ class Link:
         is_timely = self._note_answer(sent, now)
         if sent >= self._resumed_at:
             self._measure(max(0, now - sent))
-        self.path.on_heartbeat_answered(sent, self.heartbeats.loss_percent, now)
+        self.path.on_heartbeat_answered(sent, self.heartbeats.loss.percent, now)
         if time_ns in self._outstanding:
             del self._outstanding[time_ns]
             self._expire_older_pings(time_ns)
@@ -327,6 +329,7 @@ class Link:
         self._pong_streak = 0
 
     def _measure(self, round_trip: int) -> None:
+        self._latency.add(round_trip, self.config.ping_precision)
         self._answers += 1
         self._last_latency_ns = round_trip
         self.heartbeats.measure(round_trip)
@@ -334,6 +337,10 @@ class Link:
             self.latency_ns = round_trip
         else:
             self.latency_ns += (round_trip - self.latency_ns) // _SMOOTHING
+
+    def state(self, mtu_bytes: int) -> LinkState:
+        """Return the link's state for Corosync's interfaces."""
+        return LinkState(self.is_up, mtu_bytes, self.changes, self._latency)
 
     def status(self, *, is_active: bool) -> "LinkStatus":
         """Return the link's state and statistics for `unisono status`."""
@@ -346,13 +353,15 @@ class Link:
             "answers": self._answers,
             "arrivals_while_down": self._arrivals,
             "late_handshakes": self.late_handshakes,
-            "lost_pings": self.heartbeats.total_lost,
-            "recent_losses": self.heartbeats.lost,
+            "lost_pings": self.heartbeats.loss.total_lost,
+            "recent_losses": self.heartbeats.loss.lost,
             "is_narrow": self.path.is_narrow,
             "max_payload": self.path.max_payload,
             "losses": self.losses,
-            "loss_percent": self.heartbeats.loss_percent if self._is_answering else 100,
+            "loss_percent": self.heartbeats.loss.percent if self._is_answering else 100,
             "is_active": is_active and (self.is_up or self.is_late),
             "degraded": self.is_up and bool(self.quality.problem),
+            "lossy": self.heartbeats.is_lossy and self._is_answering,
+            "slow": self.is_up and self.quality.is_slow,
             "changes": self.changes,
         }

@@ -13,6 +13,7 @@ from unisono._base.config.settings import LinkSettings
 from unisono._base.errors import UsageError
 from unisono._base.ids import MS, Nanos, NodeId
 from unisono._base.limits import LINKS_MAX
+from unisono._base.link_state import LinkState
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._engine.limits import (
@@ -478,6 +479,13 @@ class Links:
         changes = list(self._changes)
         self._changes.clear()
         return changes
+
+    def states(self, message_bytes: Callable[[int], int]) -> dict[int, LinkState]:
+        """Return each link's state. `message_bytes` tells how much a UDP payload can carry."""
+        return {
+            number: link.state(message_bytes(link.path.max_payload))
+            for number, link in self._links.items()
+        }
 
     def status(self) -> "list[LinkStatus]":
         """Return the status of each link, ordered by link number."""

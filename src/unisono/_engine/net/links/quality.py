@@ -8,16 +8,12 @@ relapses, as in route flap damping (RFC 2439).
 from typing import Final
 
 from unisono._base.ids import MS, SECOND, Nanos
-from unisono._engine.net.links.heartbeats import Heartbeats
+from unisono._engine.net.links.heartbeats import RECOVERED_PERCENT, Heartbeats
 
 MISSES_MAX: Final = 3
 """The number of heartbeats that only other links answer before a link is unresponsive."""
 MISS_NS: Final = 25 * MS
 """How long a pong may lag behind that on another link, in addition to two round trips."""
-LOST_MIN: Final = 5
-"""The fewest lost heartbeats that make a link lossy, so that a small sample does not."""
-LOSSY_PERCENT: Final = 5
-RECOVERED_PERCENT: Final = 2
 SLOW_FACTOR: Final = 3
 SLOW_MARGIN_NS: Final = 20 * MS
 """A link is slow if its latency exceeds `SLOW_FACTOR` times the best link's by this much."""
@@ -53,10 +49,9 @@ class Quality:
         return self._misses >= MISSES_MAX
 
     @property
-    def _is_lossy(self) -> bool:
-        """Whether the link loses a substantial share of its heartbeats."""
-        heartbeats = self._heartbeats
-        return heartbeats.lost >= LOST_MIN and heartbeats.loss_percent >= LOSSY_PERCENT
+    def is_slow(self) -> bool:
+        """Whether the link is degraded and much slower than another one."""
+        return bool(self.problem) and self._slow_since is not None
 
     def on_answer(self) -> None:
         """Record a timely pong on this link."""
@@ -109,10 +104,11 @@ class Quality:
             return f"its latency is {latency // MS} ms, against {best_ns // MS} ms on another link"
         if self.is_unresponsive:
             return "it has stopped answering, unlike another link"
-        return f"it loses {self._heartbeats.loss_percent}% of the pings" if self._is_lossy else ""
+        heartbeats = self._heartbeats
+        return f"it loses {heartbeats.loss.percent}% of the pings" if heartbeats.is_lossy else ""
 
     def _is_clearly_good(self, best_ns: int | None) -> bool:
         """Return True if the link meets the thresholds for recovery, which are stricter."""
         heartbeats = self._heartbeats
         is_fast = best_ns is None or heartbeats.median_ns <= 2 * best_ns + SLOW_MARGIN_NS // 2
-        return is_fast and heartbeats.loss_percent <= RECOVERED_PERCENT
+        return is_fast and heartbeats.loss.percent <= RECOVERED_PERCENT
