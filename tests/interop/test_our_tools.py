@@ -10,8 +10,10 @@ import pytest
 
 from tests.interop.lab import Lab
 from tests.interop.monitors import monitoring, read_until
+from tests.interop.two_links import form_with_all_links
 
 BOTH_DAEMONS = pytest.mark.parametrize("kind", ["c", "u"])
+EVERY_TRANSPORT = [("uu", transport) for transport in ("ust", "knet", "udp", "udpu")]
 UNISONO = str(Path(sys.executable).with_name("unisono"))
 SECONDS_MAX = 60
 DATE_LINE = re.compile(r"^Date: .*", re.MULTILINE)
@@ -30,8 +32,6 @@ cmapctl my.
 cmapctl -d my.text
 cmapctl -D my.
 cmapctl my.
-cfgtool -s
-cfgtool -s -b
 cfgtool -a 2
 cfgtool -a 9
 cfgtool -L
@@ -49,19 +49,31 @@ def run_tool(lab: Lab, *program: str) -> tuple[str, str, int]:
     return DATE_LINE.sub("", done.stdout), done.stderr, done.returncode
 
 
-@pytest.mark.parametrize(("kinds", "transport"), [("cc", "knet"), ("uu", "udpu")])
+def compare_link_reports(lab: Lab) -> None:
+    for arguments in (["-s"], ["-s", "-b"], ["-n"]):
+        before = run_tool(lab, "corosync-cfgtool", *arguments)
+        ours = run_tool(lab, UNISONO, "cfgtool", *arguments)
+        # Path MTU discovery may finish in between.
+        assert ours in (before, run_tool(lab, "corosync-cfgtool", *arguments))
+
+
+@pytest.mark.parametrize(("kinds", "transport"), [("cc", "knet"), *EVERY_TRANSPORT])
 @pytest.mark.slow
 def test_tool_output_matches_corosync_tools(
     make_lab: Callable[..., Lab], kinds: str, transport: str
 ) -> None:
-    lab = make_lab(kinds, transport)
-    lab.form()
+    lab = form_with_all_links(make_lab, kinds, transport)
     for command in COMMANDS.strip().splitlines():
         name, *arguments = command.split()
         theirs = run_tool(lab, f"corosync-{name}", *arguments)
         if name == "cmapctl" and "-d" in arguments:
             lab.run(1, "corosync-cmapctl", "-s", "my.text", "str", "words")
         assert run_tool(lab, UNISONO, name, *arguments) == theirs, command
+    compare_link_reports(lab)
+    lab.network.drop(2, "ip saddr 10.77.0.1")
+    lab.network.drop(1, "ip saddr 10.77.0.2")
+    lab.wait("link 0 to fail", lambda: "disconnected" in run_tool(lab, "corosync-cfgtool", "-s")[0])
+    compare_link_reports(lab)
 
 
 def test_cfgtool_shows_local_address_where_corosync_shows_peer(
@@ -75,14 +87,13 @@ def test_cfgtool_shows_local_address_where_corosync_shows_peer(
 
 @pytest.mark.parametrize(
     ("kinds", "transport"),
-    [("cc", "knet"), ("cc", "udpu"), ("uu", "udpu")],
+    [("cc", "knet"), ("cc", "udpu"), *EVERY_TRANSPORT],
 )
 @pytest.mark.slow
 def test_quorumtool_output_matches_corosync_quorumtool(
     make_lab: Callable[..., Lab], kinds: str, transport: str
 ) -> None:
-    lab = make_lab(kinds, transport)
-    lab.form()
+    lab = form_with_all_links(make_lab, kinds, transport)
     for command in (
         "-s", "-s -i", "-s -H", "-s -a", "-p -s", "-l", "-l -o n", "-e 3", "-s", "-e 1", "-v 2",
         "-v 1 -n 9", "-l", "-v 1", "-f",

@@ -4,10 +4,12 @@ Call `add_second_link` before starting the daemons. Pass `CUT` to `filter_packet
 and an empty string to restore it.
 """
 
+from collections.abc import Callable
 from typing import Final
 
 from tests.interop.lab import CONF_PATH, Lab
 from tests.interop.netns import Network, run
+from tests.interop.secure_lab import OURS, install_key
 
 CUT: Final = """table inet cut {
   chain input { type filter hook input priority 0; meta nfproto ipv4 udp dport 5405 drop; }
@@ -32,6 +34,25 @@ def add_second_link(lab: Lab, mode: str) -> None:
         file = lab.network.host(n).path(CONF_PATH)
         text = file.read_text().replace("ip_version: ipv4", f"link_mode: {mode}")
         file.write_text(with_second_link(lab, text))
+
+
+def form_with_all_links(make_lab: Callable[..., Lab], kinds: str, transport: str) -> Lab:
+    """Form a ring over two links, or over one if the transport supports no more."""
+    has_heartbeats = transport in ("ust", "knet")
+    # A busy machine must not take a link down.
+    timeouts = {"token": 3000, "interface": {"knet_ping_interval": 200, "knet_ping_timeout": 2000}}
+    lab = make_lab(kinds, transport, totem={**OURS, **timeouts} if has_heartbeats else {})
+    if has_heartbeats:
+        add_second_link(lab, "passive")
+        for n in lab.nodes:
+            install_key(lab, n)
+    lab.form()
+
+    def is_connected() -> bool:
+        return "disconnected" not in lab.run(1, "corosync-cfgtool", "-s").stdout
+
+    lab.wait("all links to be up", is_connected)
+    return lab
 
 
 def filter_packets(lab: Lab, n: int, rules: str) -> None:

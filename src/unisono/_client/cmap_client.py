@@ -114,10 +114,14 @@ class CmapClient(Service):
         """Delete `key`, waiting up to `seconds` for the reply."""
         self.execute(cmap.encode_delete(key.encode(errors="surrogateescape")), seconds)
 
-    def track(self, key: str, flags: cmap.Track) -> None:
-        """Subscribe to the changes of `key` that `flags` selects."""
+    def track(self, key: str, flags: cmap.Track) -> int:
+        """Subscribe to the changes of `key` that `flags` selects, and return a handle."""
         request = cmap.encode_track_add(key.encode(errors="surrogateescape"), flags, 0)
-        self.query(request, cmap.decode_track_reply)
+        return self.query(request, cmap.decode_track_reply)
+
+    def untrack(self, handle: int) -> None:
+        """Cancel a subscription."""
+        self.query(cmap.encode_track_delete(handle), cmap.decode_track_reply)
 
     def changes(self) -> Iterator[cmap.Change]:
         """Yield the change notifications that have arrived, without blocking."""

@@ -69,7 +69,7 @@ CPG_LISTED_PER_USER_MAX: Final = 1 << 20
 ZERO_COPY_BUFFERS_MAX: Final = 256
 """Maximum number of zero-copy buffers per libcpg client."""
 CMAP_TRACKERS_PER_CLIENT_MAX: Final = 64
-"""Maximum number of CMAP trackers per client."""
+"""Maximum number of CMAP trackers per client. The statistics map allows one more for each link."""
 CMAP_TRACKERS_PER_USER_MAX: Final = 256
 """Maximum number of CMAP trackers across all clients of one user.
 

@@ -108,20 +108,18 @@ async def test_reload_adds_and_removes_links(
             settings, nodes=nodes, transport=knet_transport(settings.node_id, links=links)
         )
 
+    def links_of(node: Any) -> list[dict[int, bool]]:
+        peers = node._services.cfg.link_states().values()
+        return [{number: state.is_up for number, state in links.items()} for links in peers]
+
     set_reload(ring, lambda settings: with_links(settings, 0, 1))
     await reload(ring)
     for node in ring.nodes.values():
-        await node.until(
-            lambda node=node: (
-                len(node._services.cfg.link_states()) == 4
-                and all(state.is_up for state in node._services.cfg.link_states().values())
-            )
-        )
+        await node.until(lambda node=node: links_of(node) == [{0: True, 1: True}] * 2)
     set_reload(ring, lambda settings: with_links(settings, 1))
     await reload(ring)
     for node in ring.nodes.values():
-        await node.until(lambda node=node: len(node._services.cfg.link_states()) == 2)
-        assert {link for _, link in node._services.cfg.link_states()} == {1}
+        await node.until(lambda node=node: links_of(node) == [{1: True}] * 2)
     await ring.until_agreed(1, 2, 3)
 
 

@@ -8,10 +8,11 @@ from tests.engine.services.bus import Bus, Client, Node, cluster, settings
 from tests.support.cases import in_one_test
 from unisono._base.config.changes import Changes
 from unisono._base.config.reload_interface import ConfigurationRead, ReloadRequested
-from unisono._base.config.settings import AccessSettings
+from unisono._base.config.settings import KNET, AccessSettings, KnetSettings, TransportSettings
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId, Pid
 from unisono._base.ipc_interface import Credentials, Service, ShutDown
+from unisono._base.link_state import LinkState
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Guarantee, Multicast
 from unisono._base.wire.ipc import cfg as cfg_ipc
@@ -22,7 +23,6 @@ from unisono._base.wire.service import cmap as cmap_wire
 from unisono._base.wire.service.header import GROUP_SERVICES
 from unisono._engine.limits import ITERATIONS_PER_CLIENT_MAX
 from unisono._engine.services import Role, ServiceManager, is_allowed
-from unisono._engine.services.cfg.service import LinkState
 from unisono._engine.services.cmap import Cmap
 from unisono._engine.services.service import ServiceContext
 
@@ -185,22 +185,34 @@ def test_ring_and_node_status_match_corosync_layout() -> None:
     node = client.get(cfg_status.encode_node_status_get(2))
     assert len(node) == 4_200
     assert node[32] == 1
-    assert bytes(node[48 + 256 : 48 + 256 + 10]) == b"10.77.0.2\0"
+    assert bytes(node[48 : 48 + 512]).rstrip(b"\0") == b"10.77.0.1"
     bus.form([1])
     bus.settle()
     assert client.get(cfg_status.encode_node_status_get(2))[32] == 0
-    bus.nodes[NodeId(1)].engine.cfg.link_states = lambda: {(NodeId(2), 0): LinkState(True, 1397)}
-    error, notifications = cfg_status.decode_node_status_reply(
-        memoryview(client.get(cfg_status.encode_node_status_get(2)))
-    )
-    assert error == CsError.OK and notifications is not None
-    assert (notifications.links[0].connected, notifications.links[0].mtu) == (True, 1397)
-    rings = client.get(encode_request(cfg_ipc.Request.RINGSTATUSGET))
-    assert bytes(rings[2080:2083]) == b"n3\0"
     unknown = client.get(cfg_status.encode_node_status_get(99))
     assert (len(unknown), decode_status(unknown)) == (32, CsError.FAILED_OPERATION)
     later = client.get(cfg_status.encode_node_status_get(1, 2))
     assert (len(later), decode_status(later)) == (32, CsError.NOT_SUPPORTED)
+
+
+@in_one_test("is_member", [False, True])
+def test_link_with_heartbeats_is_reported_regardless_of_membership(is_member: bool) -> None:
+    """A quarantined peer is reachable, and a member may just have lost its last link."""
+    bus, is_up = cluster(2), not is_member
+    bus.form([1, 2] if is_member else [1])
+    bus.settle()
+    engine = bus.nodes[NodeId(1)].engine
+    knet = TransportSettings(KNET, "10.77.0.1", knet=KnetSettings())
+    engine._context.settings = replace(engine.settings, transport=knet)
+    engine.cfg.link_states = lambda: {NodeId(2): {0: LinkState(is_up, 1397)}}
+    client = RequestClient(bus, 1, Service.CFG)
+    reply = client.get(cfg_status.encode_node_status_get(2))
+    assert bytes(reply[48 + 256 : 48 + 256 + 10]) == b"10.77.0.2\0"
+    _, node = cfg_status.decode_node_status_reply(memoryview(reply))
+    assert node is not None and node.reachable == is_up
+    assert (node.links[0].connected, node.links[0].mtu) == (is_up, 1397)
+    rings = client.get(encode_request(cfg_ipc.Request.RINGSTATUSGET))
+    assert bytes(rings[2080:2083]) == (b"n3\0" if is_up else b"n1\0")
 
 
 def test_link_keeps_number_after_earlier_link_is_removed() -> None:

@@ -1,15 +1,19 @@
 """Tests of reading, tracking and clearing the CMAP statistics map."""
 
+from itertools import product
+
 import pytest
 
 from tests.engine.services.bus import Bus, cluster
 from tests.engine.services.test_cmap import EVERYTHING, MapClient, guest_of, notifications
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, Nanos, NodeId
+from unisono._base.link_state import LinkState
 from unisono._base.wire.ipc import cmap
 from unisono._base.wire.ipc.cmap import Map, Track, ValueType
 from unisono._base.wire.ipc.qb import decode_status
 from unisono._engine.services.cmap import RingStatistics
+from unisono._engine.services.cmap.link_statistics import LinkStatistics
 from unisono._engine.services.cmap.statistics import INTERVAL_NS
 
 
@@ -137,3 +141,21 @@ def test_prefix_tracker_ignores_value_changes(bus: Bus, counters: FakeCounters) 
     client.die()
     wait(bus)
     assert not bus.nodes[NodeId(1)].engine.cmap.statistics.trackers
+
+
+def test_every_link_of_a_large_cluster_can_be_tracked(bus: Bus) -> None:
+    """corosync-notifyd does that, and exits if a tracker is refused."""
+    up = LinkState(is_up=True, mtu_bytes=1_397)
+    links = {NodeId(node): {0: up, 1: up} for node in range(2, 65)}
+    engine = bus.nodes[NodeId(1)].engine
+    engine.cfg.link_states = lambda: links
+    engine.cmap.statistics.sources["knet"] = LinkStatistics(lambda: links)
+    client = reader(MapClient(bus))
+    for path in product(links, (0, 1)):
+        assert (
+            client.track(b"stats.knet.node%d.link%d.connected" % path, Track.MODIFY)[0]
+            == CsError.OK
+        )
+    links[NodeId(64)][1] = up._replace(is_up=False)
+    wait(bus)
+    assert notifications(client) == ["modify> stats.knet.node64.link1.connected = 0"]

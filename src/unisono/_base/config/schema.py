@@ -262,7 +262,7 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
             "idle link. 0 means token / knet_pong_count, which ust caps at 400.", unit="ms",
             reload=True),
         number("knet_ping_precision", 2048,
-            "Number of samples used to compute the average latency (knet).", reload=True,
+            "Number of samples used to compute the average latency (ust, knet).", reload=True,
             zero_is_default=True),
         number("knet_pong_count", 2,
             "Number of consecutive heartbeat replies before a link is considered up (ust, knet).",

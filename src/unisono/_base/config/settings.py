@@ -141,7 +141,7 @@ class LinkSettings:
     idle_interval_ns: int = _set_by("totem.interface.knet_ping_timeout", 400 * MS)
     """The ping interval while the link is healthy and nearly idle (ust only)."""
     ping_precision: int = _set_by("totem.interface.knet_ping_precision")
-    """The number of samples in the average latency (knet only)."""
+    """The number of samples in the average latency."""
 
 
 @dataclass(frozen=True, slots=True)

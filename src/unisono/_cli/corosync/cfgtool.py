@@ -97,7 +97,7 @@ class Links:
             link_transports = [
                 (number, f"totem.interface.{number}.knet_transport") for number in range(8)
             ]
-            default = "udp" if self.transport == KNET else ""
+            default = "" if self.transport in ("udp", "udpu") else "udp"
             self.link_transports = {
                 number: keys.text(key) or default for number, key in link_transports
             }

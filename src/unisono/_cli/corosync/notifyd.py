@@ -73,6 +73,7 @@ class EventMonitor:
             local = service.query(cfg.encode_local_get(), cfg.decode_local_get_reply)
         self._local = f"{socket.gethostname()}[{local}]"
         self._quorate = False
+        self._link_trackers: dict[str, int] = {}
         self.sources: dict[int, Callable[[], Iterator[str]]] = {
             descriptor: handler
             for service, handler in (
@@ -94,10 +95,16 @@ class EventMonitor:
                 self._statistics.track(prefix, add_or_delete)
             except ClusterError as error:
                 yield f"this daemon does not report {name}: {error_name(error)}"
+        if (transport := self._lookups.text("totem.transport")) in ("udp", "udpu"):
+            yield f"transport {transport} has no link events: a failed link shows as a lost member"
         for key in list(self._statistics.keys("stats.knet.")):
             if LINK.fullmatch(key):
-                self._statistics.track(key, cmap.Track.MODIFY)
+                self._track_link(key)
         self._quorum.execute(quorum.encode_trackstart(quorum.TRACK_CHANGES))
+
+    def _track_link(self, key: str) -> None:
+        if key not in self._link_trackers:
+            self._link_trackers[key] = self._statistics.track(key, cmap.Track.MODIFY)
 
     def _member_events(self) -> Iterator[str]:
         for change in self._keys.changes():
@@ -121,10 +128,12 @@ class EventMonitor:
                 yield f"{self._local} {match[2]}.{match[1]}.{program} is now {transition} corosync"
             elif match := LINK.fullmatch(key):
                 if is_new:
-                    self._statistics.track(key, cmap.Track.MODIFY)
+                    self._track_link(key)
                 elif change.event is cmap.Track.MODIFY:
                     state = "operational" if cmap.decode_value(*change.new) else "disconnected"
                     yield f"{self._local} link {match[2]} to node {match[1]} is now {state}"
+                elif key in self._link_trackers:
+                    self._statistics.untrack(self._link_trackers.pop(key))
 
     def _quorum_events(self) -> Iterator[str]:
         while (message := self._quorum.read_event()) is not None:

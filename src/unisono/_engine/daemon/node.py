@@ -51,6 +51,7 @@ from unisono._engine.driver.observer_driver import ObserverDriver
 from unisono._engine.limits import LEAVE_SECONDS_MAX
 from unisono._engine.services import Role, is_allowed
 from unisono._engine.services.cmap import RingStatistics
+from unisono._engine.services.cmap.link_statistics import LINKS_PREFIX
 from unisono._engine.services.stream.diagnosis_size import limit_size
 from unisono._engine.totem import Reconfigure, Start
 from unisono._runtime.blackbox.control import BlackboxControl
@@ -224,8 +225,7 @@ class Node:
         self._ipc.pause()  # the core resumes the servers when it is ready
         try:
             self._network.open(self._settings)
-            if self._network.statistics is not None:
-                self._services.cmap.statistics.sources["knet"] = self._network.statistics
+            self._services.cmap.statistics.sources["knet"] = self._network.make_statistics()
             self._ipc.start()
             self._status_socket.start()
         except ConfigError:
@@ -344,6 +344,7 @@ class Node:
         settings = replace(self._settings, nodes=self._settings.nodes + departing)
         self._driver.submit(Reconfigure(settings.ring, [node.node_id for node in settings.nodes]))
         self._network.reconfigure(settings)
+        self._driver.submit(KeysChanged(LINKS_PREFIX))  # announce new links before they come up
         if departing:
             self._loop.call_later(DEPARTURE_SECONDS, self._drop_removed_nodes)
 

@@ -4,15 +4,13 @@ During a key change, packets under the old keys are accepted until all nodes sen
 ones. If peers are ahead because the reload request was lost on its way here, this node rereads its
 configuration unprompted. The module is imported only when knet is configured.
 
-See Corosync's exec/totemknet.c, and exec/stats.c for the `stats.knet.` keys.
+See Corosync's exec/totemknet.c.
 """
 
 import asyncio
 import os
-from collections.abc import Callable, Mapping
-from typing import Final
+from collections.abc import Callable
 
-from unisono._base.config.directive import U8, U32, U64
 from unisono._base.config.reload_interface import (
     ConfigurationRead,
     CryptoProposed,
@@ -37,31 +35,9 @@ from unisono._engine.net.knet.events import (
 )
 from unisono._engine.net.knet.machine import KnetTransport
 from unisono._engine.net.knet.packet_seal import PacketCrypto
-from unisono._engine.net.knet.statistics import (
-    HANDLE_KEYS,
-    LINK_KEYS_U8,
-    LINK_KEYS_U32,
-    LINK_KEYS_U64,
-)
 from unisono._engine.net.links.link_config import make_link_config
 from unisono._engine.net.sockets.linked import LinkedTransport
-from unisono._engine.services.cfg.service import LinkState
-from unisono._engine.services.cmap.computed import Keys
-
-_PREFIX: Final = "stats.knet."
-_LINK_KEYS: Final = [
-    (name, kind)
-    for kind, names in ((U8, LINK_KEYS_U8), (U32, LINK_KEYS_U32), (U64, LINK_KEYS_U64))
-    for name in names
-]
-_GAUGES: Final = frozenset(
-    (
-        *LINK_KEYS_U8,
-        "mtu",
-        *(f"latency_{statistic}" for statistic in ("min", "max", "ave", "samples")),
-    )
-)
-"""Statistics that describe a link's current state and are therefore never reset."""
+from unisono._engine.services.cmap.link_statistics import LinkStatistics
 
 
 class KnetNetwork:
@@ -89,7 +65,9 @@ class KnetNetwork:
         self._reloader = ConfigReloader(load, lambda: self._settings, self._on_read, loop=loop)
         context = KnetContext(settings.node_id, PacketCrypto(*knet.crypto), os.urandom)
         self._machine = KnetTransport(make_link_config(settings), context, Nanos(clock()))
-        self.statistics = KnetStatistics(self._machine)
+        self.statistics = LinkStatistics(
+            self._machine.link_states, self._machine.link_traffic, self._machine.handle_statistics
+        )
         self.transport = LinkedTransport(
             settings,
             driver.received,
@@ -110,13 +88,6 @@ class KnetNetwork:
     def reconfigure(self, settings: Settings) -> None:
         """Record the settings with which a reread configuration is compared."""
         self._settings = settings
-
-    def link_states(self) -> dict[tuple[NodeId, int], LinkState]:
-        """Return the state of each link, keyed by peer and link number."""
-        return {
-            link: LinkState(is_up=bool(counts["connected"]), mtu_bytes=counts["mtu"])
-            for link, counts in self._machine.link_statistics().items()
-        }
 
     def close(self) -> None:
         """Cancel pending reloads. The caller closes the transport."""
@@ -146,34 +117,3 @@ class KnetNetwork:
     def _on_step(self, effect: CryptoStepDue) -> None:
         is_switch = effect.step is CryptoStep.SWITCH
         self.transport.submit(SwitchCrypto() if is_switch else FinishCrypto())
-
-
-class KnetStatistics:
-    """The source of the `stats.knet.` CMAP keys, per link and for the whole transport."""
-
-    def __init__(self, machine: KnetTransport) -> None:
-        self._machine = machine
-        self._cleared: dict[str, Mapping[str, int]] = {}
-
-    def _read(self) -> dict[str, Mapping[str, int]]:
-        """Return the current counters, grouped by key prefix."""
-        result: dict[str, Mapping[str, int]] = {
-            f"{_PREFIX}node{node}.link{link}.": counts
-            for (node, link), counts in self._machine.link_statistics().items()
-        }
-        return {f"{_PREFIX}handle.": self._machine.handle_statistics(), **result}
-
-    def keys(self, prefix: str) -> Keys:
-        """Yield all knet statistics if `prefix` can match any of them."""
-        if not (prefix.startswith(_PREFIX) or _PREFIX.startswith(prefix)):
-            return
-        for key_prefix, counts in self._read().items():
-            cleared = self._cleared.get(key_prefix, {})
-            names = _LINK_KEYS if "enabled" in counts else [(name, U64) for name in HANDLE_KEYS]
-            for name, kind in names:
-                before = 0 if name in _GAUGES else cleared.get(name, 0)
-                yield key_prefix + name, kind, max(0, counts[name] - before)
-
-    def clear(self) -> None:
-        """Reset the counters to zero."""
-        self._cleared = self._read()

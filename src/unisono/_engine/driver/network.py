@@ -6,13 +6,13 @@ totemconfig.c.
 """
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
 from unisono._base.config.reload_interface import FailoverSuspended
 from unisono._base.config.settings import KnetSettings, Settings
-from unisono._base.ids import NodeId
+from unisono._base.link_state import LinkStates
 from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import Exclude, Log, RingInstalled
 from unisono._engine.driver.config_reloader import Load
@@ -21,7 +21,7 @@ from unisono._engine.driver.local_clients import LocalClients
 from unisono._engine.driver.peer_resolver import PeerResolver
 from unisono._engine.net.links.events import ControlReceived, SendControl
 from unisono._engine.net.sockets.interface import Transport
-from unisono._engine.services.cfg.service import LinkState
+from unisono._engine.services.cmap.link_statistics import LinkStatistics
 from unisono._engine.services.cmap.statistics import Source
 
 if TYPE_CHECKING:
@@ -197,14 +197,13 @@ class Network:
         """Return the state of the files that the transport writes, for the status report."""
         return [] if self._secure is None else [self._secure.disk_write()]
 
-    def link_states(self) -> Mapping[tuple[NodeId, int], LinkState]:
-        """Return the state of each knet link. Other transports return an empty mapping."""
-        return self._knet.link_states() if self._knet is not None else {}
+    def link_states(self) -> LinkStates:
+        """Return the state of each link that has heartbeats."""
+        return self._linked.link_states() if self._linked is not None else {}
 
-    @property
-    def statistics(self) -> Source | None:
-        """The source of the `stats.knet.` CMAP keys, or None for other transports."""
-        return self._knet.statistics if self._knet is not None else None
+    def make_statistics(self) -> Source:
+        """Return the source of the `stats.knet.` CMAP keys. The network must be open."""
+        return self._knet.statistics if self._knet is not None else LinkStatistics(self.link_states)
 
     @property
     def reads(self) -> int:

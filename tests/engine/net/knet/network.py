@@ -12,6 +12,7 @@ from unisono._engine.net.knet.events import CryptoDiffers
 from unisono._engine.net.knet.machine import KnetTransport
 from unisono._engine.net.knet.packet_seal import PacketCrypto
 from unisono._engine.net.links.link_config import Compression, LinkConfig
+from unisono._engine.services.cmap.link_statistics import LinkStatistics
 
 KEY = bytes(range(256))
 SEALED = PacketCrypto("aes256", "sha256", KEY)
@@ -64,7 +65,14 @@ class Network(LinkedNetwork[KnetTransport]):
 
     def statistics(self, number: int, node: int, link: int = 0) -> dict[str, int]:
         """Return the statistics that node `number` keeps for its link to `node`."""
-        return self.machines[number].link_statistics()[NodeId(node), link]
+        machine, prefix = self.machines[number], f"stats.knet.node{node}.link{link}."
+        keys = LinkStatistics(machine.link_states, machine.link_traffic).keys(prefix)
+        return {name.removeprefix(prefix): int(value) for name, _, value in keys}
+
+    def paths(self, number: int) -> list[tuple[int, int]]:
+        """Return the peer and number of each link of node `number`."""
+        states = self.machines[number].link_states()
+        return [(node, link) for node, links in states.items() for link in links]
 
     def dropped(self, number: int) -> dict[str, int]:
         """Return the non-zero drop counters of node `number`."""

@@ -18,9 +18,7 @@ from unisono._engine.net.knet.message_window import AHEAD_MAX
 from unisono._engine.net.knet.packet_seal import PacketCrypto, make_seal
 from unisono._engine.net.knet.statistics import (
     HANDLE_KEYS,
-    LINK_KEYS_U8,
-    LINK_KEYS_U32,
-    LINK_KEYS_U64,
+    LINK_KEYS,
 )
 from unisono._engine.net.knet.wire.packets import Data, Ping, decode_packet, encode_packet
 from unisono._engine.net.links.events import (
@@ -520,7 +518,7 @@ def test_removing_a_node_does_not_disturb_other_peers() -> None:
     before = network.plan(1)
     network.submit(1, Reconfigure(LinkConfig({NodeId(2): before.links[NodeId(2)]})))
     network.run(5)
-    assert list(network.machines[1].link_statistics()) == [(2, 0), (2, 1)]
+    assert network.paths(1) == [(2, 0), (2, 1)]
     assert network.logged(1, LogEvent.LINK_DOWN) == []
     network.submit(1, Reconfigure(network.plan(1, link_mode="active")))
     network.form()
@@ -545,7 +543,7 @@ def test_unchanged_link_stays_up_during_reconfigure() -> None:
     network.send(1, b"still")
     network.form()
     assert network.frames[2] == [(1, b"over the second"), (1, b"still")]
-    assert list(network.machines[1].link_statistics()) == [(2, 1), (2, 2)]
+    assert network.paths(1) == [(2, 1), (2, 2)]
     assert [log.b for log in network.logged(1, LogEvent.LINK_DOWN)] == [0]
 
 
@@ -559,7 +557,7 @@ def test_active_link_can_be_removed(mode: str) -> None:
     network.send(1, b"over the second")
     network.run(5)
     assert {frame for _, frame in network.frames[2]} == {b"over the first", b"over the second"}
-    assert list(network.machines[1].link_statistics()) == [(2, 1)]
+    assert network.paths(1) == [(2, 1)]
 
 
 def test_fixed_mtu_can_be_set_and_cleared() -> None:
@@ -627,7 +625,10 @@ def test_statistics_have_all_keys_and_count_traffic() -> None:
     network.send(1, bytes(3_000))
     network.run(5)
     found, other = network.statistics(1, 2), network.statistics(2, 1)
-    assert set(found) == {*LINK_KEYS_U8, *LINK_KEYS_U32, *LINK_KEYS_U64}
+    assert set(found) == {
+        "enabled", "connected", "mtu", "up_count", "down_count", "latency_min", "latency_max",
+        "latency_ave", "latency_samples", *LINK_KEYS,
+    }  # fmt: skip
     assert (found["tx_data_packets"], found["tx_data_bytes"]) == (4, 128 + 2 * 1_472 + 272)
     assert (other["rx_data_packets"], other["rx_data_bytes"]) == (4, 4 * 14 + 3_057)
     assert found["mtu"] == 1_397

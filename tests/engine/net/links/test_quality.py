@@ -5,8 +5,11 @@ from random import Random
 
 from tests.engine.net.links.paths import Path, World, plan
 from tests.support.cases import in_one_test
-from unisono._base.ids import MS, SECOND
+from unisono._base.ids import MS, SECOND, NodeId
+from unisono._base.incidents import Kind
 from unisono._base.log_events import LogEvent
+from unisono._engine.diagnosis.history import History, Subject
+from unisono._engine.diagnosis.link_watch import LinkWatch
 from unisono._engine.net.links.events import Transmit
 
 MODES = ["passive", "active", "rr"]
@@ -188,3 +191,37 @@ def test_outage_counts_as_loss_only_while_it_lasts() -> None:
     world.alive = True
     world.run(1)
     assert world.links.status()[0]["loss_percent"] == 0
+
+
+def test_link_to_an_absent_peer_does_not_look_free_of_loss() -> None:
+    assert World([plan(0)]).links.status()[0]["loss_percent"] == 100
+
+
+def test_outage_shorter_than_the_timeout_does_not_make_a_link_lossy() -> None:
+    world = World([replace(plan(0), ping_timeout_ns=2 * SECOND)]).adopt()
+    for is_alive in (True, False, True):
+        world.alive = is_alive
+        world.run_with_extra_pings(1)
+    assert world.links.status()[0]["loss_percent"] == 0 and world.logs == []
+
+
+@in_one_test("kind", [Kind.LOSS, Kind.LATENCY])
+def test_diagnosis_records_a_mild_fault_that_moves_the_traffic(kind: Kind) -> None:
+    world, history = two_links(), History()
+    watch, path = LinkWatch(history), world.paths[0]
+
+    def ongoing_after(seconds: int) -> list[Subject]:
+        for _ in range(seconds):
+            world.run_with_extra_pings(1)
+            links = world.links.status()
+            watch.update({"peers": [{"node": NodeId(2), "links": links, "frames": {}}]}, world.now)
+        return [incident.subject for incident in history if incident.end is None]
+
+    if kind is Kind.LOSS:
+        path.lose = lambda _count, _size: world.now % (1_600 * MS) < 100 * MS
+    else:
+        path.delay_ns = 15 * MS
+    assert Subject(kind, 2, 0) in ongoing_after(12) and in_use(world) == {1}
+    drop(path, 0)
+    path.delay_ns = world.paths[1].delay_ns
+    assert Subject(kind, 2, 0) not in ongoing_after(20) and in_use(world) == {0}

@@ -19,7 +19,7 @@ from unisono._base.wire.compression import decompress
 from unisono._engine.limits import PINGS_OUTSTANDING_MAX
 from unisono._engine.net.knet.control import ControlChannel
 from unisono._engine.net.knet.message_window import MessageWindow
-from unisono._engine.net.knet.statistics import LinkStatistics
+from unisono._engine.net.knet.statistics import LinkTraffic
 from unisono._engine.net.knet.wire.fragments import count_consecutive
 from unisono._engine.net.knet.wire.packets import (
     DATA_HEAD_BYTES,
@@ -66,7 +66,7 @@ class Host:
             mtu_interval_ns=config.mtu_interval_ns,
             now=now,
         )
-        self.statistics: dict[int, LinkStatistics] = {}
+        self.statistics: dict[int, LinkTraffic] = {}
         self._update_statistics(config)
         self.counters = dict.fromkeys(("delivered", "replayed", "lost"), 0)
         """Message counts, except that `replayed` counts packets."""
@@ -90,7 +90,7 @@ class Host:
         """Create or discard link statistics to match the configured links."""
         previous = self.statistics
         self.statistics = {
-            link.number: previous.get(link.number) or LinkStatistics(link.ping_precision)
+            link.number: previous.get(link.number) or LinkTraffic()
             for link in config.links[self.node]
         }
 
@@ -208,7 +208,6 @@ class Host:
         if self.links.any_up and not was_up:
             self._window.on_reachable(now)
         if self.links.unsolicited_pongs == unsolicited_pongs and isinstance(packet, Ping):
-            self.statistics[link].record_latency(max(0, now - time_ns) // 1_000)
             self.links.ping_soon(link, now)
 
     def make_ping(self, probe: Probe, me: NodeId, seq: int, *, is_timed: bool) -> Ping:

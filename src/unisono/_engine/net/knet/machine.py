@@ -6,11 +6,13 @@ threads_rx.c, threads_heartbeat.c and threads_pmtud.c.
 """
 
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
+from unisono._base.link_state import LinkStates
 from unisono._base.log_events import LogEvent
 from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import Buffer, Log, RingInstalled, SendAll, SendTo
@@ -460,8 +462,6 @@ class KnetTransport:
         """Send the host's queued probes and report its link state changes."""
         self._send_probes(host)
         for number, is_up in host.links.take_changes():
-            if (statistics := host.statistics.get(number)) is not None:
-                statistics.record_state_change(is_up=is_up)
             event = LogEvent.LINK_UP if is_up else LogEvent.LINK_DOWN
             self._effects.append(Log(event, host.node, number))
         self._effects += host.links.take_effects(host.node)
@@ -578,19 +578,15 @@ class KnetTransport:
         host = self._hosts.get(node)
         return host is not None and host.control.is_unisono and not host.links.any_up
 
-    def link_statistics(self) -> dict[tuple[NodeId, int], dict[str, int]]:
-        """Return the values of `stats.knet.nodeID.linkN`, by node and link."""
+    def link_states(self) -> LinkStates:
+        """Return the state of each link."""
+        message_bytes = partial(data_bytes_max, self._slots.seal)
+        return {node: host.links.states(message_bytes) for node, host in self._hosts.items()}
+
+    def link_traffic(self, node: NodeId, link: int) -> dict[str, int]:
+        """Return the traffic counters of `stats.knet.nodeID.linkN`."""
         self._flush_statistics()
-        return {
-            (host.node, number): {
-                "enabled": 1,
-                "connected": int(host.links.is_up(number)),
-                **statistics.as_dict(),
-                "mtu": data_bytes_max(self._slots.seal, host.links.max_payload([number])),
-            }
-            for host in self._hosts.values()
-            for number, statistics in host.statistics.items()
-        }
+        return self._hosts[node].statistics[link].as_dict()
 
     def handle_statistics(self) -> dict[str, int]:
         """Return the values of `stats.knet.handle`."""

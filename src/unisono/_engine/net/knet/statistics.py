@@ -1,27 +1,22 @@
-"""The statistics published under `stats.knet.*` in CMAP.
+"""The traffic counters published under `stats.knet.*` in CMAP.
 
-As in libknet, received bytes are counted after decryption, sent bytes after encryption, and
-latencies in microseconds. See cs_knet_stats and cs_knet_handle_stats in Corosync's exec/stats.c,
-and knet_link_stats in libknet.h.
+As in libknet, received bytes are counted after decryption, and sent bytes after encryption. See
+cs_knet_stats and cs_knet_handle_stats in Corosync's exec/stats.c, and knet_link_stats in libknet.h.
 """
 
 from typing import Final
 
 PACKET_TYPES: Final = ("data", "ping", "pong", "pmtu")
 """The packet types that have their own counters, such as `tx_data_packets`."""
-LINK_KEYS_U8: Final = ("enabled", "connected")
-LINK_KEYS_U32: Final = (
-    "mtu", "latency_min", "latency_max", "latency_ave", "latency_samples", "down_count", "up_count",
+LINK_KEYS: Final = (
     *(f"tx_{packet_type}_{field}" for packet_type in PACKET_TYPES
       for field in ("errors", "retries")),
-)  # fmt: skip
-LINK_KEYS_U64: Final = (
     *(f"{direction}_{packet_type}_{field}" for packet_type in PACKET_TYPES
       for direction in ("tx", "rx") for field in ("packets", "bytes")),
     "tx_total_packets", "rx_total_packets", "tx_total_bytes", "rx_total_bytes", "tx_total_errors",
     "rx_total_retries",
 )  # fmt: skip
-"""The 64-bit keys of `stats.knet.nodeID.linkN`."""
+"""The traffic counters of `stats.knet.nodeID.linkN`."""
 HANDLE_KEYS: Final = (
     "tx_uncompressed_packets",
     *(f"{direction}_compressed_{field}" for direction in ("tx", "rx")
@@ -38,15 +33,13 @@ RX_COMPRESSED_KEYS: Final = (
 )  # fmt: skip
 
 
-class LinkStatistics:
-    """Traffic and latency statistics for one link to one host."""
+class LinkTraffic:
+    """The packets and bytes on one link to one host."""
 
-    __slots__ = ("_counts", "_samples_max", "rx_data_bytes", "rx_data_packets")
+    __slots__ = ("_counts", "rx_data_bytes", "rx_data_packets")
 
-    def __init__(self, samples_max: int) -> None:
-        """Create zeroed counters; latency is averaged over `samples_max` (knet_ping_precision)."""
-        self._samples_max = samples_max
-        self._counts = dict.fromkeys((*LINK_KEYS_U32[1:], *LINK_KEYS_U64), 0)
+    def __init__(self) -> None:
+        self._counts = dict.fromkeys(LINK_KEYS, 0)
         """The counters. Send errors stay 0, because `Sender` counts them for all hosts together."""
         self.rx_data_packets = 0
         self.rx_data_bytes = 0
@@ -63,22 +56,8 @@ class LinkStatistics:
         self._counts[f"{field}_packets"] += packets
         self._counts[f"{field}_bytes"] += size
 
-    def record_state_change(self, *, is_up: bool) -> None:
-        """Count a link state change."""
-        self._counts["up_count" if is_up else "down_count"] += 1
-
-    def record_latency(self, latency_us: int) -> None:
-        """Add a latency sample."""
-        counts = self._counts
-        samples = min(counts["latency_samples"] + 1, self._samples_max)
-        minimum = latency_us if samples == 1 else min(counts["latency_min"], latency_us)
-        mean = (counts["latency_ave"] * (samples - 1) + latency_us) // samples
-        counts["latency_min"], counts["latency_ave"] = minimum, mean
-        counts["latency_max"] = max(counts["latency_max"], latency_us)
-        counts["latency_samples"] = samples
-
     def as_dict(self) -> dict[str, int]:
-        """Return the link's CMAP values, except `enabled`, `connected` and `mtu`."""
+        """Return the value of each of `LINK_KEYS`."""
         counts = self._counts | {
             "rx_data_packets": self.rx_data_packets,
             "rx_data_bytes": self.rx_data_bytes,

@@ -344,6 +344,7 @@ class Link:
 
     def status(self, *, is_active: bool) -> "LinkStatus":
         """Return the link's state and statistics for `unisono status`."""
+        is_answering = self.is_up or (self._is_running and self._is_answering)
         return {
             "link": self.config.number,
             "up": self.is_up,
@@ -358,10 +359,10 @@ class Link:
             "is_narrow": self.path.is_narrow,
             "max_payload": self.path.max_payload,
             "losses": self.losses,
-            "loss_percent": self.heartbeats.loss.percent if self._is_answering else 100,
+            "loss_percent": self.heartbeats.loss.percent if is_answering else 100,
             "is_active": is_active and (self.is_up or self.is_late),
             "degraded": self.is_up and bool(self.quality.problem),
-            "lossy": self.heartbeats.is_lossy and self._is_answering,
+            "lossy": self.heartbeats.is_lossy and is_answering,
             "slow": self.is_up and self.quality.is_slow,
             "changes": self.changes,
         }

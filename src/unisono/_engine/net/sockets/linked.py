@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 from unisono._base.config.settings import KNET, LinkSettings, NodeSettings, Settings
 from unisono._base.errors import ConfigError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
+from unisono._base.link_state import LinkStates
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Exclude, Log, SendAll, SendTo
 from unisono._engine.limits import PAUSE_NS_MIN, ROUNDS_PER_ITERATION_MAX, ROUTE_CACHE_ENTRIES_MAX
@@ -83,6 +84,9 @@ class Machine(Protocol):
 
     def status(self, now: Nanos) -> "TransportStatus":
         """Return the machine's status."""
+
+    def link_states(self) -> LinkStates:
+        """Return the state of each link."""
 
 
 class LinkedTransport:
@@ -171,6 +175,10 @@ class LinkedTransport:
             return
         for link in self._links.values():  # links opened later start with the next session
             link.watch(node, is_present=is_present)
+
+    def link_states(self) -> LinkStates:
+        """Return the state of each link."""
+        return self._machine.link_states()
 
     def check_port(self, node: NodeId, link: int) -> None:
         """Log the exit of a node's daemon if its port is closed. This does not affect the ring."""

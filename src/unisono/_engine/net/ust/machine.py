@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.ids import Nanos, NodeId
 from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
+from unisono._base.link_state import LinkStates
 from unisono._base.log_events import LogEvent
 from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import Buffer, Log, RingInstalled, SendAll, SendTo
@@ -216,6 +217,13 @@ class SecureTransport:
                 "bad_report": self._health.malformed,
             },
             "complaints": self._packet_input.status(now),
+        }
+
+    def link_states(self) -> LinkStates:
+        """Return the state of each link."""
+        return {
+            node: channel.links.states(lambda payload: payload - SEAL_BYTES)
+            for node, channel in self._channels.items()
         }
 
     # -- fast paths --------------------------------------------------------------------------------

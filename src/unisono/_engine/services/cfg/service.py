@@ -6,7 +6,7 @@ A command that names a node is executed by that node alone; the others only log 
 
 from collections.abc import Callable, Mapping
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
 from unisono._base.config.reload_interface import (
     ConfigurationRead,
@@ -20,6 +20,7 @@ from unisono._base.errors import CsError
 from unisono._base.ids import Nanos, NodeId
 from unisono._base.ipc_interface import ReopenLogs, ShutDown
 from unisono._base.ipc_interface import Service as ServiceId
+from unisono._base.link_state import LinkState, LinkStates
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Delivered, Guarantee
 from unisono._base.wire.ipc import cfg as ipc
@@ -47,13 +48,6 @@ _CRYPTO_STEPS: Final = frozenset(CryptoStep)
 _CLEAN_SHUTDOWN: Final = ShutDown(reason="shut down by the administrator", clean=True, status=0)
 
 
-class LinkState(NamedTuple):
-    """The state of one link to another node."""
-
-    is_up: bool
-    mtu_bytes: int
-
-
 class Cfg(Service):
     """The service behind libcfg: reload, shutdown, killing nodes and link status."""
 
@@ -62,9 +56,8 @@ class Cfg(Service):
     def __init__(self, context: ServiceContext) -> None:
         super().__init__(context)
         self.reload = Reload(context)
-        self.link_states: Callable[[], Mapping[tuple[NodeId, int], LinkState]] = dict
-        """A callback that returns link states by (node, link). Empty if the transport tracks none.
-        """
+        self.link_states: Callable[[], LinkStates] = dict
+        """Returns what the transport's heartbeats have measured."""
         self._shutdown = Shutdown(context, self._stop)
         unsupported, admin = CsError.NOT_SUPPORTED, Role.ADMIN
         self.requests = {
@@ -228,23 +221,40 @@ class Cfg(Service):
         packed = [item.packed for item in addresses if item.version == addresses[0].version]
         return ipc.encode_get_node_addrs_reply(family, packed)
 
+    @property
+    def _has_heartbeats(self) -> bool:
+        return self.context.settings.transport.linked is not None
+
+    def _links_to(self, node: NodeSettings) -> Mapping[int, LinkState]:
+        """Return the links to a node, by number.
+
+        udp and udpu have one link, which only the ring tests. As in Corosync, it is up while the
+        node is a member.
+        """
+        is_local = node.node_id == self.context.node_id
+        if self._has_heartbeats and not is_local:
+            return self.link_states().get(node.node_id, {})
+        is_up = is_local or node.node_id in self.context.members
+        state = LinkState(is_up, self.context.settings.ring.net_mtu_bytes)
+        return {number: state for number, address in enumerate(node.addresses) if address}
+
     def _on_ring_status(self, _client: Connection, _message: memoryview) -> bytes:
         node = self._find_node(self.context.node_id)
         addresses = node.addresses if node is not None else ()
-        states = self.link_states()
         rings = [
-            (f"{link} {address}", self._link_status_string(link, states) if states else "OK")
+            (f"{link} {address}", self._link_status_string(link) if self._has_heartbeats else "OK")
             for link, address in enumerate(addresses)
             if address
         ]
         return cfg_status.encode_ring_status_reply(rings)
 
-    def _link_status_string(self, link: int, states: Mapping[tuple[NodeId, int], LinkState]) -> str:
+    def _link_status_string(self, link: int) -> str:
         """Return Corosync's knet status string: per node, "n" (local), "3" (up) or "1" (down)."""
+        states = self.link_states()
         return "".join(
             "n" if node == self.context.node_id else "3" if state and state.is_up else "1"
             for node in sorted(node.node_id for node in self.context.settings.nodes)
-            for state in (states.get((node, link)),)
+            for state in (states.get(node, {}).get(link),)
         )
 
     def _on_node_status(self, _client: Connection, message: memoryview) -> bytes:
@@ -255,14 +265,16 @@ class Cfg(Service):
         own = self._find_node(self.context.node_id)
         if node is None or own is None:
             return cfg_status.encode_node_status_failure(CsError.FAILED_OPERATION)
-        reachable = node_id in self.context.members
-        unknown = LinkState(reachable, self.context.settings.ring.net_mtu_bytes)
-        states = self.link_states()
+        states = self._links_to(node)
         links: list[cfg_status.Link | None] = []
-        for number, (source, destination) in enumerate(
+        for number, (source, address) in enumerate(
             zip(own.addresses, node.addresses, strict=False)
         ):
-            state = states.get((node.node_id, number), unknown)
-            link = cfg_status.Link(state.is_up, state.mtu_bytes, source, destination)
-            links.append(link if source and destination else None)
+            # With udp and udpu, corosync-cfgtool would print both addresses without a separator.
+            destination = address if self._has_heartbeats else ""
+            if (state := states.get(number)) is None:
+                links.append(None)
+            else:
+                links.append(cfg_status.Link(state.is_up, state.mtu_bytes, source, destination))
+        reachable = any(state.is_up for state in states.values())
         return cfg_status.encode_node_status_reply(node_id, links, reachable=reachable)

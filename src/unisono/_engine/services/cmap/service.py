@@ -113,7 +113,7 @@ class Cmap(ConfigVersion):
     # -- change notifications ----------------------------------------------------------------------
 
     def _keys_changed(self, prefix: str) -> None:
-        if prefix.startswith("stats."):  # a client (dis)connected; values are polled by a timer
+        if prefix.startswith("stats."):  # clients or links came or went; values are polled
             self.statistics.trackers.notify_changes(Track.ADD | Track.DELETE)
         else:
             self._trackers.notify_changes()
@@ -255,7 +255,9 @@ class Cmap(ConfigVersion):
             return ipc.encode_track_add_reply(0, CsError.NAME_TOO_LONG)
         if request.flags & ~_TRACK_FLAGS:
             return ipc.encode_track_add_reply(0, CsError.INVALID_PARAM)
-        if self._trackers_for(client).is_full(client):
+        # corosync-notifyd tracks each link separately, and exits if it cannot.
+        links = self.context.find(Cfg).link_states() if client.map is Map.STATS else {}
+        if self._trackers_for(client).is_full(client, extra=sum(map(len, links.values()))):
             return ipc.encode_track_add_reply(0, CsError.NO_RESOURCES)
         name, flags = request.key.decode("ascii", "replace"), Track(request.flags)
         if not name:

@@ -59,12 +59,17 @@ class Trackers:
         """Return the handles of a client's trackers."""
         return [handle for handle, tracker in self._by_handle.items() if tracker.client is client]
 
-    def is_full(self, client: CmapClient) -> bool:
-        """Return True if the client or its user has reached the tracker limit."""
+    def is_full(self, client: CmapClient, *, extra: int) -> bool:
+        """Return True if the client or its user has reached the tracker limit.
+
+        The client's limit is raised by `extra`, and the user's in proportion.
+        """
         uid = client.credentials.uid
         of_user = sum(tracker.client.credentials.uid == uid for tracker in self._by_handle.values())
         of_client = len(self.handles_of(client))
-        return of_client >= CMAP_TRACKERS_PER_CLIENT_MAX or of_user >= CMAP_TRACKERS_PER_USER_MAX
+        client_max = CMAP_TRACKERS_PER_CLIENT_MAX + extra
+        user_max = CMAP_TRACKERS_PER_USER_MAX * client_max // CMAP_TRACKERS_PER_CLIENT_MAX
+        return of_client >= client_max or of_user >= user_max
 
     def add(self, tracker: Tracker) -> int | None:
         """Register a tracker and return its handle, or None if it is a duplicate."""
@@ -86,21 +91,26 @@ class Trackers:
             return
         previous, current = self._snapshot, self._values()
         self._snapshot = current
-        ordered = [self._by_handle[handle] for handle in sorted(self._by_handle, key=self._rank)]
+        exact: dict[str, list[Tracker]] = {}
+        prefixes: list[Tracker] = []
+        for handle in sorted(self._by_handle, key=self._rank):
+            tracker = self._by_handle[handle]
+            group = prefixes if tracker.flags & Track.PREFIX else exact.setdefault(tracker.name, [])
+            group.append(tracker)
         for change in _changes(previous, current):
             name = change.key.decode()
             if not change.event & kinds:
                 current[name] = previous[name]
                 continue
-            for tracker in ordered:
+            for tracker in (*exact.get(name, ()), *prefixes):
                 if tracker.matches(name, change.event):
                     event = encode_notify(tracker.token, change)
                     tracker.client.service.context.notify(tracker.client.client, event)
 
-    def _rank(self, handle: int) -> tuple[bool, int, int]:
+    def _rank(self, handle: int) -> tuple[int, int]:
         """Return the sort key that determines the notification order."""
         tracker = self._by_handle[handle]
-        return bool(tracker.flags & Track.PREFIX), -len(tracker.name), -handle
+        return -len(tracker.name), -handle
 
     def _values(self) -> dict[str, tuple[int, bytes]]:
         return {name: (value[0], encode_value(*value)) for name, value in self._read().items()}
