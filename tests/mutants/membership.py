@@ -65,7 +65,7 @@ JOIN_NOT_REPEATED = Mutant(
     "Joins are not retransmitted during gather.",
     Ring,
     "_repeat_join",
-    "self._deadlines[Timer.JOIN] = now + self._context.settings.join_ns",
+    "self._deadlines[Timer.JOIN] = now + interval_ns",
     "pass",
 )
 """A mutant that needs a long series of lost joins, which only a scenario provides reliably."""

@@ -141,7 +141,7 @@ SECURE: Final = (
         "A lost sender key is not resent.",
         KeyDistribution,
         "take_unacknowledged",
-        "Nanos(now + KEY_RETRY_NS) if unacknowledged else None",
+        "Nanos(now + retry_ns) if unacknowledged else None",
         "None",
     ),
     Mutant(

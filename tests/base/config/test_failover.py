@@ -22,7 +22,7 @@ def settings(totem: str = "", transport: str = "ust", count: int = 2, more: str 
     [
         ({}, 400),
         ({"count": 5}, 400),
-        ({"count": 16}, 675),
+        ({"count": 16}, 1170),
         ({"totem": "token: 3000"}, 0),
         ({"totem": "failover_timeout: 0"}, 0),
         ({"transport": "knet"}, 0),
@@ -33,6 +33,13 @@ def settings(totem: str = "", transport: str = "ust", count: int = 2, more: str 
 )
 def test_timeout_reaches_the_transport(options: dict[str, object], expected_ms: int) -> None:
     assert make_link_config(settings(**options)).failover_ns == expected_ms * MS
+
+
+def test_reload_adapts_the_intervals_to_the_nodelist() -> None:
+    grown = compare(settings(count=5), settings(count=16)).settings
+    (link,) = next(iter(make_link_config(grown).links.values()))
+    assert (link.ping_interval_ns, link.idle_interval_ns) == (650 * MS, 2_600 * MS)
+    assert (grown.failover.timeout_ns, grown.ring.forming_retransmit_ns) == (1_170 * MS, 325 * MS)
 
 
 def test_daemon_started_as_corosync_is_tolerant_on_ust() -> None:

@@ -6,7 +6,8 @@ from typing import cast
 import pytest
 
 from tests.engine.embedded.test_peer_table import OTHERS, SEED, make_members
-from unisono._base.ids import NodeId
+from unisono._base.config.failover import default_timeout_ns
+from unisono._base.ids import MS, NodeId
 from unisono._engine.embedded import membership
 from unisono._engine.embedded.member import Member
 from unisono._engine.embedded.membership import PeerTracker
@@ -53,3 +54,12 @@ async def test_forming_ring_stops_waiting_for_unconnected_members(
             await asyncio.sleep(0)
     await tracker.close()
     assert forming.given_up == {silent, gone}
+
+
+def test_timers_grow_with_the_number_of_members() -> None:
+    members = make_members()
+    members.count = 64
+    settings = make_settings("test", "", members, {SEED: (SEED.host,)})
+    assert settings.transport.linked is not None
+    assert settings.transport.linked.links[0].ping_interval_ns == 3_050 * MS
+    assert settings.ring.token_timeout_ns > 5 * default_timeout_ns(64)

@@ -9,11 +9,11 @@ from typing import Final
 from unisono._base.config.key_map import KeyMap
 from unisono._base.config.settings import LINKED, UST, Failover
 from unisono._base.ids import MS
+from unisono._base.scaling import extra_nodes
 
 DEFAULT_NS: Final = 400 * MS
-PER_NODE_NS: Final = 25 * MS
-"""What each node beyond `BASE_NODE_COUNT` adds to the default."""
-BASE_NODE_COUNT: Final = 5
+PER_NODE_NS: Final = 70 * MS
+"""What each node beyond five adds to the default, which keeps a node's ping rate constant."""
 TIMEOUT_NS_MIN: Final = 200 * MS
 """Two heartbeat intervals. With less, one lost heartbeat could exclude a healthy node."""
 _KEY: Final = "failover_timeout"
@@ -21,7 +21,7 @@ _KEY: Final = "failover_timeout"
 
 def default_timeout_ns(node_count: int) -> int:
     """Return the default failover timeout for a cluster of `node_count` nodes."""
-    return DEFAULT_NS + max(0, node_count - BASE_NODE_COUNT) * PER_NODE_NS
+    return DEFAULT_NS + extra_nodes(node_count) * PER_NODE_NS
 
 
 def failover_settings(

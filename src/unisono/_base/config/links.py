@@ -4,25 +4,24 @@ A link's ping timeout is always greater than its ping interval. For Corosync's d
 corosync.conf(5) and the totem_volatile_config_set_*_value calls in exec/totemconfig.c.
 """
 
-from collections.abc import Callable, Sequence
-from typing import Final, TypeAlias
+from collections.abc import Sequence
+from typing import Final
 
 from unisono._base.config.key_map import Block, KeyMap
 from unisono._base.config.settings import KNET, LINKED, UDP, UDPU, LinkSettings
 from unisono._base.ids import MS
 from unisono._base.limits import LINKS_MAX
+from unisono._base.scaling import stretch
 
 _IGNORED_KEYS: Final[dict[str, tuple[str, ...]]] = {
     **dict.fromkeys(LINKED, ("bindnetaddr", "mcastaddr", "broadcast")),
     UDPU: ("mcastaddr", "broadcast"),
     UDP: (),
 }
-_HeartbeatRule: TypeAlias = Callable[[Block, int], tuple[int, int]]
-"""A function that computes a link's ping interval and timeout from the token timeout, in ms."""
 _PING_MS_MAX: Final = 100
-"""The cap on the default ping interval of ust. Pings are cheap, so they can be frequent."""
+"""The cap on the default ping interval of ust in a small cluster."""
 _TIMEOUT_MS_MAX: Final = 400
-"""The cap on the default ping timeout of ust, which keeps link failover under half a second."""
+"""The same for the ping timeout, which keeps link failover under half a second."""
 
 
 def link_port(keys: KeyMap, link: int) -> int:
@@ -35,8 +34,7 @@ def link_settings(
     keys: KeyMap, numbers: Sequence[int], token_ms: int, kind: str
 ) -> tuple[LinkSettings, ...]:
     """Return the settings of the given links, sorted. `token_ms` is the effective token timeout."""
-    heartbeat = _knet_heartbeat_ms if kind == KNET else _ust_heartbeat_ms
-    return tuple(_build_link(keys, link, token_ms, heartbeat) for link in sorted(numbers))
+    return tuple(_build_link(keys, link, token_ms, kind) for link in sorted(numbers))
 
 
 def check_interfaces(keys: KeyMap, kind: str, used: set[int]) -> None:
@@ -72,9 +70,12 @@ def check_interfaces(keys: KeyMap, kind: str, used: set[int]) -> None:
             block.warning("bindnetaddr", "ignored because the nodelist specifies the address")
 
 
-def _build_link(keys: KeyMap, link: int, token_ms: int, heartbeat: _HeartbeatRule) -> LinkSettings:
+def _build_link(keys: KeyMap, link: int, token_ms: int, kind: str) -> LinkSettings:
     block = keys.link(link)
-    interval, timeout = heartbeat(block, token_ms)
+    if kind == KNET:
+        interval, timeout = _knet_heartbeat_ms(block, token_ms)
+    else:
+        interval, timeout = _ust_heartbeat_ms(block, token_ms, len(keys.nodes))
     if timeout <= interval:
         interval, timeout = _repair_heartbeat_ms(block, interval, timeout)
     return keys.settings(
@@ -106,13 +107,13 @@ def _knet_heartbeat_ms(block: Block, token_ms: int) -> tuple[int, int]:
     return interval or max(1, token_ms // (2 * pongs)), timeout or max(2, token_ms // pongs)
 
 
-def _ust_heartbeat_ms(block: Block, token_ms: int) -> tuple[int, int]:
+def _ust_heartbeat_ms(block: Block, token_ms: int, node_count: int) -> tuple[int, int]:
     """Return the ping interval and timeout for ust. If only one is set, the other adapts to it."""
     pongs = block.number("knet_pong_count")
     interval, timeout = block.number("knet_ping_interval"), block.number("knet_ping_timeout")
-    derived = max(2, min(token_ms // pongs, _TIMEOUT_MS_MAX))
+    derived = max(2, min(token_ms // pongs, stretch(_TIMEOUT_MS_MAX, node_count)))
     if not interval:
-        interval = max(1, min(token_ms // (2 * pongs), _PING_MS_MAX))
+        interval = max(1, min(token_ms // (2 * pongs), stretch(_PING_MS_MAX, node_count)))
         if timeout:
             interval = max(1, min(interval, timeout // 2))
     return interval, timeout or max(derived, 2 * interval)

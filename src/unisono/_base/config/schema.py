@@ -143,7 +143,7 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
         number("failover_timeout", None,
             "Time after which a silent node is excluded (ust, knet): from 200 ms up to the token "
             "timeout, or 0 to wait for token plus consensus as Corosync does. The default is 400 "
-            "ms plus 25 ms for each node beyond five. It is 0 with any transport but ust, if token "
+            "ms plus 70 ms for each node beyond five. It is 0 with any transport but ust, if token "
             "is set, with a quorum device, if the daemon was started as corosync, and while "
             "Pacemaker, sbd, dlm_controld or pmxcfs uses the cluster. An explicit value applies "
             "in those cases too, so that a pause of this length gets a node fenced.",
@@ -256,10 +256,11 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
         number("knet_ping_interval", 0,
             "Heartbeat interval (ust, knet). With ust, it applies while the link is in use and is "
             "capped at a third of token. 0 means token / (2 * knet_pong_count), which ust caps at "
-            "100.", unit="ms", reload=True),
+            "100, plus 50 for each node beyond five.", unit="ms", reload=True),
         number("knet_ping_timeout", 0,
             "Heartbeat timeout (ust, knet). With ust, it is also the heartbeat interval of an "
-            "idle link. 0 means token / knet_pong_count, which ust caps at 400.", unit="ms",
+            "idle link. 0 means token / knet_pong_count, which ust caps at 400, plus 200 for "
+            "each node beyond five.", unit="ms",
             reload=True),
         number("knet_ping_precision", 2048,
             "Number of samples used to compute the average latency (ust, knet).", reload=True,

@@ -77,7 +77,7 @@ class RingSettings:
     """The maximum time that service sync waits for the quorum device, or 0 if there is none."""
     start_delay_ns: int = START_DELAY_NS
     """The delay before the first join message. Other nodes are ignored until then."""
-    forming_retransmit_ns: int = 0
+    forming_retransmit_ns: int = field(default=0, metadata={"is_derived": True})
     """The token retransmit timeout during ring formation and sync, or 0 to use the normal one."""
 
 

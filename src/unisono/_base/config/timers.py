@@ -21,6 +21,7 @@ from unisono._base.config.settings import (
 )
 from unisono._base.ids import MS
 from unisono._base.limits import KNET_FRAME_BYTES_MAX, SECURE_FRAME_BYTES_MAX, UDP_PAYLOAD_BYTES_MAX
+from unisono._base.scaling import stretch
 
 _FLOAT_LAYOUT: Final = Struct("=f")
 assert _FLOAT_LAYOUT.size == 4
@@ -70,6 +71,7 @@ def ring_settings(keys: KeyMap, kind: str, *, is_ipv6: bool) -> RingSettings:
     )
     if consensus < join:
         totem.error("consensus", f"{consensus} ms must not be less than join ({join} ms)")
+    forming_retransmit = min(stretch(join, len(keys.nodes)), retransmit)
     return keys.settings(
         RingSettings,
         token_timeout_ns=token * MS,
@@ -81,7 +83,7 @@ def ring_settings(keys: KeyMap, kind: str, *, is_ipv6: bool) -> RingSettings:
         net_mtu_bytes=_net_mtu_bytes(totem, kind, is_ipv6=is_ipv6),
         start_delay_ns=_SESSION_SETUP_NS if has_frames else START_DELAY_NS,
         # Corosync has no such timeout, but it can never be a member of a ust ring.
-        forming_retransmit_ns=min(join, retransmit) * MS if kind == UST else 0,
+        forming_retransmit_ns=forming_retransmit * MS if kind == UST else 0,
     )
 
 

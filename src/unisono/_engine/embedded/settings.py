@@ -12,19 +12,22 @@ from unisono._base.config.load import load
 from unisono._base.config.settings import Failover, RingSettings, Settings
 from unisono._base.errors import UsageError
 from unisono._base.ids import MS, SECOND
+from unisono._base.limits import NODES_MAX
+from unisono._base.scaling import extra_nodes
 from unisono._engine.embedded.addresses import Addresses
 from unisono._engine.embedded.peer_table import PeerTable
 
+_TOKEN_PER_NODE_NS: Final = 650 * MS
+"""Corosync's `token_coefficient`, which embedded members apply only beyond five nodes."""
 _DEFAULTS: Final = """
 totem {
     version: 2
     transport: ust
+    token: %d
+    token_coefficient: 0
 }
 nodelist {
-    node {
-        ring0_addr: 127.0.0.1
-        nodeid: 1
-    }
+%s
 }
 quorum {
     provider: corosync_votequorum
@@ -50,6 +53,20 @@ class _StubHost:
     group = user
 
 
+def _token_ns(member_count: int) -> int:
+    return RingSettings().token_timeout_ns + extra_nodes(member_count) * _TOKEN_PER_NODE_NS
+
+
+def _load_defaults(member_count: int) -> Settings:
+    """Return the settings for a nodelist of this length, from which the timers are derived."""
+    nodes = "".join(
+        f"node {{\nring0_addr: 127.0.{node >> 8}.{node & 255}\nnodeid: {node}\n}}\n"
+        for node in range(1, member_count + 1)
+    )
+    text, host = _DEFAULTS % (_token_ns(member_count) // MS, nodes), _StubHost()
+    return load(text, "embedded", (), host, host).settings
+
+
 def parse_failover(seconds: float | None, member_count: int) -> Failover:
     """Convert the `failover_timeout` argument. Raises UsageError if it is out of range.
 
@@ -57,7 +74,7 @@ def parse_failover(seconds: float | None, member_count: int) -> Failover:
     """
     if seconds is None:
         return Failover(default_timeout_ns(member_count), "the default", is_explicit=True)
-    low, high = TIMEOUT_NS_MIN / SECOND, RingSettings().token_timeout_ns / SECOND
+    low, high = TIMEOUT_NS_MIN / SECOND, _token_ns(member_count) / SECOND
     if seconds != 0 and not low <= seconds <= high:
         raise UsageError(
             f"failover_timeout must be 0, or between {low:g} and {high:g} seconds, got {seconds}"
@@ -69,8 +86,7 @@ def make_settings(
     name: str, key_file: str, members: PeerTable, addresses: Addresses, secret: bytes = b""
 ) -> Settings:
     """Build the engine settings for an embedded member."""
-    host = _StubHost()
-    defaults = load(_DEFAULTS, "embedded", (), host, host).settings
+    defaults = _load_defaults(min(members.count, NODES_MAX))
     secure = defaults.transport.secure
     assert secure is not None
     secure = replace(secure, key_file=key_file, secret=secret, accepts_unlisted=True)

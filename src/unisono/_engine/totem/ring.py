@@ -21,6 +21,7 @@ from unisono._base.ring_interface import (
     SendTo,
     StoreRingSeq,
 )
+from unisono._base.scaling import extra_nodes, stretch
 from unisono._engine.limits import RING_SEQ_STEP_MAX, RING_SEQ_TRUSTED_MAX
 from unisono._engine.totem.context import Context
 from unisono._engine.totem.delivery import Delivery
@@ -50,6 +51,8 @@ LEAVE_TIMEOUT_NS: Final = 500 * MS
 """How long a graceful leave waits for all members to receive this node's last messages."""
 DELAYS_PER_TOKEN: Final = 20
 """The ratio of the token timeout to the longest network delay that we design for."""
+JOINS_PER_CONSENSUS_MIN: Final = 16
+"""How often a join is repeated within the consensus timeout, however large the ring is."""
 
 
 class Ring:
@@ -60,7 +63,7 @@ class Ring:
         "_failed", "_failed_to_recv", "_jitter", "_logged_mismatches", "_me", "_new_members",
         "_ordering", "_proc", "_regular", "_ringless_ns", "_token_ring_seq", "_visit", "backoff",
         "id", "known", "members", "pause", "sequence", "state",
-        "_interrupted_at",
+        "_interrupted_at", "_next_join_at",
     )  # fmt: skip
 
     def __init__(
@@ -107,6 +110,8 @@ class Ring:
         """The remaining time without a ring before `RingLost` is reported; 0 once it has been."""
         self._interrupted_at = 0
         """When this node last left the operational state."""
+        self._next_join_at = 0
+        """The earliest time to send a changed proposal."""
         # commit and recovery state
         self._new_members: tuple[NodeId, ...] = ()
 
@@ -177,6 +182,8 @@ class Ring:
         if token.seq != self._ordering.last_seq:
             self._deadlines[Timer.MERGE] = NEVER
         elif self.id.rep == self._me and self._deadlines[Timer.MERGE] == NEVER:
+            if extra_nodes(len(self.members)) and self.known == frozenset(self.members):
+                return  # there is no other ring to find, and many members to wake
             settings = self._context.settings
             # Corosync members abandon their ring on every merge detect.
             silence = self.backoff.merge_delay_ns(settings.consensus_ns)
@@ -539,19 +546,27 @@ class Ring:
         self._add_failed(self._unwanted(self._proc))
         self._consensus = {self._me}
         self._deadlines[Timer.CONSENSUS] = now + self._context.settings.consensus_ns
-        if self._context.settings.send_join_ns:
-            # Stagger the joins, which would otherwise all arrive at once in a large cluster.
-            delay = int(self._context.settings.send_join_ns * self._jitter)
-            self._deadlines[Timer.SEND_JOIN] = now + delay
-            self._deadlines[Timer.JOIN] = now + delay + self._context.settings.join_ns
+        # Stagger the joins, which would otherwise all arrive at once in a large cluster.
+        delay = int(self._context.settings.send_join_ns * self._jitter)
+        if self._context.settings.send_join_ns or now < self._next_join_at:
+            due = self._deadlines[Timer.SEND_JOIN] = max(now + delay, self._next_join_at)
+            self._deadlines[Timer.JOIN] = due + self._join_interval_ns()
         else:
             self._repeat_join(now, None)
 
     def _repeat_join(self, now: Nanos, _subject: object) -> None:
         self._counters["joins_sent"] += 1
         self._effects.append(SendAll([encode_join(self._own_join())]))
-        self._deadlines[Timer.JOIN] = now + self._context.settings.join_ns
+        interval_ns = self._join_interval_ns()
+        self._deadlines[Timer.JOIN] = now + interval_ns
+        # Each of n nodes may change its proposal n times. A large ring sends the changes together.
+        self._next_join_at = now + (interval_ns - self._context.settings.join_ns) // 2
         self._try_commit(now)
+
+    def _join_interval_ns(self) -> int:
+        settings = self._context.settings
+        limit_ns = max(settings.join_ns, settings.consensus_ns // JOINS_PER_CONSENSUS_MIN)
+        return min(stretch(settings.join_ns, len(self._proc)), limit_ns)
 
     def _own_join(self) -> Join:
         return Join(self._me, list(self._proc), list(self._failed), RingSeq(self._token_ring_seq))

@@ -155,6 +155,30 @@ def test_handshake_survives_loss_duplication_and_reordering(seed: int) -> None:
     assert b.is_ready
 
 
+def test_handshake_completes_when_answers_take_longer_than_retries() -> None:
+    a, b = pair()
+    in_flight: dict[int, list[tuple[Side, bytes]]] = {}
+    for now in range(0, 20 * SECOND, 50 * MS):
+        a.now = b.now = Nanos(now)
+        for target, packet in in_flight.pop(now, ()):
+            target.receive(packet)
+        a.peer.expire(a.now)
+        b.peer.expire(b.now)
+        in_flight[now + SECOND] = [(b, p) for p in a.take()] + [(a, p) for p in b.take()]
+    assert a.is_ready
+    assert b.is_ready
+
+
+def test_answer_from_before_a_pause_is_refused() -> None:
+    """The pause may be a snapshot, whose clones must not complete the same handshake."""
+    a, b = pair()
+    a.peer.expire(a.now)
+    b.receive(*a.take())
+    a.peer.renew(a.now)
+    exchange(a, b)
+    assert a.peer.current is None
+
+
 def test_unanswered_hello_is_retried_with_backoff() -> None:
     a, _ = pair()
     sent: list[int] = []

@@ -51,7 +51,7 @@ class Host:
 
     __slots__ = (
         "_assembly", "_has_sent", "_mtu_probes", "_window", "compressed", "control", "counters",
-        "links", "node", "statistics", "unsent",
+        "links", "links_deadline", "node", "statistics", "unsent",
     )  # fmt: skip
 
     def __init__(
@@ -66,6 +66,9 @@ class Host:
             mtu_interval_ns=config.mtu_interval_ns,
             now=now,
         )
+        self.links.set_node_count(config.node_count)
+        self.links_deadline: Nanos | None = None
+        """A copy of `links.deadline`, which the transport updates whenever it takes the probes."""
         self.statistics: dict[int, LinkTraffic] = {}
         self._update_statistics(config)
         self.counters = dict.fromkeys(("delivered", "replayed", "lost"), 0)
@@ -98,6 +101,7 @@ class Host:
         """Apply new link and MTU settings."""
         self.links.reconfigure(to_knet_settings(config.links[self.node]), config.link_mode)
         self.links.set_mtu(config.mtu_bytes, config.mtu_interval_ns, now)
+        self.links.set_node_count(config.node_count)
         self._update_statistics(config)
 
     # -- messages ----------------------------------------------------------------------------------
@@ -228,8 +232,8 @@ class Host:
     @property
     def deadline(self) -> Nanos | None:
         """When `expire` must be called next, or None."""
-        deadlines = (self.links.deadline, self._assembly.deadline)
-        return min((due for due in deadlines if due is not None), default=None)
+        links, assembly = self.links_deadline, self._assembly.deadline
+        return links if assembly is None or (links is not None and links < assembly) else assembly
 
     @property
     def reassembly_deadline(self) -> Nanos | None:

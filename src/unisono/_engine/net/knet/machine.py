@@ -490,6 +490,7 @@ class KnetTransport:
     def _send_probes(self, host: Host, *, is_timed: bool = True) -> None:
         """Send the pings and MTU probes that the host's links have queued."""
         plain_bytes_max = self._slots.seal.plain_bytes_max
+        host.links_deadline = host.links.deadline
         for probe in host.links.take_probes():
             packet: Ping | MtuProbe
             if probe.size:

@@ -45,6 +45,11 @@ class LinkConfig:
     consensus_ns: int = SECOND
     """The consensus timeout."""
 
+    @property
+    def node_count(self) -> int:
+        """The number of configured nodes, including this one."""
+        return len(self.links) + 1
+
     def links_to(self, node: NodeId) -> tuple[LinkSettings, ...]:
         """Return the links to `node`, with ping intervals capped well below the silence timeout."""
         limit = self.silence_ns // PINGS_PER_SILENCE

@@ -148,6 +148,11 @@ class Links:
         for link in self._links.values():
             link.path.reconfigure(mtu_bytes=mtu_bytes, interval_ns=mtu_interval_ns, now=now)
 
+    def set_node_count(self, node_count: int) -> None:
+        """Adapt the current links to the size of the cluster."""
+        for link in self._links.values():
+            link.path.node_count = node_count
+
     # -- link selection ----------------------------------------------------------------------------
 
     def chosen(self) -> tuple[int, ...]:

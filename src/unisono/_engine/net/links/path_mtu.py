@@ -3,13 +3,14 @@
 Frames never exceed a size that a probe has confirmed, or the minimum if none has. A probe counts as
 lost only if a heartbeat sent no earlier is answered, so an outage or a paused peer proves nothing.
 The size in use is rechecked while traffic flows, to detect black holes. ICMP is ignored, because it
-can be forged or filtered.
+can be forged or filtered. The intervals of the checks are stretched in large clusters.
 """
 
 from typing import Final
 
 from unisono._base.ids import MS, SECOND, Nanos
 from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
+from unisono._base.scaling import stretch
 from unisono._engine.limits import PAYLOAD_BYTES_BASE, PAYLOAD_BYTES_MIN
 
 STEP_BYTES: Final = 16
@@ -71,7 +72,7 @@ class PathMtu:
     __slots__ = (
         "_cap", "_check", "_check_at", "_confirmed", "_frames", "_guesses", "_high", "_interval_ns",
         "_is_started", "_is_unverified", "_limit", "_loss_percent", "_polled_at", "_search_at",
-        "_trial", "has_shrunk", "is_too_narrow", "max_payload", "settled",
+        "_trial", "has_shrunk", "is_too_narrow", "max_payload", "node_count", "settled",
     )  # fmt: skip
 
     def __init__(self, *, mtu_bytes: int, interval_ns: int) -> None:
@@ -81,6 +82,8 @@ class PathMtu:
         the time between attempts to raise the size.
         """
         self._configure(mtu_bytes, interval_ns)
+        self.node_count = 0
+        """The size of the cluster."""
         self._limit = PAYLOAD_BYTES_BASE
         """The largest UDP payload that the interface accepts."""
         self.max_payload = PAYLOAD_BYTES_MIN
@@ -196,7 +199,7 @@ class PathMtu:
         if self._is_unverified:
             self.max_payload = self._confirmed = size
             self.is_too_narrow = False
-            self._check_at = self._check_at or Nanos(now + BUSY_CHECK_NS)
+            self._check_at = self._check_at or Nanos(now + stretch(BUSY_CHECK_NS, self.node_count))
             if self._trial is None or self._trial.size <= size:
                 self._next_trial(now)
 
@@ -222,11 +225,11 @@ class PathMtu:
     def _start_check(self, frames: int, now: Nanos) -> None:
         """Check the size in use, unless it is verified and the link has been idle."""
         elapsed = now - self._polled_at
-        if elapsed < CHECK_NS:
+        if elapsed < stretch(CHECK_NS, self.node_count):
             return
         sent, self._frames, self._polled_at = frames - self._frames, frames, now
         is_busy = sent * CHECK_NS > 2 * IDLE_FRAMES_MAX * elapsed
-        interval_ns = BUSY_CHECK_NS if is_busy else IDLE_POLL_NS
+        interval_ns = stretch(BUSY_CHECK_NS if is_busy else IDLE_POLL_NS, self.node_count)
         self._check_at = Nanos(now + interval_ns) if self._confirmed else None
         is_needed = sent > IDLE_FRAMES_MAX or self._is_unverified
         if is_needed and self._confirmed and self._check is None:

@@ -10,6 +10,7 @@ from typing import Final
 from unisono._base.crypto.keys import ClusterKeys
 from unisono._base.crypto.noise import StaticKeys
 from unisono._base.ids import NodeId
+from unisono._base.scaling import stretch
 from unisono._base.wire.announcement import THIS_NODE, Announcement
 from unisono._engine.net.ust.sender_keys import Cipher
 from unisono._engine.net.ust.session import Session
@@ -70,6 +71,12 @@ class Context:
     sessions: dict[int, tuple[NodeId, Session]] = field(default_factory=dict)
     """The sessions that can receive packets, by local session index."""
     announcement: Announcement = THIS_NODE
+    node_count: int = 0
+    """The size of the cluster; set by the transport."""
+
+    def stretch(self, interval_ns: int) -> int:
+        """Return an interval that is adapted to the size of the cluster."""
+        return stretch(interval_ns, self.node_count)
 
     def new_index(self) -> int:
         """Return an unused 32-bit session index, chosen at random so that it reveals nothing."""

@@ -32,7 +32,7 @@ from unisono._engine.net.ust.wire.header import Header, PacketType
 OWN_HELLO_NS: Final = SECOND
 """When both sides initiate, how long the lower node ID gives precedence to its own HELLO."""
 PENDING_MAX: Final = 4
-"""The most handshakes per peer that may await confirmation."""
+"""The most handshakes per peer that may await an answer, and the most that await confirmation."""
 _EPHEMERAL_BYTES: Final = 32
 
 
@@ -67,18 +67,23 @@ class Handshakes:
         self._node = node
         self._pending: dict[int, Pending] = {}
         """Answered handshakes by local session index; a replayed HELLO reuses its entry."""
-        self._outstanding: OutstandingHello | None = None
+        self._outstanding: list[OutstandingHello] = []
+        """Our unanswered HELLOs, oldest first."""
         self._cookie: tuple[bytes, Nanos] | None = None
 
     # -- initiator ---------------------------------------------------------------------------------
 
     @property
     def sent_at(self) -> Nanos:
-        """When the outstanding HELLO was sent, or 0 if there is none."""
-        return self._outstanding.sent_at if self._outstanding is not None else Nanos(0)
+        """When the latest outstanding HELLO was sent, or 0 if there is none."""
+        return self._outstanding[-1].sent_at if self._outstanding else Nanos(0)
 
     def begin(self, now: Nanos) -> bytes:
-        """Return a new HELLO, superseding any earlier one."""
+        """Return a new HELLO.
+
+        The last few stay valid, or a peer whose answers take longer than our retries would never
+        get a session.
+        """
         context = self._context
         keys = context.keyring.active
         handshake = self._handshake(keys, initiator=True)
@@ -88,17 +93,23 @@ class Handshakes:
         header = self._header(PacketType.HELLO, keys)
         packet = encode_hello(header, self._node, noise, context.announcement)
         packet, mac1 = self._append_macs(packet, keys, now)
-        self._outstanding = OutstandingHello(handshake, keys, index, mac1, now)
+        hellos = [hello for hello in self._outstanding if hello.keys.kid == keys.kid]
+        hellos.append(OutstandingHello(handshake, keys, index, mac1, now))
+        self._outstanding = hellos[-PENDING_MAX:]
         return packet
+
+    def abandon(self) -> None:
+        """Accept no answer to the HELLOs sent so far."""
+        self._outstanding.clear()
 
     def read(self, answer: Answer, now: Nanos) -> tuple[Session, KeyGrant]:
         """Return the session and key offered by an ANSWER, without changing any state.
 
         Raises:
-            WireError: If it is not an authentic reply to our outstanding HELLO.
+            WireError: If it is not an authentic reply to an outstanding HELLO.
         """
-        outstanding = self._outstanding
-        if outstanding is None or answer.session != outstanding.index:
+        outstanding = next((h for h in self._outstanding if h.index == answer.session), None)
+        if outstanding is None:
             raise WireError(f"ANSWER for session {answer.session} matches no outstanding HELLO")
         # Work on a copy, so that a forged ANSWER cannot corrupt the handshake state.
         handshake = outstanding.handshake.copy()
@@ -109,14 +120,14 @@ class Handshakes:
 
     def accept(self, session: Session) -> None:
         """Complete our handshake and register its session for incoming packets."""
-        self._outstanding = None
+        self.abandon()
         self._context.sessions[session.index] = self._node, session
 
     def on_cookie(self, cookie: Cookie, now: Nanos) -> None:
         """Store a busy peer's cookie for the next HELLO, or raise `WireError` if it is invalid."""
-        outstanding = self._outstanding
-        if outstanding is None:
+        if not self._outstanding:
             raise WireError("received a COOKIE, but no HELLO is outstanding")
+        outstanding = self._outstanding[-1]
         opened = open_cookie(outstanding.keys, cookie, outstanding.mac1)
         self._cookie = opened, Nanos(now + COOKIE_LIFETIME_NS)
 
@@ -130,17 +141,16 @@ class Handshakes:
         Raises:
             WireError: If the HELLO is invalid.
         """
-        outstanding = self._outstanding
         # A peer that was down during a key rotation may not have the key that our HELLO used.
         uses_active_key = keys.kid == self._context.keyring.active.kid
-        if outstanding is not None and uses_active_key and self._context.me < self._node:
-            if now - outstanding.sent_at < OWN_HELLO_NS:
+        if self._outstanding and uses_active_key and self._context.me < self._node:
+            if now - self.sent_at < self._context.stretch(OWN_HELLO_NS):
                 return None
         for pending in self._pending.values():
             if pending.noise == hello.noise:
                 return pending.answer
         answer = self._answer(hello, keys, own, now)
-        self._outstanding = None
+        self.abandon()
         return answer
 
     def _answer(self, hello: Hello, keys: ClusterKeys, own: OwnKey, now: Nanos) -> bytes:

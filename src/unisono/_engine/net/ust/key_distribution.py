@@ -4,10 +4,14 @@ from collections.abc import Sequence
 from typing import Final
 
 from unisono._base.ids import MS, Nanos
+from unisono._base.scaling import stretch
+from unisono._engine.net.ust.key_epochs import SWITCH_NS
 from unisono._engine.net.ust.sender_keys import OwnKey
 from unisono._engine.net.ust.wire.records import Key
 
 KEY_RETRY_NS: Final = 100 * MS
+KEY_RETRY_NS_MAX: Final = SWITCH_NS // 3
+"""The interval in large clusters, which still leaves three attempts before a new key is used."""
 KEY_LIFETIME_MS: Final = 3_600_000
 
 
@@ -63,10 +67,11 @@ class KeyDistribution:
         """Resend the unacknowledged keys now that the peer is reachable again."""
         self.retry_at = now if self._unacknowledged() else None
 
-    def take_unacknowledged(self, now: Nanos) -> list[Key]:
+    def take_unacknowledged(self, node_count: int, now: Nanos) -> list[Key]:
         """Return the unacknowledged keys as records, and schedule the next retry."""
         unacknowledged = self._unacknowledged()
-        self.retry_at = Nanos(now + KEY_RETRY_NS) if unacknowledged else None
+        retry_ns = min(stretch(KEY_RETRY_NS, node_count), KEY_RETRY_NS_MAX)
+        self.retry_at = Nanos(now + retry_ns) if unacknowledged else None
         return [_key(key) for key in unacknowledged]
 
     def _unacknowledged(self) -> list[OwnKey]:

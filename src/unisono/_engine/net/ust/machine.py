@@ -74,6 +74,7 @@ class SecureTransport:
 
     def __init__(self, config: LinkConfig, context: Context, now: Nanos) -> None:
         self._context = context
+        context.node_count = config.node_count
         self._limits: dict[int, int] = {}
         """The largest UDP payload that each link's interface accepts."""
         self._channels = {node: self._open_channel(node, config, now) for node in config.links}
@@ -273,10 +274,12 @@ class SecureTransport:
         return Channel(self._context, node, links, now)
 
     def _apply_limits(self, links: Links, now: Nanos) -> None:
+        links.set_node_count(self._context.node_count)
         for link, payload in self._limits.items():
             links.limit(link, payload, now)
 
     def _reconfigure(self, config: LinkConfig, now: Nanos) -> None:
+        self._context.node_count = config.node_count
         self._is_round_robin = config.link_mode == "rr"
         for node, channel in list(self._channels.items()):
             if node in config.links:

@@ -2,6 +2,7 @@
 
 A working session is replaced only by a confirmed one. A handshake that fails, is replayed or goes
 unanswered changes nothing but a counter. The timers follow section 6 of the WireGuard paper.
+Those that cause packets are stretched in large clusters.
 """
 
 from collections.abc import Iterable, Sequence
@@ -101,7 +102,8 @@ class Peer:
         self._retry_ns = HELLO_GONE_NS
 
     def renew(self, now: Nanos) -> None:
-        """Schedule a new handshake for the next `expire`."""
+        """Schedule a new handshake for the next `expire`, and abandon those that we have begun."""
+        self._handshakes.abandon()
         self._renew_at = now
 
     def seal_current(self, records: Iterable[Record]) -> bytes | None:
@@ -133,7 +135,7 @@ class Peer:
         """When continued silence triggers a new handshake, or None."""
         if self.last_seen_at is None or self._hello_at is not None:
             return None
-        return Nanos(self.last_seen_at + SILENCE_NS)
+        return Nanos(self.last_seen_at + self._context.stretch(SILENCE_NS))
 
     def expire(self, now: Nanos) -> None:
         """Handle all timers that are due."""
@@ -146,7 +148,8 @@ class Peer:
             if self._hello_at is None:
                 self._begin(now)
             # Retry until a new session exists; nothing else starts a handshake with a live peer.
-            self._renew_at = max(Nanos(now + HELLO_RETRY_NS_MAX), self._hello_at or now)
+            retry_at = Nanos(now + self._context.stretch(HELLO_RETRY_NS_MAX))
+            self._renew_at = max(retry_at, self._hello_at or now)
         if self._age_warning_at is not None and self._age_warning_at <= now:
             self._age_warning_at = None
             self.events.append(Log(LogEvent.SESSION_OLD, self.node))
@@ -242,14 +245,15 @@ class Peer:
     def _send_hello(self, now: Nanos) -> None:
         """Send a HELLO and schedule the next one with jittered exponential back-off."""
         self._begin(now)
-        jitter = self._context.entropy(1)[0] * self._retry_ns // 1024
-        self._hello_at = Nanos(now + self._retry_ns + jitter)
+        retry_ns = self._context.stretch(self._retry_ns)
+        jitter = self._context.entropy(1)[0] * retry_ns // 1024
+        self._hello_at = Nanos(now + retry_ns + jitter)
         self._retry_ns = max(self._retry_ns, min(2 * self._retry_ns, HELLO_RETRY_NS_MAX))
 
     def _begin(self, now: Nanos) -> None:
         self.packets.append((LinkScope.EVERY, self._handshakes.begin(now)))
         if self._hello_at is None:
-            self._hello_at = Nanos(now + self._retry_ns)
+            self._hello_at = Nanos(now + self._context.stretch(self._retry_ns))
 
     def _activate(self, session: Session, now: Nanos) -> None:
         """Make a confirmed session the current one."""
@@ -290,7 +294,7 @@ class Peer:
         if self.current is None or self._hello_at is not None:  # resumed on the next contact
             self.distribution.retry_at = None
             return
-        if unacknowledged := self.distribution.take_unacknowledged(now):
+        if unacknowledged := self.distribution.take_unacknowledged(self._context.node_count, now):
             self.packets.append((LinkScope.BEST, self.seal(self.current, unacknowledged)))
 
     def _forget(self, session: Session) -> None:
