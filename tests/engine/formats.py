@@ -24,7 +24,7 @@ from unisono._base.levels import Levels
 from unisono._base.log_events import LogEvent
 from unisono._base.wire import batch
 from unisono._base.wire import stream_protocol as stream
-from unisono._base.wire.announcement import RING_LEVELS, Announcement
+from unisono._base.wire.announcement import Announcement
 from unisono._base.wire.service import extension, keyring, reload
 from unisono._client.metrics import metric_table
 from unisono._engine.daemon import nodelist_check
@@ -162,6 +162,11 @@ def describe_ring_protocol() -> Iterator[str]:
     yield from (_definitions(name, module) for name, module in modules.items())
 
 
+def describe_ring_level_2() -> Iterator[str]:
+    """Describe what level 2 adds to level 1."""
+    yield from ()
+
+
 def describe_stream_protocol() -> Iterator[str]:
     member, payloads = stream.Member(TWO, Pid(3), 4), batch.encode_batch([b"a", b"bc"])
     samples = {
@@ -219,7 +224,8 @@ def list_events() -> Iterator[str]:
 
 Describe = Callable[[], Iterator[str]]
 LAYOUTS: dict[str, Describe] = {
-    f"ring-level-{RING_LEVELS.high}.txt": describe_ring_protocol,
+    "ring-level-1.txt": describe_ring_protocol,
+    "ring-level-2.txt": describe_ring_level_2,
     f"stream-level-{stream.STREAM_LEVELS.high}.txt": describe_stream_protocol,
     f"blackbox-{ring.VERSION}-dump-{dump_file.VERSION}.txt": describe_blackbox,
 }
