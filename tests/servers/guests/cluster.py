@@ -17,6 +17,8 @@ Resume: TypeAlias = Callable[[Fencing], None]
 TOKEN_MS: Final = 10_000
 WATCHDOG_SECONDS: Final = 20
 FENCING_SECONDS: Final = 2 * WATCHDOG_SECONDS
+WITNESS_ADDRESS: Final = "198.51.100.3"
+"""The address of an optional third node, which only votes."""
 REPORTS_MIN: Final = 5
 """Number of new reports that count as progress."""
 MAIN_PID: Final = '"$(systemctl show -P MainPID corosync)"'
@@ -49,15 +51,18 @@ _FENCE_DEVICE: Final = """
 </instance_attributes></primitive>"""
 
 
-def corosync_conf(votes: dict[str, int], quorum: str = "", more: str = "") -> str:
+def corosync_conf(
+    votes: dict[str, int], quorum: str = "", more: str = "", token_ms: int = TOKEN_MS
+) -> str:
     """Return a script that writes the key and the configuration: knet, encrypted as pcs does it."""
+    addresses = ADDRESSES | {"witness": WITNESS_ADDRESS}
     nodes = "".join(
-        f"node {{\nname: {name}\nnodeid: {number}\nring0_addr: {ADDRESSES[name]}\n"
+        f"node {{\nname: {name}\nnodeid: {number}\nring0_addr: {addresses[name]}\n"
         f"quorum_votes: {count}\n}}\n"
         for number, (name, count) in enumerate(votes.items(), 1)
     )
     text = (
-        f"totem {{\nversion: 2\ncluster_name: lab\ntransport: knet\ntoken: {TOKEN_MS}\n"
+        f"totem {{\nversion: 2\ncluster_name: lab\ntransport: knet\ntoken: {token_ms}\n"
         f"crypto_cipher: aes256\ncrypto_hash: sha256\n}}\nnodelist {{\n{nodes}}}\n"
         f"quorum {{\nprovider: corosync_votequorum\n{quorum}\n}}\n"
         f"logging {{\nto_syslog: yes\n}}\n{more}"
@@ -71,7 +76,7 @@ def write(path: str, text: str) -> str:
     return f"cat >{path} <<'END'\n{text}\nEND\n"
 
 
-def _cib(fencing: Fencing) -> str:
+def _cib(fencing: Fencing, resources: str) -> str:
     options = {"no-quorum-policy": "freeze", "stonith-timeout": "300s"}
     if fencing == "watchdog":
         options = {"stonith-watchdog-timeout": f"{FENCING_SECONDS}s", "stonith-timeout": "300s"}
@@ -81,7 +86,7 @@ def _cib(fencing: Fencing) -> str:
 <crm_config><cluster_property_set id="cib-bootstrap-options">{pairs}</cluster_property_set>
 </crm_config>
 <nodes><node id="1" uname="one"/><node id="2" uname="two"/></nodes>
-<resources>{_FENCE_DEVICE if fencing == "disk" else ""}{JOB}{_STORAGE}</resources>
+<resources>{_FENCE_DEVICE if fencing == "disk" else ""}{resources}</resources>
 <constraints>{HOME}</constraints>
 {_OPERATIONS}
 </configuration><status/></cib>"""
@@ -99,7 +104,13 @@ def start(lab: Lab, fencing: Fencing) -> None:
         script += "echo SBD_DEVICE=/dev/vdb >>/etc/default/sbd\n"
     else:  # Self-fencing needs a real majority, so only `one` may fail.
         script = corosync_conf({"one": 1, "two": 2}, "wait_for_all: 1")
-    script += write("/var/lib/pacemaker/cib/cib.xml", _cib(fencing))
+    start_services(lab, script, fencing, JOB + _STORAGE)
+    wait_for_progress(lab, job=lab.one, writers=lab.guests)
+
+
+def start_services(lab: Lab, script: str, fencing: Fencing, resources: str) -> None:
+    """Run `script` on both guests, and start the cluster's services without waiting for them."""
+    script += write("/var/lib/pacemaker/cib/cib.xml", _cib(fencing, resources))
     script += f"""
         chown hacluster:haclient /var/lib/pacemaker/cib/cib.xml
         sed -i '/^SBD_WATCHDOG_TIMEOUT=/s/=.*/={WATCHDOG_SECONDS}/' /etc/default/sbd
@@ -108,7 +119,6 @@ def start(lab: Lab, fencing: Fencing) -> None:
         systemctl start --no-block corosync pacemaker"""
     for guest in lab.guests:
         guest.run(script)
-    wait_for_progress(lab, job=lab.one, writers=lab.guests)
 
 
 def reports(lab: Lab) -> list[observer.Report]:
