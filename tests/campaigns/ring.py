@@ -13,6 +13,8 @@ from tests.engine.services.test_quorum_enumeration import options, walk
 from tests.simulation.cuts import one_way_cuts, run_cuts
 from tests.simulation.report import explain
 from tests.simulation.run import Request, run_seed
+from tests.simulation.splits.plan import draw_plan
+from tests.simulation.splits.run import Run
 from tests.testing.simulator.quorum_runs import run_votes, voting_plan
 from tests.testing.simulator.test_gray_runs import CELLS, run_cell
 from tests.testing.simulator.test_hung_disks import hang_disks
@@ -70,6 +72,10 @@ def quorum_walk(seed: int) -> None:
 
 def gray_cell(seed: int) -> None:
     run_cell(*_pick(CELLS, seed), seed)
+
+
+def splits(seed: int) -> Counter[str]:
+    return Run(draw_plan(seed)).execute()
 
 
 def cuts(seed: int) -> None:

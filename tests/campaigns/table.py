@@ -10,21 +10,23 @@ from unisono.testing import Cluster
 
 RECOVERIES: Final = ("TOKEN_LOST", "CONSENSUS_TIMEOUT", "RECOVERY_STARTED", "MESSAGE_RETRANSMITTED")
 RELOADS: Final = ("RELOAD_ORDERED", "RELOAD_DROPPED", "Reconfigured")
+SPLITS: Final = ("removals", "reloads", "device votes", "accused", "gather")
 RARE_PATHS: Final = ("received_snapshots", "refusals", "new_clusters", "unsurvivable")
 ENCOUNTERS: Final = ("crossings", "ACCESS", "survived")
 
 CAMPAIGNS: Final = (
-    Campaign("totem", "ring", 7, ring.faults, RECOVERIES, 50),
+    Campaign("totem", "ring", 5.5, ring.faults, RECOVERIES, 50),
     Campaign("reloads", "ring", 0.5, partial(ring.faults, profile="reloads"), RELOADS, 40),
     Campaign("hung-disks", "ring", 0.25, ring.hung_disks),
-    Campaign("knet", "ring", 3, ring.knet),
+    Campaign("knet", "ring", 2.5, ring.knet),
     Campaign("links", "ring", 0.25, ring.links),
     Campaign("key-rotation", "ring", 0.25, ring.key_rotation),
-    Campaign("quorum", "ring", 2, ring.quorum),
+    Campaign("quorum", "ring", 1.5, ring.quorum),
     Campaign("quorum-walks", "ring", 0.25, ring.quorum_walk),
     Campaign("gray", "ring", 2, partial(ring.faults, profile="gray")),
-    Campaign("gray-matrix", "ring", 3, ring.gray_cell),
+    Campaign("gray-matrix", "ring", 2.5, ring.gray_cell),
     Campaign("cuts", "ring", 1.5, ring.cuts),
+    Campaign("splits", "ring", 3, ring.splits, SPLITS, 300),
     Campaign("replication", "store", 6, store.replication, RARE_PATHS, 500),
     Campaign("replication-ring", "store", 1.5, store.full_stack, ("responses",)),
     Campaign("objects", "store", 2.75, store.objects, ("calls", "committed", "aborted"), 50),

@@ -19,6 +19,7 @@ from tests.simulation.checkers.secure_transport import (
     ViewStability,
     WireSecrecy,
 )
+from tests.simulation.checkers.splits import BriefFaults, EntitledQuorum, TwoQuorateSides
 from unisono.testing._simulator.checkers import Checker, Liveness, group_checkers, ring_checkers
 from unisono.testing._simulator.checkers.quorum import SingleQuorum, StableMajority
 from unisono.testing._simulator.checkers.resources import BoundedMemory, BoundedQueues
@@ -65,6 +66,9 @@ def all_checkers() -> list[Checker]:
         *attack_checkers(),
         *cut_checkers(),
         *availability_checkers(),
+        TwoQuorateSides(),
+        EntitledQuorum(),
+        BriefFaults(),
     ]
 
 

@@ -20,13 +20,15 @@ class Deployment:
     """The choices that an administrator makes. Everything else keeps its default."""
 
     transport: str = UST
-    """Either `ust` or `knet`."""
+    """Either `ust` or `knet`. Runs of splits also use `udpu`."""
     failover_ms: int | None = None
     """`totem.failover_timeout`: 0 selects Corosync's timers, and None the transport's default."""
     links: int = 1
     link_mode: str = "passive"
     token_ms: int = 0
     """`totem.token` with a `token_coefficient` of 0, or 0 for the defaults of both."""
+    quorum: tuple[str, ...] = ()
+    """Further lines of the `quorum` section."""
 
     def settings(self, nodes: Sequence[NodeId], version: int = CONFIG_VERSION) -> Settings:
         """Load the settings of the first of `nodes`. Raises ConfigErrors if they are invalid."""
@@ -49,7 +51,7 @@ class Deployment:
         if self.token_ms:
             totem |= {"token": self.token_ms, "token_coefficient": 0}
         entries = "".join(self._node_text(node, at) for at, node in enumerate(nodes, 1))
-        quorum = _section("quorum", {"provider": "corosync_votequorum"})
+        quorum = "\n".join(("quorum {", "provider: corosync_votequorum", *self.quorum, "}\n"))
         return f"{_section('totem', totem)}nodelist {{\n{entries}}}\n{quorum}"
 
     def _node_text(self, node: NodeId, position: int) -> str:

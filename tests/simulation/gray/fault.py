@@ -7,8 +7,24 @@ from typing import Final, NamedTuple
 from unisono._base.ids import NodeId
 from unisono.testing._simulator.network import Link
 
-NETWORK_KINDS: Final = {"delay": 1, "loss": 1, "mtu": 1, "cut": 0, "neighbours": 0, "flap": 2}
-NODE_KINDS: Final = {"pause": 1, "stutter": 2, "crash": 0, "stop": 0, "slow_disk": 1, "stale": 0}
+NETWORK_KINDS: Final = {
+    "delay": 1,
+    "loss": 1,
+    "mtu": 1,
+    "cut": 0,
+    "reject": 0,
+    "neighbours": 0,
+    "flap": 2,
+}
+NODE_KINDS: Final = {
+    "pause": 1,
+    "freeze": 0,
+    "stutter": 2,
+    "crash": 0,
+    "stop": 0,
+    "slow_disk": 1,
+    "stale": 0,
+}
 CLIENT_KINDS: Final = {"greedy_client": 0, "stopped_client": 0}
 """The kinds of fault, each with the number of values that it takes."""
 _KINDS: Final = NETWORK_KINDS | NODE_KINDS | CLIENT_KINDS
@@ -67,12 +83,14 @@ def parse_fault(text: str) -> GrayFault:
     * `mtu 3 BYTES`: silently drop larger IPv4 packets.
     * `cut 3`: a silent host. `cut 1 peers=2` is a dead pair, `cut 1 out` a one-way cut, `cut 1,2
       peers=4,5` leaves node 3 as a bridge, and `cut 3 link=0` is one dead link.
+    * `reject 3`: cut, with a firewall that answers each packet with ICMP port unreachable.
     * `neighbours all`: each node reaches only the previous and the next one.
     * `flap 3 DOWN_MS PERIOD_MS`: cut for the first part of every period.
 
     The other faults affect the nodes themselves:
 
     * `pause 3 MS`: suspend the daemon once. `stutter 3 MS PERIOD_MS`: do so in every period.
+    * `freeze 3`: suspend the daemon and stop its clock, as when a virtual machine is paused.
     * `crash 3`, `stop 3`: kill the daemon or stop it cleanly. The repair restarts it.
     * `slow_disk 3 MS`: make every write to disk take this long.
     * `stale 3`: restart with an older configuration file, which lacks the last other node.

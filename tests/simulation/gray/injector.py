@@ -7,6 +7,7 @@ from tests.simulation.clients import ipc_of
 from tests.simulation.gray.clients import GreedyClient, StoppedClient
 from tests.simulation.gray.fault import NETWORK_KINDS, GrayFault
 from unisono._base.ids import MS, NodeId
+from unisono.testing._simulator.cluster import Cluster
 from unisono.testing._simulator.linked_cluster import LinkedCluster
 
 IPV4_UDP_HEADER_BYTES: Final = 28
@@ -19,7 +20,7 @@ _CLIENTS: Final[dict[str, type[GreedyClient | StoppedClient]]] = {
 class Injector:
     """The active gray faults of one cluster."""
 
-    def __init__(self, cluster: LinkedCluster, set_stale: Callable[[NodeId, bool], None]) -> None:
+    def __init__(self, cluster: Cluster, set_stale: Callable[[NodeId, bool], None]) -> None:
         """Create the injector. `set_stale` replaces a node's configuration file."""
         self._cluster = cluster
         self._set_stale = set_stale
@@ -29,6 +30,10 @@ class Injector:
         self._outages: set[tuple[GrayFault, NodeId]] = set()
         """The intermittent faults that are in the bad part of their period, with their node."""
         self._clients: dict[tuple[GrayFault, NodeId], GreedyClient | StoppedClient] = {}
+        self._planes = [cluster.network]
+        if isinstance(cluster, LinkedCluster):
+            self._planes = list(cluster.fabric.planes)
+            cluster.fabric.listeners.append(self._reject)
 
     def begin(self, fault: GrayFault) -> None:
         """Inject a fault that is not active yet."""
@@ -81,6 +86,8 @@ class Injector:
             host.crash()
         elif fault.kind == "stop":
             host.leave()
+        elif fault.kind == "freeze":
+            self._update_pause(node)
         elif fault.kind == "slow_disk":
             self._update_disk(node)
         elif fault.kind == "stale":
@@ -116,7 +123,11 @@ class Injector:
 
     def _update_pause(self, node: NodeId) -> None:
         host = self._cluster.nodes[node]
-        if any((fault, node) in self._outages for fault in self._on_node(node, "pause", "stutter")):
+        if any(self._on_node(node, "freeze")):
+            host.pause(clock_too=True)
+        elif any(
+            (fault, node) in self._outages for fault in self._on_node(node, "pause", "stutter")
+        ):
             host.pause()
         else:
             host.resume()
@@ -137,10 +148,17 @@ class Injector:
 
     # -- paths -------------------------------------------------------------------------------------
 
+    def _reject(self, source: NodeId, target: NodeId, link: int, _packet: bytes) -> None:
+        for fault in self.active:
+            if fault.kind == "reject" and fault.link in (None, link):
+                if (source, target) in fault.paths(self._members):
+                    report = self._cluster.nodes[source].unreachable
+                    self._cluster.scheduler.after(MS, report, target, link)
+
     def _update_paths(self, changed: GrayFault) -> None:
         """Recompute the options of the paths that `changed` affects from all active faults."""
         paths = {fault: set(fault.paths(self._members)) for fault in self.active}
-        for link, plane in enumerate(self._cluster.fabric.planes):
+        for link, plane in enumerate(self._planes):
             for path in changed.paths(self._members):
                 faults = [
                     fault for fault in paths if fault.link in (None, link) and path in paths[fault]
@@ -150,7 +168,7 @@ class Injector:
                     plane.change_link(path, **self._options(faults, link))
 
     def _options(self, faults: list[GrayFault], link: int) -> dict[str, float]:
-        base = self._cluster.fabric.planes[link].options
+        base = self._planes[link].options
         delay_ns, passing, sizes = base.delay_min_ns, 1.0 - base.loss, []
         for fault in faults:
             if fault.kind == "delay":

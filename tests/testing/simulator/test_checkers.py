@@ -12,13 +12,22 @@ from tests.testing.simulator import (
     group_traces,
     ring_traces,
     secure_traces,
+    split_traces,
     wire_traces,
 )
 from tests.testing.simulator.traces import run_checker
 from unisono.testing._simulator.checkers import Checker, Violation
 from unisono.testing._simulator.trace import Fact, Record
 
-TABLES = (ring_traces, group_traces, wire_traces, secure_traces, cut_traces, availability_traces)
+TABLES = (
+    ring_traces,
+    group_traces,
+    wire_traces,
+    secure_traces,
+    cut_traces,
+    availability_traces,
+    split_traces,
+)
 VALID = {f"{c.name}: {text}": (c, records) for t in TABLES for text, c, records in t.VALID}
 INVALID = {f"{c.name}: {text}": (c, records) for t in TABLES for text, c, records in t.INVALID}
 

@@ -1,0 +1,236 @@
+"""The generator of splits.
+
+Each seed draws from one theme, because a run with every kind of step rarely goes deep in any
+(Groce et al., "Swarm Testing", ISSTA 2012).
+"""
+
+from collections.abc import Iterator
+from dataclasses import replace
+from random import Random
+from typing import Final, NamedTuple
+
+from tests.simulation.gray.deployment import Deployment
+from tests.simulation.gray.fault import GrayFault
+from unisono._base.ids import MS, NodeId
+
+THEMES: Final = ("changes", "pairs", "reloads", "sites", "brief")
+TIE_BREAKER: Final = "auto_tie_breaker: 1"
+TWO_NODE: Final = "two_node: 1"
+WAIT_FOR_ALL: Final = "wait_for_all: 1"
+LAST_MAN: Final = "last_man_standing: 1"
+DEVICE: Final = "device {\nmodel: net\nvotes: 1\n}"
+UNTIL_REPAIRED_MS: Final = 600_000
+
+_GRAY: Final = ("loss", "delay", "flap", "stutter", "mtu")
+_SILENT: Final = ("cut", "cut", "reject", "pause", "freeze")
+_HARD: Final = (*_SILENT, "stop", "crash")
+_EVENTS: Final = ("accused", "gather", "commit", "notified", "")
+
+
+class File(NamedTuple):
+    """A configuration file that lists the nodes from 1 to `count`."""
+
+    count: int
+    deployment: Deployment
+
+    @property
+    def nodes(self) -> tuple[NodeId, ...]:
+        return tuple(map(NodeId, range(1, self.count + 1)))
+
+    @property
+    def is_two_node(self) -> bool:
+        return self.count == 2 and TWO_NODE in self.deployment.quorum
+
+    @property
+    def keeps_corosync_timers(self) -> bool:
+        """Whether the manual promises Corosync's timers for this file."""
+        chosen = self.deployment
+        if chosen.failover_ms is not None:
+            return not chosen.failover_ms
+        fences = self.is_two_node or DEVICE in chosen.quorum
+        return chosen.transport != "ust" or bool(chosen.token_ms) or fences
+
+
+class Step(NamedTuple):
+    """A change of the faults, `delay_ms` after an event. See `Run._wait_for` for the events."""
+
+    event: str
+    delay_ms: float
+    begin: GrayFault | None = None
+    end: GrayFault | None = None
+    reload: File | None = None
+    """A file with other timeouts, which reaches only the nodes that the faults allow."""
+
+
+class Plan(NamedTuple):
+    """One run."""
+
+    seed: int
+    theme: str
+    files: tuple[File, ...]
+    """The file to start with, and those that the healthy cluster then reloads."""
+    steps: tuple[Step, ...]
+    writers: tuple[NodeId, ...]
+    line: GrayFault | None
+    """The permanent latency between two sites."""
+    without_arbiter: tuple[NodeId, ...]
+    """The nodes that lose the quorum device's arbiter with the first fault."""
+
+
+def draw_plan(seed: int) -> Plan:
+    """Return the plan of a seed. Consecutive seeds take the themes in turn."""
+    random, theme = Random(f"{seed}/splits"), THEMES[seed % len(THEMES)]
+    files = [_draw_file(random, theme)]
+    for _ in range(random.choice((1, 1, 2)) if theme == "reloads" else 0):
+        files.append(_edit(random, files[-1]))
+    draw = _Steps(random, files[-1])
+    steps = tuple(getattr(draw, theme)())
+    writers = tuple(random.sample(files[0].nodes, random.choice((0, 0, 1, 2))))
+    line = draw.between_sites("delay")._replace(values=(random.choice((1, 10)),), direction="")
+    lost = random.choice(((), (), draw.site)) if theme == "sites" else ()
+    return Plan(seed, theme, tuple(files), steps, writers, line if theme == "sites" else None, lost)
+
+
+def _draw_file(random: Random, theme: str) -> File:
+    counts = {"reloads": (2, 2, 3, 3, 4), "sites": (2, 4, 4, 5), "brief": (2, 3, 3, 4)}
+    count = random.choice(counts.get(theme, (3, 3, 3, 3, 4, 5)))
+    transport = random.choice(("knet", "ust") * 4 + ("udpu",))
+    options: list[tuple[str, ...]] = [()]
+    if theme in ("sites", "brief") and count % 2 == 0:
+        options += [(DEVICE,), (DEVICE,), (TWO_NODE if count == 2 else TIE_BREAKER,)]
+    quorum = _draw_options(random) if theme == "reloads" else random.choice(options)
+    links = 1 if transport == "udpu" else random.choice((1, 1, 1, 1, 2))
+    deployment = _retime(random, Deployment(transport, links=links, quorum=quorum))
+    if theme == "brief":
+        token_ms = random.choice((0, 0, 1_000, 30_000))
+        deployment = replace(deployment, failover_ms=None, token_ms=token_ms)
+    return File(count, deployment)
+
+
+def _draw_options(random: Random) -> tuple[str, ...]:
+    """Choose among the options that promise one quorate side, and two_node."""
+    others = [(), (TWO_NODE,), (TIE_BREAKER, WAIT_FOR_ALL), (LAST_MAN, WAIT_FOR_ALL)]
+    return random.choice([(TIE_BREAKER,), random.choice(others)])
+
+
+def _retime(random: Random, deployment: Deployment) -> Deployment:
+    choices = [(None, 0), (None, 1_000), (0, 1_000), (0, 2_000)]
+    if deployment.transport != "udpu":
+        choices += [(400, 0), (200, 1_000), (800, 2_000)]
+    failover_ms, token_ms = random.choice(choices)
+    return replace(deployment, failover_ms=failover_ms, token_ms=token_ms)
+
+
+def _edit(random: Random, file: File) -> File:
+    count, deployment = file
+    resized = [File(n, deployment) for n in (count + 1, count + 1, count - 1) if 2 <= n <= 5]
+    options = replace(deployment, quorum=_draw_options(random))
+    return random.choice(
+        [*resized, *resized, File(count, options), File(count, _retime(random, deployment))]
+    )
+
+
+class _Steps:
+    """The steps of each theme, for the cluster that one file describes."""
+
+    def __init__(self, random: Random, file: File) -> None:
+        self._random = random
+        self._file = file
+        self._token_ms = file.deployment.settings(file.nodes).ring.token_timeout_ns // MS
+        fast_ms = file.deployment.failover_ms or 400
+        self._timeout_ms = self._token_ms if file.keeps_corosync_timers else fast_ms
+        self.site = tuple(sorted(random.sample(file.nodes, file.count // 2)))
+
+    def changes(self) -> Iterator[Step]:
+        """Turn one node's fault into others while the cluster is reacting to it."""
+        random, node = self._random, self._node()
+        fault = self._fault(self._mostly("loss", _GRAY + _SILENT), node, partial=0.1)
+        yield self._step("", fault)
+        for kinds in random.choice(([_SILENT], [_SILENT], [_GRAY + _HARD] * 2)):
+            before, fault = fault, self._fault(self._mostly("cut", kinds), node, partial=0.1)
+            yield self._step(self._mostly("accused", _EVENTS), fault, before)
+
+    def pairs(self) -> Iterator[Step]:
+        """Add a second fault to the first, and perhaps a reload or the repair of either."""
+        random = self._random
+        first = self._fault(self._mostly("cut", _GRAY + _SILENT), self._node(), partial=0.7)
+        second = self._fault(self._mostly("stop", (*_HARD, "loss")), self._node(), partial=0.3)
+        yield self._step("", first)
+        yield self._step(self._mostly("settled", _EVENTS), second)
+        last = self._step(random.choice(("settled", *_EVENTS)))
+        if (choice := random.random()) < 0.3:
+            yield last._replace(end=random.choice((first, second)))
+        elif choice < 0.5:
+            file = self._file._replace(deployment=_retime(random, self._file.deployment))
+            yield last._replace(reload=file)
+
+    def reloads(self) -> Iterator[Step]:
+        """Move through partitions one at a time, since the quorum options remember the last."""
+        random = self._random
+        if self._file.count % 2 == 0 and random.random() < 0.6:
+            yield self._step("", self.between_sites("cut")._replace(direction=""))
+            return
+        nodes = random.sample(self._file.nodes, max(2, self._file.count - 1))
+        faults = [GrayFault(random.choice(("cut",) * 4 + ("stop", "crash")), (n,)) for n in nodes]
+        for fault in faults:
+            yield self._step("" if fault is faults[0] else "settled", fault)
+        for fault in faults[:-1]:
+            yield self._step("settled", end=fault)
+
+    def sites(self) -> Iterator[Step]:
+        """Damage the line between two sites, and then perhaps cut it or lose a node."""
+        random = self._random
+        first = self.between_sites(random.choice(("cut", "cut", "reject", "loss", "flap")))
+        yield self._step("", first)
+        if (choice := random.random()) < 0.3:
+            yield self._step(random.choice(_EVENTS), self.between_sites("cut"), first)
+        elif choice < 0.6:
+            fault = self._fault(random.choice(_HARD), self._node(), partial=0.3)
+            yield self._step(random.choice(_EVENTS), fault)
+
+    def brief(self) -> Iterator[Step]:
+        """Inject one or two faults in a row, which end within the token timeout."""
+        random, node = self._random, self._node()
+        kinds = random.choices((*_SILENT, "loss", "loss", "flap", "mtu"), k=random.choice((1, 2)))
+        each_ms = random.uniform(0.6, 0.95) * self._token_ms / len(kinds)
+        faults = [self._fault(kind, node, partial=0.3) for kind in kinds]
+        for before, fault in zip([None, *faults], [*faults, None], strict=True):
+            yield Step("", each_ms if before else random.uniform(0, 500), fault, before)
+
+    def between_sites(self, kind: str) -> GrayFault:
+        others = tuple(node for node in self._file.nodes if node not in self.site)
+        return self._fault(kind, self.site[0], partial=0)._replace(nodes=self.site, peers=others)
+
+    def _mostly(self, usual: str, others: tuple[str, ...]) -> str:
+        return self._random.choice((usual, self._random.choice(others)))
+
+    def _node(self) -> NodeId:
+        return self._random.choice(self._file.nodes)
+
+    def _step(
+        self, event: str, begin: GrayFault | None = None, end: GrayFault | None = None
+    ) -> Step:
+        timeouts = self._random.choice((0, 0.1, 0.3)) if event else 2
+        return Step(event, self._random.uniform(0, timeouts * self._timeout_ms), begin, end)
+
+    def _fault(self, kind: str, node: NodeId, *, partial: float) -> GrayFault:
+        """Draw a fault, which affects the path to only one peer with probability `partial`."""
+        random = self._random
+        outage_ms = round(random.uniform(0.3, 1.5) * self._timeout_ms)
+        periodic = outage_ms, round(outage_ms * random.uniform(1.2, 2.5))
+        values = {
+            "loss": (random.choice((0.15, 0.3, 0.3, 0.5)),),
+            "delay": (outage_ms // 2,),
+            "mtu": (random.choice((300, 1_000)),),
+            "flap": periodic,
+            "stutter": periodic,
+            "pause": (UNTIL_REPAIRED_MS,),
+        }
+        fault = GrayFault(kind, (node,), values.get(kind, ()))
+        if not fault.paths(self._file.nodes):
+            return fault
+        peer = random.choice([other for other in self._file.nodes if other != node])
+        return fault._replace(
+            direction=random.choice(("", "", "", "", "in", "out")),
+            peers=(peer,) if random.random() < partial else (),
+        )

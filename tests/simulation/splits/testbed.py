@@ -1,0 +1,153 @@
+"""A cluster on any transport whose daemons start from, and reload, a shared configuration file."""
+
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import Any
+
+from tests.simulation.checkers.splits import PauseChanged
+from tests.simulation.knet_cluster import KnetCluster
+from tests.simulation.knet_node import KnetNode, KnetOptions
+from tests.simulation.splits.clients import QuorumIpc
+from tests.simulation.splits.plan import DEVICE, File, Plan
+from unisono._base.config.changes import compare
+from unisono._base.config.reload_interface import (
+    ConfigurationRead,
+    ReadConfiguration,
+    SettingsChanged,
+)
+from unisono._base.config.settings import RingSettings, Settings
+from unisono._base.ids import SECOND, NodeId
+from unisono._engine.daemon.node import DEPARTURE_SECONDS
+from unisono._engine.net.links import events
+from unisono._engine.net.links.link_config import make_link_config
+from unisono._engine.services import ServiceManager
+from unisono._engine.totem import Reconfigure
+from unisono.testing._simulator.checkers import Checker
+from unisono.testing._simulator.cluster import Cluster
+from unisono.testing._simulator.files import ConfigurationFile
+from unisono.testing._simulator.linked_node import LinkedNode
+from unisono.testing._simulator.network import NetworkOptions
+from unisono.testing._simulator.node import SimulatedNode
+from unisono.testing._simulator.secure_cluster import SecureCluster
+from unisono.testing._simulator.secure_node import SecureNode
+from unisono.testing._simulator.secure_options import SecureOptions
+
+
+class _SharedFile(ConfigurationFile):
+    """The file that all nodes read."""
+
+    settings: Settings
+
+    def read(self, effect: ReadConfiguration, running: Settings) -> ConfigurationRead:
+        if all(node.node_id != running.node_id for node in self.settings.nodes):
+            return ConfigurationRead(effect.ticket, None, ("not in the nodelist",), True)
+        own = replace(self.settings, node_id=running.node_id)
+        return ConfigurationRead(effect.ticket, compare(running, own))
+
+
+class _Node(SimulatedNode):
+    """A node that applies a reload to its nodelist and transport too, as the daemon does."""
+
+    _applied: Settings
+
+    def boot(self, settings: Settings) -> None:
+        self._use(settings)
+        self.start()
+
+    def pause(self, *, clock_too: bool = False) -> None:
+        super().pause(clock_too=clock_too)
+        self.world.trace.emit(PauseChanged(self._now, self.node, self.paused, clock_too))
+
+    def resume(self) -> None:
+        self.world.trace.emit(PauseChanged(self._now, self.node, is_paused=False))
+        super().resume()
+
+    def _use(self, settings: Settings) -> None:
+        self._applied = self.loaded = settings
+        self.settings, self.known = settings.ring, tuple(node.node_id for node in settings.nodes)
+
+    def _settings_changed(self, effect: SettingsChanged) -> None:
+        settings = effect.changes.settings
+        departing = self._applied.nodes[len(settings.nodes) :]
+        self._use(replace(settings, nodes=settings.nodes + departing))
+        super()._settings_changed(effect)
+        self._reconfigure_transport()
+        if departing:
+            self.world.scheduler.after(int(DEPARTURE_SECONDS * SECOND), self._drop_removed_nodes)
+
+    def _drop_removed_nodes(self) -> None:
+        self._use(self.services.settings)
+        self.submit(Reconfigure(self.settings, self.known))
+        self._reconfigure_transport()
+
+    def _reconfigure_transport(self) -> None:
+        if isinstance(self, LinkedNode):
+            self.submit_to_transport(events.Reconfigure(make_link_config(self._applied)))
+
+
+class _SecureNode(_Node, SecureNode):
+    pass
+
+
+class _KnetNode(_Node, KnetNode):
+    def _extra_handlers(self) -> dict[type, Any]:
+        """Ignore the steps of a key change. The loader has not read the key."""
+        return dict.fromkeys(super()._extra_handlers(), self._ignore)
+
+
+class Testbed(Cluster):
+    """The hosts of all nodes that a plan ever lists. Create it with `create_testbed`."""
+
+    def __init__(self, plan: Plan, checkers: Iterable[Checker], **arguments: Any) -> None:
+        self._shared = _SharedFile()
+        self.write(plan.files[0])
+        super().__init__(
+            max((file.nodes for file in plan.files), key=len),
+            seed=str(plan.seed),
+            settings=self.settings,
+            options=NetworkOptions(),
+            checkers=checkers,
+            create_services=self._services,
+            **arguments,
+        )
+        self.ipc = {node: QuorumIpc(host) for node, host in self.nodes.items()}
+        for host in self.nodes.values():
+            self._shared.transport, host.file = host.file.transport, self._shared
+
+    def _services(self, node: NodeId, _ring: RingSettings) -> ServiceManager:
+        return ServiceManager(replace(self.loaded, node_id=node if node in self.file.nodes else 1))
+
+    def write(self, file: File) -> None:
+        """Replace the file on every host."""
+        self.file = file
+        self.loaded = self._shared.settings = file.deployment.settings(file.nodes)
+        self.settings = self.loaded.ring
+
+    def start(self, node: NodeId, **_options: Any) -> None:
+        """Start a node's daemon and its clients, if the file lists it."""
+        if node in self.file.nodes and not self.nodes[node].running:
+            self.nodes[node].boot(replace(self.loaded, node_id=node))
+            self.ipc[node].connect(has_device=DEVICE in self.file.deployment.quorum)
+
+
+class _Secure(Testbed, SecureCluster):
+    node_class = _SecureNode
+
+
+class _Knet(Testbed, KnetCluster):
+    node_class = _KnetNode
+
+
+class _Udpu(Testbed):
+    def _create_node(self, node: NodeId, settings: RingSettings, _incarnations: int = 0) -> _Node:
+        return _Node(node, self.world, settings, self._create_services)
+
+
+def create_testbed(plan: Plan, checkers: Iterable[Checker]) -> Testbed:
+    """Create the cluster of a plan, without starting its daemons."""
+    deployment = plan.files[0].deployment
+    if deployment.transport == "knet":
+        return _Knet(plan, checkers, knet_options=KnetOptions(deployment.links))
+    if deployment.transport == "ust":
+        return _Secure(plan, checkers, secure_options=SecureOptions(deployment.links))
+    return _Udpu(plan, checkers)
