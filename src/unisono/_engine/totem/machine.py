@@ -170,7 +170,7 @@ class Totem:
             case Reconfigure():
                 self._context.settings = request.settings
                 self._ring.set_nodelist(None if request.known is None else frozenset(request.known))
-                self._ring.pause.reconfigure(now)
+                self._ring.reconfigure(now)
                 self._visit.reconfigure(now)
         if self._context.to_self:
             self._run_to_self(now)

@@ -148,10 +148,22 @@ class Ring:
     def sync_finished(self) -> None:
         """Cancel the sync timeout and reset the time allowed without a ring."""
         self._deadlines[Timer.SYNC] = NEVER
+        self._ringless_ns = self._ringless_ns_max()
+
+    def reconfigure(self, now: Nanos) -> None:
+        """Apply new timeouts, so that this node gives up quorum when the others expect it to."""
+        limit, deadlines = self._ringless_ns_max(), self._deadlines
+        is_synced = self.state is State.OPERATIONAL and deadlines[Timer.SYNC] == NEVER
+        self._ringless_ns = limit if is_synced else min(self._ringless_ns, limit)
+        if deadlines[Timer.NO_RING] != NEVER:
+            deadlines[Timer.NO_RING] = min(deadlines[Timer.NO_RING], now + limit)
+        self.pause.reconfigure(now)
+
+    def _ringless_ns_max(self) -> int:
         settings = self._context.settings
         allowed = settings.token_timeout_ns + settings.consensus_ns
         # The others may have formed their new ring up to one network delay before ours ended.
-        self._ringless_ns = allowed - settings.token_timeout_ns // DELAYS_PER_TOKEN
+        return allowed - settings.token_timeout_ns // DELAYS_PER_TOKEN
 
     def report_ring_lost(self) -> None:
         """Report that no ring has formed within the time that forming one should take."""
