@@ -83,7 +83,7 @@ class World:
         world.states[node] = QuorumState(node, self.common)
         lone = frozenset((node,))
         others = [ring - lone for ring in self.rings if ring != lone]
-        world.rings = tuple(ring for ring in self.rings if node not in ring)
+        world.rings = tuple(others)
         return world.with_rings([lone, *others])
 
     def expired(self, nodes: Collection[NodeId]) -> "World":

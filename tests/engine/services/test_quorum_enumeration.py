@@ -106,6 +106,7 @@ def check_second_cut(world: World, config: QuorumSettings, part: Ring, expected:
         cut = world.with_rings([smaller, rest] if rest else [smaller])
         stays = keeps_quorum(config, part, smaller, expected)
         assert cut.is_quorate(min(smaller)) == stays, (config, part, smaller)
+        assert world.states[min(part)].electorate.is_quorate(smaller) == stays
 
 
 @pytest.mark.parametrize("nodes", SHORT_NODES)
@@ -227,3 +228,15 @@ def test_no_split_brain_with_uneven_votes() -> None:
         votes[0] = votes[0] or 1
         even = [item for item in options(4 + sum(votes) % 2) if not item.two_node]
         walk(seed, random.choice(even), votes)
+
+
+@pytest.mark.parametrize("breaker", ["lowest", (1, 2)])
+def test_restarted_tie_breaker_does_not_make_a_second_quorum(breaker: str) -> None:
+    """In Corosync 3.1.7, with the list "1 2", nodes 1 and 3 become quorate beside 2 and 4."""
+    config = QuorumSettings(votequorum=True, auto_tie_breaker=True, auto_tie_breaker_node=breaker)
+    one, two, three, four = map(NodeId, range(1, 5))
+    world = World.started(settings([1] * 4, config))
+    world = world.with_rings([frozenset(world.states)]).restarted(one).restarted(three)
+    assert world.quorate == [{two, four}]  # the tie breaker has moved to node 2
+    world = world.with_rings([frozenset((one, three)), frozenset((two, four))])
+    assert world.quorate == [{two, four}]
