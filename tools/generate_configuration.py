@@ -97,7 +97,7 @@ DAEMON_HEADER = """\
 its default and its allowed values. The `status` column shows whether this version supports the key.
 Keys with `yes` in the `reload` column can be changed [while the daemon is
 running](../how-to/change-the-configuration.md), and keys with `knet` can if the transport is knet.
-All other keys require a restart.
+Changing any other supported key requires a restart, and a reload refuses such a file.
 
 """
 

@@ -72,7 +72,7 @@ def _reload_report() -> bytes:
     crypto = KnetSettings(cipher="aes256", hash="sha256", secret=bytes(128))
     running = replace(running, transport=replace(running.transport, knet=crypto))
     changes = Changes(running, (Change("totem.token", "1", "2"),), (Change("totem.x", "", "3"),))
-    report = make_report(TWO, 5, ConfigurationRead(1, changes, unknown=("totem.y",)), (ONE,))
+    report = make_report(TWO, 5, ConfigurationRead(1, changes, unknown=("totem.y",)), (ONE,), 1)
     report.body["release"] = RELEASE.release
     return reload.encode_report(report)
 

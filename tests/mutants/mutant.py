@@ -50,10 +50,13 @@ class Mutant:
             "_fencing": "fencing",
             "knet": "knet",
             "links": "secure",
+            "quorum": "services",
             "services": "services",
             "ust": "secure",
         }
-        packages = self.module.split(".")[:-1]
+        *packages, last = self.module.split(".")
+        if packages[-1] == "_base":  # it has no package per component
+            packages.append(last)
         return next((stacks[name] for name in packages if name in stacks), "clear")
 
     @property

@@ -4,6 +4,7 @@ from typing import Final
 
 from tests.mutants.mutant import Mutant
 from unisono._engine.services.cfg.reload import Reload
+from unisono._engine.services.votequorum.state import QuorumState
 
 WINDOW: Final = "reloads"
 READ: Final = "proposal.changes = result.changes"
@@ -12,9 +13,9 @@ RELOAD: Final = (
         "settings-hold-once-read",
         "A node applies its file before the other nodes have read theirs.",
         Reload,
-        "on_configuration_read",
+        "_vote",
         READ,
-        f"{READ}\n        if result.changes:\n            self._apply(result.changes)",
+        f"{READ}\n    if result.changes:\n        self._apply(result.changes)",
         profile=WINDOW,
     ),
     Mutant(
@@ -39,11 +40,20 @@ RELOAD: Final = (
         "last-reporter-goes-ahead",
         "The last node to report applies the settings on sending instead of on delivery.",
         Reload,
-        "on_configuration_read",
+        "_vote",
         READ,
         f"{READ}\n"
-        "        if result.changes and len(proposal.reports) + 1 == len(proposal.members):\n"
-        "            self._apply(result.changes)",
+        "    if result.changes and len(proposal.reports) + 1 == len(proposal.members):\n"
+        "        self._apply(result.changes)",
         profile=WINDOW,
     ),
 )
+FROZEN_TIE_BREAKER: Final = Mutant(
+    "tie-breaker-frozen-at-start",
+    "A reload keeps auto_tie_breaker as it was, although it depends on the number of votes.",
+    QuorumState,
+    "reconfigure",
+    "= settings, settings.quorum",
+    "= settings, replace(settings.quorum, auto_tie_breaker=self.options.auto_tie_breaker)",
+)
+"""Caught by the comparisons with a fresh start, in test_reload_quorum and test_reload_property."""

@@ -52,8 +52,8 @@ VOTEQUORUM: Final = (
         "auto_tie_breaker makes both halves quorate.",
         QuorumState,
         "_wins_tie",
-        "options.auto_tie_breaker and wins_tie(",
-        "options.auto_tie_breaker or wins_tie(",
+        "self._uses_tie_breaker and wins_tie(",
+        "self._uses_tie_breaker or wins_tie(",
     ),
     Mutant(
         "votes-of-the-dead",

@@ -10,7 +10,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from unisono._base.config.changes import FULL_RESTART_ADVICE, must_agree
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UnisonoError
 from unisono._base.wire import stream_protocol
 from unisono._client.core import cs_error
@@ -28,7 +27,8 @@ def parser() -> CommandParser:
     parser = CommandParser(
         "reload",
         "Reload the configuration file on every node. The changes are applied on all nodes or on "
-        "none: if any node's file is invalid or has different votes, the reload is rejected.",
+        "none: if any node's file is invalid, needs a restart or has different quorum settings, "
+        "the reload is rejected.",
         {0: "the changes were applied", 1: "nothing was changed on any node"},
     )
     add_instance(parser)
@@ -90,19 +90,12 @@ def describe(outcome: Outcome) -> Iterator[str]:
             continue
         yield from (f"node {node}: invalid configuration: {text}" for text in report["problems"])
         yield from (f"node {node}: {verb} {_format_change(change)}" for change in report["applied"])
-        for change in report["refused"]:
+        for change in report["refused"]:  # only members at ring level 1 apply part of a file
             yield f"node {node}: needs a restart: {_format_change(change)}"
         if not any(report[name] for name in ("problems", "applied", "refused")):
             yield f"node {node}: nothing to change"
         if report.get("is_cut"):
             yield f"node {node}: report truncated, see that node's log"
-    restart_directives = {
-        change[0] for report in outcome["nodes"].values() for change in report["refused"]
-    }
-    yield from (
-        f"{directive} {FULL_RESTART_ADVICE}"
-        for directive in sorted(filter(must_agree, restart_directives))
-    )
     if outcome["is_applied"] and outcome["text"]:
         yield outcome["text"]
 

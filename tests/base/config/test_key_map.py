@@ -71,10 +71,10 @@ def test_overlong_key_name_is_omitted() -> None:
 
 
 def test_cmap_shows_effective_values_after_reload() -> None:
-    running = read(conf("token: 2000\nnetmtu: 1400\nold: 1")).settings
-    again = read(conf("token: 3000\nnetmtu: 1300\nnew: 1")).settings
+    running = read(conf("token: 2000\nthreads: 1\nold: 1")).settings
+    again = read(conf("token: 3000\nthreads: 2\nnew: 1")).settings
     keys = compare(running, again).settings.keys
-    assert (keys["totem.token"].value, keys["totem.netmtu"].value) == (3000, 1400)
+    assert (keys["totem.token"].value, keys["totem.threads"].value) == (3000, 2)
     assert "totem.new" in keys
     assert "totem.old" not in keys
 

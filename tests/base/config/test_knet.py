@@ -9,6 +9,7 @@ from tests.base.config.hosts import StaticHost
 from tests.base.config.texts import HOST, RESOLVER, conf, errors_of, node, read
 from tests.support.cases import in_one_test
 from unisono._base.config import LoadedConfig, load
+from unisono._base.config.schema import directive
 from unisono._base.config.settings import KnetSettings, LinkSettings
 from unisono._base.ids import MS
 from unisono._base.limits import KNET_FRAME_BYTES_MAX
@@ -292,6 +293,6 @@ def test_codec_supports_every_allowed_compression_level(model: str) -> None:
 
 def test_crypto_keys_are_reloadable_only_with_knet() -> None:
     keys = read(conf(f"secauth: on\nkey: {KEY}", transport="knet")).settings.keys
-    assert keys["totem.secauth"].reload
+    assert directive("totem.secauth").can_change(is_knet=True)
     assert "totem.key" not in keys
-    assert not read(conf("secauth: on", transport="ust")).settings.keys["totem.secauth"].reload
+    assert not directive("totem.secauth").can_change(is_knet=False)

@@ -21,6 +21,7 @@ from unisono._base.config.diagnostics import ConfigErrors
 from unisono._base.config.load import LoadedConfig, load
 from unisono._base.config.reload_interface import ConfigurationRead, ReadConfiguration
 from unisono._base.config.settings import AccessSettings, RingSettings, Settings
+from unisono._base.errors import CsError
 from unisono._base.ids import MS, NodeId
 from unisono._base.log_events import LogEvent
 from unisono._engine.daemon.unresolved_names import retry_unresolved_names
@@ -136,10 +137,10 @@ async def test_reload_command_reports_each_node(ring):
     ring.files = {1: lambda settings: replace(settings, cluster_name="other"), 2: broken}
     status, output, errors = await run_cli("reload", "--instance", str(ring.path(2)))
     assert status == 1
-    assert "node 1: needs a restart: totem.cluster_name: (unset) -> other" in output
-    assert "totem.cluster_name must be the same on all nodes: stop unisonod on all nodes" in output
+    assert "totem.cluster_name: (unset) -> other needs a restart" in output
+    assert "stop unisonod on all nodes" in output
     assert "node 2: invalid configuration: f:3: totem.token: found x" in output
-    assert errors == "unisono reload: vetoed by node 2; nothing was changed on any node\n"
+    assert errors == "unisono reload: vetoed by node 1, node 2; nothing was changed on any node\n"
     status, output, _ = await run_cli("reload", "--json", "--instance", str(ring.path(1)))
     assert status == 1
     assert json.loads(output)["nodes"]["2"]["problems"] == ["f:3: totem.token: found x"]
@@ -251,7 +252,7 @@ def with_one_link(settings: Settings) -> Settings:
     return replace(settings, nodes=nodes, transport=replace(settings.transport, secure=secure))
 
 
-async def test_removing_a_link_keeps_the_ring(tmp_path):
+async def test_removing_and_adding_a_link_keeps_the_ring(tmp_path):
     async with two_node_ring(SecureRing, tmp_path) as ring:
         before = ring.nodes[1].status_report()["ring"]
         for reloads, edit in enumerate((with_one_link, with_ring(LONG_TIMEOUTS)), 1):
@@ -262,6 +263,24 @@ async def test_removing_a_link_keeps_the_ring(tmp_path):
                 lambda node=node, reloads=reloads: len(node.texts(LogEvent.RELOAD_ENDED)) == reloads
             )
         assert {node.status_report()["ring"] for node in ring.nodes.values()} == {before}
+        assert node.texts(LogEvent.RELOAD_ENDED) == ["done", "done"]
+        for each in ring.nodes.values():
+            await ring.until(lambda each=each: links_up(each) == [0, 1])
+
+
+def links_up(node) -> list[int]:
+    (peer,) = node.status_report()["transport"]["peers"]
+    return [link["link"] for link in peer["links"] if link["up"]]
+
+
+async def test_replaced_ust_key_file_is_refused(tmp_path):
+    """The node would keep the old key, and lock itself out at its next start."""
+    async with two_node_ring(SecureRing, tmp_path) as ring:
+        key_file = Path(ring.settings(2).transport.secure.key_file)
+        await asyncio.to_thread(key_file.write_bytes, bytes(range(1, 200)))
+        status, _, errors = await run_cli("cfgtool", "-R", "--instance", str(ring.path(1)))
+        assert status == CsError.INVALID_PARAM
+        assert "node 2: invalid configuration: the key in" in errors
 
 
 # -- reloader --------------------------------------------------------------------------------------

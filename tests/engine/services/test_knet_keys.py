@@ -87,6 +87,7 @@ def test_nodes_switch_independently_in_mixed_ring() -> None:
     bus = knet_cluster(corosync_ids=(1,))
     first, second = bus.nodes.values()
     second.tell(ReloadRequested())
+    read(second, over_knet(second.engine.settings, b"next"))  # the check before the order
     bus.settle()
     read(second, over_knet(second.engine.settings, b"next"))
     bus.settle()

@@ -152,7 +152,7 @@ def test_membership_change_restarts_reload() -> None:
 @pytest.mark.parametrize("steps", range(5))
 def test_settings_converge_after_partition_during_reports(steps: int, tail: int) -> None:
     """The last report may arrive before the partition, or after it on only some nodes."""
-    bus = cluster(3)
+    bus = cluster(3, quorum=QuorumSettings())  # so that the requester may retry alone
     bus.stream_client(3).ask(REQUEST)
     bus.settle()
     for node in bus.nodes.values():
@@ -336,6 +336,7 @@ def test_reload_in_mixed_ring_uses_corosync_message() -> None:
     bus = cluster(2, corosync_ids=[2])
     client = bus.stream_client(1)
     client.ask(REQUEST)
+    read_valid(node_of(bus, 1))
     bus.settle()
     assert (GROUP_SERVICES, encode_reload_config(1)) in [
         (one.group, one.payload) for _, _, one in bus.sent
@@ -487,12 +488,14 @@ def test_different_nodelists_veto_the_reload(files: list[str], vetoes: list[int]
         assert logged == outcome["vetoes"]
 
 
-def test_member_with_old_file_adopts_expected_votes_in_mixed_ring() -> None:
+@in_one_test("read_old", [read_invalid, lambda node: read_valid(node, 0)])
+def test_member_with_old_file_adopts_expected_votes_in_mixed_ring(read_old: Any) -> None:
     bus = cluster(3, corosync_ids=[3])
     node_of(bus, 3).queue.append(Multicast(GROUP_SERVICES, encode_reload_config(3)))
     bus.settle()
     read_valid(node_of(bus, 1), 5)
-    read_invalid(node_of(bus, 2))
+    bus.settle()
+    read_old(node_of(bus, 2))
     bus.settle()
     assert expected_votes(bus, 1, 2, 3) == [5, 5, 5]
 

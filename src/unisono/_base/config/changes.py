@@ -1,21 +1,22 @@
 """Comparison of the running settings with a reloaded configuration.
 
 Each settings field names the directive that sets it, and that directive determines whether the
-field can change at run time. Fields without a directive keep their value until a restart. Secret
-values never appear in a reported change.
+field can change at run time. A reload applies the whole file or nothing, so old and new values are
+never mixed. Secret values never appear in a reported change.
 
 Compare totemconfig_reload in Corosync's exec/totemconfig.c.
 """
 
+from collections.abc import Iterator
 from dataclasses import dataclass, fields, is_dataclass, replace
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 from zlib import crc32
 
+from unisono._base.config.directive import Directive
 from unisono._base.config.schema import SECTIONS, find
-from unisono._base.config.settings import KNET, LinkSettings, NodeSettings, Settings
+from unisono._base.config.settings import KNET, NodeSettings, Settings
 from unisono._base.ids import MS
 
-_Settings = TypeVar("_Settings")
 _ADDRESS_DIRECTIVE: Final = "nodelist.node.ringN_addr"
 FINGERPRINTED: Final = {
     "ring": (
@@ -38,9 +39,6 @@ FINGERPRINTED: Final = {
 Do not add to them: an older release ignores a new setting, so identical files would look different.
 A later level can append a second fingerprint to the hello.
 """
-FULL_RESTART_ADVICE: Final = (
-    "must be the same on all nodes: stop unisonod on all nodes, then start it again"
-)
 
 
 class Change(NamedTuple):
@@ -60,12 +58,12 @@ class Change(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Changes:
-    """The result of a reload: the new effective settings and the changes that were detected."""
+    """The settings of a reloaded file, and how they differ from the running ones."""
 
     settings: Settings
     applied: tuple[Change, ...] = ()
     refused: tuple[Change, ...] = ()
-    """Changes that require a restart and are therefore not reflected in `settings`."""
+    """The changes that need a restart. If there are any, `settings` must not be applied."""
 
 
 def must_agree(directive: str) -> bool:
@@ -73,8 +71,7 @@ def must_agree(directive: str) -> bool:
 
     The name is given as in `Change.directive`, for example `totem.interface 1 mcastport`.
     """
-    section, _, name = schema_name(directive).rpartition(".")
-    row = find(section, name)
+    row = _row(directive)
     return row is not None and row.must_match
 
 
@@ -94,8 +91,39 @@ def unknown_directives(settings: Settings) -> list[str]:
 
 
 def compare(running: Settings, reloaded: Settings) -> Changes:
-    """Apply the reloadable changes in `reloaded` to `running`, and report all differences."""
-    return _Comparison(is_knet=running.transport.kind == KNET).settings(running, reloaded)
+    """Return the differences between two settings, divided by whether a reload can apply them."""
+    known = {node.node_id: node for node in running.nodes}
+    nodes = (_with_known_addresses(node, known.get(node.node_id, node)) for node in reloaded.nodes)
+    reloaded = replace(reloaded, nodes=tuple(nodes))
+    if running.transport.linked and reloaded.transport.linked:  # these repeat the first link's
+        address, port = reloaded.transport.bind_address, reloaded.transport.port
+        transport = replace(running.transport, bind_address=address, port=port)
+        running = replace(running, transport=transport)
+    bound = _name(_ADDRESS_DIRECTIVE, running.node_id) if _moves(running, reloaded) else ""
+    applied: list[Change] = []
+    refused: list[Change] = []
+    for change in dict.fromkeys(_differences(running, reloaded)):
+        row = _row(change.directive)
+        is_fixed = row is not None and not row.can_change(is_knet=running.transport.kind == KNET)
+        (refused if is_fixed or change.directive == bound else applied).append(change)
+    return Changes(reloaded, tuple(applied), tuple(refused))
+
+
+def quorum_rules(settings: Settings) -> tuple[object, ...]:
+    """Return the settings on which members must agree in order to agree on quorum.
+
+    Their order and their repr are part of ring level 2, and the first four of level 1.
+    """
+    quorum = settings.quorum
+    return (
+        sorted((node.node_id, node.votes) for node in settings.nodes),
+        quorum.expected_votes,
+        quorum.two_node,
+        quorum.device_votes,
+        quorum.wait_for_all,
+        quorum.auto_tie_breaker and quorum.auto_tie_breaker_node,
+        quorum.last_man_standing and (quorum.last_man_standing_window_ns,),
+    )
 
 
 def fingerprint(settings: Settings) -> int:
@@ -113,117 +141,56 @@ def fingerprint(settings: Settings) -> int:
     return crc32(repr(shared).encode()) or 1
 
 
-class _Comparison:
-    __slots__ = ("_applied", "_is_knet", "_refused")
-
-    def __init__(self, *, is_knet: bool) -> None:
-        self._is_knet = is_knet
-        self._applied: dict[Change, None] = {}
-        self._refused: dict[Change, None] = {}
-
-    def settings(self, running: Settings, reloaded: Settings) -> Changes:
-        if running.transport.linked is not None:  # each link has its own address
-            transport = replace(reloaded.transport, bind_address=running.transport.bind_address)
-            reloaded = replace(reloaded, transport=transport)
-        merged = self._merge(running, reloaded)
-        fixed = {name: value for name, value in running.keys.items() if not value.reload}
-        keys = {name: value for name, value in reloaded.keys.items() if value.reload} | fixed
-        merged = replace(
-            merged, nodes=self._merge_nodes(running, reloaded), keys=keys, texts=reloaded.texts
-        )
-        return Changes(merged, tuple(self._applied), tuple(self._refused))
-
-    def _merge(
-        self, before: _Settings, after: _Settings, instance: str = "", fixed: str = ""
-    ) -> _Settings:
-        """Return a copy of `before` that has the reloadable values of `after`.
-
-        Args:
-            before: The running settings object.
-            after: The corresponding object from the reloaded configuration.
-            instance: The link number or node ID, for sections that are repeated.
-            fixed: A directive to treat as not reloadable, regardless of the schema.
-        """
-        changed: dict[str, Any] = {}
-        for field in fields(before):  # type: ignore[arg-type]  # always a dataclass
-            old, new = getattr(before, field.name), getattr(after, field.name)
-            directive = field.metadata.get("directive")
-            if old == new:
-                continue
-            if field.name == "links":
-                changed["links"] = self._merge_links(old, new)
-            elif is_dataclass(old) and is_dataclass(new):
-                changed[field.name] = self._merge(old, new)
-            elif field.metadata.get("is_derived"):
-                changed[field.name] = new
-            elif directive is not None:
-                formatted = _format_value(field.name, old), _format_value(field.name, new)
-                if self._record(directive, *formatted, instance, is_fixed=directive == fixed):
-                    changed[field.name] = new
-        return replace(before, **changed)  # type: ignore[type-var]  # always a dataclass
-
-    def _record(
-        self, directive: str, before: str, after: str, instance: str = "", *, is_fixed: bool = False
-    ) -> bool:
-        """Record a change as applied or refused, and return True if it is applied."""
-        section, _, name = directive.rpartition(".")
-        row = SECTIONS[section].keys.get(name)  # None if `directive` names a whole section
-        if row is not None and row.is_secret:
-            before = after = ""
-        can_change = not is_fixed and (row is None or row.can_change(is_knet=self._is_knet))
-        change = Change(f"{section} {instance} {name}" if instance else directive, before, after)
-        (self._applied if can_change else self._refused)[change] = None
-        return can_change
-
-    def _merge_links(
-        self, before: tuple[LinkSettings, ...], after: tuple[LinkSettings, ...]
-    ) -> tuple[LinkSettings, ...]:
-        """Merge the link settings. Only knet can add or remove links without a restart."""
-        new = {link.number: link for link in after}
-        merged = []
-        for link in before:
-            number = str(link.number)
-            new_link = new.pop(link.number, None)
-            if new_link is not None:
-                merged.append(self._merge(link, new_link, number))
-            elif not self._record("totem.interface.linknumber", number, "", number):
-                merged.append(link)
-        for link in new.values():
-            number = str(link.number)
-            if self._record("totem.interface.linknumber", "", number, number):
-                merged.append(link)
-        return tuple(sorted(merged, key=lambda link: link.number))
-
-    def _merge_nodes(self, running: Settings, reloaded: Settings) -> tuple[NodeSettings, ...]:
-        old = {node.node_id: node for node in running.nodes}
-        new = {node.node_id: node for node in reloaded.nodes}
-        for node_id in old.keys() - new.keys() - {running.node_id}:
-            self._record(_ADDRESS_DIRECTIVE, old[node_id].address_summary, "", str(node_id))
-        merged = []
-        for node_id, node in new.items():
-            old_node = old.get(node_id)
-            if old_node is None:
-                self._record(_ADDRESS_DIRECTIVE, "", node.address_summary, str(node_id))
-                merged.append(node)
-            # Our sockets are bound to the local addresses. For knet, see config.running_nodes.
-            else:
-                is_bound = node_id == running.node_id and not self._is_knet
-                fixed = _ADDRESS_DIRECTIVE if is_bound and _moves(old_node, node) else ""
-                resolved = _with_known_addresses(node, old_node)
-                merged.append(self._merge(old_node, resolved, str(node_id), fixed))
-        if running.node_id not in new:  # the changed node ID is already reported as refused
-            merged.append(old[running.node_id])
-        return tuple(merged)
+def _row(directive: str) -> Directive | None:
+    """Return the schema's row for a `Change.directive`, or None if it names a whole section."""
+    section, _, name = schema_name(directive).rpartition(".")
+    return SECTIONS[section].keys.get(name) if section in SECTIONS else None
 
 
-def _moves(before: NodeSettings, after: NodeSettings) -> bool:
-    """Return True if the node's addresses differ in more than which names are resolved."""
-    pairs = zip(before.addresses, after.addresses, strict=False)
-    return (
-        before.names != after.names
-        or before.links != after.links
-        or any(old and new and old != new for old, new in pairs)
+def _name(directive: str, instance: int | None) -> str:
+    section, _, name = directive.rpartition(".")
+    return directive if instance is None else f"{section} {instance} {name}"
+
+
+def _differences(before: Any, after: Any, instance: int | None = None) -> Iterator[Change]:
+    """Compare two settings objects. `instance` is their link number or node ID, if any."""
+    for field in fields(before):
+        old, new = getattr(before, field.name), getattr(after, field.name)
+        if old == new:
+            continue
+        if field.name == "links":
+            yield from _list_differences(old, new, "totem.interface.linknumber", "number", "number")
+        elif field.name == "nodes":
+            yield from _list_differences(old, new, _ADDRESS_DIRECTIVE, "node_id", "address_summary")
+        elif is_dataclass(old) and is_dataclass(new):
+            yield from _differences(old, new)
+        elif directive := field.metadata.get("directive"):
+            if (row := _row(directive)) is not None and row.is_secret:
+                old = new = ""
+            values = _format_value(field.name, old), _format_value(field.name, new)
+            yield Change(_name(directive, instance), *values)
+
+
+def _list_differences(
+    before: tuple[Any, ...], after: tuple[Any, ...], directive: str, key: str, shown: str
+) -> Iterator[Change]:
+    """Pair links or nodes by the attribute `key`, and describe unpaired ones by `shown`."""
+    old, new = ({getattr(item, key): item for item in items} for items in (before, after))
+    for number in sorted(old.keys() | new.keys()):
+        if number in old and number in new:
+            yield from _differences(old[number], new[number], number)
+        else:
+            values = (str(getattr(items.get(number), shown, "")) for items in (old, new))
+            yield Change(_name(directive, number), *values)
+
+
+def _moves(running: Settings, reloaded: Settings) -> bool:
+    """Return True if an address to which this node has bound a socket would be replaced."""
+    before, after = (
+        next((node.addresses for node in settings.nodes if node.node_id == running.node_id), ())
+        for settings in (running, reloaded)
     )
+    return any(old and new and old != new for old, new in zip(before, after, strict=False))
 
 
 def _with_known_addresses(node: NodeSettings, running: NodeSettings) -> NodeSettings:

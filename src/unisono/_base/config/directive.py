@@ -149,8 +149,6 @@ class KeyValue(NamedTuple):
 
     kind: ValueType
     value: int | str
-    reload: bool = True
-    """Whether the value can be changed without a restart."""
 
 
 # -- schema helpers --------------------------------------------------------------------------------

@@ -189,18 +189,16 @@ class KeyMap:
         else:
             block.explicit[key] = value
 
-    def to_cmap(self, *, is_knet: bool = False) -> dict[str, KeyValue]:
+    def to_cmap(self) -> dict[str, KeyValue]:
         """Return the configured values by CMAP name, without secrets."""
         values = {name: KeyValue(STRING, value) for name, value in self.unknown.items()}
         for prefix, block in self.blocks.items():
-            is_node = block.path == "nodelist.node"  # a reload can add or remove whole nodes
             for name, value in block.explicit.items():
                 row = block.row(name)
-                can_change = row.can_change(is_knet=is_knet)
                 if SECTIONS[block.path].stores_strings:
-                    values[f"{prefix}.{name}"] = KeyValue(STRING, str(value), can_change)
+                    values[f"{prefix}.{name}"] = KeyValue(STRING, str(value))
                 elif not row.is_secret:
-                    values[f"{prefix}.{name}"] = KeyValue(row.kind, value, can_change or is_node)
+                    values[f"{prefix}.{name}"] = KeyValue(row.kind, value)
         return {name: value for name, value in values.items() if len(name) <= KEY_BYTES_MAX}
 
     def add(self, prefix: str, block: Block) -> None:

@@ -26,7 +26,6 @@ from unisono._base.config.network import check_transport, linked_settings, trans
 from unisono._base.config.nodes import read_nodes
 from unisono._base.config.quorum import quorum_settings
 from unisono._base.config.settings import (
-    KNET,
     LINKED,
     AccessSettings,
     ConfigTexts,
@@ -162,7 +161,7 @@ def _build_settings(
         watchdog=watchdog,
         ipc_type="socket" if is_socket else "shm",
         state_dir=state_dir,
-        keys=keys.to_cmap(is_knet=kind == KNET),
+        keys=keys.to_cmap(),
     )
 
 

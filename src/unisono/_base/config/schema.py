@@ -138,7 +138,7 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
             "Clear the most significant bit of generated node IDs.", if_invalid=_USES_DEFAULT),
         keyword("block_unlisted_ips", "yes", "yes no",
             "Drop datagrams from addresses that are not in the node list (udpu).",
-            if_invalid="unlisted addresses stay blocked"),
+            if_invalid="unlisted addresses stay blocked", reload=True),
         timer("token", 3000, "Time without receiving the token after which it is considered lost."),
         number("failover_timeout", None,
             "Time after which a silent node is excluded (ust, knet): from 200 ms up to the token "
@@ -211,9 +211,9 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
         keyword("link_mode", "passive", "passive active rr",
             "How traffic is distributed over multiple links (ust, knet).", reload=True),
         number("knet_mtu", 0, "Upper bound for path MTU discovery (ust, knet); 0 for none.",
-            unit="bytes", knet_reload=True),
+            unit="bytes", reload=True),
         number("knet_pmtud_interval", 30, "Interval between MTU probes (ust, knet).", unit="s",
-            zero_is_default=True, knet_reload=True),
+            zero_is_default=True, reload=True),
         keyword("knet_compression_model", "none", "none zlib lz4 lz4hc lzo2 lzma bzip2 zstd",
             "Compression algorithm (knet). lzo2 is not supported; lz4 and zstd require additional "
             "Python packages.", knet_reload=True),
@@ -239,7 +239,7 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
         "totem.interface",
         f"Settings of one link. Transports ust and knet support links 0..{LINKS_MAX - 1}; udpu and "
         "udp support only link 0.",
-        number("linknumber", 0, "Number of the link.", kind=U8, knet_reload=True),
+        number("linknumber", 0, "Number of the link.", kind=U8, reload=True),
         text("bindnetaddr",
             "Local address or network to bind to (udp). The nodelist takes precedence."),
         text("mcastaddr", "Multicast address (udp). The default is derived from cluster_name.",
@@ -314,14 +314,18 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
             _OBSOLETE),
         number("last_man_standing", 0,
             "Set to 1 to lower the expected votes when nodes are lost and the rest remain "
-            "quorate. Use it together with wait_for_all.", kind=U8),
+            "quorate. Use it together with wait_for_all.", kind=U8, reload=True),
         number("last_man_standing_window", 10_000,
-            "Delay before last_man_standing lowers the expected votes.", unit="ms"),
+            "Delay before last_man_standing lowers the expected votes.", unit="ms", reload=True),
         number("auto_tie_breaker", 0,
             "Set to 1 to let a partition with exactly half of the votes stay quorate if it "
-            "contains the tie breaker node.", kind=U8),
-        text("auto_tie_breaker_node", "Tie breaker node: lowest, highest or a list of node IDs.",
-            default="lowest"),
+            "contains the tie breaker node. Disabled while the number of votes is odd, unless "
+            "wait_for_all is set.", kind=U8, reload=True),
+        text("auto_tie_breaker_node",
+            "Tie breaker node: lowest, highest or a list of node IDs in order of precedence. As in "
+            "Corosync, it is chosen from the last quorate partition, not from the node list, so it "
+            "moves: with lowest and node 1 of four down, nodes 2 and 3 stay quorate without node "
+            "4. List a single ID to pin it.", default="lowest", reload=True),
         number("allow_downscale", 0,
             "Set to 1 to lower the expected votes, down to the configured value, when a node "
             "shuts down cleanly.", kind=U8),

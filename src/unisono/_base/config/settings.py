@@ -2,8 +2,7 @@
 
 Durations are in nanoseconds and sizes in bytes. Apart from `Settings.texts`, no field needs further
 parsing. A field names the directive that sets it and takes its default from the schema. Fields
-without a directive are derived from others and keep their value until the daemon restarts, unless
-they are marked `is_derived`.
+without a directive are derived from others. A reload replaces all of them.
 
 The field names of `RingSettings`, `Failover` and `QuorumSettings` are part of
 `changes.fingerprint`, which nodes compare with each other, so they must not be renamed.
@@ -87,9 +86,9 @@ class Failover:
 
     timeout_ns: int = _set_by("totem.failover_timeout", 0)
     """The silence after which a member is excluded, or 0 to leave that to Totem's timers."""
-    reason: str = field(default="", metadata={"is_derived": True})
+    reason: str = ""
     """A human-readable explanation of why the timeout has this value."""
-    is_explicit: bool = field(default=False, metadata={"is_derived": True})
+    is_explicit: bool = False
     """Whether the administrator chose the timeout, so that it also applies under Pacemaker."""
 
 

@@ -6,10 +6,11 @@ disconnected. See tools/corosync-cfgtool.c and corosync-cfgtool(8).
 
 import argparse
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 from unisono._base.config.directive import U32_MAX
-from unisono._base.errors import ClusterError, UnisonoError
+from unisono._base.errors import ClusterError, CsError, UnisonoError
 from unisono._base.wire.ipc import cfg, cfg_status, qb
 from unisono._cli.corosync.options import (
     SelectAction,
@@ -246,6 +247,9 @@ def _reload(options: argparse.Namespace) -> int:
     _log(options, "Reloading corosync.conf...")
     request = qb.encode_request(cfg.Request.RELOAD_CONFIG)
     if status := _send_command(options, request, "Could not reload configuration."):
+        with suppress(UnisonoError), CmapClient(options.instance) as keys:
+            if status == CsError.INVALID_PARAM and (reason := keys.text("config.reload_error")):
+                fail(reason)
         return status
     _log(options, "Done")
     return 0

@@ -13,7 +13,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from unisono._base.config.changes import FULL_RESTART_ADVICE, must_agree
 from unisono._base.config.reload_interface import NamesResolvable, ReloadRequested, SettingsChanged
 from unisono._base.config.settings import NodeSettings, Settings
 from unisono._base.errors import ConfigError
@@ -324,10 +323,7 @@ class Node:
         self._settings = settings
         for change in changes.applied:
             self.on_log(Log(LogEvent.SETTING_CHANGED, text=change.summary))
-        for change in changes.refused:
-            advice = f"; {FULL_RESTART_ADVICE}" if must_agree(change.directive) else ""
-            self.on_log(Log(LogEvent.SETTING_KEPT, text=change.summary + advice))
-        if changes.applied:
+        if settings != previous:
             self._log.configure(settings.logging)
             removed = set(self._totem.members) - {node.node_id for node in settings.nodes}
             self._reconfigure_ring(

@@ -118,7 +118,7 @@ def build_node(
     services.provide_diagnosis(observer.status, observer.pause_counts)
     services.cfg.link_states = network.link_states
     reloader = ConfigReloader(
-        load,
+        network.load,
         get_settings,
         driver.submit,
         members=lambda: totem.members,

@@ -10,7 +10,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
-from unisono._base.config.reload_interface import FailoverSuspended
+from unisono._base.config.load import LoadedConfig
+from unisono._base.config.reload_interface import FailoverSuspended, ReadConfiguration
 from unisono._base.config.settings import KnetSettings, Settings
 from unisono._base.link_state import LinkStates
 from unisono._base.quorum import Electorate
@@ -151,6 +152,13 @@ class Network:
         )
         self._linked = self._knet.transport
         return self._linked
+
+    def load(self, request: ReadConfiguration) -> LoadedConfig:
+        """Load the configuration as `Load` does, and refuse a replaced ust key file."""
+        loaded = self._load(request)
+        if self._secure is not None and request.running is None:
+            self._secure.check_key_file(loaded.settings, self._config_file)
+        return loaded
 
     def reconfigure(self, settings: Settings) -> None:
         """Apply changed nodes, addresses, link priorities and timeouts."""

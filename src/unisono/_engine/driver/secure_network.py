@@ -118,6 +118,23 @@ class SecureNetwork:
         self._context.config_version = settings.config_version
         self._keyring.reconfigure([node.node_id for node in settings.nodes])
 
+    def check_key_file(self, settings: Settings, config_file: Path) -> None:
+        """Raise ConfigError if a restart would use a cluster key that this node does not have.
+
+        The call blocks, and may be made from any thread.
+        """
+        secure, ring = settings.transport.secure, self._context.keyring
+        if secure is None or secure.key or not Path(secure.key_file).exists():
+            return
+        stored = load_authkeys(secure, self._context.cluster, config_file, single_node=False)
+        held = {keys.fingerprint for keys in (ring.next, ring.active, ring.previous) if keys}
+        if stored.active.keys.fingerprint not in held:
+            raise ConfigError(
+                f"the key in {secure.key_file} is not the one in use, and a reload cannot change "
+                "it; restore the file and use `unisono keyring`, or stop unisonod on all nodes, "
+                "then start it again"
+            )
+
     def disk_write(self) -> "DiskWriteStatus":
         """Return the state of the key files for the status report."""
         return self._keyring.writer.status()
@@ -138,7 +155,7 @@ class SecureNetwork:
         except ConfigError as error:
             self._on_log(Log(LogEvent.CONFIGURATION_REFUSED, text=str(error)))
         else:
-            self._context.static_keys.update(keys)
+            self._context.static_keys = keys
 
     def _on_node_down(self, node: NodeId) -> None:
         """Exclude a node from the ring because it has exited."""

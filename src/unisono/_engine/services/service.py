@@ -358,6 +358,9 @@ class Service:
     def expire(self, now: Nanos) -> None:
         """Handle the expiry of the deadline."""
 
+    def discard_overrides(self) -> None:
+        """Undo what administrators have changed at run time. `reconfigure` follows immediately."""
+
     def reconfigure(self) -> None:
         """Apply the new `context.settings`."""
 

@@ -33,7 +33,7 @@ _OWN: Final = NodeId(-2)
 class Sources:
     """Maps source addresses to node IDs according to the nodelist."""
 
-    __slots__ = ("_block_unlisted", "_nodes", "_own")
+    __slots__ = ("block_unlisted", "_nodes", "_own")
 
     def __init__(
         self,
@@ -45,7 +45,7 @@ class Sources:
         """Create the map. `own` is the source address and port of our own multicasts."""
         self._nodes: dict[str, NodeId] = {}
         self.learn(nodes)
-        self._block_unlisted = block_unlisted
+        self.block_unlisted = block_unlisted
         self._own = (canonical_address(own[0]), own[1]) if own else None
 
     def learn(self, nodes: Mapping[str, NodeId]) -> None:
@@ -63,7 +63,7 @@ class Sources:
         node = self._nodes.get(host)
         if node is None and "%" in host:
             node = self._nodes.get(host.partition("%")[0])
-        if node is None and self._block_unlisted:
+        if node is None and self.block_unlisted:
             return _UNLISTED
         return node
 

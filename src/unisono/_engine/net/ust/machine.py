@@ -284,6 +284,7 @@ class SecureTransport:
         for node, channel in list(self._channels.items()):
             if node in config.links:
                 channel.reconfigure(config.links_to(node), config.link_mode, now)
+                channel.links.set_mtu(config.mtu_bytes, config.mtu_interval_ns, now)
                 self._apply_limits(channel.links, now)
                 self._update_channel(channel, None, now)
             else:

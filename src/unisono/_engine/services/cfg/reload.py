@@ -7,18 +7,23 @@ veto (see `reload_reports`), nothing changes anywhere. The requester receives ev
 When a ring forms, the members compare fingerprints and either converge on the same settings or log
 which nodes differ.
 
+A partition can leave a member in doubt: it has voted for a file, and does not know whether the
+others have applied it. It then needs a quorum under both files, as in Raft's joint consensus
+(Ongaro and Ousterhout, USENIX ATC 2014, section 6).
+
 With Corosync members, its reload_config message is used instead (exec/cfg.c): each node reloads
-independently and failures are not reported to the others.
+independently and failures are not reported to the others. The requester therefore checks its own
+file first, and a member that refuses a valid file also needs a quorum under both.
 
 The daemon reads the files, so that disk I/O never blocks the ring.
 """
 
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from unisono._base.config.changes import Changes, compare, fingerprint
+from unisono._base.config.changes import Changes, compare, fingerprint, quorum_rules
 from unisono._base.config.reload_interface import (
     ConfigurationRead,
     CryptoProposed,
@@ -27,6 +32,7 @@ from unisono._base.config.reload_interface import (
     ReadConfiguration,
     SettingsChanged,
 )
+from unisono._base.config.settings import Settings
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId
 from unisono._base.ipc_interface import ShutDown
@@ -38,13 +44,23 @@ from unisono._base.wire.service.header import GROUP_EXTENSION
 from unisono._base.wire.service.reload import Report, decode_reload, encode_proposal, encode_report
 from unisono._engine.agreement import Agreement, select_version
 from unisono._engine.limits import RELOAD_ATTEMPTS_MAX
-from unisono._engine.services.cfg.reload_reports import Decision, Reports, decide, make_report
+from unisono._engine.services.cfg.reload_checks import LOST_QUORUM, peer_problems, restart_problems
+from unisono._engine.services.cfg.reload_reports import (
+    Decision,
+    Reports,
+    decide,
+    make_report,
+    may_remove,
+    may_succeed_elsewhere,
+)
 from unisono._engine.services.config_version import log_older_versions
 from unisono._engine.services.service import ServiceContext
+from unisono._engine.services.votequorum import Votequorum
 
 UNCOORDINATED_READS_MAX: Final = 2
+_ERROR_LENGTH_MAX: Final = 1000
+"""The characters of `Reload.error`, which must fit in a CMAP value."""
 _NO_DECISION: Final = Decision({}, frozenset())
-_UNCHANGED: Final = "nothing was changed on any node"
 ReloadCallback: TypeAlias = Callable[[CsError, dict[str, Any]], None]
 """A callback that receives a reload's result (OK, INVALID_PARAM or TRY_AGAIN) and node reports."""
 
@@ -66,14 +82,22 @@ class _OpenProposal(Agreement[Report]):
 class _ReloadRequest:
     """A reload that was requested on this node."""
 
-    __slots__ = ("attempts", "callbacks", "number", "reports")
+    __slots__ = ("attempts", "callbacks", "check_ticket", "number", "reports", "was_quorate")
 
-    def __init__(self, callbacks: list[ReloadCallback]) -> None:
+    def __init__(self, callbacks: list[ReloadCallback], *, was_quorate: bool) -> None:
+        self.was_quorate = was_quorate
+        self.check_ticket = 0
+        """The id of the pending read that precedes a reload with Corosync members, or 0."""
         self.callbacks = callbacks
         self.number = 0
         """The proposal number, or 0 while the request waits for synchronisation to finish."""
         self.reports: dict[NodeId, Report] = {}
         self.attempts = 1
+
+    @property
+    def unchanged(self) -> str:
+        """What a refusal guarantees. An interrupted attempt may have succeeded elsewhere."""
+        return "nothing was changed " + ("on any node" if self.attempts == 1 else "by the retry")
 
 
 class _Write(NamedTuple):
@@ -88,7 +112,8 @@ class Reload:
 
     __slots__ = (
         "_callbacks", "_context", "_in_doubt", "_number", "_overrides", "_proposals", "_request",
-        "_ticket", "_uncoordinated_reads", "_write_ticket", "_writes", "differing",
+        "_ticket", "_uncoordinated_reads", "_write_ticket", "_writes", "differing", "error",
+        "_voters",
     )  # fmt: skip
 
     def __init__(self, context: ServiceContext) -> None:
@@ -101,6 +126,10 @@ class Reload:
         """The open proposals, by proposing node."""
         self._in_doubt: Changes | None = None
         """Changes validated before the ring broke, which other members may already have applied."""
+        self._voters: frozenset[NodeId] = frozenset()
+        """The members that must meet again to settle an interrupted change of the quorum rules."""
+        self.error = ""
+        """Why the last reload was refused, or "" if it was applied."""
         self._ticket = 0
         self._uncoordinated_reads: set[int] = set()
         """The tickets of reads triggered by Corosync's reload_config, which produce no report."""
@@ -139,7 +168,8 @@ class Reload:
         if not self._context.is_synced:
             return
         if self._request is None and self._callbacks:
-            self._request, self._callbacks = _ReloadRequest(self._callbacks), []
+            self._request = _ReloadRequest(self._callbacks, was_quorate=self._context.is_quorate)
+            self._callbacks = []
         request = self._request
         if request is None or request.number:
             return
@@ -148,11 +178,11 @@ class Reload:
         if self._context.all_unisono:
             self._multicast(encode_proposal(request.number))
         else:
-            self._context.multicast(encode_reload_config(self._context.node_id))
+            request.check_ticket = self._request_read()
 
     def _retry(self, request: _ReloadRequest) -> None:
         """Retry a proposal that a membership change or a concurrent reload has invalidated."""
-        request.number = 0
+        request.number = request.check_ticket = 0
         request.attempts += 1
         if request.attempts > RELOAD_ATTEMPTS_MAX:
             self._finish(
@@ -207,24 +237,41 @@ class Reload:
         self._write_ticket = 0
         if result.changes is None:
             callback(CsError.INVALID_PARAM)
-        else:  # changes that need a restart were already reported when the files were read
-            changes = replace(result.changes, refused=())
-            if values or changes.applied:
-                self._apply(changes, self._overrides | values)
+        else:
+            if values or result.changes.applied:
+                self._apply(result.changes, self._overrides | values)
             callback(CsError.OK)
         self._write_next()
 
     # -- membership changes ------------------------------------------------------------------------
 
-    def on_membership_change(self) -> None:
+    def on_membership_change(self, survivors: frozenset[NodeId]) -> None:
         """Abandon all proposals of the previous membership, and retry this node's own."""
         valid = [item for item in self._proposals.values() if item.changes is not None]
         if valid:
             self._in_doubt = max(valid, key=lambda item: len(item.reports)).changes
             self._update_fingerprints()
+        for proposal in self._proposals.values():
+            if may_succeed_elsewhere(proposal.reports, survivors | {self._context.node_id}):
+                self._doubt(proposal)
         self._proposals.clear()
         if self._request is not None and self._request.number:
             self._retry(self._request)
+
+    def _doubt(self, proposal: _OpenProposal) -> None:
+        context = self._context
+        self._voters |= frozenset(proposal.members)
+        if proposal.changes is None or may_remove(proposal.reports, context.node_id):
+            self._require_joint_quorum(replace(context.settings, nodes=()))
+        else:
+            self._require_joint_quorum(proposal.changes.settings)
+
+    def _require_joint_quorum(self, settings: Settings) -> None:
+        if self._changes_quorum(settings):
+            self._context.find(Votequorum).require_joint_quorum(settings)
+
+    def _changes_quorum(self, settings: Settings) -> bool:
+        return quorum_rules(settings) != quorum_rules(self._context.settings)
 
     def resume(self) -> None:
         """Reconcile settings after synchronisation, then propose any pending reload."""
@@ -237,6 +284,9 @@ class Reload:
             own = context.settings_held
             if self._in_doubt is not None and own.active != active and own.next == active:
                 self._apply(self._in_doubt)
+        if self._voters and self._voters.issubset(context.members):
+            self._voters = frozenset()
+            context.find(Votequorum).require_joint_quorum(None)
         self._propose()
 
     def _compare(self, fingerprints: Mapping[NodeId, extension.SettingsFingerprints]) -> int:
@@ -281,9 +331,10 @@ class Reload:
             for node, reason in decision.vetoes.items():
                 self._context.on_log(LogEvent.RELOAD_VETOED, node, leader, reason)
             self._context.on_log(LogEvent.RELOAD_DROPPED, leader)
+            self._set_error(f"node {node}: {reason}" for node, reason in decision.vetoes.items())
             if is_own and request is not None:
                 nodes = ", ".join(f"node {node}" for node in decision.vetoes)
-                text = f"vetoed by {nodes}; {_UNCHANGED}"
+                text = f"vetoed by {nodes}; {request.unchanged}"
                 self._finish(request, CsError.INVALID_PARAM, text, decision)
             return
         # Concurrent proposals may have read older files, so they have to start over.
@@ -297,6 +348,7 @@ class Reload:
         if is_own and request is not None:
             self._finish(request, CsError.OK, "", decision)
         elif is_superseded and request is not None:
+            request.was_quorate &= self._context.is_quorate  # no partition is to blame
             self._retry(request)
 
     def _compare_reports(self, reports: Reports, removed: frozenset[NodeId]) -> None:
@@ -319,6 +371,7 @@ class Reload:
     def on_reload_config(self, origin: NodeId) -> None:
         """Handle Corosync's reload_config by reloading this node independently."""
         self._context.on_log(LogEvent.RELOAD_ORDERED, origin)
+        self._context.find(Votequorum).on_reload_ordered()
         # A running read may have missed the change, but a queued read will see it.
         if len(self._uncoordinated_reads) < UNCOORDINATED_READS_MAX:
             self._uncoordinated_reads.add(self._request_read())
@@ -342,45 +395,90 @@ class Reload:
 
     def on_configuration_read(self, result: ConfigurationRead) -> None:
         """Handle the result of a configuration read."""
-        ticket = result.ticket
-        matching = [item for item in self._proposals.items() if item[1].ticket == ticket]
-        is_write = ticket == self._write_ticket
-        if not matching and ticket not in self._uncoordinated_reads and not is_write:
-            return  # superseded by a membership change or a newer proposal from the same node
+        ticket, request = result.ticket, self._request
+        if ticket == self._write_ticket:
+            self._finish_write(self._check(result, is_write=True))
+        elif request is not None and ticket == request.check_ticket:
+            self._order_uncoordinated(request, self._check(result, request))
+        elif ticket in self._uncoordinated_reads:
+            self._uncoordinated_reads.remove(ticket)
+            self._reload_uncoordinated(result)
+        # Any other read was superseded by a membership change or a newer proposal.
+        for leader, proposal in list(self._proposals.items()):
+            if proposal.ticket == ticket:
+                is_own = leader == self._context.node_id
+                self._vote(leader, proposal, self._check(result, request if is_own else None))
+
+    def _check(
+        self,
+        result: ConfigurationRead,
+        request: _ReloadRequest | None = None,
+        *,
+        is_write: bool = False,
+    ) -> ConfigurationRead:
+        """Turn `result` into a refusal unless all of it can be applied, and log any problems."""
+        context, changes = self._context, result.changes
+        if changes is not None:
+            problems = list(restart_problems(changes))
+            if not is_write:
+                problems += peer_problems(context.settings, changes, context.level)
+            has_lost_quorum = request is not None and request.was_quorate and not context.is_quorate
+            if has_lost_quorum and self._changes_quorum(changes.settings):
+                problems.append(LOST_QUORUM)
+            if problems:
+                result = replace(result, changes=None, problems=tuple(problems))
         # Whether a nodelist without this node is an error depends on the files of the others.
         for problem in () if result.is_unlisted and not is_write else result.problems:
-            self._context.on_log(LogEvent.CONFIGURATION_REFUSED, text=problem)
-        if is_write:
-            self._finish_write(result)
-            return
-        if matching and result.changes and (knet := result.changes.settings.transport.knet):
-            self._context.effects.append(CryptoProposed(knet))
-        for leader, proposal in matching:
-            proposal.changes = result.changes
-            self._multicast(
-                encode_report(make_report(leader, proposal.number, result, proposal.members))
-            )
-        if ticket in self._uncoordinated_reads:
-            self._uncoordinated_reads.remove(ticket)
-            if result.changes is not None:
-                self._apply(result.changes, is_fresh=True)
-            elif result.is_unlisted:
-                self._leave()
-            self._finish_uncoordinated(result)
+            context.on_log(LogEvent.CONFIGURATION_REFUSED, text=problem)
+        return result
 
-    def _finish_uncoordinated(self, result: ConfigurationRead) -> None:
-        """Complete a local request in a mixed ring, where only this node's result is known."""
+    def _set_error(self, reasons: Iterable[str]) -> None:
+        # A peer's report may contain any character, but a CMAP string cannot.
+        lines = ("".join(filter(str.isprintable, reason)) for reason in reasons)
+        self.error = "\n".join(lines)[:_ERROR_LENGTH_MAX]
+
+    def _vote(self, leader: NodeId, proposal: _OpenProposal, result: ConfigurationRead) -> None:
+        if result.changes and (knet := result.changes.settings.transport.knet):
+            self._context.effects.append(CryptoProposed(knet))
+        proposal.changes = result.changes
+        report = make_report(leader, proposal.number, result, proposal.members, self._context.level)
+        self._multicast(encode_report(report))
+
+    def _order_uncoordinated(self, request: _ReloadRequest, result: ConfigurationRead) -> None:
+        """Tell the members of a mixed ring to reload, unless this node would refuse its file."""
+        request.check_ticket = 0
+        if result.changes is not None or result.is_unlisted:
+            self._context.multicast(encode_reload_config(self._context.node_id))
+        else:
+            self._set_error(result.problems)
+            self._finish_uncoordinated(request, result, request.unchanged)
+
+    def _reload_uncoordinated(self, read: ConfigurationRead) -> None:
+        result = self._check(read)
+        if result.changes is not None:
+            self._apply(result.changes, is_fresh=True)
+        elif result.is_unlisted:
+            self._leave()
+        else:
+            self._set_error(result.problems)
+            if read.changes is not None:  # Corosync applies the votes of such a file
+                self._require_joint_quorum(read.changes.settings)
         request = self._request
-        if request is None or not request.number or self._context.all_unisono:
-            return
-        node_id = self._context.node_id
-        request.reports = {node_id: make_report(node_id, request.number, result, ())}
+        if request and request.number and not (request.check_ticket or self._context.all_unisono):
+            text = (
+                "some members run Corosync or an incompatible release, so each node has reloaded "
+                "on its own; see the other nodes' logs for their results"
+            )
+            self._finish_uncoordinated(request, result, text)
+
+    def _finish_uncoordinated(
+        self, request: _ReloadRequest, result: ConfigurationRead, text: str
+    ) -> None:
+        """Complete a local request in a mixed ring, where only this node's result is known."""
+        node_id, level = self._context.node_id, self._context.level
+        request.reports = {node_id: make_report(node_id, request.number, result, (), level)}
         valid = result.changes is not None or result.is_unlisted
         removed = frozenset((node_id,) if result.is_unlisted else ())
-        text = (
-            "some members run Corosync or an incompatible release, so each node has reloaded on "
-            "its own; see the other nodes' logs for their results"
-        )
         self._finish(
             request, CsError.OK if valid else CsError.INVALID_PARAM, text, Decision({}, removed)
         )
@@ -394,12 +492,14 @@ class Reload:
     ) -> None:
         """Apply `changes`. `is_fresh` tells whether they come from a file that was just read."""
         # Recompute the difference: a client may have changed settings since the read.
-        result = compare(self._context.settings, changes.settings)
-        changes = replace(result, refused=changes.refused)
+        changes = compare(self._context.settings, changes.settings)
         previous, knet = self._context.settings.transport.knet, changes.settings.transport.knet
         self._context.settings = changes.settings
         self._overrides = overrides or {}
-        self._in_doubt = None
+        if overrides is None:  # a reload, not a key write
+            self._in_doubt, self._voters, self.error = None, frozenset(), ""
+            for service in self._context.services:
+                service.discard_overrides()
         self._update_fingerprints()
         self._context.failover.reconfigure(changes.settings.failover)
         for service in self._context.services:

@@ -1,7 +1,7 @@
 """The report that each member makes on a reload, and the decision that follows from all of them.
 
 The decision is a function of the reports alone, so every member reaches the same one. A reload is
-vetoed unless all nodes that stay have a valid file, count the same votes, can still communicate and
+vetoed unless all nodes that stay have a valid file, compute quorum alike, can still communicate and
 know every setting that changes.
 """
 
@@ -10,15 +10,17 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Final, NamedTuple, TypeAlias
 from zlib import crc32
 
-from unisono._base.config.changes import fingerprint, schema_name
+from unisono._base.config.changes import fingerprint, quorum_rules, schema_name
 from unisono._base.config.grammar import join_truncated
 from unisono._base.config.reload_interface import ConfigurationRead
 from unisono._base.config.settings import Settings
-from unisono._base.ids import NodeId
+from unisono._base.ids import MS, NodeId
 from unisono._base.levels import clean_release
 from unisono._base.version import VERSION
 from unisono._base.wire.service.reload import Report
+from unisono._engine.services.cfg.reload_checks import COMPLETE_RELOAD_LEVEL
 
+_LEVEL_1_RULES: Final = 4
 _CRYPTO_SALT: Final = b"unisono/reload/knet"
 _CRYPTO_BYTES: Final = 8
 _LISTED_NODES_MAX: Final = 16
@@ -36,9 +38,9 @@ class Decision(NamedTuple):
 
 
 def make_report(
-    leader: NodeId, number: int, result: ConfigurationRead, members: Collection[NodeId]
+    leader: NodeId, number: int, result: ConfigurationRead, members: Collection[NodeId], level: int
 ) -> Report:
-    """Build this node's report on reload `number` of node `leader`."""
+    """Build this node's report on reload `number` of node `leader`, at ring level `level`."""
     body: dict[str, Any] = {
         "applied": [],
         "refused": [],
@@ -54,7 +56,7 @@ def make_report(
             "refused": [list(change) for change in result.changes.refused],
             "settings": fingerprint(settings),
             "crypto": _crypto_fingerprint(settings),
-            "votes": _votes_fingerprint(settings),
+            "votes": _votes_fingerprint(settings, level),
             "votes_summary": _summarize_votes(settings),
             "config_version": settings.config_version,
             "removes": sorted(set(members) - {node.node_id for node in settings.nodes}),
@@ -85,6 +87,19 @@ def decide(leader: NodeId, reports: Reports) -> Decision:
         *_invalid_files(staying),
     )
     return Decision(dict(sorted(dict(vetoes).items())), removed)
+
+
+def may_remove(reports: Reports, node: NodeId) -> bool:
+    """Return True if any of the files reported so far leaves out `node`, which has reported."""
+    is_unlisted: bool = reports[node].body["is_unlisted"]
+    return is_unlisted or any(node in report.body["removes"] for report in reports.values())
+
+
+def may_succeed_elsewhere(reports: Reports, survivors: Collection[NodeId]) -> bool:
+    """Return True if the members that were cut off from `survivors` may have applied the reload."""
+    return reports.keys() >= set(survivors) and all(
+        report.is_valid or may_remove(reports, node) for node, report in reports.items()
+    )
 
 
 def _select_reference(leader: NodeId, valid: Reports) -> NodeId:
@@ -141,11 +156,10 @@ def _different_crypto(reports: Reports) -> Iterator[tuple[NodeId, str]]:
     return ((node, reason) for node, value in crypto.items() if value != most_common)
 
 
-def _votes_fingerprint(settings: Settings) -> int:
-    """Return a non-zero checksum of the reloadable settings that determine the size of a quorum."""
-    quorum = settings.quorum
-    nodes = sorted((node.node_id, node.votes) for node in settings.nodes)
-    shared = nodes, quorum.expected_votes, quorum.two_node, quorum.device_votes
+def _votes_fingerprint(settings: Settings, level: int) -> int:
+    """Return a non-zero checksum of the reloadable settings that determine quorum."""
+    rules = quorum_rules(settings)
+    shared = rules if level >= COMPLETE_RELOAD_LEVEL else rules[:_LEVEL_1_RULES]
     return crc32(repr(shared).encode()) or 1
 
 
@@ -157,6 +171,13 @@ def _summarize_votes(settings: Settings) -> str:
         for node in sorted(settings.nodes, key=lambda node: node.node_id)
     ]
     options = ", two_node" * quorum.two_node + ", a quorum device" * bool(quorum.device_votes)
+    options += ", wait_for_all" * quorum.wait_for_all
+    if quorum.auto_tie_breaker:
+        breaker = quorum.auto_tie_breaker_node
+        words = [breaker] if isinstance(breaker, str) else [*map(str, breaker)]
+        options += f", auto_tie_breaker ({join_truncated(words, _LISTED_NODES_MAX)})"
+    if quorum.last_man_standing:
+        options += f", last_man_standing ({quorum.last_man_standing_window_ns // MS} ms)"
     listed = join_truncated(nodes, _LISTED_NODES_MAX)
     return f"nodes {listed}{options} and {quorum.expected_votes} expected votes"
 

@@ -94,7 +94,7 @@ class Cfg(Service):
 
     def sync_init(self, survivors: frozenset[NodeId]) -> None:
         """Restart any reload that is in progress."""
-        self.reload.on_membership_change()
+        self.reload.on_membership_change(survivors)
 
     def resumed(self) -> None:
         """Compare settings with the other members and start any pending reload."""

@@ -11,6 +11,7 @@ from typing import Final, TypeAlias
 from unisono._base.config.directive import I32, STRING, U8, U16, U32, U64
 from unisono._base.config.schema import directive
 from unisono._base.config.settings import UST, KnetSettings
+from unisono._base.errors import CsError
 from unisono._base.ids import MS, SECOND
 from unisono._base.wire.ipc.cmap import ValueType
 from unisono._engine.services.cfg import Cfg
@@ -21,7 +22,6 @@ from unisono._engine.services.votequorum import Votequorum
 Keys: TypeAlias = Iterable[tuple[str, ValueType, float | str]]
 """CMAP entries as (name, type, value) tuples."""
 Provider: TypeAlias = Callable[[], Keys]
-_OK: Final = 1
 _CLIENT_SERVICES_MAX: Final = 100
 """The first service id that is specific to Unisono and hidden from Corosync's tools."""
 _TRIGGER_KEYS: Final = (
@@ -73,7 +73,9 @@ class ComputedKeys:
             return
         yield "config.reload_in_progress", U8, int(reload.is_in_progress)
         yield "config.totemconfig_reload_in_progress", U8, int(reload.is_in_progress)
-        yield "config.reload_status", I32, _OK
+        yield "config.reload_status", I32, CsError.INVALID_PARAM if reload.error else CsError.OK
+        if reload.error:
+            yield "config.reload_error", STRING, reload.error
 
     def _watchdog(self) -> Keys:
         seconds = self._context.settings.watchdog.timeout_ns // SECOND

@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, Final
 
 from unisono._base.config.directive import U8, U32
+from unisono._base.config.settings import Settings
 from unisono._base.errors import CsError
 from unisono._base.ids import Nanos, NodeId
 from unisono._base.ipc_interface import ExpectedVotesStored, StoreExpectedVotes
@@ -59,6 +60,8 @@ class Votequorum(Service):
         self._has_announced = False
         self._is_announcing = False
         """Whether a nodeinfo sent outside synchronisation is in flight."""
+        self._has_new_expected = False
+        """Whether any member has set the expected votes since `on_reload_ordered`."""
         self._published_quorate = False
         self._logged_shortage = ""
         self._overruled: set[NodeId] = set()
@@ -207,14 +210,30 @@ class Votequorum(Service):
         """Make all members stop waiting for absent nodes (quorum.cancel_wait_for_all)."""
         self.commands.change(Parameter.CANCEL_WAIT_FOR_ALL, 0, self.state.node_id)
 
+    def require_joint_quorum(self, settings: Settings | None) -> None:
+        """Require a quorum under `settings` too, which other nodes may have applied, or stop."""
+        self.state.set_rival(settings)
+        if self.has_phase and self.context.is_synced:
+            self.state.recalculate()
+            self._publish_changes()
+
+    def on_reload_ordered(self) -> None:
+        """Note the point in the message order at which Corosync's members reload."""
+        self._has_new_expected = False
+
+    def discard_overrides(self) -> None:
+        """Return to the configured votes, as Corosync does on every reload."""
+        # With Corosync members, a peer that has a newer file may have finished this reload first.
+        is_superseded = self._has_new_expected and not self.context.all_unisono
+        self.state.discard_overrides(keeps_expected=is_superseded)
+
     def reconfigure(self) -> None:
         """Apply new settings, announce this node's votes and publish the result."""
         if self.has_phase:
-            before = self.state.configured_votes
-            self.state.reconfigure(self.context.settings)
+            is_reset = self.state.reconfigure(self.context.settings)
             self.announce()
             self._announce_configured_votes(self._overruled)
-            if self.state.configured_votes != before:
+            if is_reset:
                 self._announce_expected_votes()
             self._publish_changes()
 
@@ -334,6 +353,7 @@ class Votequorum(Service):
         match change.parameter:
             case Parameter.EXPECTED_VOTES:
                 state.set_expected(change.value)
+                self._has_new_expected = True
             case Parameter.NODE_VOTES:
                 is_known = state.set_votes(change.node_id, change.value)
             case Parameter.CANCEL_WAIT_FOR_ALL:

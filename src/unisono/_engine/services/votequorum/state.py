@@ -9,8 +9,10 @@ less than a majority of all votes is never extended to other nodes. See Corosync
 exec/votequorum.c.
 """
 
+from dataclasses import replace
 from typing import Final
 
+from unisono._base.config.changes import quorum_rules
 from unisono._base.config.directive import U32_MAX
 from unisono._base.config.settings import Settings
 from unisono._base.event import event
@@ -27,6 +29,9 @@ _WAITS: Final = int(NodeFlag.WAIT_FOR_ALL_STATUS)
 _FIRST: Final = int(NodeFlag.FIRST)
 _MASTER_FLAGS: Final = CASTS_VOTE | MASTER_WINS
 _TWO_NODES: Final = 2
+_NO_JOINT_QUORUM: Final = (
+    "other nodes may have reloaded a file under which this partition has no quorum; reload again"
+)
 
 
 @event
@@ -79,6 +84,10 @@ class QuorumState:
         self._survivors: frozenset[NodeId] = frozenset()
         """The members of that partition that have stayed with this node ever since."""
         self._has_tie_breaker = False
+        self._rival: Electorate | None = None
+        """The rules of a file that other nodes may have applied, although this node has not."""
+        self._is_expected_stale = False
+        """Whether `reconfigure` must reset the expected votes even if the file has the same."""
         self._is_cancelled = False
         """Whether wait_for_all was cancelled while votes were being collected."""
         self._update_expected(max(self.configured_votes, self.highest_expected))
@@ -121,7 +130,7 @@ class QuorumState:
             master_wins=bool(self.device.flags & MASTER_WINS),
             is_two_node=self.is_two_node,
             wait_for_all=options.wait_for_all,
-            tie_breaker=options.auto_tie_breaker_node if options.auto_tie_breaker else (),
+            tie_breaker=options.auto_tie_breaker_node if self._uses_tie_breaker else (),
             incumbents=self._last_quorate_votes if needs_history else {},
         )
 
@@ -135,6 +144,17 @@ class QuorumState:
         """Whether last_man_standing is configured and no node has more than one vote."""
         has_multi_vote_node = any(voter.votes > 1 for voter in self.voters.values())
         return self.options.last_man_standing and not has_multi_vote_node
+
+    @property
+    def _uses_tie_breaker(self) -> bool:
+        """Whether auto_tie_breaker is safe with the expected votes, which may not be the file's.
+
+        If they are odd, the smaller half wins a tie, and only wait_for_all stops the larger one.
+        last_man_standing without wait_for_all gives no such guarantee in the first place.
+        """
+        options = self.options
+        allows_odd = options.wait_for_all or options.last_man_standing
+        return options.auto_tie_breaker and (allows_odd or self.expected_votes % 2 == 0)
 
     @property
     def _needs_full_majority(self) -> bool:
@@ -172,7 +192,7 @@ class QuorumState:
 
     def _wins_tie(self) -> bool:
         options = self.options
-        return options.auto_tie_breaker and wins_tie(
+        return self._uses_tie_breaker and wins_tie(
             self._last_quorate_votes,
             self._survivors,
             self.expected_votes,
@@ -187,7 +207,7 @@ class QuorumState:
         self._is_cancelled = False
         self.members = members
         self._survivors &= survivors | {self.node_id}
-        self._had_third_node = self._had_third_node or len(members) > _TWO_NODES
+        self._had_third_node = self._had_third_node or len(members - self.removed) > _TWO_NODES
         for node, voter in self.voters.items():
             voter.has_announced = False
             if node != self.node_id and node not in survivors:
@@ -211,7 +231,7 @@ class QuorumState:
             return True
         if is_leaving and not is_removed and self.options.allow_downscale and self.verdict.quorate:
             self._update_expected(max(self.configured_votes, self.expected_votes - info.votes))
-        self._recalculate()
+        self.recalculate()
         return True
 
     def excess_votes(self) -> dict[NodeId, int]:
@@ -247,7 +267,7 @@ class QuorumState:
             for node in self.members - self._survivors
             if self._has_votes_from(node)
         )
-        is_tie_broken = self.options.auto_tie_breaker and (stays_quorate or self._wins_tie())
+        is_tie_broken = self._uses_tie_breaker and (stays_quorate or self._wins_tie())
         self._has_tie_breaker = is_tie_broken and bool(quorate)
         self.is_collecting = self._is_first = False
         must_wait = self.options.wait_for_all and not quorate and not self._is_cancelled
@@ -269,8 +289,10 @@ class QuorumState:
 
     def set_expected(self, votes: int) -> None:
         """Set the expected votes of the whole cluster."""
+        if self._rival is not None:
+            self._rival = replace(self._rival, expected=votes)
         self._update_expected(max(votes, self.highest_expected), for_all=True)
-        self._recalculate()
+        self.recalculate()
 
     def set_votes(self, node: NodeId, votes: int) -> bool:
         """Set the votes of a node or the quorum device (0). Return False for an unknown node."""
@@ -280,13 +302,13 @@ class QuorumState:
             self.voters[node].votes = votes
         else:
             return False
-        self._recalculate()
+        self.recalculate()
         return True
 
     def cancel_waiting(self) -> None:
         """Stop waiting for absent nodes (wait_for_all)."""
         self._is_cancelled = self.is_collecting  # if so, `evaluate` applies the cancellation
-        self._recalculate(must_wait=False)
+        self.recalculate(must_wait=False)
 
     def deadline(self) -> Nanos | None:
         """Return the end of the last_man_standing window, or None while votes are collected."""
@@ -298,12 +320,37 @@ class QuorumState:
         if self.verdict.quorate and self.uses_last_man_standing:
             minimum = self.configured_votes if self.options.allow_downscale else 0
             self._update_expected(min(self.expected_votes, max(minimum, len(self.members))))
-            self._recalculate()
+            self.recalculate()
 
-    def reconfigure(self, settings: Settings) -> None:
-        """Apply new settings, keeping administrators' overrides of values that have not changed."""
+    def set_rival(self, settings: Settings | None) -> None:
+        """Make later verdicts also require a quorum under `settings`, without a tie breaker."""
+        self._rival = None
+        if settings is not None:
+            options = settings.quorum
+            votes = {node.node_id: node.votes for node in settings.nodes}
+            expected = options.expected_votes or sum(votes.values())
+            self._rival = Electorate(
+                votes, expected, options.device_votes, is_two_node=options.two_node
+            )
+
+    def discard_overrides(self, *, keeps_expected: bool) -> None:
+        """Undo all changes of votes since the last reload, before a call of `reconfigure`.
+
+        What last_man_standing or allow_downscale has concluded from the membership stays.
+        """
+        self._rival = None
+        configured = max(self.configured_votes, self.highest_expected)
+        self._is_expected_stale = self.all_votes != configured and not keeps_expected
+        self.device.votes = self.options.device_votes
+        for node in self.settings.nodes:
+            if node.node_id in self.voters:
+                self.voters[node.node_id].votes = node.votes
+
+    def reconfigure(self, settings: Settings) -> bool:
+        """Apply new settings, and return True if that resets the expected votes."""
         old_votes = {node.node_id: node.votes for node in self.settings.nodes}
-        old_expected = self.configured_votes
+        has_new_rules = quorum_rules(settings) != quorum_rules(self.settings)
+        is_reset, self._is_expected_stale = has_new_rules or self._is_expected_stale, False
         self.settings, self.options = settings, settings.quorum
         self.device.reconfigure(settings.quorum)
         listed = {node.node_id for node in settings.nodes}
@@ -313,12 +360,14 @@ class QuorumState:
         for node in settings.nodes:
             if node.node_id in self.voters and node.votes != old_votes.get(node.node_id):
                 self.voters[node.node_id].votes = node.votes
-        if self.configured_votes != old_expected:
+        if is_reset:
+            self._forget_quorum()  # a tie that was won under other rules proves nothing
             self._update_expected(max(self.configured_votes, self.highest_expected), for_all=True)
         self._had_third_node = len(listed | (self.members - self.removed)) > _TWO_NODES
-        self._recalculate()
+        self.recalculate()
+        return is_reset
 
-    def _recalculate(self, *, must_wait: bool | None = None) -> None:
+    def recalculate(self, *, must_wait: bool | None = None) -> None:
         """Recalculate quorum, unless the current ring has yet to be evaluated."""
         if self.is_collecting or self._is_first:
             return
@@ -337,7 +386,8 @@ class QuorumState:
         """Set the expected votes, to no less than the votes present."""
         if for_all:
             self.all_votes = 0
-        self.expected_votes = max(votes, self.total_votes)
+        previous, self.expected_votes = self.expected_votes, max(votes, self.total_votes)
+        self._has_tie_breaker &= self.expected_votes == previous
         self.all_votes = max(self.all_votes, self.expected_votes)
         if self.options.expected_votes_tracking:
             self.highest_expected = max(self.highest_expected, self.expected_votes)
@@ -366,16 +416,25 @@ class QuorumState:
         return Tally(self.total_votes, expected, is_two_node=self.is_two_node, must_wait=must_wait)
 
     def _set_verdict(self, verdict: Verdict) -> None:
+        with_device = bool(self.device.flags & CASTS_VOTE)
+        if self._rival and not self._rival.is_quorate(self.members, with_device=with_device):
+            verdict = (
+                Verdict(False, verdict.quorum, _NO_JOINT_QUORUM) if verdict.quorate else verdict
+            )
         self.verdict = verdict
         if not verdict.quorate:
-            self._has_tie_breaker = False
-            self._last_quorate_votes, self._survivors = {}, frozenset()
+            self._forget_quorum()
             return
-        members = {node: voter for node, voter in self.voters.items() if node in self.members}
+        present = self.members - self.removed
+        members = {node: voter for node, voter in self.voters.items() if node in present}
         self._last_quorate_votes = {node: voter.votes for node, voter in members.items()}
         self._survivors = frozenset(members)
         for voter in members.values():
             voter.accepted_votes = voter.votes
+
+    def _forget_quorum(self) -> None:
+        self._has_tie_breaker = False
+        self._last_quorate_votes, self._survivors = {}, frozenset()
 
     def _evict_one(self) -> bool:
         """Evict one node that is neither configured nor a member. Return False if there is none."""
