@@ -93,7 +93,11 @@ def test_cfgtool_shows_local_address_where_corosync_shows_peer(
 def test_quorumtool_output_matches_corosync_quorumtool(
     make_lab: Callable[..., Lab], kinds: str, transport: str
 ) -> None:
-    lab = form_with_all_links(make_lab, kinds, transport)
+    if "u" in kinds:
+        lab = form_with_all_links(make_lab, kinds, transport)
+    else:  # Corosync would report the first four bytes of the IPv6 link as an IPv4 address
+        lab = make_lab(kinds, transport)
+        lab.form()
     for command in (
         "-s", "-s -i", "-s -H", "-s -a", "-p -s", "-l", "-l -o n", "-e 3", "-s", "-e 1", "-v 2",
         "-v 1 -n 9", "-l", "-v 1", "-f",

@@ -111,7 +111,7 @@ class Links:
 
     def address(self, link: cfg_status.Link) -> str:
         """Return a link's local address. With udp and udpu, Corosync reports the remote one."""
-        return link.source if link.source in self._addresses else self._addresses[0]
+        return link.source if link.destination else self._addresses[0]
 
 
 def _is_node_id(key: str) -> bool:
