@@ -10,6 +10,8 @@ import pytest
 from tests.engine.net.links import test_random_reconfiguration as reconfiguration
 from tests.engine.net.ust.test_rotation import check_convergence
 from tests.engine.services.test_quorum_enumeration import options, walk
+from tests.simulation.bottleneck import run_congested
+from tests.simulation.conversation import run_conversation
 from tests.simulation.cuts import one_way_cuts, run_cuts
 from tests.simulation.report import explain
 from tests.simulation.run import Request, run_seed
@@ -49,6 +51,14 @@ def hung_disks(seed: int) -> None:
 
 def knet(seed: int) -> Counter[str]:
     return faults(seed, stack="knet", profile=("", "knet", "knet_keys")[seed % 3])
+
+
+def congestion(seed: int) -> Counter[str]:
+    return Counter({event.name: n for event, n in run_congested(seed).world.log_events.items()})
+
+
+def cargo(seed: int) -> Counter[str]:
+    return Counter({event.name: n for event, n in run_conversation(seed).world.log_events.items()})
 
 
 def links(seed: int) -> None:

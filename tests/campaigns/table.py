@@ -9,16 +9,19 @@ from tests.simulation.model_cluster import ModelCluster
 from unisono.testing import Cluster
 
 RECOVERIES: Final = ("TOKEN_LOST", "CONSENSUS_TIMEOUT", "RECOVERY_STARTED", "MESSAGE_RETRANSMITTED")
+DATA_PATHS: Final = ("TOKEN_LOADED", "WINDOW_REDUCED")
 RELOADS: Final = ("RELOAD_ORDERED", "RELOAD_DROPPED", "Reconfigured")
 SPLITS: Final = ("removals", "reloads", "device votes", "accused", "gather")
 RARE_PATHS: Final = ("received_snapshots", "refusals", "new_clusters", "unsurvivable")
 ENCOUNTERS: Final = ("crossings", "ACCESS", "survived")
 
 CAMPAIGNS: Final = (
-    Campaign("totem", "ring", 5.5, ring.faults, RECOVERIES, 50),
+    Campaign("totem", "ring", 6.5, ring.faults, (*RECOVERIES, *DATA_PATHS), 50),
     Campaign("reloads", "ring", 0.5, partial(ring.faults, profile="reloads"), RELOADS, 40),
     Campaign("hung-disks", "ring", 0.25, ring.hung_disks),
-    Campaign("knet", "ring", 2.5, ring.knet),
+    Campaign("knet", "ring", 3, ring.knet, DATA_PATHS, 50),
+    Campaign("congestion", "ring", 0.25, ring.congestion, ("MESSAGE_SLICED",), 30),
+    Campaign("cargo", "ring", 0.25, ring.cargo, ("TOKEN_LOADED",), 10),
     Campaign("links", "ring", 0.25, ring.links),
     Campaign("key-rotation", "ring", 0.25, ring.key_rotation),
     Campaign("quorum", "ring", 1.5, ring.quorum),

@@ -36,6 +36,7 @@ from unisono._engine.net.links.events import Topic
 from unisono._engine.net.ust.wire import fragments, handshake, header, records
 from unisono._engine.services.cfg.reload_reports import make_report
 from unisono._engine.totem.refusals import Refusal, make_refusal, make_relay
+from unisono._engine.totem.wire import srp
 from unisono._engine.totem.wire.srp import encode_join
 from unisono._runtime.blackbox.wire import dump_file, ring
 
@@ -164,7 +165,11 @@ def describe_ring_protocol() -> Iterator[str]:
 
 def describe_ring_level_2() -> Iterator[str]:
     """Describe what level 2 adds to level 1."""
-    yield from ()
+    message = srp.Mcast(ONE, ONE, 5, 6, RING, 0, False, b"datagram")
+    token = srp.Token(ONE, RING, 5, 7, 4, THREE, 8, 9, 0, [], TWO, [message, message])
+    (part,) = srp.encode_slices(message, TWO)
+    yield from _hex({"loaded token": srp.encode_token(token), "slice": part})
+    yield f"slice bytes: {srp.SLICE_BYTES}"
 
 
 def describe_stream_protocol() -> Iterator[str]:

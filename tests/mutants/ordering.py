@@ -193,3 +193,21 @@ ORDERING: Final = (
         "",
     ),
 )
+CARGO: Final = (
+    Mutant(
+        "cargo-counts-as-safe",
+        "A carried message counts as safe before it has reached the remaining members.",
+        TokenVisit,
+        "on_token",
+        "self._store(message, store)",
+        "message.guarantee = 0; self._store(message, store)",
+    ),
+    Mutant(
+        "cargo-out-of-order",
+        "Carried messages are stored under each other's sequence numbers.",
+        TokenVisit,
+        "on_token",
+        "for message in token.cargo:",
+        "for message, message.seq in zip(token.cargo, [each.seq for each in token.cargo][::-1]):",
+    ),
+)

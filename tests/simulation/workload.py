@@ -3,7 +3,7 @@
 Message sizes range from one byte to one mebibyte. Most messages are small and are sent in bursts.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from random import Random
 from typing import Final
@@ -43,6 +43,8 @@ class Workload:
     """The fraction of bursts that start close to a fault."""
     largest_share: float = 0.01
     """The fraction of runs that include a maximum-size message."""
+    conversations_max: int = 3
+    """The most times that all nodes send small messages in turn, in addition to the rest."""
     actions: tuple[int, int] = (0, 150)
     """The number of client actions, for stacks that run the services."""
     stream_shares: tuple[float, ...] = (0.0, 0.5, 0.5, 1.0)
@@ -87,6 +89,23 @@ def _draw_time(random: Random, length_ns: int, fault_times: Sequence[int], near:
     return random.randrange(length_ns)
 
 
+def _draw_conversations(
+    random: Random,
+    nodes: Sequence[NodeId],
+    length_ns: int,
+    fault_times: Sequence[int],
+    count_max: int,
+) -> Iterator[Message]:
+    """Yield small messages that several nodes send in turn, so that the token carries them."""
+    for _ in range(random.randint(0, count_max)):
+        step = random.choice((MS // 20, MS // 4))
+        start = max(0, _draw_time(random, length_ns, fault_times, 0.7) - 15 * step)
+        safe_share = random.choice((0.0, 0.2))
+        for time in range(start, start + 25 * step, step):
+            size, safe = random.randint(8, 100), random.random() < safe_share
+            yield Message(time, random.choice(nodes), size, safe)
+
+
 def plan_messages(
     random: Random,
     nodes: Sequence[NodeId],
@@ -112,6 +131,10 @@ def plan_messages(
     if random.random() < workload.largest_share:
         plan.append(
             Message(random.randrange(length_ns), random.choice(nodes), MESSAGE_BYTES_MAX, False)
+        )
+    if plan:
+        plan += _draw_conversations(
+            random, nodes, length_ns, fault_times, workload.conversations_max
         )
     plan.sort(key=lambda message: message.time)
     return plan
@@ -151,6 +174,13 @@ def plan_clients(
                 sizes=sizes,
                 safe=random.random() < 0.2,
                 stall_ns=int(MS * (STALL_NS_MAX / MS) ** random.random()) if verb == "doze" else 0,
+            )
+        )
+    if "send" in verbs:
+        plan += (
+            ClientAction(each.time, each.node, "send", 0, groups[0], False, (each.size,), each.safe)
+            for each in _draw_conversations(
+                random, nodes, length_ns, fault_times, workload.conversations_max
             )
         )
     plan.sort(key=lambda action: action.time)

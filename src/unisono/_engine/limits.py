@@ -14,6 +14,8 @@ STORED_MESSAGES_MAX: Final = 16_384
 """Maximum number of messages stored per ring (QUEUE_RTR_ITEMS_SIZE_MAX)."""
 TOKEN_BYTES_MAX: Final = 1_500
 """Maximum accepted size of a regular token."""
+CARGO_BYTES_MAX: Final = 1_024
+"""Maximum size of the messages that a token carries. Encrypted, it still fits an MTU of 1280."""
 DATAGRAM_BYTES_MAX: Final = 65_535
 """Maximum size of a received UDP payload."""
 MULTICAST_BYTES_MAX: Final = MIB + 64 * KIB

@@ -304,7 +304,7 @@ def test_slow_node_processes_datagrams_serially() -> None:
     delivered = records(cluster, trace.Delivered)
     begin = cluster.now
     for _ in range(30):
-        cluster.send(ONE, 1_300, safe=False)
+        cluster.send(ONE, 700, safe=False)
     cluster.run_until(begin + 500 * MS)
     last = {node: max(r.time for r in delivered if r.process.node == node) for node in (TWO, THREE)}
     assert last[THREE] - begin < 20 * MS
@@ -591,6 +591,7 @@ def test_plan_messages_respects_workload_bounds() -> None:
         burst_messages=(3, 3),
         sizes=("word",),
         largest_share=0.0,
+        conversations_max=0,
     )
     messages = plan_messages(Random(1), WINDOW.nodes, SECOND, [], replace(work, safe_shares=(1.0,)))
     assert len(messages) == 6

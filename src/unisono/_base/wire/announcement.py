@@ -15,6 +15,8 @@ RING_LEVELS: Final = Levels(1, 2)
 """The levels of everything that nodes send to each other, beyond what Corosync defines."""
 COROSYNC_LEVEL: Final = 0
 """The level of a ring whose members have only Corosync's protocol in common."""
+CARGO_LEVEL: Final = 2
+"""The level from which the token may carry messages, and retransmissions may be sliced."""
 RING_PROTOCOL: Final = "ring protocol"
 _LAYOUT: Final = Struct("BB30s")
 ANNOUNCEMENT_BYTES: Final = 32

@@ -234,10 +234,11 @@ class ShmConnection(QbConnection):
 
     def _send_wakeups(self) -> None:
         """Send one wake-up byte per committed event, deferring any that the stream cannot take."""
-        with suppress(BlockingIOError):
-            self._unsent_wakeups -= self.stream.send(
-                _WAKE_BYTES[: self._unsent_wakeups], socket.MSG_NOSIGNAL
-            )
+        try:
+            sent = self.stream.send(_WAKE_BYTES[: self._unsent_wakeups], socket.MSG_NOSIGNAL)
+        except BlockingIOError:
+            sent = 0
+        self._unsent_wakeups -= sent
         if self._unsent_wakeups and not self._is_awaiting_writable:
             self._is_awaiting_writable = True
             self.owner.loop.add_writer(self.stream, self._on_writable)

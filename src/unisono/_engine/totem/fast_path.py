@@ -23,6 +23,7 @@ from unisono._engine.totem.ordering import Ordering
 from unisono._engine.totem.timers import Timer
 from unisono._engine.totem.token_hold import HOLD_INITIAL_NS, TokenHold
 from unisono._engine.totem.token_sender import TokenSender
+from unisono._engine.totem.wire.pg import LENGTH_BYTES
 from unisono._engine.totem.wire.single import (
     MCAST_START,
     ONE_PART,
@@ -84,6 +85,8 @@ class TotemFastPath:
         remaining = flow.window - hold.sent - max(0, token.fcc - flow.my_trc)
         if (
             length > ordering.queue.part_bytes_max
+            or length + LENGTH_BYTES > ordering.congestion.frame_bytes
+            or ordering.sent_bytes >= ordering.congestion.budget_bytes
             or not last == token.aru == store.aru == store.high == store.delivered
             or token.aru_addr
             or flow.my_pbl

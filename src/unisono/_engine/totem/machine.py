@@ -45,6 +45,7 @@ from unisono._engine.totem.wire.srp import (
     Mcast,
     MergeDetect,
     RingMessage,
+    Slice,
     Token,
     decode,
 )
@@ -332,7 +333,7 @@ class Totem:
         self._delivery.sync_finished(request.ring)
         if request.ring == ring.id and ring.state is State.OPERATIONAL:
             ring.sync_finished()
-            self._visit.sync_finished(now, all_unisono=request.all_unisono)
+            self._visit.sync_finished(request, now)
 
     # -- dispatch ---------------------------------------------------------------------------------
 
@@ -357,6 +358,8 @@ class Totem:
                     and self._ordering.is_flushed()
                 ):
                     ring.step(Input.LEAVE_DUE, now)
+            case Slice() if message.ring == ring.id:
+                self._visit.on_slice(message, now)
             case Join():
                 self._context.counters["joins_received"] += 1
                 ring.on_join(message, now)

@@ -23,8 +23,10 @@ from unisono._base.ids import (
     seq_min,
 )
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log, SendAll
+from unisono._base.ring_interface import Log, SendAll, SyncFinished
+from unisono._base.wire.announcement import CARGO_LEVEL
 from unisono._engine.limits import STORED_MESSAGES_MAX
+from unisono._engine.totem.congestion import Congestion
 from unisono._engine.totem.context import Context
 from unisono._engine.totem.delivery import Delivery
 from unisono._engine.totem.flow_control import FlowControl
@@ -52,26 +54,30 @@ class Ordering:
             are not accepted.
         all_unisono: Whether every member is known to run Unisono.
         is_optimized: Whether our extensions may be used, because there is no Corosync member.
+        may_carry: Whether all members accept messages that travel with the token.
+        successor: The member to which this node passes the token.
         sync_queue: Messages of the sync protocol. Nothing else is sent while `syncing` is set.
         seq_unchanged: The number of token visits since any member last sent a message.
         last_origin: The sender of the message with the highest sequence number.
         own_high: The sequence number of this node's latest message.
         had_unsafe: Whether safe messages were still unconfirmed when the token last arrived.
-        sent_bytes: Bytes sent since the start of the last visit.
+        sent_bytes: Bytes of new messages sent since the start of the last visit.
     """
 
     __slots__ = (
-        "_context", "_delivery", "_effects", "_retransmission", "all_unisono", "flow", "had_unsafe",
+        "_context", "_delivery", "_effects", "retransmission", "all_unisono", "flow", "had_unsafe",
         "is_leaving", "is_operational", "is_optimized", "last_aru", "last_origin", "last_seq",
         "members", "own_high", "queue", "recovery", "sent_bytes", "seq_unchanged", "store",
-        "sync_queue", "syncing", "this_seqno", "token_seq",
+        "sync_queue", "syncing", "this_seqno", "token_seq", "congestion", "may_carry", "successor",
     )  # fmt: skip
 
     def __init__(self, context: Context, delivery: Delivery, store: SortQueue) -> None:
         self._context = context
         self._effects = context.effects
         self._delivery = delivery
-        self._retransmission = Retransmission(context)
+        capacity = packet_capacity(context.settings.net_mtu_bytes)
+        self.congestion = Congestion(capacity, context.effects)
+        self.retransmission = Retransmission(context, self.congestion)
         self.flow = FlowControl(context.settings, context.effects)
 
         self.store: SortQueue | None = store
@@ -81,8 +87,9 @@ class Ordering:
         self.is_leaving = False
         self.all_unisono = False
         self.is_optimized = False
+        self.may_carry = False
+        self.successor = context.me
 
-        capacity = packet_capacity(context.settings.net_mtu_bytes)
         self.queue = SendQueue(capacity)
         self.sync_queue = SendQueue(capacity)
         self.syncing = True
@@ -101,13 +108,17 @@ class Ordering:
 
     def begin(self, members: tuple[NodeId, ...], recovery: Recovery, now: Nanos) -> None:
         """Reset for a new ring, whose first rotations recover the old ring's messages."""
+        has_newcomers = len(recovery.trans) < len(members)
         self.members = members
+        self.successor = members[(members.index(self._context.me) + 1) % len(members)]
         self.recovery = recovery
         self.store = recovery.store
         self.token_seq = SEQ_BEFORE_FIRST
-        self.last_aru = self.last_seq = self.own_high = self.seq_unchanged = 0
+        self.last_aru = self.last_seq = self.own_high = self.seq_unchanged = self.sent_bytes = 0
         self.last_origin = NO_NODE
-        self._retransmission.begin(now)
+        self.may_carry = False
+        self.congestion.begin(now)
+        self.retransmission.begin(now, has_newcomers=has_newcomers)
         self.flow.my_trc = self.flow.my_pbl = 0
         self._set_all_unisono(all_unisono=False)
 
@@ -117,13 +128,14 @@ class Ordering:
         self.is_operational = self.syncing = True
         self.sync_queue.repeat_partial()
 
-    def sync_finished(self, *, all_unisono: bool) -> None:
+    def sync_finished(self, result: SyncFinished) -> None:
         """Switch back to the application queue once the services are in sync."""
         self.syncing = False
         # Ordinary messages submitted during sync go after those that were queued before it.
         self.queue.append_from(self.sync_queue)
-        self._set_all_unisono(all_unisono=all_unisono)
-        if all_unisono:
+        self._set_all_unisono(all_unisono=result.all_unisono)
+        self.may_carry = self.retransmission.may_slice = result.level >= CARGO_LEVEL
+        if result.all_unisono:
             # New members missed the first fragments, so resend the whole message. Corosync members
             # expect the remaining fragments instead, which new members drop.
             self.queue.restart_partial()
@@ -200,7 +212,8 @@ class Ordering:
             that were retransmitted.
         """
         recovery, flow = self.recovery, self.flow
-        self.sent_bytes = 0
+        is_taking_turns = token.seq != self.last_seq and bool(self.sent_bytes or token.cargo)
+        self.sent_bytes = resent = 0
         self._track_idle(token)
         if seq_less(token.seq, store.high):
             store.discard_above(token.seq)  # free the sequence numbers that we are about to assign
@@ -214,31 +227,54 @@ class Ordering:
         # Retransmissions go first, because one member's gap delays safe delivery for all. They
         # share the allowance with new messages.
         allowed = flow.allowance(token, self.backlog())
-        is_silent = self.seq_unchanged > self._context.settings.seqno_unchanged_const
-        resent = self._retransmission.answer(token, store, allowed, is_silent=is_silent)
-        self._retransmission.request(token, store, now)
+        if token.rtr or self.retransmission.slices.unsent:
+            is_silent = self.seq_unchanged > self._context.settings.seqno_unchanged_const
+            resent = self.retransmission.answer(token, store, allowed, is_silent=is_silent)
+        self.retransmission.request(token, store, now)
         allowed = flow.limit_to_store(token, store, allowed - resent)
         if recovery is None:
-            datagrams = self.originate(token, store, allowed, request_acks)
+            messages = self.originate(token, store, allowed, request_acks)
         else:
-            datagrams = self._originate_old(token, recovery, allowed)
-        self._effects.append(Log(LogEvent.TOKEN_VISITED, token.seq, len(datagrams)))
-        flow.count(token, resent + len(datagrams), self.backlog())
+            messages = self._originate_old(token, recovery, allowed)
+        self._effects.append(Log(LogEvent.TOKEN_VISITED, token.seq, len(messages)))
+        flow.count(token, resent + len(messages), self.backlog())
         self.update_aru(token, store)
         if recovery is None:
             self._delivery.deliver(store)  # serve local clients first, since sending is slower
-        if datagrams:
-            self._effects.append(SendAll(datagrams))
+        if messages or token.cargo:
+            self._send(token, messages, may_carry=self.may_carry and is_taking_turns)
         self.token_seq = token.token_seq
         token.token_seq = seq_add(token.token_seq, 1)
         if recovery is None:
-            failed = self._retransmission.has_failed(
+            failed = self.retransmission.has_failed(
                 token, last, now, is_alone=len(self.members) == 1
             )
             return Input.RECEIVE_FAILED if failed else None, resent
         if recovery.is_stuck(token, now):
             return Input.RECOVERY_STUCK, resent
         return Input.RECOVERED if recovery.on_token(token) else None, resent
+
+    def _send(self, token: Token, new: list[Mcast], *, may_carry: bool) -> None:
+        """Add new messages to the token's cargo, or multicast them along with that cargo.
+
+        While members take turns, the token is about to visit them all, and carrying a message saves
+        each a datagram and a wake-up. To the protocol, this is merely a multicast that arrives just
+        before the token. No later message overtakes the cargo, so it causes no gaps, and it never
+        waits in a token that is held for acknowledgements.
+        """
+        messages, size = [], 0
+        for message in (*token.cargo, *new):
+            if message.system_from != self.successor or message.system_from == self._context.me:
+                messages.append(message)
+                size += len(message.datagram)
+                may_carry = may_carry and message.guarantee != SAFE_WITH_ACKS
+        if not messages or (may_carry and not token.rtr and size <= self.congestion.small_bytes):
+            if not token.cargo:
+                self._effects.append(Log(LogEvent.TOKEN_LOADED, token.seq))
+            token.cargo = messages
+        else:
+            token.cargo = ()
+            self._effects.append(SendAll([bytes(message.datagram) for message in messages]))
 
     def _track_idle(self, token: Token) -> None:
         flow = self.flow
@@ -260,17 +296,23 @@ class Ordering:
         store: SortQueue,
         allowed: int,
         request_acks: Callable[[Token, SortQueue], bool],
-    ) -> list[bytes]:
-        """Sequence and store up to `allowed` queued packets, and return their datagrams.
+    ) -> list[Mcast]:
+        """Sequence and store up to `allowed` queued packets, and return them.
 
         If the last packet in the queue is safe, `request_acks` decides whether the other members
         are asked to acknowledge it.
         """
-        datagrams: list[bytes] = []
+        messages: list[Mcast] = []
         queue = self.queue_in_use()
         ring = store.ring
         me = self._context.me
-        while len(datagrams) < allowed and (packet := queue.next_packet()) is not None:
+        congestion = self.congestion
+        while (
+            queue.bytes_waiting
+            and len(messages) < allowed
+            and self.sent_bytes < congestion.budget_bytes
+            and (packet := queue.next_packet(congestion.frame_bytes)) is not None
+        ):
             token.seq = seq = seq_add(token.seq, 1)
             self.this_seqno = number = seq_add(self.this_seqno, 1)
             guarantee = 1 if packet.safe else 0
@@ -279,32 +321,34 @@ class Ordering:
             message = Mcast(me, me, seq, number, ring, guarantee, False, b"", packet.complete)
             message.datagram = datagram = b"".join((encode_mcast_header(message), *packet.buffers))
             if store.add(message):
-                datagrams.append(datagram)
+                messages.append(message)
+                self.sent_bytes += len(datagram)
             self.own_high = seq
-        if datagrams:
+        if messages:
             self.last_origin = me
             self.last_seq = token.seq
             self.seq_unchanged = 0
-            self.sent_bytes += sum(map(len, datagrams))
-            self._context.counters["messages_sent"] += len(datagrams)
-        return datagrams
+            self._context.counters["messages_sent"] += len(messages)
+        return messages
 
-    def _originate_old(self, token: Token, recovery: Recovery, allowed: int) -> list[bytes]:
-        """Encapsulate up to `allowed` messages of the old ring, and return their datagrams."""
-        datagrams: list[bytes] = []
+    def _originate_old(self, token: Token, recovery: Recovery, allowed: int) -> list[Mcast]:
+        """Encapsulate up to `allowed` messages of the old ring, and return them."""
+        messages: list[Mcast] = []
         store, pending = recovery.store, recovery.old_messages
         me = self._context.me
-        while pending and len(datagrams) < allowed:
+        budget = self.congestion.budget_bytes
+        while pending and len(messages) < allowed and self.sent_bytes < budget:
             token.seq = seq = seq_add(token.seq, 1)
             self.this_seqno = number = seq_add(self.this_seqno, 1)
             message = Mcast(me, me, seq, number, store.ring, 0, True, b"")
             message.datagram = datagram = encode_mcast_header(message) + pending.popleft()
             store.add(message)
-            datagrams.append(datagram)
+            messages.append(message)
+            self.sent_bytes += len(datagram)
             self.last_origin = me
             self.own_high = seq
-        self._context.counters["messages_sent"] += len(datagrams)
-        return datagrams
+        self._context.counters["messages_sent"] += len(messages)
+        return messages
 
     def update_aru(self, token: Token, store: SortQueue) -> None:
         """Lower the token's aru to ours, or raise it unless another member has lowered it."""

@@ -11,9 +11,11 @@ from unisono._base.ids import MS, Nanos, seq_less
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log, SendAll
 from unisono._engine.limits import RTR_ENTRIES_MAX
+from unisono._engine.totem.congestion import Congestion
 from unisono._engine.totem.context import Context
+from unisono._engine.totem.slices import Slices
 from unisono._engine.totem.sort_queue import SortQueue
-from unisono._engine.totem.wire.srp import Rtr, Token
+from unisono._engine.totem.wire.srp import Mcast, Rtr, Token
 
 GAPS_SCANNED_MAX: Final = 256
 """The most gaps examined per visit; the earliest ones have to be repaired first anyway."""
@@ -28,18 +30,27 @@ REQUEST_BACKOFF_NS_MAX: Final = 80 * MS
 class Retransmission:
     """Tracks the messages that this node is missing, and serves other members' requests."""
 
-    __slots__ = ("_last_requests", "_context", "_fail_count", "_fail_since", "_miss_counts")
+    __slots__ = (
+        "_congestion", "_context", "_fail_count", "_fail_since", "_last_requests", "_miss_counts",
+        "may_slice", "slices",
+    )  # fmt: skip
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, congestion: Congestion) -> None:
         self._context = context
+        self._congestion = congestion
         self._miss_counts: dict[int, int] = {}
         self._last_requests: dict[int, tuple[int, int]] = {}
         """The time of the last request for each missing message, and the delay until the next."""
         self._fail_count = 0
         self._fail_since = 0
+        self.slices = Slices()
+        self.may_slice = False
+        """Whether all members accept slices."""
 
-    def begin(self, now: Nanos) -> None:
-        """Reset the state for a new ring."""
+    def begin(self, now: Nanos, *, has_newcomers: bool) -> None:
+        """Reset the state for a new ring, which has the old level or more if no node has joined."""
+        self.slices = Slices()
+        self.may_slice = self.may_slice and not has_newcomers
         self._miss_counts = {}
         self._last_requests = {}
         self._fail_count = 0
@@ -51,8 +62,7 @@ class Retransmission:
         Served and impossible requests are removed from the token. `is_silent` means that the ring
         has been idle for long enough to trust the token's aru.
         """
-        if not token.rtr:
-            return 0
+        congestion, size = self._congestion, 0
         datagrams: list[bytes] = []
         unanswered: list[Rtr] = []
         for request in token.rtr:
@@ -61,17 +71,35 @@ class Retransmission:
             if is_silent and not seq_less(token.aru, request.seq):
                 continue  # all members have it
             message = store.messages.get(request.seq)
-            if message is None or len(datagrams) >= allowed:
+            if message is None:
+                unanswered.append(request)
+            elif self._needs_slices(message):
+                if self.slices.try_queue(message, self._context.me):
+                    self._context.effects.append(Log(LogEvent.MESSAGE_SLICED, message.seq))
+                    congestion.on_retransmission(message, store)
+            elif len(datagrams) >= allowed or size >= congestion.window_bytes:
                 unanswered.append(request)
             else:
                 datagrams.append(bytes(message.datagram))
+                size += len(message.datagram)
+                congestion.on_retransmission(message, store)
         token.rtr = unanswered
+        slices = self.slices.take(store, congestion.window_bytes - size)
+        size += sum(map(len, slices))
+        congestion.budget_bytes = min(congestion.budget_bytes, congestion.window_bytes - size)
+        if slices:
+            self._context.counters["retransmitted"] += len(slices)
+            self._context.effects.append(SendAll(slices))
         if datagrams:
             self._context.counters["retransmitted"] += len(datagrams)
             effects = self._context.effects
             effects.append(Log(LogEvent.MESSAGE_RETRANSMITTED, len(datagrams)))
             effects.append(SendAll(datagrams))
         return len(datagrams)
+
+    def _needs_slices(self, message: Mcast) -> bool:
+        is_too_large = len(message.datagram) > self._congestion.window_bytes
+        return self.may_slice and (is_too_large or message.seq in self.slices.unsent)
 
     def request(self, token: Token, store: SortQueue, now: Nanos) -> None:
         """Request the messages that have been missing for miss_count_const visits.
@@ -80,6 +108,8 @@ class Retransmission:
         flood a slow link with duplicates.
         """
         miss, last_requests = self._miss_counts, self._last_requests
+        if self.slices.received:
+            self.slices.prune(store)
         if store.aru == token.seq:
             miss.clear()
             last_requests.clear()

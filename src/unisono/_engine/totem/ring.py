@@ -190,8 +190,8 @@ class Ring:
                 self.step(outcome, now)
 
     def _schedule_merge_detect(self, token: Token, now: Nanos) -> None:
-        """Schedule a merge detect if the ring is idle, since other rings cannot notice it."""
-        if token.seq != self._ordering.last_seq:
+        """Schedule a merge detect if nothing is multicast, since no other ring can notice us."""
+        if token.seq != self._ordering.last_seq and not token.cargo:
             self._deadlines[Timer.MERGE] = NEVER
         elif self.id.rep == self._me and self._deadlines[Timer.MERGE] == NEVER:
             if extra_nodes(len(self.members)) and self.known == frozenset(self.members):

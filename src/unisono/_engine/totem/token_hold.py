@@ -120,17 +120,17 @@ class TokenHold:
         flow, effects = ordering.flow, self._context.effects
         was_unsafe = store.has_unsafe(token.seq)
         allowed = flow.limit_to_store(token, store, flow.remaining_during_hold(token, self.sent))
-        datagrams = ordering.originate(token, store, allowed, self._acks.try_request)
-        if not datagrams:
+        messages = ordering.originate(token, store, allowed, self._acks.try_request)
+        if not messages:
             self.release(now)
             return
-        effects.append(Log(LogEvent.TOKEN_USED, token.seq, len(datagrams)))
-        self.sent += len(datagrams)
+        effects.append(Log(LogEvent.TOKEN_USED, token.seq, len(messages)))
+        self.sent += len(messages)
         self.idle_rotations = 0
-        flow.count(token, flow.my_trc + len(datagrams), ordering.backlog())
+        flow.count(token, flow.my_trc + len(messages), ordering.backlog())
         ordering.update_aru(token, store)
         self._delivery.deliver(store)
-        effects.append(SendAll(datagrams))
+        effects.append(SendAll([bytes(message.datagram) for message in messages]))
         is_unsafe = store.has_unsafe(token.seq)
         if (
             self.sent >= flow.window

@@ -78,6 +78,8 @@ class TokenSender:
         The token may have been held on its way, so `rotation_ns` is only an upper bound. If we
         retransmitted, the timeout may have been too short and is allowed to grow.
         """
+        if self._retransmits:
+            self._ordering.congestion.on_token_retransmitted(self._ordering.sent_bytes)
         timeout = self._timeout_ns * 3 // 2 if self._retransmits else self._timeout_ns
         self._timeout_ns = max(RETRANSMIT_MIN_NS, min(timeout, 2 * rotation_ns))
         self._retransmits = 0
@@ -94,7 +96,7 @@ class TokenSender:
         self._must_return = token.aru_addr == me or (
             store is not None and store.has_unsafe(token.seq)
         )
-        target = token.target = self.successor(self._ordering.members)  # Corosync's knet needs it
+        target = token.target = self._ordering.successor  # Corosync's knet needs it
         if target == me:
             self._context.to_self.append(token)
         else:
@@ -158,7 +160,17 @@ class TokenSender:
         return (is_forming and settings.forming_retransmit_ns) or settings.token_retransmit_ns
 
     def _is_needed(self) -> bool:
-        """Return True if a member is waiting for the token, so that it cannot be held."""
-        return self._ordering.is_optimized and bool(
-            self.is_requested or self.wanted_by or self.needed_by or self._must_return
+        """Return True if the token cannot be held elsewhere.
+
+        That is so if a member is waiting for it, or if it follows our messages, which it may be
+        carrying and which may have filled a queue on its way.
+        """
+        ordering = self._ordering
+        has_sent_last = ordering.sent_bytes and ordering.last_origin == self._context.me
+        return ordering.is_optimized and bool(
+            (ordering.is_operational and (has_sent_last or ordering.flow.my_pbl))
+            or self.is_requested
+            or self.wanted_by
+            or self.needed_by
+            or self._must_return
         )

@@ -9,6 +9,7 @@ Nothing here changes the membership state: a visit returns an `Input`, and `Ring
 
 from typing import Final
 
+from unisono._base.errors import WireError
 from unisono._base.ids import (
     MS,
     Nanos,
@@ -16,7 +17,7 @@ from unisono._base.ids import (
     seq_less,
 )
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log, SendAll
+from unisono._base.ring_interface import Log, SendAll, SyncFinished
 from unisono._engine.totem.acknowledgements import Acknowledgements
 from unisono._engine.totem.batching import BATCH_INTERVAL_NS, Batching
 from unisono._engine.totem.context import Context
@@ -33,7 +34,9 @@ from unisono._engine.totem.wire.srp import (
     Ack,
     HoldCancel,
     Mcast,
+    Slice,
     Token,
+    decode_mcast,
     encode_hold_cancel,
 )
 
@@ -82,9 +85,9 @@ class TokenVisit:
         self.hold.idle_rotations = 0
         self.batching.is_active = False
 
-    def sync_finished(self, now: Nanos, *, all_unisono: bool) -> None:
+    def sync_finished(self, result: SyncFinished, now: Nanos) -> None:
         """Resume sending application messages once the services are in sync."""
-        self.ordering.sync_finished(all_unisono=all_unisono)
+        self.ordering.sync_finished(result)
         if self.ordering.queue:
             self.request_token(now)
 
@@ -129,6 +132,9 @@ class TokenVisit:
         self._last_visit_at = now
         acks.is_requested = acks.is_token_held = False
         last_seq, arrival_seq, sent_bytes = ordering.last_seq, token.seq, ordering.sent_bytes
+        ordering.congestion.on_token(token, ordering.own_high, sent_bytes, self._rotation_ns, now)
+        for message in token.cargo:
+            self._store(message, store)
         outcome, resent = ordering.visit(token, store, now, acks.try_request)
         acks.prune(store.safe_point)
         self.batching.update(store, sent_bytes + ordering.sent_bytes, last_seq, arrival_seq)
@@ -215,19 +221,7 @@ class TokenVisit:
         if store is None:
             self._context.counters["messages_unexpected"] += 1
             return
-        high = store.high
-        if not store.add(message):
-            if not store.fits(message.seq) and seq_less(store.high, message.seq):
-                self._context.effects.append(
-                    Log(LogEvent.MESSAGE_OUT_OF_WINDOW, message.system_from, message.seq)
-                )
-            return
-        self._context.counters["messages_received"] += 1
-        if store.high != high:
-            ordering.last_origin = message.system_from
-            sender.wanted_by.discard(message.system_from)
-            sender.needed_by.discard(message.system_from)
-        if ordering.is_operational:
+        if self._store(message, store) and ordering.is_operational:
             if message.guarantee == SAFE_WITH_ACKS and not seq_less(store.aru, message.seq):
                 self._acks.acknowledge(message, store)
             self._delivery.deliver(store)
@@ -236,6 +230,45 @@ class TokenVisit:
                 self._deadlines[Timer.TOKEN_REQUEST] = min(
                     self._deadlines[Timer.TOKEN_REQUEST], now + REQUEST_AFTER_NS
                 )
+
+    def on_slice(self, part: Slice, now: Nanos) -> None:
+        """Collect a slice of the current ring, and process the message that it completes."""
+        ordering = self.ordering
+        store = ordering.store
+        if store is None or not store.fits(part.seq):
+            return
+        if (known := store.messages.get(part.seq)) is not None:
+            if not part.index:
+                ordering.congestion.on_retransmission(known, store)
+        elif datagram := ordering.retransmission.slices.receive(part, store):
+            try:
+                message = decode_mcast(datagram, store.ring)
+            except WireError as error:
+                log = Log(LogEvent.DATAGRAM_MALFORMED, 0, len(datagram), str(error))
+                self._context.effects.append(log)
+                return
+            if message.ring == store.ring:
+                self.on_mcast(message, now)
+
+    def _store(self, message: Mcast, store: SortQueue) -> bool:
+        """Store a received message, or return False if it is a duplicate or outside the window."""
+        ordering, sender = self.ordering, self.sender
+        high = store.high
+        if not store.add(message):
+            if not store.fits(message.seq):
+                if seq_less(high, message.seq):
+                    log = Log(LogEvent.MESSAGE_OUT_OF_WINDOW, message.system_from, message.seq)
+                    self._context.effects.append(log)
+            elif not seq_less(ordering.last_seq, message.seq):  # or the network has duplicated it
+                ordering.congestion.on_retransmission(message, store)
+            return False
+        self._context.counters["messages_received"] += 1
+        if store.high != high:
+            ordering.last_origin = message.system_from
+            if sender.wanted_by or sender.needed_by:
+                sender.wanted_by.discard(message.system_from)
+                sender.needed_by.discard(message.system_from)
+        return True
 
     def on_hold_cancel(self, node: NodeId, now: Nanos) -> None:
         """Handle another member's request for the token."""

@@ -146,18 +146,19 @@ class SendQueue:
         other.bytes_waiting = 0
         other.restart_partial()
 
-    def next_packet(self) -> Packet | None:
-        """Build the next packet, or return None if the queue is empty.
+    def next_packet(self, bytes_max: int = SEND_QUEUE_BYTES_MAX) -> Packet | None:
+        """Build the next packet, of up to `bytes_max`, or return None if the queue is empty.
 
         Unless `is_dense` is set, we pack as Corosync does. A message that fits in one packet is not
-        fragmented, and a last fragment is sent alone, because a new member that missed the first
-        fragment drops the whole packet.
+        fragmented even if it exceeds `bytes_max`, and a last fragment is sent alone, because a new
+        member that missed the first fragment drops the whole packet.
         """
         waiting = self._messages
         if not waiting:
             return None
-        capacity = self._capacity
-        space = capacity
+        space = min(bytes_max, self._capacity)
+        if not self.is_dense and waiting[0].length <= self.part_bytes_max:
+            space = max(space, waiting[0].length + LENGTH_BYTES)
         continuation = self._fragment
         fragmented = 0
         safe = False

@@ -280,6 +280,9 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
     LogEvent.CONFIG_WARNING: LogMessage(_WARNING, "MAIN", "{text}", per_subject=True),
     LogEvent.TOKEN_VISITED: LogMessage(_TRACE, "TOTEM", "Token received: sequence {a}, {b} sent"),
     LogEvent.TOKEN_USED: LogMessage(_TRACE, "TOTEM", "Held token used: sequence {a}, {b} sent"),
+    LogEvent.TOKEN_LOADED: LogMessage(_TRACE, "TOTEM", "Token starts carrying at sequence {a}"),
+    LogEvent.WINDOW_REDUCED: LogMessage(_TRACE, "TOTEM", "Congestion window reduced to {a} bytes"),
+    LogEvent.MESSAGE_SLICED: LogMessage(_TRACE, "TOTEM", "Retransmitting message {a} in slices"),
     LogEvent.JOIN_HEARD: LogMessage(
         _TRACE, "TOTEM", "Join message from node {a}, ring sequence {b}"
     ),

@@ -44,6 +44,7 @@ class DatagramKind(IntEnum):
     COMMIT = srp.TYPE_COMMIT
     CANCEL = srp.TYPE_HOLD_CANCEL
     RECEIPT = srp.TYPE_ACK
+    SLICE = srp.TYPE_SLICE
     LEAVE = 100
 
 

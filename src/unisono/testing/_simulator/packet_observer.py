@@ -8,6 +8,7 @@ list.
 from struct import Struct
 from typing import Final
 
+from unisono._base.errors import WireError
 from unisono._base.ids import NO_RING, NodeId, RingId, RingSeq
 from unisono._base.ring_interface import Buffer
 from unisono._base.wire.service import votequorum
@@ -27,6 +28,8 @@ assert _TOKEN_FACTS.size == srp.TOKEN_LAYOUT.size
 assert _MCAST_FACTS.size == srp.MCAST_LAYOUT.size
 assert _COMMIT_FACTS.size == srp.COMMIT_LAYOUT.size
 _MCAST: Final = bytes((srp.TYPE_MCAST,))
+_SLICE: Final = bytes((srp.TYPE_SLICE,))
+_LOADED_TOKEN: Final = bytes((srp.TYPE_TOKEN, srp.LOADED))
 UNREPORTED_MAX: Final = 1_024
 _new: Final = tuple.__new__
 """Constructs the most frequent facts in half the time of the NamedTuple constructor."""
@@ -107,6 +110,8 @@ class PacketObserver:
             ring = self._ring
             if ring.seq != ring_seq or ring.rep != rep:
                 self._enter(rep, ring_seq)
+            if cargo := _cargo_of(datagram):
+                self.sent(cargo)
             if self._unreported:
                 self._report_received()
             now, process = self._scheduler.now, self.process
@@ -134,7 +139,11 @@ class PacketObserver:
                 listener(fact)
 
     def read(self, datagram: bytes) -> None:
-        """Observe a datagram that the node reads. Only multicasts are of interest."""
+        """Observe a datagram that the node reads. Only messages are of interest."""
+        for carried in _cargo_of(datagram):
+            self.read(carried)
+        if datagram[_KIND : _KIND + 1] == _SLICE and _is_first_slice(datagram):
+            self.read(datagram[srp.SLICE_LAYOUT.size :])  # the node may come to have all of it
         if datagram[_KIND : _KIND + 1] == _MCAST and self._mcast_received_listeners:
             self._unreported.append(datagram)
             if len(self._unreported) >= UNREPORTED_MAX:
@@ -216,6 +225,22 @@ class PacketObserver:
         )
         for listener in self._vote_listeners:
             listener(fact)
+
+
+def _is_first_slice(datagram: bytes) -> bool:
+    return len(datagram) > srp.SLICE_LAYOUT.size and not srp.SLICE_LAYOUT.unpack_from(datagram)[-2]
+
+
+def _cargo_of(datagram: bytes) -> list[bytes]:
+    """Return the messages in a datagram if it is a well-formed token."""
+    if datagram[_KIND : _KIND + 2] != _LOADED_TOKEN:
+        return []
+    try:
+        token = srp.decode(datagram)
+    except WireError:
+        return []
+    assert isinstance(token, srp.Token)
+    return [bytes(message.datagram) for message in token.cargo]
 
 
 def _has_leaving_member(services: ServiceManager) -> bool:

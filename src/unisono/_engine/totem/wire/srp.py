@@ -1,11 +1,12 @@
 """Encoding and decoding of the Totem single ring protocol's messages.
 
 Corosync defines orf_token, mcast, memb_merge_detect, memb_join, memb_commit_token and
-token_hold_cancel (exec/totemsrp.c, exec/totem.h); the acknowledgement is our extension. All are
-packed and little-endian. Big-endian senders are rejected, since mixed rings never worked.
+token_hold_cancel (exec/totemsrp.c, exec/totem.h); acknowledgements, slices and cargo are our
+extensions. All are packed and little-endian. Big-endian senders are rejected, since mixed rings
+never worked.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from struct import Struct
 from typing import Final, TypeAlias
 
@@ -14,7 +15,7 @@ from unisono._base.event import event
 from unisono._base.ids import NO_RING, NodeId, RingId, RingSeq
 from unisono._base.limits import NODES_MAX
 from unisono._base.ring_interface import Buffer
-from unisono._engine.limits import RTR_ENTRIES_MAX, TOKEN_BYTES_MAX
+from unisono._engine.limits import DATAGRAM_BYTES_MAX, RTR_ENTRIES_MAX, TOKEN_BYTES_MAX
 
 MAGIC: Final = 0xC070
 MAGIC_SWAPPED: Final = 0x70C0
@@ -28,12 +29,18 @@ TYPE_COMMIT: Final = 4
 TYPE_HOLD_CANCEL: Final = 5
 TYPE_ACK: Final = 6
 """The acknowledgement's message type, which is never used on rings with Corosync members."""
+TYPE_SLICE: Final = 7
+SLICE_BYTES: Final = 1_300
+SLICES_MAX: Final = DATAGRAM_BYTES_MAX // SLICE_BYTES + 1
 
 SAFE_WITH_ACKS: Final = 2
 """The guarantee value of a safe message whose sender requests acknowledgements."""
 
 ENCAPSULATED: Final = 1
 PLAIN: Final = 2
+LOADED: Final = 3
+"""The encapsulation value of a token that is followed by mcasts, each preceded by its length."""
+CARGO_LENGTH_LAYOUT: Final = Struct("<H")
 
 _HEADER_FORMAT: Final = "<HBBBII"
 HEADER_LAYOUT: Final = Struct(_HEADER_FORMAT)
@@ -56,6 +63,8 @@ HOLD_CANCEL_LAYOUT: Final = Struct(_HEADER_FORMAT + "IQ")
 assert HOLD_CANCEL_LAYOUT.size == 25
 ACK_LAYOUT: Final = Struct(_HEADER_FORMAT + "IQI")
 assert ACK_LAYOUT.size == 29
+SLICE_LAYOUT: Final = Struct(_HEADER_FORMAT + "IQIBB")
+assert SLICE_LAYOUT.size == 31
 COMMIT_LAYOUT: Final = Struct(_HEADER_FORMAT + "IIQIII")
 assert COMMIT_LAYOUT.size == 41
 COMMIT_ENTRY_LAYOUT: Final = Struct("<IQIII")
@@ -85,6 +94,8 @@ class Token:
     retrans_flg: int
     rtr: list[Rtr]
     target: int = 0
+    cargo: "Sequence[Mcast]" = ()
+    """The ring's latest messages, if they travel with the token instead of being multicast."""
 
 
 @event
@@ -173,7 +184,18 @@ class Ack:
     target: int = 0
 
 
-RingMessage: TypeAlias = Token | Mcast | MergeDetect | Join | CommitToken | HoldCancel | Ack
+@event
+class Slice:
+    """Part `index` of `count` of the retransmitted datagram of message `seq`."""
+
+    ring: RingId
+    seq: int
+    index: int
+    count: int
+    data: bytes
+
+
+RingMessage: TypeAlias = Token | Mcast | MergeDetect | Join | CommitToken | HoldCancel | Ack | Slice
 
 
 def target_of(datagram: Buffer) -> int:
@@ -187,8 +209,8 @@ def target_of(datagram: Buffer) -> int:
 def decode(datagram: Buffer, ring: RingId = NO_RING) -> RingMessage:
     """Decode a UDP payload, ignoring trailing bytes as Corosync does.
 
-    A multicast on the expected `ring` refers to that same object, so that the caller can compare by
-    identity.
+    A multicast or token of the expected `ring` refers to that same object, so that the caller can
+    compare by identity.
 
     Raises:
         WireError: If the datagram is not a well-formed message of protocol version 3.
@@ -197,7 +219,9 @@ def decode(datagram: Buffer, ring: RingId = NO_RING) -> RingMessage:
         raise WireError(
             f"datagram too short: {len(datagram)} bytes, expected at least {HEADER_LAYOUT.size}"
         )
-    magic, version, message_type, encapsulated, _node, _target = HEADER_LAYOUT.unpack_from(datagram)
+    magic, version, message_type, _encapsulated, _node, _target = HEADER_LAYOUT.unpack_from(
+        datagram
+    )
     if magic != MAGIC:
         description = (
             "big-endian byte order" if magic == MAGIC_SWAPPED else f"magic number {magic:#06x}"
@@ -206,13 +230,15 @@ def decode(datagram: Buffer, ring: RingId = NO_RING) -> RingMessage:
     if version != VERSION:
         raise WireError(f"unsupported protocol version {version}: expected {VERSION}")
     if message_type == TYPE_MCAST:
-        return _decode_mcast(datagram, encapsulated, ring)
+        return decode_mcast(datagram, ring)
     if message_type == TYPE_TOKEN:
-        return _decode_token(datagram)
+        return _decode_token(datagram, ring)
     try:
         decoder = _DECODERS[message_type]
     except KeyError:
-        raise WireError(f"unknown message type {message_type}: expected 0 to {TYPE_ACK}") from None
+        raise WireError(
+            f"unknown message type {message_type}: expected 0 to {TYPE_SLICE}"
+        ) from None
     return decoder(datagram)
 
 
@@ -221,20 +247,17 @@ def _check_length(datagram: Buffer, size: int, description: str) -> None:
         raise WireError(f"truncated {description}: {len(datagram)} bytes, expected at least {size}")
 
 
-def _decode_mcast(datagram: Buffer, encapsulated: int, ring: RingId) -> Mcast:
+def decode_mcast(datagram: Buffer, ring: RingId) -> Mcast:
+    """Decode an mcast as `decode` does, and raise `WireError` for any other message."""
     if len(datagram) < MCAST_HEADER_BYTES:
         raise WireError(
             f"truncated mcast: {len(datagram)} bytes, expected at least {MCAST_HEADER_BYTES}"
         )
-    if encapsulated != PLAIN and encapsulated != ENCAPSULATED:
-        raise WireError(
-            f"invalid mcast encapsulation {encapsulated}: expected {ENCAPSULATED} or {PLAIN}"
-        )
     (
-        _magic,
-        _version,
-        _type,
-        _encapsulated,
+        magic,
+        version,
+        message_type,
+        encapsulated,
         origin,
         target,
         system_from,
@@ -245,6 +268,12 @@ def _decode_mcast(datagram: Buffer, encapsulated: int, ring: RingId) -> Mcast:
         node_id,
         guarantee,
     ) = MCAST_LAYOUT.unpack_from(datagram)
+    if magic != MAGIC or version != VERSION or message_type != TYPE_MCAST:
+        raise WireError(f"expected an mcast, got a header starting with {datagram[:4].hex()}")
+    if encapsulated != PLAIN and encapsulated != ENCAPSULATED:
+        raise WireError(
+            f"invalid mcast encapsulation {encapsulated}: expected {ENCAPSULATED} or {PLAIN}"
+        )
     if ring_seq != ring.seq or rep != ring.rep:
         ring = RingId(rep, ring_seq)
     return Mcast(
@@ -262,25 +291,25 @@ def _decode_mcast(datagram: Buffer, encapsulated: int, ring: RingId) -> Mcast:
     )
 
 
-def _decode_token(datagram: Buffer) -> Token:
-    _check_length(datagram, TOKEN_LAYOUT.size, "token")
-    if len(datagram) > TOKEN_BYTES_MAX:
+def _decode_token(datagram: Buffer, ring: RingId) -> Token:
+    if not TOKEN_LAYOUT.size <= len(datagram) <= TOKEN_BYTES_MAX:
+        _check_length(datagram, TOKEN_LAYOUT.size, "token")
         raise WireError(f"token too large: {len(datagram)} bytes (maximum {TOKEN_BYTES_MAX})")
     (
-        *_head,
-        sender,
-        target,
-        seq,
-        token_seq,
-        aru,
-        aru_addr,
-        rep,
-        ring_seq,
-        backlog,
-        fcc,
-        retrans_flg,
-        entries,
-    ) = TOKEN_LAYOUT.unpack_from(datagram)
+        _, _, _, encapsulated, sender, target, seq, token_seq, aru, aru_addr, rep, ring_seq,
+        backlog, fcc, retrans_flg, entries,
+    ) = TOKEN_LAYOUT.unpack_from(datagram)  # fmt: skip
+    if (rep, ring_seq) != ring:
+        ring = RingId(rep, ring_seq)
+    rtr = _decode_requests(datagram, entries) if entries else []
+    end = TOKEN_LAYOUT.size + entries * RTR_LAYOUT.size
+    cargo = _decode_cargo(datagram, end, ring) if encapsulated == LOADED else ()
+    return Token(
+        sender, ring, seq, token_seq, aru, aru_addr, backlog, fcc, retrans_flg, rtr, target, cargo
+    )
+
+
+def _decode_requests(datagram: Buffer, entries: int) -> list[Rtr]:
     if not 0 <= entries <= RTR_ENTRIES_MAX:
         raise WireError(
             f"invalid number of retransmit requests in token: {entries}, expected 0 to "
@@ -288,23 +317,22 @@ def _decode_token(datagram: Buffer) -> Token:
         )
     end = TOKEN_LAYOUT.size + entries * RTR_LAYOUT.size
     _check_length(datagram, end, "token with retransmit requests")
-    rtr: list[Rtr] = []
-    if entries:
-        requests = RTR_LAYOUT.iter_unpack(memoryview(datagram)[TOKEN_LAYOUT.size : end])
-        rtr = [Rtr(RingId(r, s), q) for r, s, q in requests]
-    return Token(
-        sender,
-        RingId(rep, ring_seq),
-        seq,
-        token_seq,
-        aru,
-        aru_addr,
-        backlog,
-        fcc,
-        retrans_flg,
-        rtr,
-        target,
-    )
+    requests = RTR_LAYOUT.iter_unpack(memoryview(datagram)[TOKEN_LAYOUT.size : end])
+    return [Rtr(RingId(r, s), q) for r, s, q in requests]
+
+
+def _decode_cargo(datagram: Buffer, offset: int, ring: RingId) -> list[Mcast]:
+    cargo = []
+    size = len(datagram)
+    while (start := offset + CARGO_LENGTH_LAYOUT.size) <= size:
+        offset = start + CARGO_LENGTH_LAYOUT.unpack_from(datagram, offset)[0]
+        message = decode_mcast(datagram[start:offset], ring)
+        if message.ring is not ring:
+            raise WireError(f"token of ring {ring} carries a message of ring {message.ring}")
+        cargo.append(message)
+    if offset != size:
+        raise WireError(f"cargo ends at byte {offset}, but the token has {size} bytes")
+    return cargo
 
 
 def _decode_merge_detect(datagram: Buffer) -> MergeDetect:
@@ -323,6 +351,18 @@ def _decode_ack(datagram: Buffer) -> Ack:
     _check_length(datagram, ACK_LAYOUT.size, "receipt")
     _, _, _, _, sender, target, rep, ring_seq, seq = ACK_LAYOUT.unpack_from(datagram)
     return Ack(RingId(rep, ring_seq), sender, seq, target)
+
+
+def _decode_slice(datagram: Buffer) -> Slice:
+    _check_length(datagram, SLICE_LAYOUT.size, "slice")
+    *_head, rep, ring_seq, seq, index, count = SLICE_LAYOUT.unpack_from(datagram)
+    data = bytes(datagram[SLICE_LAYOUT.size :])
+    if not index < count <= SLICES_MAX or len(data) > SLICE_BYTES:
+        raise WireError(
+            f"invalid slice {index} of {count} with {len(data)} bytes: expected at most "
+            f"{SLICES_MAX} slices of {SLICE_BYTES} bytes"
+        )
+    return Slice(RingId(rep, ring_seq), seq, index, count, data)
 
 
 def _decode_join(datagram: Buffer) -> Join:
@@ -380,17 +420,18 @@ _DECODERS: Final[dict[int, Callable[[Buffer], RingMessage]]] = {
     TYPE_COMMIT: _decode_commit,
     TYPE_HOLD_CANCEL: _decode_hold_cancel,
     TYPE_ACK: _decode_ack,
+    TYPE_SLICE: _decode_slice,
 }
 
 
 def encode_token(token: Token) -> bytes:
-    """Encode a token as 57 bytes plus 16 per retransmit request."""
+    """Encode a token as 57 bytes plus 16 per retransmit request, followed by its cargo."""
     ring = token.ring
     head = TOKEN_LAYOUT.pack(
         MAGIC,
         VERSION,
         TYPE_TOKEN,
-        0,
+        LOADED if token.cargo else 0,
         token.sender,
         token.target,
         token.seq,
@@ -404,9 +445,12 @@ def encode_token(token: Token) -> bytes:
         token.retrans_flg,
         len(token.rtr),
     )
-    if not token.rtr:
-        return head
-    return head + b"".join(RTR_LAYOUT.pack(r.ring.rep, r.ring.seq, r.seq) for r in token.rtr)
+    parts: list[Buffer] = [head]
+    for request in token.rtr:
+        parts.append(RTR_LAYOUT.pack(*request.ring, request.seq))
+    for message in token.cargo:
+        parts += CARGO_LENGTH_LAYOUT.pack(len(message.datagram)), message.datagram
+    return b"".join(parts)
 
 
 def encode_mcast_header(message: Mcast) -> bytes:
@@ -460,6 +504,16 @@ def encode_ack(message: Ack) -> bytes:
         *message.ring,
         message.seq,
     )
+
+
+def encode_slices(message: Mcast, sender: NodeId) -> list[bytes]:
+    """Cut a message's datagram into slices, at the same offsets on every member."""
+    head = MAGIC, VERSION, TYPE_SLICE, 0, sender, 0, *message.ring, message.seq
+    starts = range(0, len(message.datagram), SLICE_BYTES)
+    return [
+        SLICE_LAYOUT.pack(*head, index, len(starts)) + message.datagram[start : start + SLICE_BYTES]
+        for index, start in enumerate(starts)
+    ]
 
 
 def encode_join(join: Join) -> bytes:

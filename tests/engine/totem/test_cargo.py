@@ -1,0 +1,147 @@
+"""Tests of messages that travel with the token, and of the other format of ring level 2."""
+
+from collections import Counter
+from dataclasses import replace
+
+import pytest
+
+from tests.engine.totem.ring import SETTINGS, Ring
+from unisono._base.errors import WireError
+from unisono._base.ids import MS, NodeId, RingId, RingSeq
+from unisono._engine.totem.slices import Slices
+from unisono._engine.totem.sort_queue import SortQueue
+from unisono._engine.totem.wire import srp
+
+ONE = NodeId(1)
+RING = RingId(ONE, RingSeq(4))
+
+
+class TalkingRing(Ring):
+    """A ring on which every node sends a message whenever its previous one has been delivered."""
+
+    def __init__(self, count: int = 3, level: int = 2, size: int = 250) -> None:
+        super().__init__(count, settings=replace(SETTINGS, merge_ns=30 * MS), all_unisono=True)
+        self.level, self.size = level, size
+        self.offered: Counter[int] = Counter()
+        self.seen: list[srp.RingMessage] = []
+        self.form()
+        while min(self.offered[number] for number in self.machines) < 5:
+            self.talk(1)
+        self.seen.clear()
+
+    def arrive(self, source: int, target: int, what: bytes) -> None:
+        self.seen.append(srp.decode(what))
+        super().arrive(source, target, what)
+
+    def talk(self, rounds: int) -> None:
+        goal = self.offered.total() + rounds * len(self.machines)
+        while self.offered.total() < goal:
+            self.run_until(lambda: bool(self._ready()))
+            for number in self._ready():
+                self.offered[number] += 1
+                self.send(number, b"%*d" % (self.size, self.offered[number]))
+
+    def _ready(self) -> list[int]:
+        return [
+            number
+            for number, deliveries in self.deliveries.items()
+            if sum(origin == number for origin, _ in deliveries) == self.offered[number]
+        ]
+
+    def count(self, kind: type) -> int:
+        return sum(isinstance(message, kind) for message in self.seen)
+
+    def finish(self) -> None:
+        self.run_until(self.all_have(self.offered.total()))
+        assert all(each == self.deliveries[1] for each in self.deliveries.values())
+
+
+def is_loaded(message: srp.RingMessage) -> bool:
+    return isinstance(message, srp.Token) and bool(message.cargo)
+
+
+@pytest.mark.parametrize("count", [2, 3, 4])
+def test_each_message_costs_one_datagram(count: int) -> None:
+    ring = TalkingRing(count)
+    ring.talk(10)
+    assert len(ring.seen) - ring.count(srp.MergeDetect) == ring.count(srp.Token) == 10 * count
+    ring.finish()
+
+
+@pytest.mark.parametrize(("level", "size"), [(1, 250), (2, 1_100)])
+def test_older_members_and_large_messages_need_multicasts(level: int, size: int) -> None:
+    ring = TalkingRing(level=level, size=size)
+    ring.talk(5)
+    assert not any(map(is_loaded, ring.seen))
+    ring.finish()
+
+
+def test_full_token_is_unloaded_without_gaps() -> None:
+    ring = TalkingRing(8)
+    ring.talk(5)
+    assert any(map(is_loaded, ring.seen))
+    assert ring.count(srp.Mcast)
+    assert all(each.aru == each.seq for each in ring.seen if isinstance(each, srp.Token))
+    ring.finish()
+
+
+def test_lost_cargo_is_retransmitted_although_no_member_waits() -> None:
+    ring = TalkingRing()
+    ring.run_until(lambda: not any(machine.queue_level for machine in ring.machines.values()))
+    start, losses = ring.now, [True]
+    ring.lose = lambda _s, _t, message: is_loaded(message) and bool(losses) and losses.pop()
+    ring.finish()
+    assert not losses
+    assert ring.now - start < SETTINGS.token_retransmit_ns // 4
+
+
+def test_cargo_does_not_wait_in_a_token_held_for_acknowledgements() -> None:
+    ring = TalkingRing()
+    ring.offered[2] += 1
+    ring.send(2, b"safe", safe=True)
+    ring.finish()
+    assert ring.count(srp.Ack) == 4
+
+
+def test_ring_without_multicasts_announces_itself() -> None:
+    ring = TalkingRing()
+    end = ring.now + 40 * MS
+    while ring.now < end:
+        ring.talk(1)
+    assert ring.count(srp.MergeDetect)
+    assert not ring.count(srp.Mcast)
+
+
+def mcast(body: bytes = b"body", ring: RingId = RING, seq: int = 1) -> srp.Mcast:
+    message = srp.Mcast(ONE, ONE, seq, 1, ring, 0, False, b"")
+    message.datagram = srp.encode_mcast_header(message) + body
+    return message
+
+
+def test_malformed_cargo_is_rejected() -> None:
+    token = srp.Token(ONE, RING, 1, 1, 0, ONE, 0, 0, 0, [], cargo=[mcast()])
+    good = srp.encode_token(token)
+    assert srp.decode(good) == token
+    foreign, nested = mcast(ring=RingId(ONE, RingSeq(8))), replace(mcast(), datagram=good)
+    bad = [srp.encode_token(replace(token, cargo=[each])) for each in (foreign, nested)]
+    bad += [good[:size] for size in range(srp.TOKEN_LAYOUT.size + 1, len(good))]
+    for datagram in (*bad, good + b"\0"):
+        with pytest.raises(WireError):
+            srp.decode(datagram)
+
+
+def test_malformed_slice_is_rejected() -> None:
+    good, end = srp.encode_slices(mcast(bytes(2_000)), ONE)[0], srp.SLICE_LAYOUT.size - 2
+    for datagram in (good[:end], good + b"\0", good[:end] + b"\2\2", good[:end] + b"\0\xff"):
+        with pytest.raises(WireError):
+            srp.decode(datagram)
+
+
+def test_slices_are_kept_for_the_earliest_gaps_only() -> None:
+    slices, store = Slices(), SortQueue(RING)
+    for seq in range(100, 0, -1):
+        assert slices.receive(srp.Slice(RING, seq, 1, 2, b"b"), store) is None
+    assert slices.receive(srp.Slice(RING, 1, 0, 2, b"a"), store) == b"ab"
+    store.add(mcast(seq=2))
+    slices.prune(store)
+    assert sorted(slices.received) == list(range(3, 31))

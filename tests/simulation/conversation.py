@@ -1,0 +1,35 @@
+"""Short runs in which a fault strikes while the token is carrying messages."""
+
+from random import Random
+
+from unisono._base.ids import SECOND, NodeId
+from unisono.testing._simulator.checkers import ring_checkers
+from unisono.testing._simulator.cluster import Cluster, ring_settings
+from unisono.testing._simulator.network import NetworkOptions
+
+
+def run_conversation(seed: int) -> Cluster:
+    """Let all nodes send in turn, split the ring or crash a node, and check the outcome."""
+    random, quiet = Random(seed), NetworkOptions(delay_mean_ns=20_000)
+    nodes = [NodeId(number) for number in range(1, random.randint(2, 7) + 1)]
+    cluster = Cluster(
+        nodes, seed=str(seed), settings=ring_settings(300), options=quiet, checkers=ring_checkers()
+    )
+    for node in nodes:
+        cluster.start(node)
+    assert cluster.run_until_converged(10 * SECOND)
+    cluster.set_network(loss=random.choice((0, 0, 0.02)), duplicate=0.05, reorder=0.01)
+    safe_share, size_max = random.choice((0, 0.1, 0.5)), random.choice((40, 40, 400))
+    for _ in range(random.randint(30, 90)):
+        size, safe = random.randint(8, size_max), random.random() < safe_share
+        cluster.send(random.choice(nodes), size, safe=safe)
+        cluster.run_until(cluster.now + random.randrange(100_000))
+    shuffled, cut = random.sample(nodes, len(nodes)), random.randrange(1, len(nodes))
+    if random.random() < 0.7:
+        cluster.partition([shuffled[:cut], shuffled[cut:]])
+    else:
+        cluster.kill_within(shuffled[0], random.randrange(10))
+    cluster.run_until(cluster.now + SECOND)
+    assert cluster.run_until_settled(cluster.clear_faults(quiet))
+    cluster.conclude()
+    return cluster
