@@ -125,6 +125,7 @@ def test_clean_stop_is_reported_until_it_is_old() -> None:
     state, findings, (note,) = examine(status, SYSTEMD, minutes=0)
     assert (state, findings) == ("healthy", [])
     assert "--since" in note
+    assert [(item.cause, item.nodes) for item in cluster.doctor(3).findings] == [("stopped", (3,))]
 
 
 def test_unexplained_removal_is_reported_as_unknown() -> None:

@@ -18,6 +18,16 @@ class Kind(StrEnum):
     CLIENT_FLOOD = "client_flood"
     INTERFACE_MISSING = "interface_missing"
     NO_QUORUM = "no_quorum"
+    CLIENT_REFUSED = "client_refused"
+    MISSED_MESSAGES = "missed_messages"
+
+    # A daemon finds these when it checks its own files.
+    STORAGE = "storage"
+    CONFIG_INVALID = "config_invalid"
+    HOST_NOT_READY = "host_not_ready"
+    CANNOT_START = "cannot_start"
+    KEY_CHANGED = "key_changed"
+    CONFIG_CHANGED = "config_changed"
 
     # These are about any node.
     STOPPED = "stopped"
@@ -43,11 +53,16 @@ class Kind(StrEnum):
 
 ROUTINE_KINDS: Final = frozenset((Kind.STARTED, Kind.STOPPED, Kind.SHORT_PAUSE, Kind.NO_CONTACT))
 """The kinds that also occur in a healthy cluster, as do ring changes in which no node fails."""
+SELF_CHECK_KINDS: Final = (
+    Kind.STORAGE, Kind.CONFIG_INVALID, Kind.HOST_NOT_READY, Kind.CANNOT_START, Kind.KEY_CHANGED,
+    Kind.CONFIG_CHANGED,
+)  # fmt: skip
+"""The kinds that last until a daemon's next check of its own files no longer finds them."""
 SELF_OBSERVED_KINDS: Final = frozenset(
     (
         Kind.STARTED, Kind.PAUSED, Kind.SHORT_PAUSE, Kind.STUTTERING, Kind.SLOW_DISK,
         Kind.DISK_ERROR, Kind.CLIENT_BACKLOG, Kind.CLIENT_FLOOD, Kind.INTERFACE_MISSING,
-        Kind.NO_QUORUM,
+        Kind.NO_QUORUM, Kind.CLIENT_REFUSED, Kind.MISSED_MESSAGES, *SELF_CHECK_KINDS,
     )
 )  # fmt: skip
 """The kinds that a node cannot know about another node."""

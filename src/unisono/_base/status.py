@@ -376,6 +376,41 @@ class ReleaseStatus(TypedDict):
     """The lowest and the highest ring level that it supports."""
 
 
+class EndpointStatus(TypedDict):
+    """The address of one node on one link."""
+
+    node: int
+    link: int
+    address: str
+    port: int
+
+
+class SetupStatus(TypedDict):
+    """The settings that `unisono doctor` compares with the host and the cluster."""
+
+    endpoints: list[EndpointStatus]
+    votes: int
+    """The votes of all listed nodes and of the quorum device."""
+    adapts_votes: bool
+    """Whether the expected votes may fall when nodes leave."""
+    has_tie_breaker: bool
+    tie_breaker_nodes: list[int]
+    device_sync_timeout_ms: int
+    network_namespace: int
+
+
+class SelfCheckStatus(TypedDict):
+    """The daemon's latest check of its own files. The problems that it finds are incidents."""
+
+    age_ms: int
+    """The time since it began."""
+    is_pending: bool
+    error: str
+    """Why it could not be completed, or an empty string."""
+    warnings: list[str]
+    """The warnings about the configuration file."""
+
+
 class Status(TypedDict, total=False):
     """The complete status of a node. Each service contributes some of the keys."""
 
@@ -421,5 +456,11 @@ class Status(TypedDict, total=False):
     daemon: DaemonStatus
     diagnosis: Diagnosis
     """Present only on request, because it is large and makes the node query its peers."""
+    setup: SetupStatus
+    self_check: SelfCheckStatus
+    client_processes: list[tuple[int, int]]
+    """The PIDs with the most connections, and their number. Only the status socket reports this
+    and the previous two keys.
+    """
     rates: dict[str, float]
     """Growth of the counters per second. Added by `unisono status`, not by the node."""

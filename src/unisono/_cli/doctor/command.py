@@ -27,9 +27,10 @@ def parser() -> CommandParser:
     parser = CommandParser(
         "doctor",
         "Check unisonod, unisono-aisd and unisono-fenced on this host, and suggest a fix for each "
-        "problem. If a daemon is running, its status is analysed, which for unisonod includes the "
-        "recent incidents of all nodes. Otherwise its configuration file is checked, and "
-        "so are the systemd settings that matter to sbd and DLM. A daemon that "
+        "problem. For unisonod, this host comes first, even if the daemon is down or hung: its "
+        "network, free space and limits, and whether the daemon could start again. Then the recent "
+        "incidents of all nodes are analysed, and the settings that matter to sbd, DLM and "
+        "Pacemaker. A note names each check that was not possible. A daemon that "
         "is not configured is no problem, unless none is.",
         {
             0: "every configured daemon is healthy",

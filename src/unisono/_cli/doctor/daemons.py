@@ -4,26 +4,33 @@ import os
 import pwd
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from unisono._base.errors import ClusterError, ClusterTimeout, ConnectionLost, CsError, UnisonoError
+from unisono._cli.doctor.host_network import inspect_network
+from unisono._cli.doctor.manager_rules import check_managers
+from unisono._cli.doctor.offline import add_host_checks
+from unisono._cli.doctor.process_rules import process_name
 from unisono._cli.doctor.report import Cause, Commands, Finding, Report, State
 from unisono._cli.doctor.ring_rules import RECENT_MINUTES, examine
-from unisono._cli.doctor.ring_status import read_ring_status
+from unisono._cli.doctor.ring_status import await_reports, read_ring_status
 from unisono._cli.doctor.service_rules import examine_ais, examine_fencing
-from unisono._cli.doctor.unit_rules import check_units, read_units, ring_unit
+from unisono._cli.doctor.unit_rules import check_units, read_units, ring_unit, uses_sbd
 from unisono._cli.local_config import configuration_file
 from unisono._cli.main import find_program
-from unisono._client.daemon_status import read_status
+from unisono._client.daemon_status import find_process, read_status
 from unisono._client.discovery import (
     ais_status_endpoint,
     connect_stream,
     cpg_endpoint,
     fenced_endpoint,
+    status_endpoint,
 )
 from unisono._linux.process import lock_holder
+from unisono._runtime.instance import Instance
 from unisono.ais import blocking
 from unisono.ais._cli.objects import list_objects
 
@@ -53,8 +60,33 @@ class Daemon(NamedTuple):
     """Analyses the status over a number of minutes. Raises UnisonoError if there is no status."""
 
 
-def _examine_ring(commands: Commands, minutes: float) -> Report:
-    return examine(read_ring_status(commands.instance), commands, minutes)
+def _examine_ring(commands: Commands, minutes: float, *, has_sbd: bool = False) -> Report:
+    instance, asked_at = commands.instance, time.monotonic()
+    network = inspect_network(read_ring_status(instance))
+    status, pid = await_reports(instance, asked_at), _find_ring_process(instance)
+    notes = []
+    if pid != status.get("daemon", {}).get("pid"):
+        pid = 0
+        notes.append("its process could not be checked (it is in another PID namespace)")
+    if "self_check" not in status:
+        notes.append("it did not report whether it could start again; run `unisonod -t`")
+    report = examine(status, commands, minutes, network, pid)
+    unsafe = [] if instance else list(check_managers(status, notes, has_sbd=has_sbd))
+    return _extend(report, unsafe, notes)
+
+
+def _find_ring_process(instance: Path | None) -> int:
+    """Return the PID of unisonod, or 0 if it is not running or not visible."""
+    try:
+        return find_process(status_endpoint(instance))
+    except UnisonoError:
+        return lock_holder(str(Instance(instance).pid_file)) or 0
+
+
+def _extend(report: Report, findings: Sequence[Finding], notes: Sequence[str] = ()) -> Report:
+    is_worse = findings and report.state in (State.HEALTHY, State.RECOVERED)
+    state = State.DEGRADED if is_worse else report.state
+    return Report(state, [*report.findings, *findings], [*report.notes, *notes])
 
 
 def _examine_ais(commands: Commands, _minutes: float) -> Report:
@@ -90,7 +122,9 @@ def _examine_fencing(commands: Commands, _minutes: float) -> Report:
     raise ClusterTimeout("unisono-fenced did not finish testing its hypervisors")
 
 
-RING: Final = Daemon("unisonod", "unisono", "-c", configuration_file, (), _examine_ring)
+RING: Final = Daemon(
+    "unisonod", "unisono", "-c", configuration_file, (str(Instance().pid_file),), _examine_ring
+)
 AIS: Final = Daemon(
     "unisono-aisd",
     "unisono-aisd",
@@ -121,13 +155,39 @@ def check_daemon(
         try:
             return daemon.examine(commands, minutes)
         except ConnectionLost:
-            return _check_absent(daemon, commands, config)
+            report = _check_absent(daemon, commands, config)
     except (UnisonoError, OSError) as error:
-        return _explain_failure(commands, error)
+        report = _explain_failure(commands, error)
     except (KeyError, TypeError):
         text = f"{daemon.name} reports its status in an unknown format"
         remedy = f"If it was upgraded, {commands.restart}"
-        return Report(State.UNKNOWN, [Finding(text, remedy)])
+        report = Report(State.UNKNOWN, [Finding(text, remedy)])
+    if daemon.name != RING.name or report.state is State.NOT_CONFIGURED:
+        return report
+    return _check_without_status(
+        daemon, report, instance, config or _default_file(daemon, instance)
+    )
+
+
+def _default_file(daemon: Daemon, instance: Path | None) -> Path:
+    return instance / daemon.config_file().name if instance else daemon.config_file()
+
+
+def _check_without_status(
+    daemon: Daemon, report: Report, instance: Path | None, config: Path
+) -> Report:
+    """Check the host of a unisonod that is down, hung, still starting or closed to this user."""
+    pid = _find_ring_process(instance)
+    if process_name(pid) == "corosync":
+        daemon = daemon._replace(unit="corosync")
+    if report.state in (State.FROZEN, State.NOT_SERVING):
+        # Unless `-t` sees the lock, it takes the daemon's own port for that of another program.
+        if os.access(config, os.R_OK) and lock_holder(str(Instance(instance).pid_file)):
+            errors = _check_start(daemon, config, instance)
+            report = report._replace(findings=[*errors, *report.findings])
+        else:
+            report = _extend(report, [], ["whether it could start again could not be checked"])
+    return add_host_checks(report, Commands(daemon.name, daemon.unit, instance), config, pid)
 
 
 def check_ring(instance: Path | None, config: Path | None, minutes: float) -> Report:
@@ -138,11 +198,9 @@ def check_ring(instance: Path | None, config: Path | None, minutes: float) -> Re
         report = check_daemon(RING, instance, config, minutes)
         return report._replace(notes=[*report.notes, f"the unit was not checked: {error}"])
     # Starting the wrong one of the two units would stop the other, and Pacemaker with it.
-    report = check_daemon(RING._replace(unit=ring_unit(units)), instance, config, minutes)
-    unsafe = list(check_units(units))
-    if unsafe and report.state in (State.HEALTHY, State.RECOVERED):
-        report = report._replace(state=State.DEGRADED)
-    return report._replace(findings=[*report.findings, *unsafe])
+    examine_ring = partial(_examine_ring, has_sbd=uses_sbd(units))
+    daemon = RING._replace(unit=ring_unit(units), examine=examine_ring)
+    return _extend(check_daemon(daemon, instance, config, minutes), list(check_units(units)))
 
 
 def _explain_failure(commands: Commands, error: Exception) -> Report:
@@ -174,15 +232,16 @@ def _check_absent(daemon: Daemon, commands: Commands, config: Path | None) -> Re
         text = f"{daemon.name} is running as process {pid}, but has not opened its socket"
         remedy = f"Check {commands.log} for what it is waiting for"
         return Report(State.NOT_SERVING, [Finding(text, remedy)])
-    default = instance / daemon.config_file().name if instance else daemon.config_file()
+    default = _default_file(daemon, instance)
     config = config or (default if default.exists() else None)
     if config is None and not (instance and _has_run_in(daemon, instance)):
         return Report(State.NOT_CONFIGURED)
-    errors = check_file(daemon, config, instance) if config else []
-    findings = [_explain_config_error(daemon, error) for error in errors]
+    findings = _check_start(daemon, config, instance) if config else []
+    text, cause = f"{daemon.name} is configured but not running", Cause.OTHER
+    if daemon.name == RING.name and os.access(pid_files[0], os.R_OK):
+        text, cause = f"{text}: it crashed or was killed, and left its PID file", Cause.CRASHED
     remedy = f"Run {commands.start}; if it exits again, check {commands.log}"
-    findings.append(Finding(f"{daemon.name} is configured but not running", remedy))
-    return Report(State.NOT_RUNNING, findings)
+    return Report(State.NOT_RUNNING, [*findings, Finding(text, remedy, cause)])
 
 
 def _has_run_in(daemon: Daemon, instance: Path) -> bool:
@@ -192,11 +251,21 @@ def _has_run_in(daemon: Daemon, instance: Path) -> bool:
     return any(instance.glob(f"{daemon.name}.*"))  # its PID file or its blackbox directory
 
 
-def _explain_config_error(daemon: Daemon, error: str) -> Finding:
-    error = error.removeprefix(f"{daemon.name}: ")
-    if "Permission denied" in error:
-        return Finding(f"The configuration cannot be checked: {error}", _NEEDS_PRIVILEGES)
-    return Finding(error, "Fix this error, then start the daemon")
+def _check_start(daemon: Daemon, config: Path, instance: Path | None) -> list[Finding]:
+    """Return the errors with which a daemon would fail to start."""
+    denials = ["Permission denied"]
+    if instance is None and os.geteuid() != 0:  # the daemon would run as another user
+        denials += ["no write permission", "requires privileges", "` as root"]
+    errors = [
+        line.removeprefix(f"{daemon.name}: ") for line in check_file(daemon, config, instance)
+    ]
+    denied = [error for error in errors if any(denial in error for denial in denials)]
+    remedy = "Fix this error, then start the daemon"
+    findings = [Finding(item, remedy, Cause.CANNOT_START) for item in errors if item not in denied]
+    if denied:
+        text = f"The configuration cannot be checked: {denied[0]}"
+        findings.append(Finding(text, _NEEDS_PRIVILEGES, Cause.UNKNOWN))
+    return findings
 
 
 def check_file(daemon: Daemon, config: Path, instance: Path | None) -> list[str]:

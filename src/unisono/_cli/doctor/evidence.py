@@ -27,7 +27,15 @@ RECURRENCE_SECONDS_MAX: Final = 15.0
 """A fault that has occurred repeatedly counts as ongoing for up to this long after it last did."""
 ROW_AGE_MS_MAX: Final = 10_000
 """The age up to which a row shows that its node is reachable."""
-_RECURRING_KINDS: Final = (Kind.PAUSED, Kind.LINK_DOWN)
+_RECURRING_KINDS: Final = (Kind.PAUSED, Kind.LINK_DOWN, Kind.CLIENT_REFUSED)
+_LINK_KINDS: Final = (
+    Kind.NO_CONTACT,
+    Kind.LINK_DOWN,
+    Kind.ONE_WAY,
+    Kind.LATENCY,
+    Kind.LOSS,
+    Kind.MTU,
+)
 
 
 class Period(NamedTuple):
@@ -119,6 +127,15 @@ class Evidence:
         self._episodes = [self._episode(incident) for incident in incidents]
         self.notes: list[str] = []
         """Observations that need no action."""
+        self.local = (self.me,) if self.me else ()
+        """The nodes at fault in a finding about this host."""
+        self.live_hosts: set[int] = set()
+        """The nodes whose address has just answered an ARP probe."""
+        self.closed_ports: Collection[int] = ()
+        """The nodes whose port has just refused a probe."""
+        self.out_of_sight: set[int] = set()
+        """The nodes that this one cannot judge, because a finding explains all links to them."""
+        self._explained_links: set[tuple[int, int | None]] = set()
         self._claims: list[_Claim] = []
 
     def _episode(self, incident: IncidentStatus) -> Episode:
@@ -149,6 +166,80 @@ class Evidence:
             for episode in self._episodes
             if episode.kind in kinds and node in (None, episode.node)
         ]
+
+    def recent(self, *kinds: Kind) -> list[Episode]:
+        """Return the episodes of these kinds that last or have only just ended."""
+        limit = self.now - RECOVERY_SECONDS
+        return [episode for episode in self.episodes(*kinds) if episode.period.end >= limit]
+
+    def symptoms(self, node: int, link: int | None) -> list[Episode]:
+        """Return the recent episodes of one link, or of all, between this node and `node`."""
+        return [
+            episode
+            for episode in self.recent(*_LINK_KINDS)
+            if episode.pair == {self.me, node}
+            and link in (None, episode.link)
+            and (episode.period.is_ongoing or episode.kind != Kind.NO_CONTACT)
+        ]
+
+    def has_symptoms(self, node: int, link: int) -> bool:
+        """Return True if the daemon has, or has just had, trouble reaching `node` over `link`."""
+        is_down = bool(self.members) and not self.is_up(node, link)
+        was_refused = any(episode.node == node for episode in self.recent(Kind.EXITED))
+        starts = [item.last for item in self.recent(Kind.STARTED) if item.node in (node, self.me)]
+        symptoms = [
+            item for item in self.symptoms(node, link) if item.last > max(starts, default=0)
+        ]
+        return is_down or bool(symptoms) or (was_refused and not starts)
+
+    def is_up(self, node: int, link: int) -> bool:
+        """Return True if the daemon is known to reach `node` over `link`."""
+        if not self.monitors_links:
+            return node in self.members
+        peers = [peer for peer in self.transport["peers"] if peer["node"] == node]
+        return any(item["up"] and item["link"] == link for peer in peers for item in peer["links"])
+
+    def is_lost_to_all(self, node: int) -> bool:
+        """Return True if `node` has shut down, or if other nodes cannot reach it either."""
+        stops = self.episodes(Kind.STOPPED, node=node)
+        periods = [self.absence(node, stop.last) for stop in stops]
+        if any(item.is_ongoing and not self.is_back(node, item.start) for item in periods):
+            return True
+        rows = [row for reporter, row in self.rows.items() if reporter != self.me]
+        states = {cell["state"] for row in rows for cell in row["links"] if cell["node"] == node}
+        return bool(states) and "up" not in states
+
+    def reached_by(self, node: int) -> set[int]:
+        """Return the nodes that report a working link to `node`."""
+        return {
+            reporter
+            for reporter, row in self.rows.items()
+            if any(cell["node"] == node and cell["state"] == "up" for cell in row["links"])
+        }
+
+    def is_back(self, node: int, left_at: float) -> bool:
+        """Return True if `node` runs again, even though it has neither joined nor reported."""
+        kinds = Kind.ONE_WAY, Kind.KEY_MISMATCH, Kind.CONFIG_MISMATCH, Kind.VERSION_MISMATCH
+        signs = [item.last for item in self.episodes(*kinds, node=node) if item.period.is_ongoing]
+        outages = self.episodes(Kind.LINK_DOWN, node=node)
+        signs += [item.last_end for item in outages if item.last_end < math.inf]
+        return any(sign > left_at for sign in signs)
+
+    def has_survived(self, node: int, at: float) -> bool:
+        """Return True if the incarnation of `node` that ran at the time `at` was heard later."""
+        starts = [item.last for item in self.episodes(Kind.STARTED, node=node)]
+        restart = min((start for start in starts if start > at - 1), default=math.inf)
+        signs = [moment for moment, ring in self.rings if node in ring["joined"]]
+        signs += [item.last for item in self.episodes(Kind.STOPPED, node=node)]
+        if restart < math.inf:
+            return any(at < moment < restart for moment in signs)
+        for row in self.status["diagnosis"]["matrix"]:
+            heard = self.now - row["age_ms"] / 1_000
+            if row["node"] == node and heard - row["uptime_seconds"] < at < heard:
+                return True
+        # Packets that keep arriving while the port seems closed are not from a dead process.
+        one_way = self.episodes(Kind.ONE_WAY, node=node)
+        return any(item.period.overlaps(Period(at, at), LAG_SECONDS) for item in one_way)
 
     def by_node(self, *kinds: Kind) -> Iterator[tuple[int, list[Episode]]]:
         """Yield each node with each group of concurrent episodes about it."""
@@ -214,6 +305,19 @@ class Evidence:
     ) -> None:
         """Declare the link symptoms of `nodes` and `pairs` during `period` to be explained."""
         self._claims.append(_Claim(nodes, pairs, link, period))
+
+    def account_for(self, nodes: Collection[int], link: int | None) -> None:
+        """Record that a current finding explains one link, or all, from this node to `nodes`."""
+        self._explained_links.update((node, link) for node in nodes)
+        ends = self.status["setup"]["endpoints"] if "setup" in self.status else []
+        for node in nodes:
+            links = {(node, end["link"]) for end in ends if end["node"] == node}
+            if link is None or links <= self._explained_links:
+                self.out_of_sight.add(node)
+
+    def is_accounted_for(self, link: int | None) -> bool:
+        """Return True if a current finding explains this node's `link` to every peer."""
+        return all((node, link) in self._explained_links for node in self.nodes - {self.me})
 
     def unexplained(self, *kinds: Kind) -> list[Episode]:
         """Return the parts of the episodes of these kinds that no claim covers."""

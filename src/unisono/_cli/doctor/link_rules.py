@@ -1,5 +1,6 @@
 """Rules for network faults, which they locate by what the affected links have in common."""
 
+import math
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final, NamedTuple
@@ -13,6 +14,7 @@ from unisono._cli.doctor.evidence import (
     concurrent,
     span,
     times,
+    worst,
 )
 from unisono._cli.doctor.report import Cause, Finding
 
@@ -67,7 +69,7 @@ def blame(episodes: Sequence[Episode], evidence: Evidence) -> set[int]:
     """
     pairs = {episode.pair for episode in episodes}
     if len(evidence.nodes) == 2:
-        return set(evidence.nodes) - {evidence.me}
+        return set(evidence.nodes)
     blamed: set[int] = set()
     while pairs:
         degrees = Counter(node for pair in pairs for node in pair)
@@ -127,12 +129,17 @@ def check_direction(evidence: Evidence) -> Iterator[Finding]:
         start = min([period.start, *(outage.start for outage in outages)])
         evidence.claim(nodes, Period(start, period.end), link)
         deaf, heard = {item.node for item in group}, {item.reporter for item in group}
+        is_new = any(
+            item.period.is_ongoing and item.node in deaf
+            for item in evidence.episodes(Kind.NO_CONTACT)
+        )
+        other = ", or are ignored there because the nodelists or node IDs differ" if is_new else ""
         yield evidence.finding(
             Cause.ONE_WAY,
             nodes,
             Period(start, period.end),
             f"{_where(link, nodes, group, evidence)} works in one direction only: packets from "
-            f"{evidence.names(heard)} do not reach {evidence.names(deaf)}",
+            f"{evidence.names(heard)} do not reach {evidence.names(deaf)}{other}",
             f"Allow UDP (port {evidence.ports}) in that direction in all firewalls (`nft list "
             "ruleset`), and check the routes",
         )
@@ -190,7 +197,7 @@ def _is_complete(outage: Episode, evidence: Evidence) -> bool:
 def _unreachable(group: list[Episode], evidence: Evidence) -> Iterator[Finding]:
     """Tell nodes that no other node could reach from a network in which some pairs are broken."""
     pairs = {episode.pair for episode in group}
-    if span(group).is_ongoing and _is_isolated(evidence):
+    if span(group).is_ongoing and not _reaches_majority(evidence, group):
         yield _isolated(group, evidence)
         return
     silent = {
@@ -200,7 +207,10 @@ def _unreachable(group: list[Episode], evidence: Evidence) -> Iterator[Finding]:
         and all(frozenset((node, witness)) in pairs for witness in witnesses)
     }
     if len(silent) == len(evidence.nodes) == 2:
-        silent.remove(evidence.me)
+        yield _past_outage_of_two(group, evidence)
+        return
+    if len(evidence.rows) == 2:  # each is the only witness against the other
+        silent -= evidence.rows.keys()
     for node in sorted(silent):
         yield _silent(node, [episode for episode in group if node in episode.pair], evidence)
     if rest := [episode for episode in group if not episode.pair & silent]:
@@ -217,30 +227,90 @@ def _unreachable(group: list[Episode], evidence: Evidence) -> Iterator[Finding]:
         )
 
 
-def _is_isolated(evidence: Evidence) -> bool:
-    cells = evidence.rows[evidence.me]["links"]
-    return len(evidence.nodes) > 2 and all(cell["state"] != "up" for cell in cells)
+def _unreached(evidence: Evidence) -> set[int]:
+    """Return the nodes to which neither this node nor any that it reaches has a working link."""
+
+    def neighbours(node: int) -> set[int]:
+        cells = evidence.rows[node]["links"] if node in evidence.rows else []
+        return {node, *(cell["node"] for cell in cells if cell["state"] == "up")}
+
+    return set(evidence.nodes).difference(*map(neighbours, neighbours(evidence.me)))
+
+
+def _reaches_majority(evidence: Evidence, group: list[Episode]) -> bool:
+    """Return True if this node's side outnumbers the nodes that it lost in `group`."""
+    unreached = _unreached(evidence)
+    lost = unreached & {node for episode in group for node in episode.pair}
+    return len(evidence.nodes - unreached) > len(lost)
 
 
 def _isolated(group: list[Episode], evidence: Evidence) -> Finding:
-    nodes = {node for episode in group for node in episode.pair} - {evidence.me}
+    side = evidence.nodes - _unreached(evidence)
+    nodes = {node for episode in group for node in episode.pair} - side
     evidence.claim(nodes, span(group))
+    evidence.account_for(nodes, None)
+    reach = f"only {evidence.names(side - {evidence.me})}" if len(side) > 1 else "no other"
+    doubt = "it is not known whether it is cut off by a network partition or the other side is down"
+    if nodes <= evidence.live_hosts:
+        doubt = (
+            "the other side answers ARP, so UDP is filtered on the way, no daemon is working "
+            "there, or its nodelist lacks this node"
+        )
     return evidence.finding(
-        Cause.SILENT,
-        nodes,
+        Cause.UNKNOWN,
+        (),
         span(group),
-        f"No packets are arriving from {evidence.names(nodes)}. This node reaches no other, so it "
-        "cannot tell whether they are down or it is cut off itself",
-        "Run `unisono doctor` on another node, check this node's network, and allow UDP (port "
-        f"{evidence.ports}) in both directions",
+        f"No packets are arriving from {evidence.names(nodes)}. This node reaches {reach}; {doubt}",
+        "Run `unisono doctor` on the other side, check this node's switch port, and allow UDP "
+        f"(port {evidence.ports}) in both directions",
     )
+
+
+def _past_outage_of_two(group: list[Episode], evidence: Evidence) -> Finding:
+    (peer,) = evidence.nodes - {evidence.me}
+    finding = _silent(peer, group, evidence)
+    if finding.cause is Cause.CRASHED:
+        return finding
+    text = f"{evidence.names(evidence.nodes)} could not reach each other"
+    return evidence.finding(Cause.PARTITION, evidence.nodes, span(group), text, finding.remedy)
+
+
+def check_missed_messages(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Finding]:
+    """Report lost messages, unless a fault of the same time accounts for them."""
+    if any(item.cause in (Cause.FIREWALL, Cause.CONGESTION) for item in findings):
+        return
+    faults = [
+        Period(item.start, item.end or math.inf)
+        for item in findings
+        if item.start is not None and item.cause is not Cause.CLIENT_BACKLOG
+    ]
+    for group in concurrent(evidence.episodes(Kind.MISSED_MESSAGES)):
+        if any(span(group).overlaps(fault) for fault in faults):
+            continue
+        nodes, episode = {episode.node for episode in group}, worst(group)
+        # If every receiver misses messages, the bottleneck may as well be at the sender.
+        is_located = len(evidence.rows.keys() - nodes) > 1
+        yield evidence.finding(
+            Cause.CONGESTION,
+            nodes if is_located else (),
+            span(group),
+            f"Messages are dropped on their way to {evidence.names(nodes)} although pings get "
+            f"through, as at a slow or congested port: node {episode.node} {episode.detail}",
+            f"Check the speed and the drop counters of {'its' if is_located else 'each'} switch "
+            "port and interface (`ethtool`, `tc -s qdisc`), and the socket buffers (`ss -uam`)",
+        )
 
 
 def _silent(node: int, episodes: list[Episode], evidence: Evidence) -> Finding:
     period, name = span(episodes), evidence.name(node)
     evidence.claim([node], period)
     if period.is_ongoing:
-        if all(episode.kind == Kind.NO_CONTACT for episode in episodes):
+        if node in evidence.live_hosts:
+            text = (
+                f"No packets are arriving from {name}, although its host answers ARP: its daemon "
+                "is frozen or not running, or its packets are filtered or misrouted"
+            )
+        elif all(episode.kind == Kind.NO_CONTACT for episode in episodes):
             text = f"No packets have arrived from {name}: its daemon is not running, or is cut off"
         else:
             text = (

@@ -19,7 +19,7 @@ _HARMLESS: Final = (Cause.CLIENT_BACKLOG, Cause.DISK_ERROR)
 """The causes that never remove a node from the ring."""
 _DISRUPTIVE: Final = (
     Cause.PAUSED, Cause.LATENCY, Cause.LOSS, Cause.ONE_WAY, Cause.PARTITION, Cause.LINK_FLAPPING,
-    Cause.CONFIG_MISMATCH,
+    Cause.CONFIG_MISMATCH, Cause.ADDRESS_CONFLICT, Cause.ROUTE, Cause.FIREWALL, Cause.CONGESTION,
 )  # fmt: skip
 """The causes that can also remove nodes other than the faulty one."""
 _VERDICTS: Final = {
@@ -52,8 +52,10 @@ def check_exclusions(evidence: Evidence, findings: Sequence[Finding]) -> Iterato
     """Report the failure detector's own verdict where the measurements show no cause."""
     for node, group in evidence.by_node(Kind.EXCLUDED):
         local = [episode for episode in group if episode.reporter == evidence.me]
-        if not local or any(
-            _is_explained(end, local[-1].last, findings) for end in (node, evidence.me)
+        if (
+            not local
+            or node in evidence.out_of_sight
+            or any(_is_explained(end, local[-1].last, findings) for end in (node, evidence.me))
         ):
             continue
         verdict = local[-1].detail.rpartition(" ")[2]
@@ -76,7 +78,7 @@ def check_removals(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[
     remedy = f"Check {evidence.commands.log} on the nodes, and `unisono blackbox`"
     losses: dict[int, list[float]] = {}
     for at, ring in evidence.rings:
-        lost = set(ring["left"]).difference(ring["stopped"])
+        lost = set(ring["left"]).difference(ring["stopped"], evidence.out_of_sight)
         if evidence.monitors_links:
             lost &= evidence.nodes
         if _is_part_of_joining(evidence, at, ring):
@@ -91,7 +93,10 @@ def check_removals(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[
                 f"{evidence.name(node)} stopped responding. This transport does not monitor links, "
                 "so it is not known whether it crashed, was paused or was cut off"
             )
-            yield evidence.finding(Cause.SILENT, [node], period, text, remedy)
+            verdict = _silence(evidence, node, text, remedy)
+            if period.is_ongoing:
+                evidence.account_for([node], None)
+            yield evidence.finding(verdict.cause, verdict.nodes, period, verdict.text, remedy)
         else:
             text = f"{evidence.name(node)} dropped out of the ring, and the cause is not known"
             yield evidence.finding(Cause.UNKNOWN, [node], period, text, remedy)
@@ -101,9 +106,24 @@ def check_removals(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[
             yield evidence.finding(Cause.UNKNOWN, (), episode.period, text, remedy)
 
 
+def _explained_nodes(evidence: Evidence, findings: Sequence[Finding]) -> set[int]:
+    current = [item for item in findings if item.end is None and item.cause not in _HARMLESS]
+    return evidence.out_of_sight.union(*(finding.nodes for finding in current))
+
+
+def _silence(evidence: Evidence, node: int, text: str, remedy: str) -> Finding:
+    """Blame a silent node only if another one shows that this node's own network works."""
+    witnesses = {peer for peer, row in evidence.rows.items() if row["age_ms"] < ANSWER_MS_MAX}
+    if not (evidence.monitors_links and evidence.status.get("all_unisono")):
+        witnesses |= evidence.members
+    if witnesses - {evidence.me, node}:
+        return Finding(text, remedy, Cause.SILENT, (node,))
+    return Finding(f"{text}; it is not known at which end the fault is", remedy, Cause.UNKNOWN)
+
+
 def check_unresponsive(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Finding]:
     """Report members that answer neither pings nor requests, but have not timed out yet."""
-    explained = {node for finding in findings if finding.end is None for node in finding.nodes}
+    explained = _explained_nodes(evidence, findings)
     for peer in evidence.transport.get("health", ()):
         node, row = peer["node"], evidence.rows.get(peer["node"])
         is_overdue = peer["state"] == "suspect" and peer["cause"] in ("", "silent")
@@ -111,7 +131,7 @@ def check_unresponsive(evidence: Evidence, findings: Sequence[Finding]) -> Itera
         if is_overdue and not has_answered and node in evidence.members - explained:
             text = f"{evidence.name(node)} has stopped answering, but is still in the ring"
             remedy = "Run `unisono doctor` on that node; the ring waits for it until it times out"
-            yield Finding(text, remedy, Cause.SILENT, (node,))
+            yield _silence(evidence, node, text, remedy)
 
 
 def _check_joining(evidence: Evidence) -> Iterator[Finding]:
@@ -132,7 +152,10 @@ def check_absent(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Fi
         for peer in transport.get("peers", ())
         if any(link["up"] for link in peer["links"])
     }
-    explained = {node for finding in findings if finding.end is None for node in finding.nodes}
+    explained = _explained_nodes(evidence, findings)
+    own = {item.cause for item in findings if item.end is None and evidence.me in item.nodes}
+    if evidence.members == {evidence.me} and own.intersection((*_DISRUPTIVE, Cause.MTU)):
+        return  # it is this node that is outside the ring
     refusals = evidence.episodes(Kind.KEY_MISMATCH, Kind.VERSION_MISMATCH)
     explained.update(  # their packets do arrive, even if it is this node that gets the blame
         item.node for item in refusals if item.reporter == evidence.me and item.period.is_ongoing
@@ -156,17 +179,19 @@ def check_absent(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Fi
                 f"Wait: it rejoins once it has been healthy for {quarantines[node] / 1e3:.0f} s"
             )
             yield Finding(text, remedy, cause, nodes)
-        elif node in answering and _is_explained(node, evidence.now, recent):
+        elif (node in answering or cause is Cause.PAUSED) and _is_explained(
+            node, evidence.now, recent
+        ):
             yield Finding(f"{name} has not rejoined the ring yet", _WAIT, cause, nodes)
         elif node in answering or node in evidence.rows:
             text = f"{name} answers but is not in the ring, and the cause is not known"
             remedy = f"Unless it has just started, check {evidence.commands.log} on that node"
             yield Finding(text, remedy, Cause.UNKNOWN, (node,))
         else:
-            yield Finding(
+            yield _silence(
+                evidence,
+                node,
                 f"No packets are arriving from {name}",
                 f"Run `unisono doctor` on that node, and allow UDP (port {evidence.ports}) in both "
                 "directions",
-                Cause.SILENT,
-                (node,),
             )

@@ -41,12 +41,23 @@ def check_configuration(evidence: Evidence) -> Iterator[Finding]:
     for group in concurrent(evidence.episodes(Kind.KEY_MISMATCH)):
         start, end = span(group)
         nodes = blame(group, evidence)
-        evidence.claim(nodes, Period(start - KEY_DETECTION_SECONDS, end))
+        claim_rejection(evidence, nodes, Period(start, end))
         problem, _, remedy = group[0].detail.partition(": ")
-        text = f"{evidence.names(nodes)} cannot be authenticated: {problem}"
+        failure = "authenticate each other" if nodes == evidence.nodes else "be authenticated"
+        text = f"{evidence.names(nodes)} cannot {failure}: {problem}"
         yield evidence.finding(Cause.KEY_MISMATCH, nodes, span(group), text, _capitalize(remedy))
     for group in concurrent(evidence.episodes(Kind.CONFIG_MISMATCH)):
         yield _misconfiguration(evidence, group)
+
+
+def claim_rejection(evidence: Evidence, nodes: set[int], period: Period) -> None:
+    """Explain the links of rejected nodes, including the restart that preceded the rejection."""
+    starts = [
+        outage.period.start
+        for outage in evidence.episodes(Kind.LINK_DOWN)
+        if outage.node in nodes and outage.last <= period.start <= outage.period.end
+    ]
+    evidence.claim(nodes, Period(min([period.start - KEY_DETECTION_SECONDS, *starts]), period.end))
 
 
 def _misconfiguration(evidence: Evidence, group: list[Episode]) -> Finding:
@@ -56,13 +67,14 @@ def _misconfiguration(evidence: Evidence, group: list[Episode]) -> Finding:
     nodes = {episode.node for episode in admitted}
     if not nodes:
         nodes, period = blame(group, evidence), Period(start, end + SHUTDOWN_SECONDS)
-        nodes = {node for node in nodes if not evidence.was_member(node, period)} or nodes
+        if len(evidence.nodes) > 2:
+            nodes = {node for node in nodes if not evidence.was_member(node, period)} or nodes
     if not math.isinf(end):  # a node that was turned away stays out until it is corrected
         after = Period(end + LAG_SECONDS, end + LAG_SECONDS)
         outside = [node for node in nodes if not evidence.was_member(node, after)]
         absent = [evidence.absence(node, end + 1).end for node in outside]
         end = max(absent, default=end)
-    evidence.claim(nodes, Period(start - KEY_DETECTION_SECONDS, end))
+    claim_rejection(evidence, nodes, Period(start, end))
     episode = max(group, key=lambda item: (item.value, item.node in nodes))
     detail = episode.detail
     if episode.node not in nodes:
@@ -82,6 +94,8 @@ def check_interfaces(evidence: Evidence) -> Iterator[Finding]:
     for episode in evidence.episodes(Kind.INTERFACE_MISSING):
         start, end = episode.period
         evidence.claim([episode.node], Period(start - INTERFACE_POLL_SECONDS, end), episode.link)
+        if episode.node == evidence.me and evidence.is_accounted_for(episode.link):
+            continue
         yield evidence.finding(
             Cause.INTERFACE_MISSING,
             [episode.node],
@@ -204,11 +218,15 @@ def _client_finding(evidence: Evidence, node: int, group: list[Episode], remedy:
 def check_exits(evidence: Evidence) -> Iterator[Finding]:
     """Report daemons that were stopped or have crashed."""
     commands = evidence.commands
-    for node in sorted(evidence.nodes - {evidence.me}):
+    for node in sorted(evidence.nodes):  # the peers remember how this node's last process ended
         name = evidence.name(node)
         stops = evidence.episodes(Kind.STOPPED, node=node)
         for at in _instants(stops):
             period = evidence.absence(node, at)
+            if period.is_ongoing and evidence.is_back(node, at):  # something else keeps it out
+                pairs = [frozenset((node, other)) for other in evidence.reached_by(node)]
+                evidence.claim((), period, pairs=pairs)
+                continue
             evidence.claim([node], period)
             own = [item for item in stops if item.reporter == node and abs(item.last - at) < 2]
             if own and own[0].value:
@@ -225,23 +243,47 @@ def check_exits(evidence: Evidence) -> Iterator[Finding]:
 
 
 def _check_crashes(evidence: Evidence, node: int, stops: list[Episode]) -> Iterator[Finding]:
-    commands = evidence.commands
+    """Report exits. A firewall, or another host with the same address, also refuses packets."""
+    name, commands = evidence.name(node), evidence.commands
     outages = evidence.episodes(Kind.LINK_DOWN, node=node)
+    onsets = [start for outage in outages for start in (outage.period.start, outage.last)]
+    reported = Period(0, 0)
     for at in _instants(evidence.episodes(Kind.EXITED, node=node)):
-        instant = Period(at, at)
-        was_up = any(
-            abs(at - start) < LAG_SECONDS
-            for outage in outages
-            for start in (outage.period.start, outage.last)
-        )
-        if was_up and not any(stop.period.overlaps(instant, SHUTDOWN_SECONDS) for stop in stops):
-            period = evidence.absence(node, at)
-            evidence.claim([node], period)
-            remedy = f"On that node, check {commands.log} and `unisono blackbox`"
-            if period.is_ongoing:
-                remedy += f", then run {commands.start}"
-            text = f"{evidence.name(node)} crashed or was killed: its daemon has exited unannounced"
-            yield evidence.finding(Cause.CRASHED, [node], period, text, remedy)
+        was_up = any(abs(at - start) < LAG_SECONDS for start in onsets)
+        was_stopped = any(stop.period.overlaps(Period(at, at), SHUTDOWN_SECONDS) for stop in stops)
+        if not was_up or was_stopped or at < reported.end or node in evidence.out_of_sight:
+            continue
+        period = evidence.absence(node, at)
+        remedy = f"On that node, check {commands.log} and `unisono blackbox`"
+        if evidence.has_survived(node, at):
+            if at >= evidence.since:
+                evidence.notes.append(
+                    f"packets for {name} were refused although its daemon kept running: a firewall "
+                    "rejected them, or another host had its address"
+                )
+            continue
+        if any(start.last > at - 1 for start in evidence.episodes(Kind.STARTED, node=node)):
+            text = f"{name} crashed or was killed: it exited unannounced, and was started again"
+        elif _stays_closed(evidence, node, at):
+            period = Period(at, math.inf)
+            text = (
+                f"{name} crashed or was killed, unless a firewall now rejects its traffic: it fell "
+                "silent unannounced, and its port was repeatedly found closed"
+            )
+            remedy += f", then run {commands.start}"
+        else:
+            continue
+        reported = period
+        evidence.claim([node], period)
+        yield evidence.finding(Cause.CRASHED, [node], period, text, remedy)
+
+
+def _stays_closed(evidence: Evidence, node: int, at: float) -> bool:
+    """Return True if no node reaches `node`, and its port has been found closed at least twice."""
+    if evidence.reached_by(node) or evidence.is_back(node, at):
+        return False
+    reports = [item for item in evidence.episodes(Kind.EXITED, node=node) if item.last >= at]
+    return sum(item.occurrences for item in reports) + (node in evidence.closed_ports) > 1
 
 
 def _instants(episodes: list[Episode]) -> list[float]:

@@ -39,14 +39,27 @@ class Cause(StrEnum):
     LINK_DOWN = "link_down"
     LINK_FLAPPING = "link_flapping"
     INTERFACE_MISSING = "interface_missing"
+    INTERFACE_DOWN = "interface_down"
+    ADDRESS_CONFLICT = "address_conflict"
+    ROUTE = "route"
+    FIREWALL = "firewall"
+    CONGESTION = "congestion"
+    FOREIGN_TRAFFIC = "foreign_traffic"
+    STORAGE = "storage"
+    RESOURCE_LIMIT = "resource_limit"
+    CANNOT_START = "cannot_start"
+    CONFIG_WARNING = "config_warning"
     CONFIG_MISMATCH = "config_mismatch"
     KEY_MISMATCH = "key_mismatch"
     VERSION_MISMATCH = "version_mismatch"
     CLIENT_BACKLOG = "client_backlog"
+    CLIENT_REFUSED = "client_refused"
     CLOCK_OFFSET = "clock_offset"
     JOINING = "joining"
     NO_QUORUM = "no_quorum"
     QUORUM_DEVICE = "quorum_device"
+    QUORUM_CONFIG = "quorum_config"
+    UNSAFE_FENCING = "unsafe_fencing"
     UNSAFE_UNIT = "unsafe_unit"
     UNKNOWN = "unknown"
     OTHER = "other"
@@ -99,7 +112,7 @@ class Report(NamedTuple):
     state: State
     findings: Sequence[Finding] = ()
     notes: Sequence[str] = ()
-    """Limitations of a set-up that works as configured."""
+    """Limitations of a set-up that works as configured, and checks that were not possible."""
 
 
 def report_running(

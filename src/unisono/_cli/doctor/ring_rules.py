@@ -1,19 +1,29 @@
 """The analysis of unisonod's status: which rules apply, and in which order findings are listed.
 
-Current faults come before those that have ended, and causes before their consequences. Findings
-rely only on what the daemons have reported, and every one includes a remedy.
+Current faults come before those that have ended, and causes before their consequences. This host
+is examined first, because its own faults make healthy peers look faulty.
 """
 
 from __future__ import annotations
 
 import math
+import statistics
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from unisono._base.config.quorum import DEFAULT_CLUSTER_NAMES
 from unisono._base.incidents import Kind
-from unisono._cli.doctor import link_rules, membership_rules, node_rules, version_rules
+from unisono._cli.doctor import (
+    link_rules,
+    membership_rules,
+    node_rules,
+    process_rules,
+    setup_rules,
+    version_rules,
+)
 from unisono._cli.doctor.evidence import LEAD_SECONDS, RECOVERY_SECONDS, Evidence, Period
+from unisono._cli.doctor.host_network import HostNetwork
+from unisono._cli.doctor.network_rules import check_network
 from unisono._cli.doctor.report import Cause, Commands, Finding, Report, State
 
 if TYPE_CHECKING:
@@ -46,19 +56,31 @@ _REMAINDER_RULES: Final = (
 )
 
 
-def examine(status: Status, commands: Commands, minutes: float = RECENT_MINUTES) -> Report:
-    """Return the condition of unisonod, including faults that ended within the last `minutes`."""
+def examine(
+    status: Status,
+    commands: Commands,
+    minutes: float = RECENT_MINUTES,
+    network: HostNetwork | None = None,
+    pid: int = 0,
+) -> Report:
+    """Return the condition of unisonod, including faults that ended within the last `minutes`.
+
+    `network` holds the observations of this host, and `pid` is the daemon's, if it is visible.
+    """
     evidence = Evidence(status, commands, 60 * minutes)
-    findings = [finding for rule in _CAUSE_RULES for finding in rule(evidence)]
+    findings = check_network(evidence, network or HostNetwork())
+    findings += [finding for rule in _CAUSE_RULES for finding in rule(evidence)]
     findings = [item for item in findings if not _is_exit_after_rejection(item, findings)]
     for current in _check_settings(evidence, findings):  # it replaces the record of its onset
         findings = [current, *(item for item in findings if not _is_same_fault(item, current))]
+    findings[:0] = list(link_rules.check_missed_messages(evidence, findings))
     for rule in _REMAINDER_RULES:
         findings += list(rule(evidence, findings))
+    findings = _with_setup(evidence, findings, pid)
     older = [item for item in findings if item.end is not None and item.end < evidence.since]
     findings = [finding for finding in findings if finding not in older]
     findings.sort(key=lambda finding: _rank(finding, evidence.now))
-    if is_reforming(status):
+    if is_reforming(status) and not evidence.out_of_sight:
         findings.append(_reforming(evidence))
     findings += [*_check_quorum(status), *_check_quorum_device(evidence), *_check_clocks(evidence)]
     if not status.get("quorate", True) or is_reforming(status):
@@ -67,7 +89,35 @@ def examine(status: Status, commands: Commands, minutes: float = RECENT_MINUTES)
         state = State.DEGRADED
     else:
         state = State.RECOVERED if findings else State.HEALTHY
-    return Report(state, findings, list(_notes(evidence, older)))
+    return Report(state, findings, list(dict.fromkeys(_notes(evidence, older))))
+
+
+def _with_setup(evidence: Evidence, findings: list[Finding], pid: int) -> list[Finding]:
+    """Add the findings about processes, files and votes, which explain no absent node."""
+    local: list[Finding] = []
+    if pid:
+        pauses = evidence.recent(Kind.PAUSED, Kind.STUTTERING)
+        is_stalling = any(episode.node == evidence.me for episode in pauses)
+        local += process_rules.check_process(evidence, pid, is_stalling=is_stalling)
+        local += process_rules.check_kernel(evidence)
+        local += setup_rules.check_client_processes(evidence)
+    files = list(setup_rules.check_files(evidence, findings))
+    local += [item for item in files if item.nodes == evidence.local]
+    rest = [item for item in findings if not any(_supersedes(cause, item) for cause in local)]
+    # A fault that is disturbing the ring is more urgent than one that would after a restart.
+    urgent = [item for item in local if item not in files]
+    findings = [*urgent, *rest, *sorted(files, key=lambda item: item not in local)]
+    if not is_reforming(evidence.status):
+        findings += setup_rules.check_votes(evidence)
+    return [*findings, *setup_rules.check_refusals(evidence, findings)]
+
+
+def _supersedes(cause: Finding, symptom: Finding) -> bool:
+    if cause.nodes != symptom.nodes:
+        return False
+    if cause.cause is Cause.STORAGE:
+        return symptom.cause is Cause.DISK_ERROR and "No space left" in symptom.text
+    return cause.cause is Cause.PAUSED and symptom.cause in (Cause.PAUSED, Cause.LATENCY)
 
 
 def is_reforming(status: Status) -> bool:
@@ -133,21 +183,23 @@ def _check_settings(evidence: Evidence, findings: Sequence[Finding]) -> list[Fin
 
 def _check_clocks(evidence: Evidence) -> Iterator[Finding]:
     """Report wall clock offsets, which do not affect the ring but do affect logs and Pacemaker."""
+    ahead = {node: row["clock_ahead_ms"] for node, row in evidence.rows.items()}
+    has_majority = len(ahead) > 2
+    usual = statistics.median_low(ahead.values()) if has_majority else 0
     offsets = {
-        node: row["clock_ahead_ms"]
-        for node, row in evidence.rows.items()
-        if abs(row["clock_ahead_ms"]) >= CLOCK_OFFSET_MS_MIN
+        node: ms - usual for node, ms in ahead.items() if abs(ms - usual) >= CLOCK_OFFSET_MS_MIN
     }
+    reference = "the other nodes" if has_majority else "this node"
     if offsets:
         clocks = ", ".join(
             f"{evidence.name(node)} is {abs(ms) / 1000:,.0f} s {'ahead' if ms > 0 else 'behind'}"
             for node, ms in offsets.items()
         )
         yield Finding(
-            f"The clocks are not synchronised: relative to this node, {clocks}",
+            f"The clocks are not synchronised: relative to {reference}, {clocks}",
             "Check each node with `timedatectl`, and enable NTP with `timedatectl set-ntp true`",
             Cause.CLOCK_OFFSET,
-            tuple(offsets),
+            tuple(offsets if has_majority else ahead),
         )
 
 
@@ -156,6 +208,10 @@ def _check_quorum(status: Status) -> Iterator[Finding]:
         return
     reason = status.get("quorum_shortage") or "too few votes"
     remedy = "Bring the missing nodes back into the ring"
+    if set(status.get("nodes", ())) <= set(status.get("members", ())):
+        remedy = (
+            "Fix any fault that is listed before this one; `corosync-quorumtool` shows the votes"
+        )
     if _WAIT_FOR_ALL in reason:
         remedy += (
             "; if you are sure that they are powered off, run `unisono cmapctl -s "
@@ -198,6 +254,8 @@ def _notes(evidence: Evidence, older: Sequence[Finding]) -> Iterator[str]:
     """Yield harmless observations, and what limits the analysis."""
     status = evidence.status
     yield from evidence.notes
+    if status.get("daemon", {}).get("log_events", {}).get("socket_buffer_refused"):
+        yield "its socket buffers are small for a busy ring; raise net.core.rmem_max and wmem_max"
     if older:
         yield f"{len(older)} earlier fault(s) are not shown; use --since to include them"
     is_truncated = "diagnosis" in status and status["diagnosis"]["is_truncated"]

@@ -21,21 +21,25 @@ ABSENT_WAIT_SECONDS: Final = 1.0
 WAIT_SECONDS_MAX: Final = 3.0
 
 
-def read_ring_status(instance: Path | None) -> Status:
+def await_reports(instance: Path | None, asked_at: float) -> Status:
     """Return the status once the peers have answered, or have had the time to.
+
+    Also wait for a check of the daemon's files that began after the monotonic time `asked_at`.
 
     Raises:
         UnisonoError: If the daemon is unreachable or does not respond.
     """
     start = time.monotonic()
     while True:
-        status = _read(instance)
-        if _is_complete(status, time.monotonic() - start):
+        status, now = read_ring_status(instance), time.monotonic()
+        is_ready = _is_complete(status, now - start) and _is_checked(status, now - asked_at)
+        if is_ready or now - start >= WAIT_SECONDS_MAX:
             return status
         time.sleep(POLL_INTERVAL_SECONDS)
 
 
-def _read(instance: Path | None) -> Status:
+def read_ring_status(instance: Path | None) -> Status:
+    """Return the current status. This makes the daemon query its peers and check its files."""
     try:
         return cast("Status", check_ring_status(read_status(status_endpoint(instance))))
     except (ConnectionLost, WireError):
@@ -44,8 +48,13 @@ def _read(instance: Path | None) -> Status:
             return cast("Status", node.status(diagnosis=True))
 
 
+def _is_checked(status: Status, seconds: float) -> bool:
+    check = status.get("self_check")
+    return check is None or (not check["is_pending"] and check["age_ms"] <= 1_000 * seconds)
+
+
 def _is_complete(status: Status, seconds: float) -> bool:
-    if "diagnosis" not in status or seconds >= WAIT_SECONDS_MAX:
+    if "diagnosis" not in status:
         return True
     if is_reforming(status):
         return False

@@ -75,9 +75,14 @@ def ring_unit(units: Units) -> str:
     return "corosync" if is_ours else "unisono"
 
 
+def uses_sbd(units: Units) -> bool:
+    """Return True if sbd is running or enabled."""
+    return _is_in_use(units.get("sbd", {}))
+
+
 def check_units(units: Units) -> Iterator[Finding]:
     """Report the settings that are unsafe with sbd or DLM, if either is in use."""
-    has_sbd = _is_in_use(units.get("sbd", {}))
+    has_sbd = uses_sbd(units)
     if not units or not (has_sbd or _is_in_use(units["dlm"]) or DLM_LOCKSPACES.exists()):
         return
     user, corosync = "sbd" if has_sbd else "DLM", units["corosync"]

@@ -4,9 +4,9 @@ from collections.abc import Iterator
 
 from unisono._base.incidents import Kind
 from unisono._base.levels import Levels, common
-from unisono._cli.doctor.evidence import Evidence, Period, concurrent, span
+from unisono._cli.doctor.evidence import Evidence, concurrent, span
 from unisono._cli.doctor.link_rules import blame
-from unisono._cli.doctor.node_rules import KEY_DETECTION_SECONDS
+from unisono._cli.doctor.node_rules import claim_rejection
 from unisono._cli.doctor.report import Cause, Finding
 from unisono._cli.releases import describe_level, describe_releases, nodes_by_release
 
@@ -14,9 +14,8 @@ from unisono._cli.releases import describe_level, describe_releases, nodes_by_re
 def check_refused(evidence: Evidence) -> Iterator[Finding]:
     """Report nodes that the transport refuses because they share no ring level with the others."""
     for group in concurrent(evidence.episodes(Kind.VERSION_MISMATCH)):
-        start, end = span(group)
         nodes = blame(group, evidence)
-        evidence.claim(nodes, Period(start - KEY_DETECTION_SECONDS, end))
+        claim_rejection(evidence, nodes, span(group))
         episode = max(group, key=lambda item: item.reporter == evidence.me)
         yield evidence.finding(
             Cause.VERSION_MISMATCH,

@@ -24,6 +24,29 @@ LAYOUT: Final = struct.Struct("=I")
 assert LAYOUT.size == 4
 
 
+def read_expected_votes(directory: Path) -> int:
+    """Return the stored votes, or 0 if the file is missing.
+
+    Raises:
+        StorageError: If the file is unreadable or damaged. Without it, a node with an outdated
+            configuration could be quorate in a minority.
+    """
+    path = directory / NAME
+    try:
+        content = path.read_bytes()
+    except FileNotFoundError:
+        return 0
+    except OSError as error:
+        raise StorageError(f"cannot read {path}: {errno_hint(error)}") from error
+    if len(content) != LAYOUT.size:
+        raise StorageError(
+            f"{path} is damaged: it has {len(content)} bytes, expected {LAYOUT.size}; "
+            "copy it from another node, or delete it if this node's configuration is current"
+        )
+    votes: int = LAYOUT.unpack(content)[0]
+    return votes
+
+
 class ExpectedVotesFile:
     """A daemon's `ev_tracking` file, which is created by the first `store`."""
 
@@ -44,25 +67,8 @@ class ExpectedVotesFile:
         )
 
     def load(self) -> int:
-        """Return the stored votes, or 0 if the file is missing.
-
-        Raises:
-            StorageError: If the file is unreadable or damaged. Without it, a node with an outdated
-                configuration could be quorate in a minority.
-        """
-        try:
-            content = self.path.read_bytes()
-        except FileNotFoundError:
-            return 0
-        except OSError as error:
-            raise StorageError(f"cannot read {self.path}: {errno_hint(error)}") from error
-        if len(content) != LAYOUT.size:
-            raise StorageError(
-                f"{self.path} is damaged: it has {len(content)} bytes, expected {LAYOUT.size}; "
-                "copy it from another node, or delete it if this node's configuration is current"
-            )
-        votes: int = LAYOUT.unpack(content)[0]
-        return votes
+        """Return the stored votes; see `read_expected_votes`."""
+        return read_expected_votes(self.path.parent)
 
     def store(self, effect: StoreExpectedVotes) -> None:
         """Store the votes in the background. A failed write is logged and retried."""

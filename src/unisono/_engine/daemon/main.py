@@ -19,6 +19,7 @@ from unisono._base.errors import ConfigError, StorageError
 from unisono._base.version import VERSION
 from unisono._engine.daemon.node import EXIT_RING_ID_FILE, Node
 from unisono._engine.daemon.ring_id_file import RingIdFileError
+from unisono._engine.daemon.self_check import find_state_errors
 from unisono._engine.driver.config_files import (
     Files,
     make_config_loader,
@@ -142,7 +143,9 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
 def _report_test(loaded: LoadedConfig, file: str, instance: Instance) -> int:
     for warning in loaded.warnings:
         print(f"{warning} (warning)", file=sys.stderr)
-    if errors := find_startup_errors(loaded.settings, instance, Path(file)):
+    errors = find_startup_errors(loaded.settings, instance, Path(file))
+    errors += find_state_errors(loaded.settings, instance)
+    if errors:
         raise ConfigError("\nunisonod: ".join(errors))
     print(f"{file}: configuration is valid\ntransport {_describe(loaded.settings.transport)}")
     return 0

@@ -8,6 +8,7 @@ import asyncio
 import errno
 import os
 import time
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -41,6 +42,7 @@ from unisono._engine.daemon.host_monitor_driver import HostMonitorDriver
 from unisono._engine.daemon.ipc_servers import IpcServers
 from unisono._engine.daemon.nodelist_check import NodelistCheck
 from unisono._engine.daemon.ring_id_file import RingSeqWriter
+from unisono._engine.daemon.self_check import SelfCheck
 from unisono._engine.daemon.status_line import StatusLine
 from unisono._engine.daemon.status_socket import StatusSocket
 from unisono._engine.daemon.unresolved_names import retry_unresolved_names
@@ -58,6 +60,7 @@ from unisono._runtime.daemon import EXIT_FATAL_ERROR
 from unisono._runtime.instance import Instance
 from unisono._runtime.logs.counters import Counters
 from unisono._runtime.logs.daemon_log import DaemonLog, failure_text
+from unisono._runtime.node_setup import describe_setup
 
 if TYPE_CHECKING:
     from unisono._base.status import ClientBacklog, DaemonStatus, DiskWriteStatus, Status
@@ -66,6 +69,8 @@ BACKLOG_REPORT_BYTES_MIN: Final = MIB
 """Unread bytes above which a client is listed in the status report."""
 BACKLOG_REPORT_CLIENTS_MAX: Final = 16
 """Maximum number of backlogged clients listed in the status report."""
+CLIENT_PROCESSES_MAX: Final = 64
+"""Maximum number of client processes listed for `unisono doctor`."""
 DEPARTURE_SECONDS: Final = 1.0
 """The time that a member has to leave after a reload has removed it."""
 EXIT_RING_ID_FILE = 21
@@ -90,6 +95,7 @@ class Node:
         "_loop", "_network", "_observer", "_pauses", "_reloader", "_ring_seq", "_services",
         "_settings", "_name_retries", "_totem", "_votes_file", "blackbox", "counters", "end_batch",
         "_status_socket", "formed", "on_log", "status_line", "stopped", "submit", "submit_run",
+        "_self_check",
     )  # fmt: skip
 
     def __init__(
@@ -200,6 +206,15 @@ class Node:
         self._driver.register_handler(self._ring_seq.store, StoreRingSeq)
         self._driver.register_handler(votes_file.store, StoreExpectedVotes)
         self._driver.register_handler(self.blackbox.request_dump, DumpRequested)
+        self._self_check = SelfCheck(
+            instance,
+            config_file,
+            load,
+            settings=lambda: self._settings,
+            transport=self._network.status,
+            on_result=self._observer.on_self_check,
+        )
+        self._observer.on_asked = self._self_check.request_for_peer
         self._status_socket = StatusSocket(
             instance.status_endpoint, self._status_for_doctor, self._may_read
         )
@@ -256,6 +271,7 @@ class Node:
         self._host.close(clean=self._exit_status != EXIT_FATAL_ERROR)
         self._reloader.close()
         self._absent_nodes.close()
+        self._self_check.close()
         self._observer.close()
         if self._name_retries is not None:
             self._name_retries.cancel()
@@ -394,7 +410,16 @@ class Node:
     def _status_for_doctor(self) -> "Status":
         """Return the status with the diagnosis, and without the groups, whose number is large."""
         diagnosis = limit_size(self._observer.status(), self._settings.node_id)
-        return self._services.status() | {"groups": {}, "groups_held": [], "diagnosis": diagnosis}
+        self._self_check.request()
+        pids = Counter(client.credentials.pid for client in self._ipc.clients.connections.values())
+        return self._services.status() | {
+            "groups": {},
+            "groups_held": [],
+            "diagnosis": diagnosis,
+            "setup": describe_setup(self._settings),
+            "self_check": self._self_check.status(),
+            "client_processes": pids.most_common(CLIENT_PROCESSES_MAX),
+        }
 
     def status_report(self) -> "DaemonStatus":
         """Return the daemon's section of the status report."""

@@ -32,6 +32,7 @@ class Exchange:
 
     __slots__ = (
         "_history", "_incarnation", "_outbox", "_read_row", "_request_at", "malformed", "peers",
+        "answers",
     )  # fmt: skip
 
     def __init__(
@@ -46,6 +47,8 @@ class Exchange:
         self._request_at: int | None = None
         self._outbox: list[SendControl] = []
         self.peers: dict[NodeId, PeerReports] = {}
+        self.answers = 0
+        """The number of requests that were answered."""
         self.malformed = 0
         """The number of invalid messages that were dropped."""
 
@@ -95,6 +98,7 @@ class Exchange:
         if peer.answered_at is not None and now - peer.answered_at < ANSWER_INTERVAL_NS:
             return
         peer.answered_at = now
+        self.answers += 1
         shared = [item for item in self._history if item.subject.kind not in _LOCAL_KINDS]
         self.push([node], shared, now)
         row = wire.encode_row(self._incarnation, request, wall_ns, *self._read_row(now))

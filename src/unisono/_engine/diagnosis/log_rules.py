@@ -76,6 +76,7 @@ RULES: Final[dict[LogEvent, Rule]] = {
     LogEvent.CLIENT_TOO_SLOW: Rule(
         Kind.CLIENT_BACKLOG, _OCCURS, "a client was disconnected: {text}", value=1
     ),
+    LogEvent.CLIENT_REFUSED: Rule(Kind.CLIENT_REFUSED, _OCCURS, "{text}", value="a"),
     LogEvent.NODE_MISCONFIGURED: Rule(Kind.CONFIG_MISMATCH, _OCCURS, "{text}", "a", value=1),
     LogEvent.RELOAD_VETOED: Rule(Kind.RELOAD_FAILED, _OCCURS, "vetoed a reload: {text}", "a"),
     LogEvent.CONFIGURATION_REFUSED: Rule(
@@ -95,6 +96,10 @@ RULES: Final[dict[LogEvent, Rule]] = {
 PRIVATE_DETAILS: Final[dict[str, str]] = {
     Kind.CLIENT_BACKLOG: "a client did not keep up with its messages",
     Kind.CLIENT_FLOOD: "a client sent faster than the ring could carry its messages",
+    Kind.CLIENT_REFUSED: "a client lacked permission, or the daemon lacked resources",
+    Kind.CONFIG_INVALID: "its corosync.conf is invalid or unreadable",
+    Kind.HOST_NOT_READY: "an address or host name in its corosync.conf is not available",
+    Kind.CONFIG_CHANGED: "its corosync.conf differs from the settings in use",
     Kind.RELOAD_FAILED: "cannot reload its configuration",
 }
 """What peers are told instead of details that name local processes or quote local files."""

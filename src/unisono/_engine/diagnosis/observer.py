@@ -1,10 +1,11 @@
 """The state machine that records a node's incidents and shares them with its peers."""
 
-from collections.abc import Callable, Sequence
+import errno
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from unisono._base.ids import MS, SECOND, Nanos, NodeId, RingId, RingSeq
-from unisono._base.incidents import Kind
+from unisono._base.incidents import SELF_CHECK_KINDS, Kind
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._engine.core.membership_log import parse_membership
@@ -13,6 +14,7 @@ from unisono._engine.diagnosis.floods import Floods
 from unisono._engine.diagnosis.history import History, Incident, RingChange, Subject
 from unisono._engine.diagnosis.link_watch import LinkWatch
 from unisono._engine.diagnosis.log_rules import RULES, Action
+from unisono._engine.diagnosis.missed_messages import MissedMessages
 from unisono._engine.diagnosis.pauses import Pauses
 from unisono._engine.diagnosis.report import cells_of, incident_status, row_status
 from unisono._engine.diagnosis.series import Series
@@ -37,6 +39,8 @@ class Reading(NamedTuple):
     config_version: int = 0
     flooder: str = ""
     """A description of the local client whose send queue is full, if there is one."""
+    requests: int = 0
+    """The number of retransmissions that this node has requested."""
 
 
 class Observer:
@@ -45,7 +49,7 @@ class Observer:
     __slots__ = (
         "_backlogs", "_changed", "_due", "_exchange", "_floods", "_history", "_leaving",
         "_link_watch", "_me", "_members", "_pauses", "_read", "_reading_at", "_series",
-        "_started_at", "_was_quorate",
+        "_started_at", "_was_quorate", "_missed",
     )  # fmt: skip
 
     EVENTS: Final = frozenset(
@@ -72,6 +76,7 @@ class Observer:
         self._history = History(self._on_change)
         self._pauses = Pauses(me, self._history)
         self._floods = Floods(me, self._history)
+        self._missed = MissedMessages(me, self._history)
         self._link_watch = LinkWatch(self._history)
         self._series = Series(now)
         self._exchange = Exchange(incarnation, self._history, self._read_row)
@@ -89,6 +94,8 @@ class Observer:
 
     def on_log(self, entry: Log, now: Nanos) -> None:
         """Process one of `EVENTS`."""
+        if entry.event is LogEvent.CLIENT_REFUSED and entry.a == errno.EAGAIN:
+            return  # the client retries after the membership change
         if entry.event in RULES:
             self._apply_rule(entry, now)
         match entry.event:
@@ -114,6 +121,20 @@ class Observer:
     def receive(self, node: NodeId, message: bytes, now: Nanos, wall_ns: int) -> None:
         """Process a control message with the topic DIAGNOSIS."""
         self._exchange.receive(node, message, now, wall_ns)
+
+    @property
+    def answers(self) -> int:
+        """The number of times that this node has sent its reports to a peer that asked."""
+        return self._exchange.answers
+
+    def on_self_check(self, problems: Mapping[Kind, str], now: Nanos) -> None:
+        """Record what the daemon has found in its own files, and notify the peers of changes."""
+        for kind in SELF_CHECK_KINDS:
+            if detail := problems.get(kind):
+                self._history.begin(Subject(kind, self._me), now, detail)
+            else:
+                self._history.end(Subject(kind, self._me), now)
+        self._push_changes(now)
 
     def deadline(self) -> Nanos:
         """Return when `expire` must be called next."""
@@ -219,6 +240,7 @@ class Observer:
         self._link_watch.update(reading.transport, now)
         self._pauses.check_stuttering(now)
         self._floods.update(reading.flooder, reading.messages, now)
+        self._missed.update(reading.requests, reading.messages, now)
         self._series.update(
             reading.transport, reading.messages, self._pauses.total_ns, len(self._members), now
         )

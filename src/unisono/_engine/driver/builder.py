@@ -138,6 +138,7 @@ def _take_reading(settings: Settings, totem: Totem, network: Network, core: Node
         totem.counters["messages_sent"] + totem.counters["messages_received"],
         settings.config_version,
         "" if flooder is None else core.readers.describe(flooder),
+        totem.counters["requested"],
     )
 
 

@@ -17,7 +17,11 @@ from unisono._base.config.load import LoadedConfig, load
 from unisono._base.config.reload_interface import ReadConfiguration
 from unisono._base.config.settings import ConfigTexts, Settings, TransportSettings
 from unisono._engine.driver.config_reloader import Load
-from unisono._engine.driver.start_checks import find_log_file_errors, find_startup_errors
+from unisono._engine.driver.start_checks import (
+    StartErrors,
+    find_log_file_errors,
+    find_startup_errors,
+)
 from unisono._runtime.host import LocalHost, SystemResolver, read_uidgid_files
 from unisono._runtime.instance import Instance
 from unisono._runtime.logs.routes import log_files
@@ -82,7 +86,7 @@ def make_config_loader(
         loaded = read_configuration(str(file), node_id, as_corosync=as_corosync)[0]
         loaded = with_absolute_paths(loaded, directory)
         if errors := find_startup_errors(loaded.settings, instance, file, is_running=True):
-            raise ConfigErrors(errors)
+            raise StartErrors(errors)
         return with_knet_key(loaded, file)
 
     return read

@@ -2,10 +2,11 @@
 
 import asyncio
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
 from unisono._base.ids import SECOND, Nanos, NodeId
+from unisono._base.incidents import Kind
 from unisono._base.ring_interface import Log
 from unisono._engine.diagnosis import Observer, Reading
 from unisono._engine.net.links.events import ControlReceived, SendControl, Topic
@@ -20,6 +21,7 @@ class ObserverDriver:
 
     __slots__ = (
         "_armed_ns", "_clock", "_loop", "_observer", "_on_failure", "_timer", "read", "send",
+        "on_asked",
     )  # fmt: skip
 
     def __init__(
@@ -31,6 +33,8 @@ class ObserverDriver:
         self._loop = asyncio.get_running_loop()
         self.read: Callable[[], Reading] = lambda: Reading((), {})
         self.send: Callable[[SendControl], None] = lambda _: None
+        self.on_asked: Callable[[], None] = lambda: None
+        """Called when a peer has asked for this node's incidents."""
         incarnation = int.from_bytes(os.urandom(4), "big")
         self._observer = Observer(node, incarnation, self._read, Nanos(clock()))
         self._timer: asyncio.TimerHandle | None = None
@@ -61,8 +65,16 @@ class ObserverDriver:
     def on_control(self, message: ControlReceived) -> None:
         """Process a control message of any topic."""
         if message.topic is Topic.DIAGNOSIS:
+            answers = self._observer.answers
             self._observer.receive(message.node, message.payload, Nanos(self._clock()), wall_time())
             self._flush()
+            if self._observer.answers != answers:
+                self.on_asked()
+
+    def on_self_check(self, problems: Mapping[Kind, str]) -> None:
+        """Record the result of the daemon's check of its own files."""
+        self._observer.on_self_check(problems, Nanos(self._clock()))
+        self._flush()
 
     def status(self) -> "Diagnosis":
         """Return the diagnosis section of the status."""

@@ -8,12 +8,17 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
+from unisono._base.config.diagnostics import ConfigErrors
 from unisono._base.config.settings import UDP, LoggingSettings, Settings
 from unisono._linux.ports import is_port_taken, needs_privileges
 from unisono._linux.process import lock_holder
 from unisono._linux.qb.endpoint import check_instance_directory
 from unisono._runtime.instance import Instance
 from unisono._runtime.logs.routes import log_files
+
+
+class StartErrors(ConfigErrors):
+    """The configuration is valid, but the keys or directories that it names are unusable."""
 
 
 def find_startup_errors(
@@ -97,4 +102,6 @@ def _is_writable(directory: Path) -> bool:
 
 
 def _permission_error(path: Path) -> str:
-    return f"uid {os.geteuid()} has no write permission for {path}, or the file system is read-only"
+    if os.statvfs(path).f_flag & os.ST_RDONLY:
+        return "the file system is read-only"
+    return f"uid {os.geteuid()} has no write permission for {path}"

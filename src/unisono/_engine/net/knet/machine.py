@@ -356,7 +356,8 @@ class KnetTransport:
                 packet = decode_packet(packets[offset])
                 if packet.host != host.node:
                     self._dropped["impostor"] += 1
-                    self._log_rejection(Reason.WRONG_ADDRESS, source, packet.host, link, now)
+                    sender = packet.host if packet.host in self._hosts else host.node
+                    self._log_rejection(Reason.WRONG_ADDRESS, source, sender, link, now)
                 elif isinstance(packet, Data):
                     count, message = host.on_data(packet, packets, offset, link, now)
                 elif packet.link != link:

@@ -166,8 +166,9 @@ class PacketInput:
         """Return the sender's channel, or None if it is unknown or does not match the address."""
         if header.sender == self._context.me or origin.node not in {None, header.sender}:
             self.counters["impostor"] += 1
-            if origin.node is not None and header.sender in self._channels:
-                self.log_rejection(Reason.WRONG_ADDRESS, origin._replace(node=header.sender), now)
+            if origin.node is not None:
+                sender = header.sender if header.sender in self._channels else origin.node
+                self.log_rejection(Reason.WRONG_ADDRESS, origin._replace(node=sender), now)
             return None
         channel = self._channels.get(header.sender)
         if channel is None:
