@@ -27,6 +27,13 @@ exec unshare --mount-proc --cgroup --pid --fork sh -ec '
     shift
     exec systemd-nspawn --directory "$0/root" "$@"' "$work" "$tree" "$@"
 """
+LAYER = """
+mkdir upper work root
+mount -t overlay overlay -o "lowerdir=$1,upperdir=upper,workdir=work,volatile" root
+mount -t proc proc root/proc
+mount --bind -o ro "$2" root/mnt
+env -i PATH=/usr/sbin:/usr/bin LANG=C.UTF-8 chroot root sh -ec "$3"
+"""
 NSPAWN_OPTIONS = (
     "--boot", "--quiet", "--register=no", "--keep-unit", "--private-network", "--console=pipe",
     "--link-journal=no", "--resolv-conf=off", "--timezone=off", "--capability=CAP_IPC_LOCK",
@@ -73,9 +80,16 @@ class Container:
         return Path(f"/proc/{self.pid}/root{path}")
 
 
+def build_layer(directory: Path, tree: Path, files: Path, script: str) -> Path:
+    """Run a script in `tree`, with `files` at /mnt, and return its changes, kept in `directory`."""
+    command = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "sh", "-ec", LAYER]
+    subprocess.run([*command, "sh", tree, files, script], check=True, cwd=directory)
+    return directory / "upper"
+
+
 @contextmanager
 def containers(
-    tree: Path, count: int = 1, shared: Sequence[Path] = ()
+    tree: Path, count: int = 1, shared: Sequence[Path] = (), layer: Path | None = None
 ) -> Iterator[list[Container]]:
     """Boot containers named `NAMES` at 192.0.2.1 and up, and destroy them afterwards.
 
@@ -83,9 +97,11 @@ def containers(
         tree: The root file system.
         count: The number of containers.
         shared: Host directories that appear read-only under the same path in every container.
+        layer: Changes to the tree, from `build_layer`.
     """
+    lower = f"{layer}:{tree}" if layer else str(tree)
     with ExitStack() as stack:
-        booted = [stack.enter_context(_boot(tree, name, shared)) for name in NAMES[:count]]
+        booted = [stack.enter_context(_boot(lower, name, shared)) for name in NAMES[:count]]
         _connect(booted)
         for container in booted:
             container.wait_until("systemctl is-system-running --wait | grep -E 'running|degraded'")
@@ -93,14 +109,14 @@ def containers(
 
 
 @contextmanager
-def _boot(tree: Path, name: str, shared: Sequence[Path]) -> Iterator[Container]:
+def _boot(lower: str, name: str, shared: Sequence[Path]) -> Iterator[Container]:
     with tempfile.TemporaryDirectory(prefix="unisono-container-") as work, _cgroup() as cgroup:
         console = Path(work, "console")
         options = [*NSPAWN_OPTIONS, f"--machine={name}", *(f"--bind-ro={path}" for path in shared)]
         options += [f"systemd.mask={unit}.service" for unit in MASKED]
         with console.open("w") as output:
             process = subprocess.Popen(
-                ["sh", "-ec", BOOT, "sh", work, tree, cgroup, *options],
+                ["sh", "-ec", BOOT, "sh", work, lower, cgroup, *options],
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,

@@ -14,7 +14,7 @@ PACKAGES = (*CLUSTER, "corosync-qnetd", "crmsh", "psmisc", "resource-agents")
 STOCK, PACKAGE, DROP_IN = "stock", "package", "drop-in"
 INSTALL = {
     STOCK: "",
-    PACKAGE: "dpkg -i /root/unisono_*.deb /root/unisono-corosync_*.deb",
+    PACKAGE: "dpkg -i /root/unisono_*.deb; dpkg -i /root/unisono-corosync_*.deb",
     DROP_IN: "dpkg -i /root/unisono_*.deb; install -D -m 644 /root/corosync-drop-in.conf "
     "/etc/systemd/system/corosync.service.d/unisono.conf",
 }

@@ -1,20 +1,52 @@
 """Install, upgrade and remove the Debian packages with apt, in Debian 13 under systemd."""
 
 import json
+import os
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.servers.container import Container, containers
-from tests.servers.debian import build_packages, debian_tree
+from tests.servers.container import Container, build_layer, containers
+from tests.servers.debian import ROOT, build_packages, debian_tree
 
 pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(1800)]
 
 OTHER_DAEMONS = "unisono-aisd unisono-fenced unisono-member unisono-metrics"
 STACK = "corosync sbd dlm pacemaker"
-MOVES = {"unisono-corosync": "/debs/*.deb", "corosync": "corosync"}  # arguments of apt install
-NEED_PACEMAKER = "pcs pacemaker-cli-utils"  # if they stayed, apt would fetch pacemaker-remote
+THERE, BACK = "install /debs/unisono-corosync_*.deb", "remove unisono-corosync"
+MOVES = {"unisono-corosync": THERE, "corosync": BACK}
+# What every test would otherwise repeat. Without package lists, apt starts quickly.
+PREPARE = """
+mkdir /debs /stock; cp /mnt/*.deb /debs; cp /var/cache/apt/archives/corosync_*.deb /stock/same.deb
+rm /var/lib/apt/lists/*_* /var/cache/apt/*.bin
+dpkg --install /debs/unisono_*.deb
+dpkg-deb --raw-extract /stock/same.deb /stock/newer
+sed -i '/^Version:/s/$/+newer/' /stock/newer/DEBIAN/control; dpkg-deb -Znone --build /stock/newer
+"""
+# By default, Pacemaker waits for 20 s before a lone node elects itself.
+CIB = """<cib admin_epoch="0" epoch="1" num_updates="0" validate-with="pacemaker-4.0">
+<configuration>
+<crm_config><cluster_property_set id="cib-bootstrap-options">
+  <nvpair id="fencing" name="stonith-enabled" value="false"/>
+  <nvpair id="election" name="dc-deadtime" value="2s"/>
+</cluster_property_set></crm_config>
+<nodes/>
+<resources><primitive id="work" class="ocf" provider="pacemaker" type="Dummy">
+  <instance_attributes id="file"><nvpair id="state" name="state" value="/run/resource"/>
+  </instance_attributes>
+  <operations><op id="monitor" name="monitor" interval="10s"/>
+  <op id="stop" name="stop" interval="0" on-fail="block"/></operations>
+</primitive></resources>
+<constraints/>
+</configuration><status/></cib>"""
+# cib-bootstrap-options takes precedence over any score.
+OVERRULED_MAINTENANCE = """
+crm_attribute --name maintenance-mode --update false
+cibadmin --create --scope crm_config --xml-text '<cluster_property_set id="a" score="INFINITY">
+  <nvpair id="overruled" name="maintenance-mode" value="true"/></cluster_property_set>'
+"""
 CONFIGURE = """
 cat >/etc/corosync/corosync.conf <<END
 totem {
@@ -64,15 +96,6 @@ SLOW_STOP = """
 mkdir /etc/systemd/system/pacemaker.service.d
 printf '[Service]\\nExecStop=sleep 3\\n' >/etc/systemd/system/pacemaker.service.d/test.conf
 """
-# Remove a package named unisono-corosync from a second root directory.
-OTHER_ROOT = """
-mkdir -p /srv/root/var/{lib/dpkg,cache/apt,log/apt} /srv/root/etc/apt /run/empty/DEBIAN
-dpkg-deb --field /debs/unisono-corosync_*.deb Package Version Architecture Maintainer Description \\
-    >/run/empty/DEBIAN/control
-dpkg-deb --build /run/empty; dpkg --root=/srv/root --install /run/empty.deb
-apt-get -y -o Dir=/srv/root -o Dir::State::status=/srv/root/var/lib/dpkg/status \\
-    -o DPkg::Options::=--root=/srv/root remove unisono-corosync | grep '^Removing'
-"""
 CONFIGURE_DAEMONS = """
 for user in aisd member metrics; do
   printf 'uidgid {\\n uid: unisono-%s\\n}\\n' $user >/etc/corosync/uidgid.d/$user
@@ -101,20 +124,38 @@ python3 -c 'from urllib.request import urlopen; urlopen("http://127.0.0.1:9166/m
 """
 SHARED_FILES = "/etc/corosync/corosync.conf /etc/corosync/authkey /etc/default/corosync"
 SHARED_FILES += " /etc/logrotate.d/corosync /var/lib/corosync/kept /var/log/corosync/kept"
+DROP_IN = "/usr/lib/systemd/system/corosync.service.d/10-unisono.conf"
 
 
 @pytest.fixture(scope="module")
 def debs(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Build this version, which lintian must accept, and a higher one in the subdirectory next."""
-    directory = build_packages(tmp_path_factory.mktemp("debs"))
-    build_packages(directory / "next", "--suffix", "+next", "--no-lintian")
-    return directory
+    """Provide the packages in $UNISONO_DEBS, or else build them, which includes lintian."""
+    if existing := os.environ.get("UNISONO_DEBS"):
+        return Path(existing).resolve()
+    return build_packages(tmp_path_factory.mktemp("debs"))
 
 
 @pytest.fixture
-def node(debs: Path) -> Iterator[Container]:
-    with containers(debian_tree(), shared=[debs]) as (container,):
-        container.check(f"ln -s {debs} /debs")
+def next_debs(tmp_path: Path) -> Path:
+    """Build a higher version in the other supported way: on Debian 13 and without root."""
+    tools = ["build-essential", "debhelper", "dh-python", "lintian", "pybuild-plugin-pyproject"]
+    tree = debian_tree([*tools, "python3-hatchling", "iproute2", "systemd-sysv"])
+    options = "--output /tmp/debs --suffix +next --no-lintian"
+    with containers(tree, shared=[ROOT]) as (builder,):
+        builder.check(f"""mkdir /mnt/source; mount --bind {ROOT} /mnt/source
+            runuser -u nobody -- make -C /mnt/source deb DEB_ARGS='{options}'""")
+        return shutil.copytree(builder.path("/tmp/debs"), tmp_path / "next")
+
+
+@pytest.fixture(scope="module")
+def layer(tmp_path_factory: pytest.TempPathFactory, debs: Path) -> Path:
+    return build_layer(tmp_path_factory.mktemp("layer"), debian_tree(), debs, PREPARE)
+
+
+@pytest.fixture
+def node(layer: Path) -> Iterator[Container]:
+    """Provide a host with Debian's cluster stack and the package unisono."""
+    with containers(debian_tree(), layer=layer) as (container,):
         yield container
 
 
@@ -128,7 +169,10 @@ def apt(node: Container, arguments: str) -> str:
 def software(node: Container) -> str:
     """Return the name of the package whose daemon is running as corosync.service."""
     program = node.check("readlink /proc/$(systemctl show -P MainPID corosync)/exe")
-    return "corosync" if program == "/usr/sbin/corosync" else "unisono-corosync"
+    if program.startswith("/usr/bin/python3"):
+        return "unisono-corosync"
+    assert program == "/usr/sbin/corosync"
+    return "corosync"
 
 
 def states(node: Container, units: str, verb: str = "is-active") -> set[str]:
@@ -145,24 +189,42 @@ def shared_files(node: Container) -> str:
     )
 
 
+def stock_package(node: Container) -> str:
+    """Describe the programs, scripts, diversions and unit of the corosync package."""
+    return node.check("""sha256sum /usr/*bin/corosync* /var/lib/dpkg/info/corosync.p*
+        dpkg-divert --list '*corosync*'; systemctl show -P Description corosync""")
+
+
+def install_dummy(node: Container, name: str, version: str, file: str) -> None:
+    """Install a package that contains one empty file."""
+    node.check(f"""mkdir -p /run/{name}/DEBIAN; cd /run/{name}; install -Dm644 /dev/null .{file}
+        printf '%s: %s\\n' Package {name} Version {version} Architecture all \\
+            Maintainer none Description none >DEBIAN/control
+        dpkg-deb --build . ../dummy.deb; dpkg --install ../dummy.deb""")
+
+
 def start_resource(node: Container, *, with_sbd: bool = True) -> None:
-    node.check(STAND_INS)
+    node.path("/var/lib/pacemaker/cib/cib.xml").write_text(CIB)
+    node.check(f"{STAND_INS}chown hacluster:haclient /var/lib/pacemaker/cib/cib.xml")
     if with_sbd:
         node.check("systemctl -q enable sbd")
     node.check("systemctl start pacemaker dlm")
     assert states(node, "sbd") == {"active" if with_sbd else "inactive"}
-    node.wait_until("crm_attribute -n stonith-enabled -v false")
-    node.check("pcs resource create work ocf:pacemaker:Dummy state=/run/resource")
     node.wait_until("test -e /run/resource")
 
 
 def check_refusal(node: Container, command: str, reason: str) -> None:
-    """Check that `command` fails for `reason`, removes no package and does not stop sbd."""
-    packages = "dpkg-query -W -f '${Package} ${db:Status-Status}\\n'"
-    before = node.check(packages), states(node, "sbd")
+    """Check that `command` fails for `reason`, and changes no package, program or service."""
+
+    def observe() -> list[str]:
+        packages = "dpkg-query -W -f '${Package} ${db:Status-Status}\\n' | grep -v not-installed"
+        services = "systemctl show -P InvocationID -P ActiveState corosync sbd"
+        return [node.check(packages), stock_package(node), node.check(services)]
+
+    before = observe()
     status, output = node.run(command)
     assert status != 0 and reason in output, output
-    assert (node.check(packages), states(node, "sbd")) == before
+    assert observe() == before
 
 
 def start_other_daemons(node: Container) -> None:
@@ -174,52 +236,82 @@ def late_imports(node: Container) -> str:
     return node.run("journalctl --sync; journalctl -o cat | grep '^late import'")[1]
 
 
-@pytest.mark.parametrize(
-    ("edited", "state", "purge"),
-    [
-        (True, "enabled", "later"),
-        (True, "disabled", "later"),
-        (True, "enabled", "at once"),
-        (True, "disabled", "never"),
-        (False, "enabled", "later"),
-    ],
-)
-def test_moves_and_purges_keep_files_and_boot_state(
-    node: Container, edited: bool, state: str, purge: str
+@pytest.mark.parametrize(("edited", "state"), [(True, "disabled"), (False, "enabled")])
+def test_package_changes_keep_files_and_boot_state(
+    node: Container, edited: bool, state: str
 ) -> None:
     node.check(CONFIGURE if edited else "touch /etc/corosync/authkey")
     node.check("touch /var/lib/corosync/kept /var/log/corosync/kept; systemctl start corosync")
     node.check(f"systemctl {state.removesuffix('d')} corosync")
-    files = shared_files(node)
-    there = ("/debs/*.deb", "corosync", "unisono-corosync")
-    for argument, old, new in (there, ("corosync", "unisono-corosync", "corosync"), there):
+    files, stock = shared_files(node), stock_package(node)
+    for change, expected in (
+        (THERE, "unisono-corosync"),
+        ("install --reinstall /stock/same.deb", "unisono-corosync"),
+        (BACK, "corosync"),
+        (THERE, "unisono-corosync"),
+        ("install /stock/newer.deb", "unisono-corosync"),
+        ("purge unisono-corosync unisono", "corosync"),
+    ):
         sequence = ring_sequence(node)
-        apt(node, f"install {argument}" + " --purge" * (purge == "at once"))
-        assert states(node, "corosync") == {"active" if state == "enabled" else "inactive"}
-        node.check("systemctl start corosync")
-        if purge == "later":
-            apt(node, f"purge {old}")
-        status = node.run(f"dpkg-query -W -f '${{db:Status-Status}}' {old}")[1]
-        assert (status == "config-files") == (purge == "never")
-        assert software(node) == new
+        apt(node, change)
+        assert software(node) == expected, change
         assert shared_files(node) == files
+        assert (stock_package(node) == stock) == (expected == "corosync")
         assert states(node, "corosync", "is-enabled") == {state}
         node.wait_until("corosync-quorumtool -s")
         assert ring_sequence(node) > sequence
         node.check("dpkg -s pacemaker pcs dlm-controld corosync-qdevice sbd")
-        assert "error" not in node.check("logrotate --debug /etc/logrotate.conf")
-    for verb in ("disable", "enable"):
-        node.check(f"systemctl {verb} corosync")
-        assert states(node, "corosync", "is-enabled") == {f"{verb}d"}
+
+
+def test_only_programs_are_replaced(node: Container) -> None:
+    scripts = "cat /var/lib/dpkg/info/corosync.p*"
+    before = node.check(scripts)
+    node.check("printf '[Service]\\nTimeoutStartSec=7\\n' | systemctl edit --stdin corosync")
+    apt(node, THERE)
+    assert node.check(scripts) == before
+    diverted = node.check("dpkg-divert --list unisono-corosync | cut -d ' ' -f 3 | sort")
+    assert diverted == node.check("dpkg -L corosync | grep '^/usr/s*bin/' | grep -v xmlproc | sort")
+    assert node.check("dpkg-query -W -f '${Provides}' unisono-corosync") == ""
+    assert node.check("systemctl show -P TimeoutStartUSec corosync") == "7s"
+    assert states(node, "corosync") == {"inactive"}
+
+
+def test_failed_installation_restores_corosync(node: Container) -> None:
+    """dpkg first fails while it unpacks the files, and then in the middle of the diversions."""
+    node.check(f"{CONFIGURE}systemctl start corosync")
+    install_dummy(node, "obstacle", "1", DROP_IN)
+    clash = "dpkg-divert --local --no-rename --add /usr/sbin/corosync-keygen"
+    for fault, reason in (("", "trying to overwrite"), (clash, "clashes with")):
+        node.check(fault)
+        stock = stock_package(node)
+        status, output = node.run(f"apt-get -y {THERE}")
+        assert status != 0 and reason in output, output
+        assert (stock_package(node), software(node)) == (stock, "corosync")
+        assert node.check("dpkg --audit") == ""
+
+
+def test_interrupted_installation_can_be_repeated(node: Container) -> None:
+    node.check(f"{CONFIGURE}systemctl start corosync")
+    stop = "/usr/libexec/unisono/stop-cluster-services"
+    node.check(f"""printf '#!/bin/sh\\nkill -KILL $(pidof dpkg); exit 1' >/opt/crash
+        chmod +x /opt/crash; mount --bind /opt/crash {stop}""")
+    node.run(f"apt-get -y {THERE}")
+    assert "half-installed" in node.check("dpkg -s unisono-corosync")
+    node.check(f"umount {stop}; dpkg --{THERE}")
+    assert software(node) == "unisono-corosync"
+
+
+def test_package_that_replaced_corosync_is_not_upgraded(node: Container) -> None:
+    install_dummy(node, "unisono-corosync", "0.2.0", "/opt/old")
+    check_refusal(node, f"apt-get -y {THERE}", "apt purge unisono-corosync")
 
 
 def test_moves_stop_resources_before_the_watchdog(node: Container) -> None:
-    apt(node, "install /debs/unisono_*.deb")
     node.check(f"{CONFIGURE}{SLOW_STOP}\nsystemctl -q enable corosync")
     start_resource(node)
     node.check("crm_attribute --node one --name standby --update off")  # as crmsh leaves it
-    for new, argument in MOVES.items():
-        apt(node, f"install {argument}")
+    for new, move in MOVES.items():
+        apt(node, move)
         assert node.check("cat /run/stopped; rm /run/stopped") == "dlm\nsbd"
         assert (software(node), states(node, "corosync sbd")) == (new, {"active"})
         node.check("test ! -e /run/resource; systemctl start pacemaker dlm")
@@ -228,15 +320,19 @@ def test_moves_stop_resources_before_the_watchdog(node: Container) -> None:
 
 @pytest.mark.parametrize("new", MOVES)
 def test_move_is_refused_while_something_needs_the_watchdog(node: Container, new: str) -> None:
-    apt(node, "install /debs/*.deb" if new == "corosync" else "install /debs/unisono_*.deb")
+    if new == "corosync":
+        apt(node, THERE)
     node.check(CONFIGURE)
     start_resource(node)
-    move = f"apt-get -y install {MOVES[new]}"
+    move = f"apt-get -y {MOVES[new]}"
 
     for attribute in ("--name maintenance-mode", "--node one --name maintenance"):
         node.check(f"crm_attribute {attribute} --update true")
         check_refusal(node, move, "in maintenance mode: work")
         node.check(f"crm_attribute {attribute} --delete")
+    node.check("crm_attribute --type rsc_defaults --name is-managed --update false")
+    check_refusal(node, f"dpkg --{MOVES[new]}", "resources are unmanaged")
+    node.check("crm_attribute --type rsc_defaults --name is-managed --delete")
     node.check("""printf '#!/bin/sh\\ncase $* in *resources*) exit 1;; esac; /opt/crm_mon "$@"' \\
         >/opt/broken; chmod +x /opt/broken; cp /usr/sbin/crm_mon /opt
         mount --bind /opt/broken /usr/sbin/crm_mon""")
@@ -249,14 +345,15 @@ def test_move_is_refused_while_something_needs_the_watchdog(node: Container, new
     node.check("umount /sys/kernel")
     node.wait_until("test -e /run/resource")  # the node has left standby again
     assert states(node, STACK) == {"active"}
-    node.check(f"PATH=/usr/bin {move}")
+    node.check(f"{OVERRULED_MAINTENANCE}PATH=/usr/bin {move}")
+    assert software(node) == new
 
 
 def test_node_without_sbd_is_drained_too(node: Container) -> None:
-    apt(node, "install /debs/*.deb")
+    apt(node, THERE)
     node.check(CONFIGURE)
     start_resource(node, with_sbd=False)
-    move = "apt-get -y install corosync"
+    move = f"apt-get -y {BACK}"
     node.check("mount -t tmpfs tmpfs /sys/kernel; mkdir -p /sys/kernel/dlm/shared")
     check_refusal(node, move, "DLM lockspaces")
     assert states(node, "corosync dlm pacemaker") == {"active"}
@@ -268,77 +365,70 @@ def test_node_without_sbd_is_drained_too(node: Container) -> None:
 
 
 def test_move_is_refused_if_pacemaker_fails_without_sbd(node: Container) -> None:
-    apt(node, "install /debs/*.deb")
+    apt(node, THERE)
     node.check(f"""{CONFIGURE}units=/run/systemd/system; mkdir -p $units/pacemaker.service.d
         printf '[Service]\\nExecStopPost=false\\n' >$units/pacemaker.service.d/fail.conf
-        systemctl daemon-reload; systemctl start pacemaker""")
-    node.wait_until("crmadmin --status one | grep S_IDLE")
+    """)
+    start_resource(node, with_sbd=False)
     for _ in range(2):  # the second attempt finds Pacemaker already failed
-        status, output = node.run("apt-get -y install corosync")
+        status, output = node.run(f"apt-get -y {BACK}")
         assert status != 0 and "not stopped cleanly" in output, output
         assert software(node) == "unisono-corosync"
     node.check("systemctl stop corosync")
-    apt(node, "install corosync")
+    apt(node, BACK)
 
 
 def test_move_is_refused_if_a_resource_fails_to_stop(node: Container) -> None:
-    apt(node, "install /debs/*.deb")
+    apt(node, THERE)
     node.check(CONFIGURE)
     start_resource(node)
-    node.check("""pcs resource update work op stop on-fail=block
-        sed -i 's/^dummy_stop() {/& return 1/' /usr/lib/ocf/resource.d/pacemaker/Dummy""")
-    check_refusal(node, "apt-get -y install corosync", "still running: work")
+    node.check("sed -i 's/^dummy_stop() {/& return 1/' /usr/lib/ocf/resource.d/pacemaker/Dummy")
+    check_refusal(node, f"apt-get -y {BACK}", "still running: work")
 
 
 @pytest.mark.parametrize("unit", ["corosync", "pacemaker"])
 def test_move_is_refused_after_a_crash(node: Container, unit: str) -> None:
     """Either crash leaves the resource running. The refusal must not rely on the unit's state."""
-    apt(node, "install /debs/*.deb")
+    apt(node, THERE)
     node.check(CONFIGURE)
     start_resource(node)
     node.check(f"systemctl kill --signal KILL {unit}; systemctl stop pacemaker")
     node.check("systemctl reset-failed pacemaker; test -e /run/resource")
     assert states(node, "sbd") == {"active"}
-    move = "apt-get -y install corosync"
+    move = f"apt-get -y {BACK}"
     check_refusal(node, move, "may have left resources")
     node.check("systemctl restart corosync; rm /run/stopped")
-    for command in (move, "dpkg --remove --force-depends unisono-corosync"):
-        check_refusal(node, command, "may have left resources")
+    check_refusal(node, move, "may have left resources")
     node.check(f"systemctl start pacemaker dlm; {move}")  # Pacemaker has yet to probe the resource
     assert node.check("cat /run/stopped") == "dlm\nsbd"
 
 
-def test_apt_hook_ignores_other_transactions(node: Container) -> None:
-    apt(node, "install /debs/*.deb")
+def test_refused_installation_leaves_a_crashed_daemon_down(node: Container) -> None:
+    node.check(f"{CONFIGURE}systemctl -q enable corosync")
+    start_resource(node)
+    node.check("systemctl kill --signal KILL corosync; systemctl stop pacemaker")
+    check_refusal(node, f"apt-get -y {THERE}", "may have left resources")
+
+
+def test_removal_of_the_stack_keeps_the_watchdog_while_a_resource_runs(node: Container) -> None:
+    """apt may remove Pacemaker first, which leaves its resources running in maintenance mode."""
+    apt(node, THERE)
     node.check(CONFIGURE)
     start_resource(node)
-    node.check(OTHER_ROOT)
-    apt(node, "install --simulate corosync")
-    # This fails at the end, because dpkg cannot configure a package that it has not unpacked.
-    assert "Would remove" in node.run("apt-get -y install -o DPkg::Options::=--dry-run corosync")[1]
-    apt(node, "purge corosync")
-    node.check("rm /usr/libexec/unisono/apt-hook")
-    apt(node, "install --reinstall /debs/*.deb")
-    node.check("test -e /run/resource; test ! -e /run/stopped")
-    assert states(node, STACK) == {"active"}
-
-
-def test_removal_stops_resources_before_the_watchdog(node: Container) -> None:
-    """apt removes Pacemaker and its tools first, which is too late to ask them anything."""
-    apt(node, "install /debs/*.deb")
-    node.check(f"{CONFIGURE}{SLOW_STOP}")
-    start_resource(node)
-    purge = f"purge unisono unisono-corosync {NEED_PACEMAKER}"
     node.check("crm_attribute --name maintenance-mode --update true")
-    check_refusal(node, f"apt-get -y {purge}", "in maintenance mode: work")
-    node.check("crm_attribute --name maintenance-mode --delete")
-    apt(node, purge)
-    assert node.check("cat /run/stopped") == "dlm\nsbd"
+    check_refusal(node, "apt-get -y purge unisono", "in maintenance mode: work")
+    status, output = node.run("apt-get -y purge corosync")
+    assert status != 0 and "Refusing to stop" in output, output
+    assert states(node, "corosync sbd") == {"active"}
+    node.check("rm /run/resource; systemctl stop corosync")
+    apt(node, "purge corosync")
     assert states(node, STACK) == {"inactive"}
+    assert node.check("dpkg-divert --list '*corosync*'; find /usr/*bin -name 'corosync*'") == ""
 
 
-def test_upgrade_and_downgrade_restart_nothing(node: Container) -> None:
-    apt(node, "install /debs/*.deb")
+def test_upgrade_and_downgrade_restart_nothing(next_debs: Path, node: Container) -> None:
+    shutil.copytree(next_debs, node.path("/debs/next"))
+    apt(node, THERE)
     node.check(f"{CONFIGURE}{CONFIGURE_DAEMONS}\nsystemctl -q enable corosync {OTHER_DAEMONS}")
     start_resource(node)
     start_other_daemons(node)
@@ -360,7 +450,7 @@ def test_upgrade_and_downgrade_restart_nothing(node: Container) -> None:
 
 def test_running_daemons_do_not_need_their_files(node: Container) -> None:
     """An upgrade replaces the modules, and a new one may not work with the old ones."""
-    apt(node, "install /debs/*.deb")
+    apt(node, THERE)
     node.check(f"{CONFIGURE}{CONFIGURE_DAEMONS}\nsystemctl start corosync {OTHER_DAEMONS}")
     node.wait_until("unisono ais status && unisono store status /var/lib/unisono-member")
     node.check(BREAK_MODULES)
@@ -382,7 +472,6 @@ def test_running_daemons_do_not_need_their_files(node: Container) -> None:
 
 
 def test_daemons_that_wait_for_corosync_do_not_need_their_files(node: Container) -> None:
-    apt(node, "install /debs/unisono_*.deb")
     node.check(f"{CONFIGURE}{CONFIGURE_DAEMONS}")
     node.check("systemctl start --no-block unisono-aisd; systemctl start unisono-fenced")
     node.wait_until("journalctl -u unisono-aisd | grep 'Waiting for the ring daemon'")
@@ -393,42 +482,33 @@ def test_daemons_that_wait_for_corosync_do_not_need_their_files(node: Container)
     assert late_imports(node) == ""
 
 
-def test_new_installation_starts_nothing_and_can_move_to_corosync(node: Container) -> None:
-    apt(node, f"purge corosync {NEED_PACEMAKER}")
-    apt(node, "install /debs/*.deb")
-    units = f"corosync unisono {OTHER_DAEMONS}"
-    assert (states(node, units), states(node, units, "is-enabled")) == ({"inactive"}, {"disabled"})
-    node.check(f"test -s /etc/logrotate.d/corosync\n{CONFIGURE}")
-    configuration = node.check("cat /etc/corosync/corosync.conf")
-    apt(node, "install corosync")
-    assert (states(node, units), states(node, units, "is-enabled")) == ({"inactive"}, {"disabled"})
-    apt(node, "purge unisono unisono-corosync")
-    apt(node, "install --reinstall corosync")
-    assert node.check("cat /etc/corosync/corosync.conf") == configuration
-    assert node.check("dpkg-divert --list '*corosync*'; find /etc -name '*.debian.*'") == ""
+def test_installation_on_a_host_without_corosync(debs: Path) -> None:
+    """apt adds Debian's package, which starts the service with its sample configuration."""
+    with containers(debian_tree(), shared=[debs]) as (node,):
+        apt(node, "purge corosync pcs pacemaker-cli-utils")
+        apt(node, f"install {debs}/*.deb")
+        assert software(node) == "unisono-corosync"
+        node.wait_until("corosync-quorumtool -s")
+        units = f"unisono {OTHER_DAEMONS}"
+        assert states(node, units) | states(node, units, "is-enabled") == {"inactive", "disabled"}
+        apt(node, "autopurge unisono-corosync")
+        assert software(node) == "corosync"
 
 
 @pytest.mark.parametrize("engine", ["corosync", "unisono"])
-def test_removal_leaves_nothing_running(node: Container, engine: str) -> None:
-    apt(node, "install /debs/*.deb")
+def test_removal_leaves_nothing_of_unisono(node: Container, engine: str) -> None:
+    apt(node, THERE)
     node.check(f"{CONFIGURE}{CONFIGURE_DAEMONS}\nsystemctl -q enable {engine} {OTHER_DAEMONS}")
     node.check(f"systemctl start {engine}")
     start_other_daemons(node)
-    apt(node, f"remove unisono unisono-corosync {NEED_PACEMAKER}")
-    assert node.run("pgrep -af '[u]nisono|[c]orosync'") == (1, "")
-    assert states(node, f"{engine} {OTHER_DAEMONS}") == {"inactive"}
-    assert "unisono" not in node.check("apt-config dump; ls /etc/apt/apt.conf.d")
+    apt(node, "remove unisono")
+    assert node.run("pgrep -af '[u]nisono'") == (1, "")
+    assert states(node, f"unisono {OTHER_DAEMONS}") == {"inactive"}
+    if engine == "corosync":
+        assert software(node) == "corosync"
+    else:
+        assert states(node, "corosync") == {"inactive"}
     apt(node, "purge unisono unisono-corosync")
     node.check("test ! -e /usr/lib/python3/dist-packages/unisono")
     assert node.check("find /etc/systemd -name 'unisono*'; dpkg-divert --list '*corosync*'") == ""
     node.check("ls /etc/corosync/corosync.conf /etc/corosync/authkey /var/lib/corosync/ringid_1")
-
-
-def test_packages_build_on_debian_13_without_root(debs: Path) -> None:
-    tools = ["build-essential", "debhelper", "dh-python", "lintian", "pybuild-plugin-pyproject"]
-    tree = debian_tree([*tools, "python3-hatchling", "iproute2", "systemd-sysv"])
-    project = Path(__file__).resolve().parents[2]
-    with containers(tree, shared=[project]) as (node,):
-        node.check(f"""mkdir /mnt/source; mount --bind {project} /mnt/source
-            runuser -u nobody -- make -C /mnt/source deb DEB_ARGS='--output /tmp/debs'""")
-        assert node.check("ls /tmp/debs").split() == sorted(deb.name for deb in debs.glob("*.deb"))

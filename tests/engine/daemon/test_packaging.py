@@ -141,7 +141,8 @@ def test_ring_unit_matches_the_daemon():
 
 def test_ring_daemon_is_never_restarted_automatically():
     """A restart stops sbd cleanly, so a node that its peers consider fenced would not be reset."""
-    for name in ("unisono.service", "corosync.service", "corosync-drop-in.conf"):
+    packaged = PACKAGING.parent / "debian" / "systemd" / "10-unisono.conf"
+    for name in ("unisono.service", "corosync-drop-in.conf", packaged):
         assert read_unit(name)["Service"]["Restart"] == "no", name
 
 

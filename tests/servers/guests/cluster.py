@@ -1,7 +1,8 @@
 """A Pacemaker cluster on the two guests, with sbd, DLM, GFS2 and the observed resources.
 
-`job` must run on one node at a time and prefers `one`. `writer` runs on both nodes. The timeouts
-are several times the usual ones, because the guests are emulated.
+`job` must run on one node at a time and prefers `one`. With fencing by disk, a floating address
+moves with it. `writer` runs on both nodes. The timeouts are several times the usual ones, because
+the guests are emulated.
 """
 
 import json
@@ -25,6 +26,16 @@ MAIN_PID: Final = '"$(systemctl show -P MainPID corosync)"'
 JOB: Final = '<primitive id="job" class="ocf" provider="guest" type="workload"/>'
 HOME: Final = '<rsc_location id="home" rsc="job" node="one" score="100"/>'
 
+_FLOATING_ADDRESS: Final = "192.0.2.100"
+_SERVICE: Final = f"""<group id="service">
+  <primitive id="address" class="ocf" provider="heartbeat" type="IPaddr2">
+    <instance_attributes id="floating">
+      <nvpair id="ip" name="ip" value="{_FLOATING_ADDRESS}"/>
+      <nvpair id="nic" name="nic" value="eth0"/>
+      <nvpair id="prefix" name="cidr_netmask" value="24"/>
+    </instance_attributes>
+  </primitive>{JOB}
+</group>"""
 _OPERATIONS: Final = """<op_defaults><meta_attributes id="operations">
   <nvpair id="timeout" name="timeout" value="300s"/></meta_attributes></op_defaults>"""
 _STORAGE: Final = """
@@ -104,7 +115,7 @@ def start(lab: Lab, fencing: Fencing) -> None:
         script += "echo SBD_DEVICE=/dev/vdb >>/etc/default/sbd\n"
     else:  # Self-fencing needs a real majority, so only `one` may fail.
         script = corosync_conf({"one": 1, "two": 2}, "wait_for_all: 1")
-    start_services(lab, script, fencing, JOB + _STORAGE)
+    start_services(lab, script, fencing, (_SERVICE if fencing == "disk" else JOB) + _STORAGE)
     wait_for_progress(lab, job=lab.one, writers=lab.guests)
 
 
@@ -142,6 +153,11 @@ def wait_for_takeover(lab: Lab) -> None:
     lab.one.may_go_off = True
     wait_for_progress(lab, job=lab.two, writers=[])
     wait_for_progress(lab, job=lab.two, writers=[lab.two])
+
+
+def address_holders(lab: Lab) -> list[Guest]:
+    """Return the guests whose kernel has the floating address, whatever Pacemaker reports."""
+    return [guest for guest in lab.guests if guest.run(f"ip address show to {_FLOATING_ADDRESS}")]
 
 
 def daemon_of(guest: Guest) -> str:

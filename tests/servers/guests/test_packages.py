@@ -27,8 +27,10 @@ def _cycle(lab: Lab, guest: Guest, stop: str) -> None:
     before = _runs(lab, "writer", peer)
     guest.run(stop)
     cluster.wait_for_progress(lab, job=peer, writers=[peer])
+    assert cluster.address_holders(lab) == [peer]
     guest.run("systemctl start corosync pacemaker")
     cluster.wait_for_progress(lab, job=lab.one, writers=lab.guests)
+    assert cluster.address_holders(lab) == [lab.one]
     assert _runs(lab, "writer", peer) == before
     assert guest.run("cat /sys/class/watchdog/watchdog0/state") == "active"
     cluster.assert_never_fenced(peer)
@@ -40,11 +42,10 @@ def test_rolling_move_there_and_back(lab: Lab, resume: cluster.Resume, debs: lis
     """apt is run on a node that is running resources, so the packages have to stop them."""
     resume("disk")
     lab.deliver({deb.name: deb for deb in debs})
-    for guest in lab.guests:
-        guest.run(f"{INSTALL} /srv/unisono_*.deb")
-    for daemon, files in (("unisono", "/srv/*.deb"), ("corosync", "/root/corosync_*.deb")):
+    moves = {"unisono": f"{INSTALL} /srv/*.deb", "corosync": "apt-get remove -y unisono-corosync"}
+    for daemon, move in moves.items():
         for guest in lab.guests:
-            _cycle(lab, guest, f"{INSTALL} {files}")
+            _cycle(lab, guest, move)
             assert cluster.daemon_of(guest) == daemon
 
 

@@ -7,7 +7,6 @@ export DEBIAN_FRONTEND=noninteractive SYSTEMCTL_SKIP_SYSV=1
 
 # Without package lists, apt starts quickly and can only use the files that it is given.
 rm -rf /var/lib/apt/lists/*_* /var/cache/apt/*.bin
-find /var/cache/apt/archives -name 'corosync_*.deb' -exec mv {} /root \;
 if [ -n "$(ls install)" ]; then
   apt-get install -y --no-install-recommends ./install/*.deb
 fi
