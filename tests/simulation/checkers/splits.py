@@ -26,11 +26,10 @@ class QuorumNotified(NamedTuple):
 
     def supersedes(self, other: "QuorumNotified") -> bool:
         """Return True if this ring has moved on without the process of `other`."""
-        return (
-            other.process.node not in self.members
-            and self.time >= other.time
-            and (self.ring_seq >= other.ring_seq or self.process.node not in other.members)
-        )
+        if other.process.node in self.members:
+            return False
+        is_separate = self.process.node not in other.members
+        return self.ring_seq >= other.ring_seq or (is_separate and self.time >= other.time)
 
 
 class PauseChanged(NamedTuple):
@@ -110,6 +109,8 @@ class TwoQuorateSides(_SplitChecker):
         super().__init__()
         self._overlaps: dict[NodeId, _Overlap] = {}
         self._time = 0
+        self._joined_at: dict[tuple[Process, int], int] = {}
+        """The first notification of each ring, on which quorum may come and go."""
         self._tokens: dict[NodeId, TokenPassed] = {}
         self._stalled_at: dict[NodeId, int] = {}
         """When each node last ended a wait for the token of at least one consensus timeout."""
@@ -150,7 +151,8 @@ class TwoQuorateSides(_SplitChecker):
 
     def on_quorum_notified(self, fact: QuorumNotified) -> None:
         self._advance(fact.time)
-        super().on_quorum_notified(fact)
+        since = self._joined_at.setdefault((fact.process, fact.ring_seq), fact.time)
+        super().on_quorum_notified(fact._replace(time=since))
         self._find_overlaps()
 
     def on_crashed(self, record: Crashed) -> None:

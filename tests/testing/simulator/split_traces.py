@@ -60,6 +60,11 @@ VALID = [
 INVALID = [
     *splits(10),
     ("disjoint rings", TwoQuorateSides(), [MOVED, told(3_000, 3, 3)._replace(ring_seq=1), LATER]),
+    (
+        "quorum returns on the old ring",
+        TwoQuorateSides(),
+        [MOVED, told(3_000, 3, 1, 2, 3)._replace(ring_seq=0), LATER],
+    ),
     ("majority", EntitledQuorum(), [ENTITLED, told(1, 2, 2, quorate=False)]),
     ("node removed", BriefFaults(), [*WHOLE, BRIEF, MOVED]),
 ]
