@@ -180,7 +180,7 @@ class _Steps:
     def sites(self) -> Iterator[Step]:
         """Damage the line between two sites, and then perhaps cut it or lose a node."""
         random = self._random
-        first = self.between_sites(random.choice(("cut", "cut", "reject", "loss", "flap")))
+        first = self.between_sites(self._mostly("cut", ("reject", "loss", "flap")))
         yield self._step("", first)
         if (choice := random.random()) < 0.3:
             yield self._step(random.choice(_EVENTS), self.between_sites("cut"), first)

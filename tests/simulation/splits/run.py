@@ -16,7 +16,7 @@ from tests.simulation.clients import ipc_of
 from tests.simulation.gray.clients import Probe
 from tests.simulation.gray.fault import GrayFault
 from tests.simulation.gray.injector import Injector
-from tests.simulation.gray.oracle import Oracle
+from tests.simulation.gray.oracle import MTU_BYTES_MIN, Oracle
 from tests.simulation.splits.clients import Arbiter
 from tests.simulation.splits.plan import DEVICE, TIE_BREAKER, File, Plan, Step
 from tests.simulation.splits.testbed import create_testbed
@@ -54,6 +54,7 @@ class Run:
         self._committed: set[NodeId] = set()
         self._views: dict[NodeId, QuorumNotified] = {}
         self._notified_at = 0
+        self._healthy: frozenset[NodeId] = frozenset()
         self._events = Counter[str]()
         self._conditions = Conditions(0)
         self._adopt_file()
@@ -124,7 +125,7 @@ class Run:
             self._take(step)
         self._wait_for("settled")
         self._run_until(lambda: not self._sides.is_counting, 2 * self._detection_ns)
-        self._require_service(self._conditions.entitled)
+        self._require_service(self._healthy)
 
     def _take(self, step: Step) -> None:
         injector, is_first = self._injector, step is self._plan.steps[0]
@@ -133,7 +134,9 @@ class Run:
         if step.begin:
             self._oracle.begin(step.begin)
         is_clean = is_first and self._is_clean_split(step.begin)
-        entitled = self._find_entitled(step, is_clean=is_clean)
+        entitled = self._healthy = self._find_healthy(step, is_clean=is_clean)
+        if self._may_interrupt_quorum(step):
+            entitled = frozenset()
         self._announce(entitled=entitled & self._conditions.entitled, is_clean_split=is_clean)
         if step.begin and step.begin not in injector.active:
             self._note(f"degrade {step.begin}")
@@ -184,8 +187,8 @@ class Run:
         is_total = not fault.peers or len(fault.nodes + fault.peers) == self.cluster.file.count
         return fault.kind in ("cut", "reject") and not fault.direction and is_total
 
-    def _find_entitled(self, step: Step, *, is_clean: bool) -> frozenset[NodeId]:
-        """Return the nodes that must keep quorum. Repaired faults count until the run ends."""
+    def _find_healthy(self, step: Step, *, is_clean: bool) -> frozenset[NodeId]:
+        """Return the nodes that must serve. Repaired faults count until the run ends."""
         file = self.cluster.file
         options, nodes = file.deployment.quorum, frozenset(file.nodes)
         if is_clean and 2 * len(step.begin.nodes) == file.count:
@@ -195,7 +198,21 @@ class Run:
             return nodes if file.is_two_node else frozenset()
         if step.reload or (file.deployment.transport == "udpu" and not is_clean):
             return frozenset()
+        faults = [each.begin for each in self._plan.steps if each.begin]
+        if any(fault.kind == "mtu" and fault.values[0] < MTU_BYTES_MIN for fault in faults):
+            return frozenset()  # only the paths in use are measured, so either end of one may go
         return self._oracle.judge(self.cluster.now).healthy
+
+    def _may_interrupt_quorum(self, step: Step) -> bool:
+        """Return True if the healthy nodes may lose quorum before they serve again."""
+        file = self.cluster.file
+        if 2 * len(self._healthy) > file.count:
+            return False
+        if self._arbiter and not file.keeps_corosync_timers:
+            return True  # both halves must give up their leases before the arbiter can choose
+        # They may need a node that they are just dropping, and Totem's failed list only grows.
+        is_steady = not any(fault.values for fault in self._injector.active)
+        return step is not self._plan.steps[0] and not (is_steady and step.event == "settled")
 
     def _announce(self, **changes: object) -> None:
         self._conditions = self._conditions._replace(time=self.cluster.now, **changes)
