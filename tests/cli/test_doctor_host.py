@@ -28,6 +28,7 @@ from unisono._runtime import node_setup
 DROP, ACCEPT = {"drop": None}, {"accept": None}
 ETH0 = {
     "ifname": "eth0",
+    "mtu": 1500,
     "flags": ["UP", "LOWER_UP"],
     "addr_info": [{"local": "10.0.0.1", "prefixlen": 24}],
 }
@@ -103,6 +104,10 @@ def verdicts(status, host=None):
 )
 def test_local_cause_replaces_its_symptoms(parts, cause):
     assert verdicts(cluster(lost=(2, 3)), network(**parts)) == [(cause, (1,))]
+
+
+def test_small_mtu_is_reported_before_it_has_symptoms():
+    assert verdicts(cluster(), network(interface=ETH0 | {"mtu": 1200})) == [("mtu", (1,))]
 
 
 def test_unusual_host_is_no_fault_and_hides_no_dead_peer():

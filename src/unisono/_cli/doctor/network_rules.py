@@ -17,6 +17,8 @@ from unisono._cli.doctor.tools import attempt
 
 STRAY_PACKETS_MIN: Final = 2
 LISTED_SOURCES_MAX: Final = 4
+VLAN_TAG_BYTES: Final = 4
+"""Many interfaces accept packets that exceed their MTU by this much."""
 _SHAPERS: Final = ("netem", "tbf", "htb", "hfsc", "cake", "pfifo", "bfifo", "ingress", "clsact")
 """The queueing disciplines that an interface has only if an administrator has added them."""
 _SHARES: Final = {
@@ -56,6 +58,7 @@ class _LinkRules:
             yield from self._check_neighbours()
             yield from self._check_ports()
             yield from self._check_addresses()
+            yield from self._check_mtu()
             yield from self._check_queues()
             yield from self._check_hardware()
             yield from self._check_firewall()
@@ -199,6 +202,20 @@ class _LinkRules:
             if len(evidence.rows) < 2:  # there is no witness
                 blamed = [node, evidence.me]
             yield self._finding(Cause.CONFIG_MISMATCH, [node], text, remedy, *blamed)
+
+    def _check_mtu(self) -> Iterator[Finding]:
+        """Report a small MTU before the first large message is lost to it."""
+        link, mtu = self._link, self._link.interface["mtu"]
+        cells = [cell for row in self._evidence.rows.values() for cell in row["links"]]
+        sizes = [c["mtu"] for c in cells if c["link"] == link.number and c["state"] == "up"]
+        is_used = all(route.get("dev") == link.device for route in link.routes.values())
+        if is_used and max(sizes, default=0) > mtu + VLAN_TAG_BYTES:
+            text = (
+                f"Interface {link.device} of {self._host} has an MTU of {mtu}, but the nodes send "
+                f"packets of up to {max(sizes)} bytes on link {link.number}"
+            )
+            remedy = "Set the same MTU on all interfaces of that network: `ip link`"
+            yield self._finding(Cause.MTU, self._suspect, text, remedy)
 
     def _check_queues(self) -> Iterator[Finding]:
         link, evidence = self._link, self._evidence

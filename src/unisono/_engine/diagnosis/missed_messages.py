@@ -10,8 +10,8 @@ from unisono._base.ids import Nanos
 from unisono._base.incidents import Kind
 from unisono._engine.diagnosis.history import History, Subject
 
-REQUESTS_MIN: Final = 5
-REQUESTS_PERCENT_MIN: Final = 2
+REQUESTS_MIN: Final = 4
+REQUESTS_PERCENT_MIN: Final = 1
 """Together, the requests between two readings that are more than occasional loss explains."""
 
 
