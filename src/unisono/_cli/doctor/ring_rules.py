@@ -7,7 +7,6 @@ is examined first, because its own faults make healthy peers look faulty.
 from __future__ import annotations
 
 import math
-import statistics
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -185,7 +184,7 @@ def _check_clocks(evidence: Evidence) -> Iterator[Finding]:
     """Report wall clock offsets, which do not affect the ring but do affect logs and Pacemaker."""
     ahead = {node: row["clock_ahead_ms"] for node, row in evidence.rows.items()}
     has_majority = len(ahead) > 2
-    usual = statistics.median_low(ahead.values()) if has_majority else 0
+    usual = sorted(ahead.values())[len(ahead) // 2] if has_majority else 0
     offsets = {
         node: ms - usual for node, ms in ahead.items() if abs(ms - usual) >= CLOCK_OFFSET_MS_MIN
     }
