@@ -458,7 +458,7 @@ class Status(TypedDict, total=False):
     """Present only on request, because it is large and makes the node query its peers."""
     setup: SetupStatus
     self_check: SelfCheckStatus
-    client_processes: list[tuple[int, int]]
+    client_processes: Sequence[tuple[int, int]]
     """The PIDs with the most connections, and their number. Only the status socket reports this
     and the previous two keys.
     """

@@ -206,7 +206,7 @@ def _unreachable(group: list[Episode], evidence: Evidence) -> Iterator[Finding]:
         if (witnesses := evidence.rows.keys() - {node})
         and all(frozenset((node, witness)) in pairs for witness in witnesses)
     }
-    if len(silent) == len(evidence.nodes) == 2:
+    if len(evidence.nodes) == 2:
         yield _past_outage_of_two(group, evidence)
         return
     if len(evidence.rows) == 2:  # each is the only witness against the other

@@ -412,7 +412,7 @@ class Node:
         diagnosis = limit_size(self._observer.status(), self._settings.node_id)
         self._self_check.request()
         pids = Counter(client.credentials.pid for client in self._ipc.clients.connections.values())
-        return self._services.status() | {
+        extra: Status = {
             "groups": {},
             "groups_held": [],
             "diagnosis": diagnosis,
@@ -420,6 +420,7 @@ class Node:
             "self_check": self._self_check.status(),
             "client_processes": pids.most_common(CLIENT_PROCESSES_MAX),
         }
+        return self._services.status() | extra
 
     def status_report(self) -> "DaemonStatus":
         """Return the daemon's section of the status report."""
