@@ -5,6 +5,8 @@ to totempg_groups_* in Corosync's exec/totempg.h. The semantics are those of sec
 Single-Ring Ordering and Membership Protocol".
 """
 
+from collections.abc import Mapping
+from dataclasses import field
 from enum import Enum, IntEnum
 from typing import TypeAlias
 
@@ -82,7 +84,10 @@ class ReformRing:
 
 @event
 class NodeDown:
-    """A request to form a ring without `node`, which has exited."""
+    """A request to form a ring without `node`, which seems to have exited.
+
+    As an effect, it tells the transport that a member has announced its exit.
+    """
 
     node: NodeId
 
@@ -92,11 +97,24 @@ class Exclude:
     """A request to keep `nodes` out of all rings from now on. It replaces the previous one."""
 
     nodes: frozenset[NodeId]
-    standby: frozenset[NodeId] = frozenset()
-    """Working nodes to wait for instead, whenever the others have no majority in `electorate`."""
+    standby: Mapping[NodeId, frozenset[NodeId]] = field(default_factory=dict)
+    """Working nodes to wait for whenever the others have no majority in `electorate`.
+
+    Each comes with the nodes that it cannot share a ring with.
+    """
     electorate: Electorate | None = None
     pending: frozenset[NodeId] = frozenset()
     """The nodes to fail if the consensus timeout expires, instead of all that have not agreed."""
+    failover_ns: int = 0
+    """The failover timeout to propose for new rings, or 0 for Corosync's timers."""
+
+
+@event
+class LeaseReceived:
+    """A lease message from `node`, which need not be a member."""
+
+    node: NodeId
+    payload: bytes
 
 
 # -- Events from the ordering layer to the services ------------------------------------------------
@@ -132,6 +150,20 @@ class RingLost:
     """
 
 
+@event
+class LeaseChanged:
+    """Notification that this node has lost or regained the lease that it needs to report quorum."""
+
+    is_held: bool
+
+
+@event
+class LeasesRefused:
+    """Notification, also for the transport, of whether a member insists on Corosync's timers."""
+
+    is_refused: bool
+
+
 # -- Effects that the drivers execute --------------------------------------------------------------
 
 
@@ -141,6 +173,14 @@ class RingInstalled:
 
     ring: RingId
     members: tuple[NodeId, ...]
+
+
+@event
+class SendLease:
+    """A request to send a lease message outside the ring. A late token sends one to all (0)."""
+
+    node: NodeId
+    payload: bytes
 
 
 @event

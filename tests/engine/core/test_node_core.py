@@ -65,6 +65,9 @@ class Ring:
         self.taken.append(request)
         return SubmitResult.ACCEPTED
 
+    def has_lease(self, now: Nanos, *, had_lease: bool) -> bool:
+        return True
+
     def try_submit_all(self, group: bytes, payloads: Any, now: Nanos) -> bool:
         if not self.is_full:
             self.taken += payloads

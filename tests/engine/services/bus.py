@@ -237,6 +237,9 @@ class Node:
             (self.urgent if self.is_syncing else self.queue).append(kept)
         return SubmitResult.ACCEPTED
 
+    def has_lease(self, now: Nanos, *, had_lease: bool) -> bool:
+        return True
+
     def try_submit_all(self, group: bytes, payloads: Any, now: Nanos) -> bool:
         return all(
             self.submit(Multicast(group, payload), now) is SubmitResult.ACCEPTED

@@ -7,7 +7,7 @@ exclusion means fencing, and the timeouts of sbd and qdevice are derived from th
 from typing import Final
 
 from unisono._base.config.key_map import KeyMap
-from unisono._base.config.settings import LINKED, UST, Failover
+from unisono._base.config.settings import LINKED, UST, Failover, QuorumSettings
 from unisono._base.ids import MS
 from unisono._base.scaling import extra_nodes
 
@@ -16,6 +16,12 @@ PER_NODE_NS: Final = 70 * MS
 """What each node beyond five adds to the default, which keeps a node's ping rate constant."""
 TIMEOUT_NS_MIN: Final = 200 * MS
 """Two heartbeat intervals. With less, one lost heartbeat could exclude a healthy node."""
+_FRAGILE_OPTIONS: Final = ("two_node", "auto_tie_breaker", "last_man_standing", "allow_downscale")
+"""The options with which a brief split does lasting harm.
+
+It makes both sides quorate with the first. The others give quorum to half of the nodes or fewer,
+which do not get it back once they have lost it.
+"""
 _KEY: Final = "failover_timeout"
 
 
@@ -25,7 +31,7 @@ def default_timeout_ns(node_count: int) -> int:
 
 
 def failover_settings(
-    keys: KeyMap, kind: str, *, token_ns: int, has_device: bool, as_corosync: bool
+    keys: KeyMap, kind: str, *, token_ns: int, quorum: QuorumSettings, as_corosync: bool
 ) -> Failover:
     """Return the failover timeout and the reason for it, and report an unusable value."""
     totem = keys.section("totem")
@@ -38,8 +44,11 @@ def failover_settings(
         return Failover(0, f"transport {kind} keeps Corosync's timers")
     if "token" in totem.explicit:
         return Failover(0, "totem.token is set")
-    if has_device:
+    if quorum.device_model:
         return Failover(0, "a quorum device is configured")
+    for option in _FRAGILE_OPTIONS:
+        if getattr(quorum, option):
+            return Failover(0, f"quorum.{option} is set")
     if as_corosync:
         return Failover(0, "the daemon was started as corosync")
     return Failover(min(default_timeout_ns(len(keys.nodes)), token_ns), "the default")

@@ -142,7 +142,7 @@ def _build_settings(
         keys,
         kind,
         token_ns=ring.token_timeout_ns,
-        has_device=bool(quorum.device_model),
+        quorum=quorum,
         as_corosync=as_corosync,
     )
     if node_list is None:

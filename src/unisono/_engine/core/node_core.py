@@ -33,11 +33,14 @@ from unisono._base.ipc_interface import (
     ResumeControlClients,
 )
 from unisono._base.log_events import LogEvent
+from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import (
     Buffer,
     ConfigurationChanged,
     ConfigurationKind,
     Delivered,
+    LeaseChanged,
+    LeasesRefused,
     Leave,
     Log,
     Multicast,
@@ -90,6 +93,9 @@ class Ring(Protocol):
     @property
     def queue_level(self) -> float:
         """The fill level of the send queue, from 0 to 1."""
+
+    def has_lease(self, now: Nanos, *, had_lease: bool) -> bool:
+        """Return True if this node may report quorum."""
 
     def has_room(self, payload_bytes: int) -> bool:
         """Return True if a `Multicast` of this size would be accepted now."""
@@ -185,10 +191,29 @@ class NodeCore:
     """One node's ring and services. The driver feeds it input and executes the drained effects."""
 
     __slots__ = (
-        "_effects", "_fast_path", "_has_pending_request", "_has_ring_work", "_has_service_work",
-        "_is_query_mode", "_has_more_work", "_left", "_observed", "_poll_at", "_polled_at",
-        "_queues", "_refused", "_refused_in_sync", "_ring", "_services", "_view", "has_synced",
-        "_share_level", "fair_queue", "paused", "readers",
+        "_effects",
+        "_fast_path",
+        "_has_lease",
+        "_has_more_work",
+        "_has_pending_request",
+        "_has_ring_work",
+        "_has_service_work",
+        "_is_query_mode",
+        "_left",
+        "_observed",
+        "_poll_at",
+        "_polled_at",
+        "_queues",
+        "_refused",
+        "_refused_in_sync",
+        "_ring",
+        "_services",
+        "_share_level",
+        "_view",
+        "fair_queue",
+        "has_synced",
+        "paused",
+        "readers",
     )  # fmt: skip
 
     def __init__(
@@ -229,6 +254,7 @@ class NodeCore:
         self._has_pending_request = False
         """Whether a request was submitted to the services since they were last drained."""
         self._has_more_work = False
+        self._has_lease = True
         self._poll_at: Nanos | None = None
         """When to poll the clients' output queues next."""
         self._polled_at = -SLOW_CLIENT_POLL_NS
@@ -262,6 +288,8 @@ class NodeCore:
         """Process a request, and return False if effects must be drained before the next one."""
         event_type = type(request)
         if event_type in _SERVICE_REQUESTS:
+            if self._has_lease:  # after a freeze, a request can be read before any timer fires
+                self._check_lease(now)
             if (
                 self._has_pending_request
             ):  # flush the previous request; only the last is left for `drain`
@@ -366,13 +394,17 @@ class NodeCore:
     def _exchange_effects(self, now: Nanos) -> None:
         ring = self._ring
         self._has_more_work = True
+        if self._has_lease:
+            self._check_lease(now)
         for _ in range(ROUNDS_PER_ITERATION_MAX):
             if self._has_service_work:
                 self._drain_services(now, is_last=True)
             effects = ring.drain(now)
             if effects:
                 self._dispatch_ring_effects(effects, now)
-            elif not self._has_service_work and not self._refill_ring(now):
+                continue
+            self._check_lease(now)  # only now do the services know the ring that it is for
+            if not self._has_service_work and not self._refill_ring(now):
                 self._has_more_work = self._has_ring_work = False
                 break
         if self.fair_queue.effects:
@@ -404,6 +436,16 @@ class NodeCore:
         self._ring.submit(request, now)
         self._has_ring_work = True
 
+    def _check_lease(self, now: Nanos) -> None:
+        if self._ring.has_lease(now, had_lease=self._has_lease) != self._has_lease:
+            self._has_lease = not self._has_lease
+            self._notify_services(LeaseChanged(self._has_lease), now)
+
+    def _notify_services(self, event: RingLost | LeaseChanged | LeasesRefused, now: Nanos) -> None:
+        self._emit_if_observed(event)
+        self._services.submit(event, now)
+        self._has_service_work = True
+
     def _dispatch_ring_effects(self, effects: list[Any], now: Nanos) -> None:
         pending = self._effects
         messages: list[Delivered] = []
@@ -424,9 +466,10 @@ class NodeCore:
             elif event_type is ConfigurationChanged:
                 self._install(effect, now)
             elif event_type is RingLost:
-                self._emit_if_observed(effect)
-                self._services.submit(effect, now)
-                self._has_service_work = True
+                self._notify_services(effect, now)
+            elif event_type is LeasesRefused:
+                self._notify_services(effect, now)
+                pending.append(effect)
             else:
                 pending.append(effect)
         if messages:
@@ -457,6 +500,7 @@ class NodeCore:
             self._effects.append(Log(LogEvent.VIEW_INSTALLED, ring.rep, ring.seq, text))
             self._effects.append(RingInstalled(ring, change.members))
         self._services.receive(change, now)
+        self._check_lease(now)
         self._has_service_work = True
 
     # -- from the services -------------------------------------------------------------------------
@@ -489,6 +533,9 @@ class NodeCore:
                     pending.append(Log(LogEvent.MEMBERS_AGREED, ring.rep, ring.seq, text))
             elif event_type is Leave:  # the services have finished leaving
                 self._leave(effect, now)
+            elif event_type is Electorate:
+                self._submit_to_ring(effect, now)
+                pending.append(effect)
             elif event_type is ReformRing:
                 self._submit_to_ring(effect, now)
             else:

@@ -15,12 +15,20 @@ from unisono._base.config.reload_interface import FailoverSuspended, ReadConfigu
 from unisono._base.config.settings import KnetSettings, Settings
 from unisono._base.link_state import LinkStates
 from unisono._base.quorum import Electorate
-from unisono._base.ring_interface import Exclude, Log, RingInstalled
+from unisono._base.ring_interface import (
+    Exclude,
+    LeaseReceived,
+    LeasesRefused,
+    Log,
+    NodeDown,
+    RingInstalled,
+    SendLease,
+)
 from unisono._engine.driver.config_reloader import Load
 from unisono._engine.driver.driver import NodeDriver
 from unisono._engine.driver.local_clients import LocalClients
 from unisono._engine.driver.peer_resolver import PeerResolver
-from unisono._engine.net.links.events import ControlReceived, SendControl
+from unisono._engine.net.links.events import ControlReceived, RingNotification, SendControl
 from unisono._engine.net.sockets.interface import Transport
 from unisono._engine.services.cmap.link_statistics import LinkStatistics
 from unisono._engine.services.cmap.statistics import Source
@@ -36,7 +44,6 @@ class Network:
     """A node's connection to its peers. No socket exists until `open` is called."""
 
     __slots__ = (
-        "_resolver",
         "_clock",
         "_config_file",
         "_driver",
@@ -47,6 +54,7 @@ class Network:
         "_loop",
         "_on_failure",
         "_on_log",
+        "_resolver",
         "_secure",
         "on_control",
         "transport",
@@ -95,9 +103,12 @@ class Network:
     def open(self, settings: Settings) -> None:
         """Load the keys and open the sockets. Raises ConfigError if either fails."""
         self._driver.transport = self.transport = self._open_transport(settings)
-        self._driver.register_handler(self._notify, RingInstalled, Electorate)
+        self._driver.register_handler(
+            self._notify, RingInstalled, Electorate, LeasesRefused, NodeDown, SendLease
+        )
         if self._linked is not None:
             self._linked.register_handler(self._driver.submit, Exclude)
+            self._linked.register_handler(self._driver.submit, LeaseReceived)
             for handler in self.on_control:
                 self._linked.register_handler(handler, ControlReceived)
         self._restart_resolver(settings, self.transport)
@@ -107,7 +118,7 @@ class Network:
         if self._linked is not None:
             self._linked.submit(message)
 
-    def _notify(self, notification: RingInstalled | Electorate) -> None:
+    def _notify(self, notification: RingNotification) -> None:
         if self._linked is not None:
             self._linked.submit(notification)
 

@@ -11,6 +11,7 @@ from typing import Final
 from unisono._base.config.reload_interface import FailoverSuspended
 from unisono._base.config.settings import Failover
 from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import LeasesRefused
 
 _MANAGERS: Final = {
     b"pacemakerd": "Pacemaker",
@@ -28,7 +29,7 @@ QUORUM_DEVICE: Final = "a quorum device"
 class FailoverPolicy:
     """Decides whether the configured failover timeout is in force."""
 
-    __slots__ = ("_configured", "_dependents", "_emit", "_log", "_suspended_for")
+    __slots__ = ("_configured", "_dependents", "_emit", "_is_refused", "_log", "_suspended_for")
 
     def __init__(
         self,
@@ -42,13 +43,20 @@ class FailoverPolicy:
         self._dependents: dict[bytes | str, str] = {}
         """The components that rely on Corosync's timers, by the group or other sign of each."""
         self._suspended_for = ""
+        self._is_refused = False
 
     @property
     def effective(self) -> Failover:
         """The timeout that is in force, and the reason for it."""
         if self._suspended_for:
             return Failover(0, f"{self._suspended_for} depends on the token timeout")
+        if self._is_refused and self._configured.timeout_ns:
+            return Failover(0, "another member depends on the token timeout")
         return self._configured
+
+    def on_refusal(self, report: LeasesRefused) -> None:
+        """Record whether a member holds no lease, which rules out fast failover for its ring."""
+        self._is_refused = report.is_refused
 
     def reconfigure(self, configured: Failover) -> None:
         """Apply a reloaded configuration."""

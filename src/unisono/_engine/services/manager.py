@@ -35,6 +35,8 @@ from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import (
     ConfigurationChanged,
     Delivered,
+    LeaseChanged,
+    LeasesRefused,
     Leave,
     RingLost,
     SubmitResult,
@@ -70,6 +72,8 @@ Request: TypeAlias = (
     | NamesResolvable
     | ReloadRequested
     | RingLost
+    | LeaseChanged
+    | LeasesRefused
     | Leave
 )
 _SERVICES: Final = header.GROUP_SERVICES
@@ -126,6 +130,7 @@ class ServiceManager:
             DumpReport: self._on_dumped,
             KeysChanged: lambda report: context.keys_changed(report.prefix),
             Leave: self._leave,
+            LeasesRefused: context.failover.on_refusal,
         }
         for service in instances:
             self._messages.update(service.messages)

@@ -10,7 +10,7 @@ from typing import Final
 from unisono._base.config.settings import RingSettings
 from unisono._base.ids import NodeId
 from unisono._engine.totem.states import State
-from unisono._engine.totem.timers import Timers
+from unisono._engine.totem.timers import NEVER, Timers
 from unisono._engine.totem.wire.srp import RingMessage
 
 COUNTERS: Final = (
@@ -37,12 +37,14 @@ COUNTERS: Final = (
 class Context:
     """The settings, node ID, timers, counters and pending effects of one state machine."""
 
-    __slots__ = ("counters", "effects", "me", "settings", "timers", "to_self")
+    __slots__ = ("counters", "effects", "hold_ns_max", "me", "settings", "timers", "to_self")
 
     def __init__(self, settings: RingSettings, me: NodeId) -> None:
         self.settings = settings
         self.me = me
         self.timers = Timers()
+        self.hold_ns_max = NEVER
+        """The longest token hold that keeps the members' leases fresh."""
         self.effects: list[object] = []
         self.to_self: deque[RingMessage] = deque()
         """Tokens that a single-node ring passes to itself without using the network."""

@@ -12,9 +12,11 @@ from unisono._base.errors import WireError
 from unisono._base.event import event
 from unisono._base.ids import Nanos, NodeId, RingId, RingSeq
 from unisono._base.log_events import LogEvent
+from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import (
     Buffer,
     Exclude,
+    LeaseReceived,
     Leave,
     Log,
     Multicast,
@@ -37,6 +39,7 @@ from unisono._engine.totem.states import Input, State
 from unisono._engine.totem.timers import Timer
 from unisono._engine.totem.token_visit import TokenVisit
 from unisono._engine.totem.totempg_send import SendQueue
+from unisono._engine.totem.wire.lease import decode_lease
 from unisono._engine.totem.wire.srp import (
     Ack,
     CommitToken,
@@ -65,7 +68,16 @@ class Reconfigure:
 
 
 Request: TypeAlias = (
-    Start | Multicast | SyncFinished | Leave | ReformRing | NodeDown | Exclude | Reconfigure
+    Start
+    | Multicast
+    | SyncFinished
+    | Leave
+    | ReformRing
+    | NodeDown
+    | Exclude
+    | Electorate
+    | LeaseReceived
+    | Reconfigure
 )
 
 
@@ -157,6 +169,7 @@ class Totem:
                 self._finish_sync(request, now)
             case Start():
                 self._ring.pause.tick(now)
+                self._ring.leases.start(now)
                 start = now + self._context.settings.start_delay_ns
                 self._context.timers.deadlines[Timer.START] = start
             case Leave():
@@ -168,6 +181,10 @@ class Totem:
                 self._ring.on_member_down(request.node, now)
             case Exclude():
                 self._ring.exclude(request, now)
+            case Electorate():
+                self._ring.leases.set_electorate(request)
+            case LeaseReceived():
+                self._on_lease(request, now)
             case Reconfigure():
                 self._context.settings = request.settings
                 self._ring.set_nodelist(None if request.known is None else frozenset(request.known))
@@ -302,6 +319,13 @@ class Totem:
         """The time at which the last join back-off ends."""
         return self._ring.backoff.until
 
+    def has_lease(self, now: Nanos, *, had_lease: bool) -> bool:
+        """Return True if this node may report quorum. Only a working ring restores a lost lease."""
+        ring = self._ring
+        if had_lease:
+            return now < ring.leases.expires_at
+        return ring.state is State.OPERATIONAL and ring.leases.is_secure(now)
+
     def has_room(self, payload_bytes: int) -> bool:
         """Return True if a `Multicast` of this size would be accepted now."""
         return not self._is_closed() and self._queue_for_new().has_room(payload_bytes)
@@ -328,11 +352,21 @@ class Totem:
         """Return True if this node is leaving and no longer has a sync to complete."""
         return self._ordering.is_leaving and not self._ordering.syncing
 
+    def _on_lease(self, received: LeaseReceived, now: Nanos) -> None:
+        try:
+            message = decode_lease(received.payload)
+        except WireError as error:
+            log = Log(LogEvent.DATAGRAM_MALFORMED, received.node, len(received.payload), str(error))
+            self._context.effects.append(log)
+            return
+        if self._ring.state not in (State.STARTING, State.LEFT):
+            self._ring.on_lease(received.node, message, now)
+
     def _finish_sync(self, request: SyncFinished, now: Nanos) -> None:
         ring = self._ring
         self._delivery.sync_finished(request.ring)
         if request.ring == ring.id and ring.state is State.OPERATIONAL:
-            ring.sync_finished()
+            ring.sync_finished(now)
             self._visit.sync_finished(request, now)
 
     # -- dispatch ---------------------------------------------------------------------------------
@@ -417,3 +451,9 @@ class Totem:
                 ring.step(Input.SYNC_OVERDUE, now)
             case Timer.NO_RING:
                 ring.report_ring_lost()
+            case Timer.LEASE:
+                ring.leases.expire(now)
+            case Timer.GATE:
+                ring.resume_commit(now)
+            case Timer.NEW_TERMS:
+                ring.renegotiate(now)

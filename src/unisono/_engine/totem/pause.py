@@ -19,11 +19,13 @@ TICKS_PER_TOKEN_TIMEOUT: Final = 5
 class PauseDetector:
     """Detects that the process was not running, by means of a periodic timer that fires late."""
 
-    __slots__ = ("_context", "_ticked_at")
+    __slots__ = ("_context", "_ticked_at", "resumed_at")
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self._ticked_at = 0
+        self.resumed_at = -1
+        """When a pause was last noticed."""
 
     def tick(self, now: Nanos) -> None:
         """Record that the process is running and schedule the next tick."""
@@ -54,5 +56,5 @@ class PauseDetector:
         """Log the pause and ask the driver to discard all unread datagrams."""
         effects = self._context.effects
         effects.append(Log(LogEvent.PAUSE_DETECTED, (now - self._ticked_at) // MS))
-        self._ticked_at = now
+        self._ticked_at = self.resumed_at = now
         effects.append(Discard())

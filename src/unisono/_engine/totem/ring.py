@@ -16,6 +16,7 @@ from unisono._base.ring_interface import (
     Exclude,
     Left,
     Log,
+    NodeDown,
     RingLost,
     SendAll,
     SendTo,
@@ -26,6 +27,7 @@ from unisono._engine.limits import RING_SEQ_STEP_MAX, RING_SEQ_TRUSTED_MAX
 from unisono._engine.totem.context import Context
 from unisono._engine.totem.delivery import Delivery
 from unisono._engine.totem.join_backoff import JoinBackoff
+from unisono._engine.totem.leases import Leases
 from unisono._engine.totem.pause import PauseDetector
 from unisono._engine.totem.recovery import Recovery
 from unisono._engine.totem.refusals import Refusal, make_refusal, make_relay, parse_refusal
@@ -34,6 +36,7 @@ from unisono._engine.totem.sort_queue import SortQueue
 from unisono._engine.totem.states import Input, State
 from unisono._engine.totem.timers import NEVER, Timer
 from unisono._engine.totem.token_visit import TokenVisit
+from unisono._engine.totem.wire.lease import Lease
 from unisono._engine.totem.wire.srp import (
     CommitEntry,
     CommitToken,
@@ -49,6 +52,8 @@ LEAVE_COPIES: Final = 2
 """How often the unacknowledged leave message is sent; losing it costs a token timeout."""
 LEAVE_TIMEOUT_NS: Final = 500 * MS
 """How long a graceful leave waits for all members to receive this node's last messages."""
+NEW_TERMS_DELAY_NS: Final = 500 * MS
+"""How long a changed failover timeout waits for its ring, so that all members have changed too."""
 DELAYS_PER_TOKEN: Final = 20
 """The ratio of the token timeout to the longest network delay that we design for."""
 JOINS_PER_CONSENSUS_MIN: Final = 16
@@ -60,10 +65,10 @@ class Ring:
 
     __slots__ = (
         "_consensus", "_context", "_counters", "_deadlines", "_delivery", "_effects", "_exclude",
-        "_failed", "_failed_to_recv", "_jitter", "_logged_mismatches", "_me", "_new_members",
-        "_ordering", "_proc", "_regular", "_ringless_ns", "_token_ring_seq", "_visit", "backoff",
-        "id", "known", "members", "pause", "sequence", "state",
-        "_interrupted_at", "_next_join_at",
+        "_failed", "_failed_to_recv", "_interrupted_at", "_jitter", "_logged_mismatches", "_me",
+        "_new_members", "_next_join_at", "_ordering", "_parked", "_proc", "_regular",
+        "_ringless_ns", "_token_ring_seq", "_visit", "backoff", "id", "known", "leases", "members",
+        "pause", "sequence", "state",
     )  # fmt: skip
 
     def __init__(
@@ -86,6 +91,7 @@ class Ring:
         self._ordering = visit.ordering
         self._delivery = delivery
         self.pause = PauseDetector(context)
+        self.leases = Leases(context, store.ring.seq, is_dynamic=known is None)
         self.state = State.STARTING
         self.id = store.ring
         self.sequence = RingSequence(reserved)
@@ -112,6 +118,8 @@ class Ring:
         """When this node last left the operational state."""
         self._next_join_at = 0
         """The earliest time to send a changed proposal."""
+        self._parked: CommitToken | None = None
+        """The commit token that is waiting for the gate to open."""
         # commit and recovery state
         self._new_members: tuple[NodeId, ...] = ()
 
@@ -131,6 +139,8 @@ class Ring:
                 0,
                 f"{state.value}: {trigger.value}",
             )
+            if state is State.GATHER and self.state in (State.OPERATIONAL, State.RECOVERY):
+                self._on_token_stopped(now)
             if self.state is State.OPERATIONAL:
                 self._interrupted_at = now
                 self._deadlines[Timer.NO_RING] = now + self._ringless_ns
@@ -139,14 +149,21 @@ class Ring:
         self.state = state
         action(self, now, subject)
 
+    def _on_token_stopped(self, now: Nanos) -> None:
+        self.leases.on_token_stopped(self._visit.sender.forwarded_at)
+        if self.pause.resumed_at != now:  # or else the others' timers are ahead of ours
+            self.leases.trust_timers(now)
+
     def _suspend_ring_loss_timer(self, now: Nanos) -> None:
         """Suspend the ring loss timer; it is reset only once sync completes on the new ring."""
         due = self._deadlines[Timer.NO_RING]
         self._ringless_ns = max(0, due - now) if due != NEVER else self._ringless_ns
         self._deadlines[Timer.NO_RING] = NEVER
 
-    def sync_finished(self) -> None:
+    def sync_finished(self, now: Nanos) -> None:
         """Cancel the sync timeout and reset the time allowed without a ring."""
+        self.leases.on_synced(now)
+        self._schedule_new_terms(now)
         self._deadlines[Timer.SYNC] = NEVER
         self._ringless_ns = self._ringless_ns_max()
 
@@ -185,6 +202,7 @@ class Ring:
             self._visit.on_duplicate_token(token, now)
         elif not self._visit.try_delay(token, now):
             self._schedule_merge_detect(token, now)
+            self.leases.on_token(self._visit.sender.forwarded_at, now)
             outcome = self._visit.on_token(token, now)
             if outcome is not None:
                 self.step(outcome, now)
@@ -275,6 +293,8 @@ class Ring:
             return
         if not self._is_known_sender(join):
             return
+        if join.leave:
+            self._on_leave(join, now)
         if refusal := parse_refusal(join, self._me):
             self._on_refusal(refusal, now)
             return
@@ -294,12 +314,21 @@ class Ring:
             self._log(LogEvent.JOIN_HEARD, join.system_from, join.ring_seq)
             if join.leave:
                 self._log(LogEvent.NODE_LEAVING, join.system_from)
+            elif self._me not in join.failed:
+                self.leases.trust_timers(now)
             self.backoff.proposers.add(join.system_from)
             if join.system_from in self.members:
                 self.backoff.end_delay(join.proc, now)
             self.step(Input.JOIN_HEARD, now, join)
         else:
             self._log(LogEvent.JOIN_IGNORED, join.system_from, join.ring_seq)
+
+    def _on_leave(self, leave: Join, now: Nanos) -> None:
+        node = leave.system_from
+        self.leases.gate.release(node, leave.ring_seq)
+        self._review_gate(now)
+        if self._exclude.standby and node in self.members and leave.ring_seq >= self.id.seq:
+            self._effects.append(NodeDown(node))  # the monitor may have to readmit another node
 
     def _is_known_sender(self, join: Join) -> bool:
         if join.system_from == self._me:
@@ -481,6 +510,7 @@ class Ring:
         """Create the commit token if all candidates agree and this node has the lowest ID."""
         if not self._has_consensus():
             return False
+        self._allow_for_gate()
         if self._failed_to_recv:
             # This node would stall any ring that it joined, so it forms a ring of its own.
             self._failed_to_recv = False
@@ -488,8 +518,63 @@ class Ring:
             self._failed = []
         elif self._candidates()[:1] != [self._me]:
             return False
+        if not self._may_commit(now):
+            return False
         self.step(Input.CONSENSUS_REACHED, now, self._new_commit_token())
         return True
+
+    # -- the gate ---------------------------------------------------------------------------------
+
+    def _may_commit(self, now: Nanos) -> bool:
+        """Return True if no node outside the next ring can still rely on us, or else retry later.
+
+        Every ring passes this point on each of its members, whoever excluded a node and why.
+        """
+        opens_at = self.leases.opens_at(self._candidates(), now)
+        self._deadlines[Timer.GATE] = opens_at if opens_at > now else NEVER
+        return opens_at <= now
+
+    def _review_gate(self, now: Nanos) -> None:
+        if self._deadlines[Timer.GATE] != NEVER:
+            self._deadlines[Timer.GATE] = self.leases.opens_at(self._candidates(), now)
+
+    def resume_commit(self, now: Nanos) -> None:
+        """Create or forward the commit token that has been waiting for the gate."""
+        commit, self._parked = self._parked, None
+        if commit is not None:
+            self.on_commit_token(commit, now)
+        elif self.state is State.GATHER:
+            self._try_commit(now)
+
+    def _allow_for_gate(self) -> None:
+        """Keep the quorum of a majority that has agreed, but must wait for an excluded node."""
+        candidates, settings = self._candidates(), self._context.settings
+        if not {*self.members} <= {*candidates} and self.leases.may_be_quorate(candidates):
+            due = self._interrupted_at + settings.token_timeout_ns * 3 // 2 + settings.consensus_ns
+            self._deadlines[Timer.NO_RING] = max(self._deadlines[Timer.NO_RING], due)
+
+    def on_lease(self, node: NodeId, message: Lease, now: Nanos) -> None:
+        """Handle a lease message."""
+        self.leases.receive(node, message, self._candidates(), now)
+        self._review_gate(now)
+
+    def _schedule_new_terms(self, now: Nanos) -> None:
+        if self.leases.is_outdated and self._deadlines[Timer.NEW_TERMS] == NEVER:
+            self._deadlines[Timer.NEW_TERMS] = now + NEW_TERMS_DELAY_NS
+
+    def renegotiate(self, now: Nanos) -> None:
+        """Form the ring again if the failover timeout has changed, since it is agreed per ring."""
+        if self.leases.is_outdated:
+            self.step(Input.GATHER_ORDERED, now)
+
+    # -- exclusions -------------------------------------------------------------------------------
+
+    def _fail_early(self, nodes: list[NodeId], now: Nanos) -> None:
+        """Declare nodes failed that Totem's own timers would not, or not yet."""
+        for node in nodes:
+            if self._interrupted_at == now or node in self.backoff.proposers:
+                self.leases.on_shortcut(node, self._interrupted_at)
+        self._add_failed(nodes)
 
     def on_member_down(self, node: NodeId, now: Nanos) -> None:
         """Handle the transport's report that `node` is down, without waiting for a timeout."""
@@ -501,6 +586,8 @@ class Ring:
         """Apply the health monitor's decision on which nodes to keep out."""
         readmitted = self._exclude.nodes - request.nodes
         self._exclude = request
+        self.leases.offer_ms = request.failover_ns // MS
+        self._schedule_new_terms(now)
         self.backoff.end_delay(readmitted, now)
         if unwanted := self._unwanted(self._current_members()):
             self.step(Input.MEMBER_SILENT, now, unwanted[0])
@@ -522,14 +609,19 @@ class Ring:
         if request.electorate is None:
             return frozenset()
         present = [node for node in self._candidates() if node not in request.nodes]
-        return frozenset() if request.electorate.is_majority(present) else request.standby
+        if request.electorate.is_majority(present):
+            return frozenset()
+        return frozenset(
+            node for node, conflicts in request.standby.items() if conflicts.isdisjoint(present)
+        )
 
     def _propose_standby(self) -> None:
         """Add standby nodes to the proposal, excluded ones only if the others are not enough."""
         for node in sorted(self._needed_standby() - self._exclude.nodes):
             self._add_to_proc(node)
         for node in sorted(self._needed_standby()):
-            self._add_to_proc(node)
+            if self._exclude.standby[node].isdisjoint(self._candidates()):
+                self._add_to_proc(node)
 
     def _current_members(self) -> Sequence[NodeId]:
         """Return the members of the current ring, or of the one being formed."""
@@ -543,7 +635,7 @@ class Ring:
 
     def _gather_without(self, now: Nanos, node: object) -> None:
         assert isinstance(node, int)
-        self._add_failed([NodeId(node)])
+        self._fail_early([NodeId(node)], now)
         self._enter_gather(now, None)
 
     # -- GATHER -----------------------------------------------------------------------------------
@@ -555,7 +647,8 @@ class Ring:
         self._deadlines[Timer.SYNC] = NEVER
         self._add_to_proc(self._me)
         self._propose_standby()
-        self._add_failed(self._unwanted(self._proc))
+        self._fail_early(self._unwanted(self._proc), now)
+        self._parked = None
         self._consensus = {self._me}
         self._deadlines[Timer.CONSENSUS] = now + self._context.settings.consensus_ns
         # Stagger the joins, which would otherwise all arrive at once in a large cluster.
@@ -573,6 +666,7 @@ class Ring:
         self._deadlines[Timer.JOIN] = now + interval_ns
         # Each of n nodes may change its proposal n times. A large ring sends the changes together.
         self._next_join_at = now + (interval_ns - self._context.settings.join_ns) // 2
+        self.leases.recall(self._candidates(), now)
         self._try_commit(now)
 
     def _join_interval_ns(self) -> int:
@@ -593,7 +687,7 @@ class Ring:
         self._counters["consensus_timeouts"] += 1
         self._counters["consensus_timeouts_in_a_row"] += 1
         if doomed := [node for node in self._candidates() if node in self._exclude.pending]:
-            self._add_failed(doomed)
+            self._fail_early(doomed, now)
         else:
             self._fail_unresponsive()
         self._enter_gather(now, None)
@@ -612,7 +706,9 @@ class Ring:
     def on_commit_token(self, commit: CommitToken, now: Nanos) -> None:
         """Handle a commit token, which is filled in on one rotation and read on the next."""
         if self.state is State.GATHER and self._is_valid_proposal(commit):
-            self.step(Input.COMMIT_OFFERED, now, commit)
+            self._parked = None if self._may_commit(now) else commit
+            if self._parked is None:
+                self.step(Input.COMMIT_OFFERED, now, commit)
         elif self.state is State.COMMIT and self._is_complete(commit):
             self.step(Input.COMMIT_COMPLETE, now, commit)
         elif (
@@ -655,12 +751,15 @@ class Ring:
         members = self._candidates()
         ring = RingId(self._me, RingSeq(self.sequence.allocate(self._token_ring_seq)))
         entries = [CommitEntry(NO_RING, 0, 0, 0) for _ in members]
-        return CommitToken(self._me, 0, ring, 0, 0, members, entries)
+        return CommitToken(
+            self._me, 0, ring, 0, 0, members, entries, failover_ms=self.leases.offer_ms
+        )
 
     def _enter_commit(self, now: Nanos, commit: object) -> None:
         """Commit to the new ring and stop accepting messages of the old one."""
         assert isinstance(commit, CommitToken)
         self._fill_entry(commit)
+        self.leases.on_commit(commit)
         for timer in (Timer.JOIN, Timer.CONSENSUS, Timer.SEND_JOIN):
             self._deadlines[timer] = NEVER
         self.id = commit.ring
@@ -711,6 +810,7 @@ class Ring:
         self._proc = list(commit.addr)
         self._failed = []
         recovery = Recovery(self._context, commit, self._regular, self.members, now)
+        self.leases.on_recovery(commit, now)
         self._visit.begin(self._new_members, recovery, now)
 
     def _originate_token(self, now: Nanos, commit: object) -> None:
@@ -752,6 +852,7 @@ class Ring:
             previous, members, formation_ns, now, stalled_majority=stalled_majority
         )
         self.members = members
+        self.leases.on_installed(ring.seq)
         self._proc = list(members)
         self._failed = []
         self._consensus = set()

@@ -24,6 +24,9 @@ class Timer(IntEnum):
     SYNC = 11
     NO_RING = 12
     BATCH = 13
+    LEASE = 14
+    GATE = 15
+    NEW_TERMS = 16
 
 
 class Timers:

@@ -190,4 +190,4 @@ class TokenHold:
 
     def _max_ns(self) -> int:
         """Return the longest hold, which is well below the other members' retransmit timeout."""
-        return self._context.settings.token_retransmit_ns // 2
+        return min(self._context.settings.token_retransmit_ns // 2, self._context.hold_ns_max)

@@ -8,16 +8,15 @@ order. The node never decides to inject a fault itself.
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from random import Random
-from typing import Any, Final
+from typing import Any, Final, get_args
 
 from unisono._base.config.settings import RingSettings, Settings
 from unisono._base.ids import MS, NodeId
-from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import (
     Exclude,
+    LeaseReceived,
     Left,
     NodeDown,
-    RingInstalled,
     SendAll,
     SendTo,
 )
@@ -32,6 +31,7 @@ from unisono._engine.net.links.events import (
     PathLimit,
     Paused,
     PeerGone,
+    RingNotification,
     Shutdown,
     Transmit,
     Unreachable,
@@ -101,9 +101,9 @@ class LinkedNode(SimulatedNode):
             FramesReceived: self._arrived,
             ControlReceived: lambda _: None,
             PeerGone: self._peer_gone,
-            Exclude: self._exclude,
-            RingInstalled: self._notify_transport,
-            Electorate: self._notify_transport,
+            Exclude: self._notify_ring,
+            LeaseReceived: self._notify_ring,
+            **dict.fromkeys(get_args(RingNotification), self._notify_transport),
             **self._extra_handlers(),
         }
         subscribers = world.trace.subscribers
@@ -377,14 +377,15 @@ class LinkedNode(SimulatedNode):
         if self.core is not None:
             self.core.submit(NodeDown(effect.node), self._clock.now)
 
-    def _exclude(self, effect: Exclude) -> None:
+    def _notify_ring(self, effect: Exclude | LeaseReceived) -> None:
         self._ring_has_input = self._has_input = True
         if self.core is not None:
             self.core.submit(effect, self._clock.now)
 
-    def _notify_transport(self, effect: RingInstalled | Electorate) -> None:
+    def _notify_transport(self, effect: RingNotification) -> None:
         if self.transport is not None:
             self.transport.submit(effect, self._clock.now)
+            self._drive_transport()
 
     def _leave_done(self, effect: Left) -> None:
         if self.transport is not None:

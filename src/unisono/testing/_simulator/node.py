@@ -46,6 +46,7 @@ from unisono._base.ring_interface import (
     Delivered,
     Discard,
     Guarantee,
+    LeaseChanged,
     Leave,
     Left,
     Log,
@@ -53,6 +54,7 @@ from unisono._base.ring_interface import (
     RingInstalled,
     RingLost,
     SendAll,
+    SendLease,
     SendTo,
     StoreRingSeq,
     SyncFinished,
@@ -82,7 +84,14 @@ SYNC: Final = "sync"
 """The pseudo-state for the part of `State.OPERATIONAL` in which the services synchronise."""
 BUFFERED_MULTICASTS_MAX: Final = 512
 """The limit on multicasts buffered in the core. Clients are paused long before it is reached."""
-TRACED_EVENTS: Final = (Delivered, ConfigurationChanged, Multicast, SyncFinished, RingLost)
+TRACED_EVENTS: Final = (
+    Delivered,
+    ConfigurationChanged,
+    Multicast,
+    SyncFinished,
+    RingLost,
+    LeaseChanged,
+)
 """The events between ring and services that the core exposes for the trace."""
 
 Notification: TypeAlias = (
@@ -236,6 +245,8 @@ class SimulatedNode:
             Left: self._leave_done,
             Discard: self._discard,
             RingLost: self._ring_lost,
+            LeaseChanged: self._ring_lost,
+            SendLease: self._ignore,
             RingInstalled: self._ignore,
             Electorate: self._ignore,
             Multicast: self._sent,
@@ -739,7 +750,7 @@ class SimulatedNode:
     def _discard(self, effect: Discard) -> None:
         self._empty_inbox()
 
-    def _ring_lost(self, effect: RingLost) -> None:
+    def _ring_lost(self, effect: RingLost | LeaseChanged) -> None:
         if isinstance(self.services, ServiceManager):
             self._observer.quorum_reported(self.services)
 

@@ -10,6 +10,7 @@ from tests.simulation.gray.meter import Report
 from unisono._base.ids import MS, NodeId
 from unisono._base.status import TransportStatus
 from unisono._engine.net.knet.wire.packets import Ping, encode_clock, encode_packet
+from unisono._engine.services import ServiceManager
 from unisono.testing._simulator.checkers import Liveness
 
 FAST = Deployment("ust")
@@ -49,7 +50,7 @@ def test_majority_fails_over_quickly(deployment: Deployment, fault: str, cause: 
     cluster.wait(1.2)
     report = seen(cluster)
     assert (report.members, report.ring_changes, report.quorum_losses) == ((1, 2), 1, 0)
-    assert report.longest_gap_ns < 650 * MS
+    assert report.longest_gap_ns < (950 if cause == "one_way" else 750) * MS
     assert health(cluster, 3) == ("excluded", cause)
     assert seen(cluster, 3).quorum_losses == 1
     cluster.restore()
@@ -80,9 +81,9 @@ def test_idle_cluster_notices_a_silent_node_within_a_second() -> None:
     ("deployment", "fault"),
     [
         (FAST, "pause 3 390"),
-        (FAST, "flap all 600 5000"),
+        (FAST, "flap all 300 5000"),
         (FAST, "delay 3 140"),
-        (FAST, "delay all 300"),
+        (FAST, "delay all 150"),
         (FAST, "loss all 0.1"),
         (FAST, "stutter all 200 250"),
         (TOLERANT, "pause 3 1900"),
@@ -96,6 +97,16 @@ def test_tolerable_fault_excludes_no_node(deployment: Deployment, fault: str) ->
     for node in (1, 2, 3):
         assert (seen(cluster, node).members, seen(cluster, node).quorum_losses) == ((1, 2, 3), 0)
         assert not any(peer["exclusions"] for peer in status(cluster, node)["health"])
+
+
+@pytest.mark.parametrize("fault", ["flap all 650 5000", "delay all 300"])
+def test_silence_of_all_nodes_suspends_quorum_but_keeps_the_ring(fault: str) -> None:
+    """No node can tell this from being cut off until the answers arrive."""
+    cluster = formed()
+    play(cluster, fault, 3)
+    for node, host in cluster.nodes.items():
+        assert (seen(cluster, node).ring_changes, seen(cluster, node).quorum_losses) == (0, 1)
+        assert isinstance(host.services, ServiceManager) and host.services.quorate
 
 
 @pytest.mark.long

@@ -81,17 +81,20 @@ class Exclusions:
         """Return True if the current ring has a quorum without its excluded members."""
         return electorate.is_majority(self.members - self.effective)
 
-    def make_request(self, selection: Selection, timing: Timing) -> Exclude:
+    def make_request(self, selection: Selection, timing: Timing, failover_ns: int) -> Exclude:
         """Return the request that tells the ring about the current exclusions."""
         failed = self.effective
         if selection.group & selection.corosync:
             # A Corosync member may reach a starting node before we do, and insist on it.
             failed &= selection.live | self.members
         pending = frozenset(() if timing.is_fast else selection.live - selection.group - failed)
-        standby = frozenset(node for node in selection.sick if not selection.conflicts(node))
-        if not standby or self._me not in selection.best:
-            return Exclude(failed, pending=pending)
-        return Exclude(failed, standby, selection.electorate, pending)
+        spare = set(selection.sick)
+        if selection.electorate.is_majority(self.members):
+            spare |= selection.live - (self.members & selection.best)
+        if not spare or self._me not in selection.best:
+            return Exclude(failed, pending=pending, failover_ns=failover_ns)
+        standby = {node: frozenset(selection.broken[node]) for node in spare}
+        return Exclude(failed, standby, selection.electorate, pending, failover_ns)
 
     def postpone(self, until: Nanos) -> None:
         """Remove no member on the strength of the reports before `until`, as they may be stale."""
@@ -108,8 +111,10 @@ class Exclusions:
         wait_ns = timing.grace_ns * (1 if is_first else BACKUP_GRACES)
         if is_first and timing.is_fast and selection.is_conclusive(node):
             wait_ns = 0  # every node has spoken, so there is nothing to wait for
-        # The time for repair tolerates pauses and outages, neither of which makes a path narrow.
-        if node not in selection.sick and not selection.is_behind_narrow_path(node):
+        if node in selection.degraded and not timing.is_fast:
+            # It has been observed for a token timeout, and the complaints end when the fault does.
+            wait_ns = timing.probe_ns * (1 if is_first else BACKUP_GRACES)
+        if node not in selection.sick:
             wait_ns += timing.repair_ns
         peers = [peer for peer in self._peers.values() if peer.state not in BROKEN]
         if round_trips := sorted(peer.quality.round_trip_ns for peer in peers):
@@ -128,13 +133,12 @@ class Exclusions:
         peers = (self._peers[node] for node in nodes if self._is_inside(node))
         lost = [peer for peer in peers if peer.state is not Verdict.ABSENT]
         # A node without witnesses is probably the one that is cut off, or the whole network is
-        # down. It gives up its quorum one timeout after the others may have moved on. It drops all
+        # down. Its lease ends its quorum, so it can keep its ring for another timeout. It drops all
         # these members in one step, because those that still hear it would adopt a partial list.
         alone_at = Nanos(min((peer.since for peer in lost), default=0) + timing.timeout_ns)
         for peer in lost:
             # Totem's timers wait this long too, unless a node that joins meanwhile restarts them.
-            # They tolerate pauses and outages, neither of which makes a path narrow.
-            repair_ns = 0 if peer.state is Verdict.NARROW else timing.repair_ns
+            repair_ns = timing.repair_ns
             corroborated_at = self._quorum_at(selection.witnesses(peer.node), selection)
             due = max(peer.since + repair_ns, corroborated_at, self._settled_at)
             times[peer.node] = Nanos(min(alone_at + repair_ns, due))

@@ -13,7 +13,14 @@ from unisono._base.errors import WireError
 from unisono._base.event import event
 from unisono._base.ids import MS, Nanos, NodeId
 from unisono._base.quorum import Electorate
-from unisono._base.ring_interface import Exclude, Log, RingInstalled
+from unisono._base.ring_interface import (
+    Exclude,
+    LeasesRefused,
+    Log,
+    NodeDown,
+    RingInstalled,
+    SendLease,
+)
 from unisono._engine.net.health.exclusions import Exclusions
 from unisono._engine.net.health.gossip import Gossip
 from unisono._engine.net.health.journal import Journal
@@ -29,7 +36,7 @@ from unisono._engine.net.health.reports import (
 from unisono._engine.net.health.selection import Selection
 from unisono._engine.net.health.timing import NEVER, Timing
 from unisono._engine.net.health.verdicts import find_verdicts, make_entries
-from unisono._engine.net.links.events import SendControl
+from unisono._engine.net.links.events import ALL_NODES, RingNotification, SendControl, Topic
 from unisono._engine.net.links.link_config import LinkConfig
 from unisono._engine.net.links.links import Links
 
@@ -54,9 +61,26 @@ class HealthMonitor:
     """One node's failure detector and admission control."""
 
     __slots__ = (
-        "_config", "_evaluate_at", "_evaluated_at", "_exclude", "_exclusions", "_gossip",
-        "_is_knet", "_is_unisono", "_journal", "_me", "_outbox", "_peers", "_quorum", "_ring_seq",
-        "_successor", "_timing", "deadline", "excluded", "malformed",
+        "_config",
+        "_evaluate_at",
+        "_evaluated_at",
+        "_exclude",
+        "_exclusions",
+        "_gossip",
+        "_is_knet",
+        "_is_refused",
+        "_is_unisono",
+        "_journal",
+        "_me",
+        "_outbox",
+        "_peers",
+        "_quorum",
+        "_ring_seq",
+        "_successor",
+        "_timing",
+        "deadline",
+        "excluded",
+        "malformed",
     )  # fmt: skip
 
     def __init__(
@@ -75,6 +99,8 @@ class HealthMonitor:
         self._quorum: Electorate | None = None
         """The votes and options of the quorum service, if there is one."""
         self._ring_seq = 0
+        self._is_refused = False
+        """Whether a member holds no lease, so that excluding it early would gain nothing."""
         self._successor: NodeId | None = None
         self._outbox: list[HealthEffect] = []
         self._exclude = Exclude(frozenset())
@@ -104,23 +130,44 @@ class HealthMonitor:
         self._update_timing()
         self._request_evaluation(now)
 
-    def submit(self, request: RingInstalled | Electorate, now: Nanos) -> None:
-        """Take note of a new ring, or of a change in the votes or quorum options."""
-        if isinstance(request, Electorate):
-            self._quorum = request
-        else:
-            self._ring_seq = request.ring.seq
-            self._exclusions.members = members = frozenset(request.members)
-            for node, peer in self._peers.items():
-                if node not in members and peer.state is Verdict.HEALTHY:
-                    peer.is_member = False
-                elif node in members and peer.is_member:
-                    peer.quality.on_ring_reformed(self._timing, now)
-                elif node in members and node not in self.excluded:
-                    peer.is_member = True
-                    is_latecomer = now - peer.added_at > self._timing.quarantine_ns
-                    peer.quarantine.on_joined(now, is_latecomer=is_latecomer)
+    def submit(self, request: RingNotification, now: Nanos) -> list[SendControl]:
+        """Process a notification from the ring, and return the messages to send immediately."""
+        match request:
+            case SendLease():
+                return self._address(request, now)
+            case Electorate():
+                self._quorum = request
+            case LeasesRefused():
+                self._is_refused = request.is_refused
+            case NodeDown():
+                if request.node in self._peers:
+                    self.on_exit(request.node, now)
+            case RingInstalled():
+                self._on_ring(request, now)
         self._request_evaluation(now)
+        return []
+
+    def _address(self, lease: SendLease, now: Nanos) -> list[SendControl]:
+        if lease.node != ALL_NODES:
+            return [SendControl(lease.node, Topic.LEASE, lease.payload)]
+        # The token is late. If a member has failed, its predecessor finds out and tells the others.
+        if self._successor in self._peers:
+            self._peers[self._successor].alert(now)
+            self._schedule(self._peers[self._successor], now)
+        return [SendControl(node, Topic.LEASE, lease.payload) for node in self._peers]
+
+    def _on_ring(self, installed: RingInstalled, now: Nanos) -> None:
+        self._ring_seq = installed.ring.seq
+        self._exclusions.members = members = frozenset(installed.members)
+        for node, peer in self._peers.items():
+            if node not in members and peer.state is Verdict.HEALTHY:
+                peer.is_member = False
+            elif node in members and peer.is_member:
+                peer.quality.on_ring_reformed(self._timing, now)
+            elif node in members and node not in self.excluded:
+                peer.is_member = True
+                is_latecomer = now - peer.added_at > self._timing.quarantine_ns
+                peer.quarantine.on_joined(now, is_latecomer=is_latecomer)
 
     def on_frames_sent(self, now: Nanos) -> bool:
         """Start the heartbeats if the ring was idle, and return True if `deadline` has changed.
@@ -219,6 +266,10 @@ class HealthMonitor:
                 self._exclusions.postpone(Nanos(now + self._timing.settle_ns))
             elif not peer.is_member:  # the ring can admit a peer before its first pong arrives
                 self._delay_admission(peer)
+        if peer.is_member and peer.quality.is_losing_packets:
+            for other in self._peers.values():  # whether it stands out depends on their loss
+                other.observe()
+                self._schedule(other, now)
         if peer.quarantine.is_active and self._is_jittery_outlier(peer, now):
             peer.quarantine.restart(now)
         if peer.quarantine.try_end(now):
@@ -302,9 +353,13 @@ class HealthMonitor:
             self._exclusions.postpone(Nanos(now + self._timing.probe_ns))
             self.deadline = now
 
+    @property
+    def _failover_ns(self) -> int:
+        return 0 if self._is_refused else self._config.failover_ns
+
     def _update_timing(self) -> None:
         """Use the most tolerant setting of any node, since each relies on its own being met."""
-        timeouts = [self._config.failover_ns]
+        timeouts = [self._failover_ns]
         timeouts += [p.failover_ms * MS for p in self._peers.values() if p.failover_ms is not None]
         failover_ns = max(timeouts) if all(timeouts) else 0
         self._timing = Timing.derive(
@@ -321,7 +376,7 @@ class HealthMonitor:
         self._gossip.expire(self._timing, now)
 
         electorate, reports = self._electorate(), self._gossip.reports()
-        verdicts = find_verdicts(self._peers, reports, now)
+        verdicts = find_verdicts(self._peers, reports, self._timing, now)
         reports[self._me] = self._make_report(verdicts, electorate)
         corosync = [n for n in self._peers if n not in reports and not self._is_unisono(n)]
         selection = Selection(self._me, reports, electorate, self._reachable(), corosync)
@@ -339,7 +394,8 @@ class HealthMonitor:
         exclusions, timing = self._exclusions, self._timing
         exclusions.update(selection, reports, timing, now)
         self.excluded = exclusions.effective
-        if (request := exclusions.make_request(selection, timing)) != self._exclude:
+        request = exclusions.make_request(selection, timing, self._config.failover_ns)
+        if request != self._exclude:
             self._exclude = request
             self._outbox.append(request)
         self._outbox += self._journal.update(selection, exclusions, reports, timing, now)
@@ -368,7 +424,7 @@ class HealthMonitor:
     def _make_report(self, verdicts: Mapping[NodeId, Verdict], electorate: Electorate) -> Report:
         entries = make_entries(self._peers, verdicts, self._exclusions.decided)
         quorate_ring = self._ring_seq if self._exclusions.has_quorum(electorate) else 0
-        return Report(entries, quorate_ring, self._config.failover_ns // MS)
+        return Report(entries, quorate_ring, self._failover_ns // MS)
 
     def status(self) -> "TransportStatus":
         """Return the monitor's part of the transport's status."""

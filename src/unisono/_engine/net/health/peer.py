@@ -21,6 +21,8 @@ A lossy or overloaded peer can look like this for a while.
 """
 OBSERVED_PINGS: Final = 24
 """The number of extra pings that follow a late pong, to find out whether it was an accident."""
+ONGOING_PINGS: Final = 3
+"""For how many heartbeats after a lost ping the loss counts as continuing."""
 SLACK_FOR_NS: Final = 10 * SECOND
 """How long a pause of this process makes it more patient with its peers."""
 
@@ -29,10 +31,30 @@ class PeerHealth:
     """One node's knowledge of one peer."""
 
     __slots__ = (
-        "_alerted_at", "_answered_at", "_busy_ticks", "_current_at", "_extra_pings", "_frames",
-        "_incarnation", "_pinged_at", "_resumed_at", "_sampled_at", "_slack", "_waiting_since",
-        "added_at", "failover_ms", "is_member", "is_unseen", "late_at", "links", "node",
-        "quality", "quarantine", "since", "state",
+        "_alerted_at",
+        "_answered_at",
+        "_busy_ticks",
+        "_current_at",
+        "_extra_pings",
+        "_frames",
+        "_incarnation",
+        "_lost_at",
+        "_pinged_at",
+        "_resumed_at",
+        "_sampled_at",
+        "_slack",
+        "_waiting_since",
+        "added_at",
+        "failover_ms",
+        "is_member",
+        "is_unseen",
+        "late_at",
+        "links",
+        "node",
+        "quality",
+        "quarantine",
+        "since",
+        "state",
     )  # fmt: skip
 
     def __init__(self, node: NodeId, links: Links, now: Nanos) -> None:
@@ -57,6 +79,8 @@ class PeerHealth:
         """When the first ping since the last pong was sent."""
         self._pinged_at = self._answered_at = self._alerted_at = self._resumed_at = now
         self._current_at = now
+        self._lost_at = -NEVER
+        """When the latest run of lost pings began."""
         self._sampled_at = now
         """When the last ping was sent that the monitor itself had asked for."""
         self._frames = 0
@@ -77,6 +101,18 @@ class PeerHealth:
         """When the peer's report can be taken as up to date: reports are as late as pongs are."""
         return self._current_at if self.state is Verdict.HEALTHY else NEVER
 
+    def degradation(self, timing: Timing, now: Nanos) -> Verdict | None:
+        """Return what is wrong with the peer, if anything.
+
+        With Corosync's timers, exclusion means fencing, so a member's fault must still be going on.
+        The first quick pong already ends a SLOW verdict.
+        """
+        kind = self.quality.degradation
+        if timing.is_fast or not self.is_member or kind is Verdict.SLOW:
+            return kind
+        is_recent = now - self._lost_at < ONGOING_PINGS * timing.heartbeat_ns
+        return kind if is_recent or self.state is Verdict.SUSPECT else None
+
     # -- events ------------------------------------------------------------------------------------
 
     def on_link_heartbeat(self, now: Nanos) -> None:
@@ -96,6 +132,8 @@ class PeerHealth:
             self._current_at = Nanos(now + min(overdue_ns, ONE_WAY_TIMEOUTS * timing.timeout_ns))
         if overdue_ns >= timing.slow_ns and not timing.is_fast and self.is_member:
             self.quality.on_pause(self._expected_at, now)
+        if self._waiting_since is not None and sent > self._waiting_since:
+            self._lost_at = self._waiting_since
         self._waiting_since = None
         self._answered_at = now
         self.quality.on_pong(sent, now - sent if sent >= self._resumed_at else None, timing)
@@ -114,6 +152,10 @@ class PeerHealth:
         """Check the peer immediately, because another node has a different opinion of it."""
         if self.is_checked:
             self._alerted_at = Nanos(now + 1)
+
+    def observe(self) -> None:
+        """Measure the peer's loss for a while, even if nothing suggests any."""
+        self._extra_pings = OBSERVED_PINGS
 
     def on_exit(self, now: Nanos) -> None:
         """Record that the peer's daemon has exited."""

@@ -57,6 +57,11 @@ class Quality:
         """Whether something is amiss, so that pings must continue while the ring is idle."""
         return bool(self._bad_since or self._stalls) or self.severity[Verdict.LOSSY] > 0.25
 
+    @property
+    def is_losing_packets(self) -> bool:
+        """Whether the loss is at least halfway to making the peer lossy."""
+        return 2 * self.severity[Verdict.LOSSY] >= 1
+
     def baseline(self, kind: Verdict, now: Nanos) -> float:
         """Return the severity against which another peer is judged.
 
@@ -166,5 +171,7 @@ class Quality:
             return now - since >= timing.sustain_ns
         # A burst of loss stays in the window long after it has ended, and that time must not count.
         lasted_ns = self._loss_end - since
+        if not timing.is_fast:
+            return lasted_ns >= timing.sustain_ns
         # Heavier loss is less likely to be chance, and stalls the ring while we wait.
         return lasted_ns >= timing.sustain_ns / self.severity[kind]

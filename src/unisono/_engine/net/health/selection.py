@@ -68,7 +68,7 @@ class Selection:
         self.degraded = self._find_degraded()
         self._blame_degraded_paths()
         self.sick = self._find_sick()
-        self.best = self._keep_needed_members(self._choose())
+        self.best = self._keep_unless_cured(self._keep_needed_members(self._choose()))
         self.group = self.best
         if me not in self.best:
             others = {n: weight for n, weight in self._weights().items() if n not in self.best}
@@ -107,10 +107,6 @@ class Selection:
     def conflicts(self, node: NodeId) -> set[NodeId]:
         """Return the nodes of the main ring that the live `node` cannot communicate with."""
         return self.broken[node] & self.best
-
-    def is_behind_narrow_path(self, node: NodeId) -> bool:
-        """Return True if a path between the live `node` and the main ring is too narrow."""
-        return not self.best.isdisjoint(self._pairs(frozenset((Verdict.NARROW,)))[node])
 
     def _find_authorities(self) -> dict[NodeId, Report]:
         claims = {
@@ -225,6 +221,17 @@ class Selection:
         for node in sorted((self.sick & ring) - clique, key=self._sickness):
             if not self.electorate.is_majority(ring & clique) and not self.broken[node] & clique:
                 clique |= {node}
+        return clique
+
+    def _keep_unless_cured(self, clique: frozenset[NodeId]) -> frozenset[NodeId]:
+        """Add the degraded members if the ring would still have a degraded path without them."""
+        inside = clique.intersection(self.degraded)
+        if inside and any(
+            clique & paths for n, paths in self._pairs(DEGRADED).items() if n in inside
+        ):
+            for node in sorted(self.degraded.keys() - clique - self._outsiders()):
+                if not self.broken[node] & clique:
+                    clique |= {node}
         return clique
 
     def _sickness(self, node: NodeId) -> tuple[bool, NodeId]:

@@ -61,7 +61,7 @@ class Timing:
             slow_ns=token_ns // 2,
             sustain_ns=token_ns,
             grace_ns=token_ns // 4,
-            repair_ns=consensus_ns,
+            repair_ns=max(consensus_ns, token_ns),
             quarantine_ns=2 * token_ns,
             token_ns=token_ns,
         )

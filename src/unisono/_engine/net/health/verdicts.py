@@ -13,6 +13,7 @@ from unisono._engine.net.health.reports import (
     Report,
     Verdict,
 )
+from unisono._engine.net.health.timing import Timing
 
 OUTLIER_FACTOR: Final = 3
 """How much worse than the median peer a degraded peer must be.
@@ -22,7 +23,7 @@ If all peers look bad, the cause is this node or the whole network, and no exclu
 
 
 def find_verdicts(
-    peers: Mapping[NodeId, PeerHealth], reports: Mapping[NodeId, Report], now: Nanos
+    peers: Mapping[NodeId, PeerHealth], reports: Mapping[NodeId, Report], timing: Timing, now: Nanos
 ) -> dict[NodeId, Verdict]:
     """Return our complaints, and our own view of the peers that others cannot reach."""
     reachable = [peer for peer in peers.values() if peer.state not in BROKEN]
@@ -34,7 +35,7 @@ def find_verdicts(
     for node, peer in peers.items():
         if peer.is_unseen:
             continue
-        kind = peer.quality.degradation
+        kind = peer.degradation(timing, now)
         if peer.state not in BROKEN and kind and _is_outlier(peer, kind, reachable, now):
             verdicts[node] = kind
         elif peer.state is not Verdict.HEALTHY or (node in accused and peer.is_checked):
@@ -48,8 +49,8 @@ def _is_outlier(
     others = sorted(other.quality.baseline(kind, now) for other in reachable if other is not peer)
     if not others:
         return False
-    low_median = others[(len(others) - 1) // 2]
-    return peer.quality.severity[kind] >= OUTLIER_FACTOR * low_median
+    # The high median: this node and the better peers must be a majority, or nothing is cured.
+    return peer.quality.severity[kind] >= OUTLIER_FACTOR * others[len(others) // 2]
 
 
 def make_entries(

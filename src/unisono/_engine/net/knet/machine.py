@@ -15,7 +15,17 @@ from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.link_state import LinkStates
 from unisono._base.log_events import LogEvent
 from unisono._base.quorum import Electorate
-from unisono._base.ring_interface import Buffer, Log, RingInstalled, SendAll, SendTo
+from unisono._base.ring_interface import (
+    Buffer,
+    LeaseReceived,
+    LeasesRefused,
+    Log,
+    NodeDown,
+    RingInstalled,
+    SendAll,
+    SendLease,
+    SendTo,
+)
 from unisono._base.wire.announcement import decode_announcement, encode_announcement
 from unisono._engine.net.health.monitor import HealthMonitor, PingPeer
 from unisono._engine.net.health.timing import NEVER
@@ -175,8 +185,9 @@ class KnetTransport:
                 self._switch(now)
             case FinishCrypto():
                 self._slots.finish()
-            case RingInstalled() | Electorate():
-                self._health.submit(request, now)
+            case RingInstalled() | Electorate() | LeasesRefused() | NodeDown() | SendLease():
+                for message in self._health.submit(request, now):
+                    self._send_control(message.node, message.topic, message.payload, now)
             case Paused():
                 pass  # the links compensate for pauses themselves
         self._invalidate_caches()
@@ -433,6 +444,8 @@ class KnetTransport:
         node, topic, payload = packet.host, TOPICS[packet.topic], packet.payload
         if topic is Topic.HEALTH:
             self._health.on_report(node, payload, now)
+        elif topic is Topic.LEASE:
+            self._effects.append(LeaseReceived(node, payload))
         elif topic is Topic.RELEASE:
             ours, theirs = self._context.announcement, decode_announcement(payload)
             self._effects += self._rejected.note_incompatible(

@@ -13,9 +13,13 @@ from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import (
     Buffer,
     Exclude,
+    LeaseReceived,
+    LeasesRefused,
     Log,
+    NodeDown,
     RingInstalled,
     SendAll,
+    SendLease,
     SendTo,
 )
 from unisono._engine.net.links.link_config import LinkConfig
@@ -38,6 +42,7 @@ class Topic(IntEnum):
     CONFIGURATION = 3
     RELEASE = 4
     """The sender's announcement, with which knet answers the pings of an incompatible host."""
+    LEASE = 5
 
 
 TOPICS: Final = {int(topic): topic for topic in Topic}
@@ -98,6 +103,9 @@ class SendControl:
     """At most `CONTROL_BYTES_MAX` bytes."""
 
 
+RingNotification: TypeAlias = RingInstalled | Electorate | LeasesRefused | NodeDown | SendLease
+"""The effects of the ring that are addressed to the health monitor."""
+
 CommonRequest: TypeAlias = (
     SendTo
     | SendAll
@@ -108,8 +116,7 @@ CommonRequest: TypeAlias = (
     | PathLimit
     | Paused
     | Reconfigure
-    | RingInstalled
-    | Electorate
+    | RingNotification
 )
 
 # -- effects ------------------------------------------------------------------------------------
@@ -148,4 +155,6 @@ class ControlReceived:
     payload: bytes
 
 
-CommonEffect: TypeAlias = Transmit | FramesReceived | ControlReceived | PeerGone | Exclude | Log
+CommonEffect: TypeAlias = (
+    Transmit | FramesReceived | ControlReceived | PeerGone | LeaseReceived | Exclude | Log
+)

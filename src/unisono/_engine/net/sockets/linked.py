@@ -18,7 +18,7 @@ from unisono._base.errors import ConfigError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.link_state import LinkStates
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Buffer, Exclude, Log, SendAll, SendTo
+from unisono._base.ring_interface import Buffer, Exclude, LeaseReceived, Log, SendAll, SendTo
 from unisono._engine.limits import PAUSE_NS_MIN, ROUNDS_PER_ITERATION_MAX, ROUTE_CACHE_ENTRIES_MAX
 from unisono._engine.net.links.events import (
     ALL_NODES,
@@ -93,11 +93,32 @@ class LinkedTransport:
     """The `Transport` for `transport: ust` and `transport: knet`."""
 
     __slots__ = (
-        "_armed_ns", "_checks_ports", "_clock", "_closed", "_deferred", "_detects_exits",
-        "_handlers", "_links", "_loop", "_machine", "_me", "_nodes", "_on_failure", "_on_log",
-        "_on_peer_exit", "_pause_ns", "_poll_timer", "_receive", "_routes", "_timer", "_wanted",
-        "_is_failover_suspended", "_link_config",
-        "counters", "_open_errors", "_retry_timer",
+        "_armed_ns",
+        "_checks_ports",
+        "_clock",
+        "_closed",
+        "_deferred",
+        "_detects_exits",
+        "_handlers",
+        "_is_failover_suspended",
+        "_link_config",
+        "_links",
+        "_loop",
+        "_machine",
+        "_me",
+        "_nodes",
+        "_on_failure",
+        "_on_log",
+        "_on_peer_exit",
+        "_open_errors",
+        "_pause_ns",
+        "_poll_timer",
+        "_receive",
+        "_retry_timer",
+        "_routes",
+        "_timer",
+        "_wanted",
+        "counters",
     )  # fmt: skip
 
     def __init__(
@@ -148,6 +169,7 @@ class LinkedTransport:
             FramesReceived: self._on_frames,
             ControlReceived: _ignore,
             Exclude: _ignore,
+            LeaseReceived: _ignore,
             PeerGone: self._on_peer_gone,
             Log: self._on_log,
         }

@@ -14,7 +14,17 @@ from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
 from unisono._base.link_state import LinkStates
 from unisono._base.log_events import LogEvent
 from unisono._base.quorum import Electorate
-from unisono._base.ring_interface import Buffer, Log, RingInstalled, SendAll, SendTo
+from unisono._base.ring_interface import (
+    Buffer,
+    LeaseReceived,
+    LeasesRefused,
+    Log,
+    NodeDown,
+    RingInstalled,
+    SendAll,
+    SendLease,
+    SendTo,
+)
 from unisono._engine.net.health.monitor import HealthMonitor, PingPeer
 from unisono._engine.net.links.events import (
     ALL_NODES,
@@ -136,8 +146,9 @@ class SecureTransport:
                     self._effects += channel.take_effects()
             case Reconfigure():
                 self._reconfigure(request.config, now)
-            case RingInstalled() | Electorate():
-                self._health.submit(request, now)
+            case RingInstalled() | Electorate() | LeasesRefused() | NodeDown() | SendLease():
+                for message in self._health.submit(request, now):
+                    self._send_control(message.node, message.topic, message.payload, now)
             case KeysChanged():
                 pass
         self._invalidate_caches()
@@ -506,6 +517,8 @@ class SecureTransport:
     def _on_control_message(self, node: NodeId, topic: Topic, payload: bytes, now: Nanos) -> None:
         if topic is Topic.HEALTH:
             self._health.on_report(node, payload, now)
+        elif topic is Topic.LEASE:
+            self._effects.append(LeaseReceived(node, payload))
         else:
             self._effects.append(ControlReceived(node, topic, payload))
 

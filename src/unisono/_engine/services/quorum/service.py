@@ -12,7 +12,7 @@ from unisono._base.ids import NO_RING, ClientId, NodeId, RingId
 from unisono._base.ipc_interface import Credentials
 from unisono._base.ipc_interface import Service as ServiceId
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import RingLost
+from unisono._base.ring_interface import LeaseChanged, RingLost
 from unisono._base.wire.ipc import quorum as ipc
 from unisono._base.wire.ipc.qb import encode_status
 from unisono._base.wire.ipc.quorum import Request, Response
@@ -56,6 +56,9 @@ class Quorum(Service):
         self._survivors: frozenset[NodeId] = frozenset()
         """The `members` that have been in every configuration since the last synchronisation."""
         self._is_deferred = False
+        self._has_lease = True
+        self._has_votes = False
+        """Whether clients would see quorum if this node had a lease."""
         self.is_withheld = False
         """Whether the provider has quorum, but `defer_quorum` keeps it from being published."""
         self.requests = {
@@ -65,7 +68,7 @@ class Quorum(Service):
             Request.GETTYPE: Handler(self._on_gettype),
             Request.MODEL_GETTYPE: Handler(self._on_model_gettype),
         }
-        self.reports = {RingLost: self._on_ring_lost}
+        self.reports = {RingLost: self._on_ring_lost, LeaseChanged: self._on_lease}
 
     @property
     def type(self) -> int:
@@ -99,6 +102,8 @@ class Quorum(Service):
 
     def _publish(self, quorate: bool) -> None:
         context = self.context
+        self._has_votes = quorate
+        quorate = quorate and self._has_lease
         if quorate != context.is_quorate:
             context.on_log(LogEvent.QUORUM_CHANGED, int(quorate), 0, _QUORUM_LOG_LINES[quorate])
         context.is_quorate = quorate
@@ -111,9 +116,16 @@ class Quorum(Service):
 
     def _on_ring_lost(self, _report: RingLost) -> None:
         """Give up quorum until the next synchronisation; another partition may have it by now."""
-        self.is_withheld = False
+        self.is_withheld = self._has_votes = False
         if self.has_provider and self.context.is_quorate:
             self._publish(False)
+
+    def _on_lease(self, report: LeaseChanged) -> None:
+        """Suspend or restore quorum. The votes of an earlier ring never restore it."""
+        context = self.context
+        self._has_lease = report.is_held
+        if self._has_votes and (context.is_synced if report.is_held else context.is_quorate):
+            self._publish(True)
 
     # -- synchronisation ---------------------------------------------------------------------------
 

@@ -72,6 +72,7 @@ class Votequorum(Service):
         self._published_expected = self.state.expected_votes
         self._stored_expected = context.highest_expected
         if self.has_phase:
+            context.effects.append(self.state.electorate)  # the first ring must pass the gate too
             self.messages = {
                 wire.NODEINFO: self.on_nodeinfo,
                 wire.RECONFIGURE: self.on_reconfigure,

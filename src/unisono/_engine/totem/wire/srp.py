@@ -69,6 +69,8 @@ COMMIT_LAYOUT: Final = Struct(_HEADER_FORMAT + "IIQIII")
 assert COMMIT_LAYOUT.size == 41
 COMMIT_ENTRY_LAYOUT: Final = Struct("<IQIII")
 assert COMMIT_ENTRY_LAYOUT.size == 24
+_FAILOVER_LAYOUT: Final = Struct("<4sI")
+_FAILOVER_TAG: Final = b"LEAS"
 
 
 @event
@@ -163,6 +165,11 @@ class CommitToken:
     addr: list[NodeId]
     entries: list[CommitEntry]
     target: int = 0
+    failover_ms: int = 0
+    """The failover timeout for which all members so far will hold leases, or 0.
+
+    It follows the entries, so a member that does not know it drops it when it forwards the token.
+    """
 
 
 @event
@@ -409,9 +416,11 @@ def _decode_commit(datagram: Buffer) -> CommitToken:
             memoryview(datagram)[start:end]
         )
     ]
-    return CommitToken(
-        sender, token_seq, RingId(rep, ring_seq), retrans, index, addr, entries, target
-    )
+    tag, failover_ms = b"", 0
+    if len(datagram) >= end + _FAILOVER_LAYOUT.size:
+        tag, failover_ms = _FAILOVER_LAYOUT.unpack_from(datagram, end)
+    ring, failover_ms = RingId(rep, ring_seq), failover_ms if tag == _FAILOVER_TAG else 0
+    return CommitToken(sender, token_seq, ring, retrans, index, addr, entries, target, failover_ms)
 
 
 _DECODERS: Final[dict[int, Callable[[Buffer], RingMessage]]] = {
@@ -535,7 +544,7 @@ def encode_join(join: Join) -> bytes:
 
 
 def encode_commit(commit: CommitToken) -> bytes:
-    """Encode a commit token as 41 bytes plus 28 per member."""
+    """Encode a commit token as 41 bytes plus 28 per member, and 8 for a failover timeout."""
     count = len(commit.addr)
     head = COMMIT_LAYOUT.pack(
         MAGIC,
@@ -554,4 +563,6 @@ def encode_commit(commit: CommitToken) -> bytes:
         COMMIT_ENTRY_LAYOUT.pack(e.ring.rep, e.ring.seq, e.aru, e.high_delivered, e.received_flg)
         for e in commit.entries
     )
+    if commit.failover_ms:
+        entries += _FAILOVER_LAYOUT.pack(_FAILOVER_TAG, commit.failover_ms)
     return head + Struct(f"<{count}I").pack(*commit.addr) + entries
