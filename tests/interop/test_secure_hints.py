@@ -1,9 +1,8 @@
-"""Tests that forged ICMP errors and closed connections affect neither membership nor MTU."""
+"""Tests that forged ICMP errors affect neither membership nor MTU."""
 
 import socket
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack
 from pathlib import Path
 from struct import Struct
 from typing import Any
@@ -13,7 +12,6 @@ import pytest
 from tests.interop.attacker import inside
 from tests.interop.lab import LONG_TIMEOUTS, Lab
 from tests.interop.secure_lab import ring_counts, secure, status
-from tests.interop.test_secure_links import filter_packets
 
 ATTACKER, PORT = 4, 5405
 _IP = Struct(">BBHHHBBH4s4s")
@@ -24,13 +22,7 @@ FORGED_MTU = 576
 ROUNDS = 100
 """Number of times that each forged error is sent."""
 FLOOD_SECONDS = 2
-CONNECTIONS = 50
 INTERFACE_BYTES = 1_472
-DATAGRAMS_ONLY = """table inet datagrams {
-  chain input { type filter hook input priority 0; tcp dport 5405 drop; }
-}
-"""
-"""Rules that block the daemons' TCP connections, so that they fall back on ICMP errors."""
 
 
 def checksum(data: bytes) -> int:
@@ -56,27 +48,22 @@ def icmp_error(sender: str, victim: str, code: int, source: int) -> bytes:
     return ip_header(sender, victim, socket.IPPROTO_ICMP, len(packet)) + packet
 
 
-def probing_ports(lab: Lab, n: int) -> dict[str, int]:
-    """Return host `n`'s probe source port for each peer, as an eavesdropper would learn it."""
-    found = {}
-    rows = Path(f"/proc/{lab.network.host(n).pid}/net/udp").read_text().splitlines()[1:]
-    for row in rows:
-        local, remote = (text.split(":") for text in row.split()[1:3])
-        if int(remote[1], 16) == PORT:
-            found[socket.inet_ntoa(bytes.fromhex(remote[0])[::-1])] = int(local[1], 16)
-    return found
+def errors_received(lab: Lab, n: int) -> int:
+    """Return how many "destination unreachable" errors the kernel of host `n` has received."""
+    rows = Path(f"/proc/{lab.network.host(n).pid}/net/snmp").read_text().splitlines()
+    names, values = (row.split() for row in rows if row.startswith("Icmp:"))
+    return int(values[names.index("InDestUnreachs")])
 
 
 def forged_errors(lab: Lab, codes: Sequence[int]) -> list[tuple[bytes, str]]:
     """Return (packet, destination) pairs of forged ICMP errors between all pairs of members."""
     addresses = {n: lab.network.addresses(n)[0] for n in lab.nodes}
     return [
-        (icmp_error(addresses[sender], addresses[victim], code, source), addresses[victim])
+        (icmp_error(addresses[sender], addresses[victim], code, PORT), addresses[victim])
         for victim in lab.nodes
         for sender in lab.nodes
         for code in codes
         if sender != victim
-        for source in (PORT, probing_ports(lab, victim)[addresses[sender]])
     ]
 
 
@@ -97,8 +84,6 @@ def assert_links_unaffected(lab: Lab) -> None:
 @pytest.fixture
 def lab(make_lab: Callable[..., Lab]) -> Iterator[Lab]:
     with secure("uuu", extra_hosts=1, totem=LONG_TIMEOUTS) as lab:
-        for n in lab.nodes:
-            filter_packets(lab, n, DATAGRAMS_ONLY)
         lab.form()
         yield lab
 
@@ -114,7 +99,7 @@ def raw(lab: Lab) -> Iterator[socket.socket]:
 
 def test_forged_icmp_errors_change_neither_membership_nor_mtu(lab: Lab, raw: socket.socket) -> None:
     rings = ring_counts(lab)
-    before = {n: transport(lab, n)["port_closed"] for n in lab.nodes}
+    before = {n: errors_received(lab, n) for n in lab.nodes}
     lab.send(500, 1_000, gap_us=2_000)
     for code in (PORT_CLOSED, TOO_LARGE):  # separately, since a socket keeps only its last error
         forged = forged_errors(lab, (code,))
@@ -125,7 +110,7 @@ def test_forged_icmp_errors_change_neither_membership_nor_mtu(lab: Lab, raw: soc
     lab.finish()
     lab.wait(
         "the forged errors arrive",
-        lambda: all(transport(lab, n)["port_closed"] > before[n] for n in lab.nodes),
+        lambda: all(errors_received(lab, n) > before[n] for n in lab.nodes),
     )
     lab.mark("afterwards")  # wait for a round trip through the current ring
     assert ring_counts(lab) == rings, lab.describe()
@@ -149,30 +134,3 @@ def test_icmp_flood_keeps_ring_stable_and_batching_enabled(lab: Lab, raw: socket
     lab.finish()
     # UDP segmentation offload is still in use.
     assert all(transport(lab, n)["batches_sent"] > before[n] + 10 for n in lab.nodes)
-
-
-def test_displaced_tcp_connections_do_not_remove_members(
-    make_lab: Callable[..., Lab],
-) -> None:
-    """Any local user can connect to a peer's ring port and displace the daemon's connection.
-
-    To the daemon, the closed connection looks as if the peer had exited.
-    """
-    with secure("uuu", totem=LONG_TIMEOUTS) as lab:
-        lab.form()
-        rings = ring_counts(lab)
-        lab.send(500, 1_000, gap_us=2_000)
-        pairs = [(one, other) for one in lab.nodes for other in lab.nodes if one != other]
-        with ExitStack() as connections:  # the daemon closes the older of two open connections
-            for _ in range(CONNECTIONS):
-                for one, other in pairs:
-                    source, target = (lab.network.addresses(n)[0] for n in (one, other))
-                    with inside(lab.network.host(one)):
-                        sock = socket.create_connection((target, PORT), 5, (source, 0))
-                    connections.enter_context(sock)
-            lab.finish()
-            hints = lambda: [transport(lab, n)["port_closed"] for n in lab.nodes]
-            lab.wait("hints from both peers", lambda: min(hints()) >= 2)
-        lab.mark("afterwards")
-        assert ring_counts(lab) == rings, lab.describe()
-        assert_links_unaffected(lab)

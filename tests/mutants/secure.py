@@ -5,7 +5,6 @@ from typing import Final
 from tests.mutants.mutant import Mutant
 from unisono._base.crypto.noise import Handshake
 from unisono._base.crypto.replay import ReplayWindow
-from unisono._engine.net.links.links import Links
 from unisono._engine.net.ust.frames import FrameSealer
 from unisono._engine.net.ust.handshakes import Handshakes
 from unisono._engine.net.ust.key_distribution import KeyDistribution
@@ -121,11 +120,11 @@ SECURE: Final = (
     ),
     Mutant(
         "hint-is-believed",
-        "A closed-port hint marks the peer as gone without probing.",
-        Links,
-        "suspect",
-        "self._begin_round(now)",
-        "self.gone = True",
+        "A closed-port hint marks the peer as gone.",
+        SecureTransport,
+        "submit",
+        "if self.is_silent(request.node):",
+        "if self._effects.append(PeerGone(request.node)):",
     ),
     Mutant(
         "unconfirmed-session-is-used",

@@ -148,8 +148,6 @@ The limit covers all sources together, because source addresses can be spoofed.
 """
 SOURCE_CACHE_ENTRIES_MAX: Final = 1_024
 """Capacity of a link's source address cache, which is cleared when it is full."""
-ACCEPTS_PER_INTERVAL_MAX: Final = 256
-"""Maximum number of TCP connections accepted per link in 10 s. Others stay in the backlog."""
 ROUTE_CACHE_ENTRIES_MAX: Final = 256
 """Capacity of the cache of destination addresses, which is cleared when it is full."""
 CONCURRENT_LOOKUPS_MAX: Final = 4

@@ -112,26 +112,6 @@ def open_udp(address: SocketAddress, *, shared: bool = False) -> socket.socket:
     return sock
 
 
-def listen_tcp(address: SocketAddress) -> socket.socket:
-    """Return a non-blocking TCP socket that listens on `address`, or raise OSError.
-
-    The receive buffer is as small as possible, because these connections are never read.
-    """
-    family = family_of(address[0])
-    sock = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-    try:
-        if family == socket.AF_INET6:
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 0)
-        sock.bind(address)
-        sock.listen()
-    except BaseException:
-        sock.close()
-        raise
-    return sock
-
-
 def is_bindable(address: SocketAddress) -> bool:
     """Return True if a socket can currently be bound to the address, on any port.
 

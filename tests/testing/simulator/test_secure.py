@@ -91,21 +91,8 @@ def test_large_frames_are_fragmented_by_the_transport() -> None:
     assert cluster.datagrams_sent - before < 50, "one frame, not fifty"
 
 
-def test_closed_port_reveals_dead_daemon_before_token_timeout() -> None:
-    cluster = formed_cluster(token_ms=3_000)
-    cluster.send(ONE, 100, safe=False)
-    cluster.run_until(cluster.now + 100 * MS)
-    before, died = views(cluster), cluster.now
-    cluster.kill(TWO)
-    cluster.send(ONE, 100, safe=False)
-    while views(cluster) == before:
-        cluster.run_until(cluster.now + MS)
-    assert cluster.now - died < 300 * MS
-    assert log_events(cluster, LogEvent.MEMBER_SILENT) >= 1
-
-
-def test_dead_host_is_not_detected_early() -> None:
-    cluster = formed_cluster(SecureOptions(hints=0.0), token_ms=1_000)
+def test_closed_port_does_not_shorten_the_token_timeout() -> None:
+    cluster = formed_cluster(SecureOptions(hints=1.0), token_ms=1_000)
     cluster.kill(TWO)
     before = views(cluster)
     cluster.run_until(cluster.now + 500 * MS)

@@ -76,7 +76,6 @@ class KnetNetwork:
             machine=self._machine,
             on_peer_gone=lambda node: driver.submit(NodeDown(node)),
             on_failure=on_failure,
-            detects_exits=False,  # libknet would mistake the probes for packets
             clock=clock,
         )
         self.transport.register_handler(self._on_crypto_mismatch, CryptoDiffers)

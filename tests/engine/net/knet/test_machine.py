@@ -25,7 +25,6 @@ from unisono._engine.net.links.events import (
     FramesReceived,
     PathLimit,
     Paused,
-    PeerGone,
     Reconfigure,
     Shutdown,
     Transmit,
@@ -240,25 +239,15 @@ def test_new_peer_is_pinged_with_seq_zero_until_first_message() -> None:
     assert network.frames[3] == [(1, b"for both")]
 
 
-def test_closed_port_marks_peer_gone_until_restart() -> None:
+def test_closed_port_of_a_silent_peer_is_only_logged() -> None:
     network = Network(3)
     network.form()
     network.kill(3)
-    network.submit(1, Unreachable(NodeId(3), 0))
-    network.submit(1, Unreachable(NodeId(2), 0))
-    begun = network.now
-    network.run_until(lambda: network.events[1] == [PeerGone(NodeId(3))])
-    assert network.now - begun < 100 * MS
-    assert network.logged(1, LogEvent.PEER_GONE)
-    for _ in range(20):  # the exit must be reported only once
-        network.submit(1, Unreachable(NodeId(3), 0))
-        network.run(100)
-    network.start(3)
-    network.form()
-    network.send(1, b"news")
-    network.run(5)
-    assert network.frames[3] == [(1, b"news")]
-    assert network.events == {1: [PeerGone(NodeId(3))], 2: [], 3: []}
+    network.run(3_000)
+    for node in (2, 3):
+        network.submit(1, Unreachable(NodeId(node), 0))
+    assert len(network.logged(1, LogEvent.PEER_GONE)) == 1
+    assert network.events[1] == []
 
 
 def test_sequence_wraparound_loses_and_duplicates_nothing() -> None:

@@ -20,9 +20,6 @@ from unisono._engine.limits import (
     QUEUED_PROBES_MAX,
 )
 from unisono._engine.net.links.links import (
-    SUSPECT_INTERVAL_NS,
-    SUSPECT_PINGS,
-    SUSPECT_STEP_NS,
     Links,
 )
 
@@ -274,7 +271,7 @@ def test_max_payload_is_minimum_over_links() -> None:
 def test_no_links_yield_empty_choice() -> None:
     links = Links([], "passive", mtu_bytes=0, mtu_interval_ns=30 * SECOND, now=Nanos(0))
     links.on_session(0, Nanos(1))
-    links.suspect(Nanos(1))
+    links.ping_all(Nanos(1))
     assert links.chosen() == () and links.max_payload(links.chosen()) == PAYLOAD_BYTES_BASE
 
 
@@ -307,7 +304,7 @@ def test_unsolicited_pongs_are_only_counted() -> None:
     world.paths[0].there = world.paths[1].there = False
     world.run(0.1)
     probes = {}
-    world.links.suspect(world.now)
+    world.links.ping_all(world.now)
     for probe in world.links.take_probes():
         probes[probe.link] = probe.time_ns
     world.links.on_pong(0, probes[1], world.now)
@@ -325,7 +322,7 @@ def test_unsolicited_pongs_are_only_counted() -> None:
 def test_ping_timestamps_are_unique() -> None:
     world = World([plan(number) for number in range(8)])
     world.links.on_session(0, world.now)
-    world.links.suspect(world.now)
+    world.links.ping_all(world.now)
     times = [probe.time_ns for probe in world.links.take_probes()]
     assert len(times) == 17 and times == sorted(set(times))
 
@@ -439,138 +436,17 @@ def test_early_expire_does_nothing() -> None:
     assert world.links.take_probes() == [] and world.links.deadline == deadline
 
 
-# -- failure detection -----------------------------------------------------------------------------
-
-
-def is_gone(world: World) -> bool:
-    return world.links.gone
-
-
-def suspect(world: World) -> None:
-    world.links.suspect(world.now)
-    world.settle()
-
-
-def test_dead_suspect_is_gone_after_40_ms() -> None:
-    world = two_links().adopt()
-    world.run(2.05)
-    world.alive = False
-    world.sizes.clear()
-    suspect(world)
-    world.run(0.0399)
-    assert not is_gone(world)
-    world.run(0.0002)
-    assert is_gone(world)
-    assert [link for _, link, size in world.sizes if size == 53].count(1) >= SUSPECT_PINGS
-    world.run(10)
-    assert is_gone(world)
-
-
-def test_live_suspect_is_cleared_in_one_round() -> None:
-    world = two_links().adopt()
-    world.run(2.05)
-    world.sizes.clear()
-    suspect(world)
-    world.run(0.095)
-    assert not is_gone(world) and len(world.sizes) <= 6
-
-
-def test_one_working_link_clears_suspect() -> None:
-    world = two_links().adopt()
-    world.run(2.05)
-    world.paths[0].back = False
-    for _ in range(20):
-        suspect(world)
-        world.run(0.05)
-        assert not is_gone(world)
-
-
-def test_late_packet_triggers_second_probe_round() -> None:
-    world = two_links().adopt()
-    world.run(2.05)
-    world.alive = False
-    suspect(world)
-    world.links.on_received(0, Nanos(world.now + MS))
-    world.run(0.079)
-    assert not is_gone(world)
-    world.run(0.002)
-    assert is_gone(world)
-
-
-def test_pong_to_earlier_ping_does_not_clear_suspect() -> None:
-    world = World([plan(0)], paths={0: Path(delay_ns=20 * MS)}).adopt()
-    world.run(2.005)
-    world.alive = False
-    suspect(world)
-    world.run(0.078)
-    assert not is_gone(world)
-    world.run(0.004)
-    assert is_gone(world)
-
-
-def test_suspect_that_keeps_sending_data_is_not_gone() -> None:
-    world = two_links().adopt()
-    world.run(2.05)
-    world.paths[0].there = world.paths[1].there = False
-    for _ in range(100):
-        suspect(world)
-        world.links.on_received(0, world.now)
-        world.run(0.02)
-        assert not is_gone(world)
-
-
-def test_process_pause_triggers_second_probe_round() -> None:
-    world = two_links().adopt()
-    world.run(2.05)
-    world.alive = False
-    suspect(world)
-    world.run(0.035)
-    world.alive = True
-    world.pause_process(0.1)
-    assert not is_gone(world)
-    world.run(0.001)
-    assert not is_gone(world)
-    world.run(1)
-    assert not is_gone(world)
-
-
-def test_hints_are_rate_limited() -> None:
-    world = two_links().adopt()
-    world.run(2.05)
-    world.sizes.clear()
-    for _ in range(1_000):
-        suspect(world)
-        world.run(0.001)
-    bursts = 1_000 * MS // SUSPECT_INTERVAL_NS
-    assert len(world.sizes) <= 2 * (bursts + 15 + 1)
-
-
-def test_authentic_packet_clears_gone_flag() -> None:
-    world = two_links().adopt()
-    world.run(0.05)
-    world.alive = False
-    suspect(world)
-    world.run((SUSPECT_PINGS * SUSPECT_STEP_NS + MS) / SECOND)
-    assert is_gone(world)
-    world.links.on_received(1, world.now)
-    assert not is_gone(world)
-
-
-def test_hint_without_session_is_ignored() -> None:
-    world = two_links()
-    suspect(world)
-    assert world.links.deadline is None and world.sizes == []
+# -- stopping --------------------------------------------------------------------------------------
 
 
 def test_stop_takes_links_down_until_next_session() -> None:
     world = two_links().adopt()
     world.run(2.05)
     world.alive = False
-    suspect(world)
     world.run(0.05)
     world.links.stop(world.now)
     world.settle()
-    assert world.links.deadline is None and not world.links.any_up and not world.links.gone
+    assert world.links.deadline is None and not world.links.any_up
     assert [(link, up) for _, link, up in world.changes[2:]] == [(0, False), (1, False)]
     world.sizes.clear()
     world.run(10)
@@ -585,7 +461,7 @@ def test_pongs_after_stop_are_ignored() -> None:
     world = two_links()
     world.links.on_session(0, world.now)
     probes = world.links.take_probes()
-    world.links.suspect(world.now)
+    world.links.ping_all(world.now)
     world.links.stop(world.now)
     assert world.links.take_probes() == []
     for probe in probes:
@@ -695,10 +571,6 @@ class LinksStateMachine(RuleBasedStateMachine):
     def peer(self, alive: bool) -> None:
         self.world.alive = alive
 
-    @rule()
-    def hint(self) -> None:
-        suspect(self.world)
-
     @rule(link=st.integers(0, 3))
     def data(self, link: int) -> None:
         self.world.links.on_received(link, self.world.now)
@@ -726,7 +598,6 @@ class LinksStateMachine(RuleBasedStateMachine):
         if len(chosen) > 1:
             assert all(row["degraded"] for row in links.status() if row["up"])
         assert links.any_up <= self.has_session
-        assert not links.gone or self.has_session
         if not self.has_session:
             assert links.deadline is None
         for row in links.status():

@@ -2,8 +2,6 @@
 
 import asyncio
 import contextlib
-import errno
-import select
 import socket
 import time
 
@@ -12,7 +10,6 @@ import pytest
 from tests.engine.net.sockets.conftest import make_device
 from tests.engine.net.sockets.stub_machine import ENVELOPE, StubMachine, secure_transport
 from tests.engine.net.sockets.test_contract import Inbox, Ring, check_transport, run
-from tests.support.descriptors import descriptors_left
 from tests.support.loopback import LOOP
 from unisono._base.config.settings import NodeSettings, Settings
 from unisono._base.errors import ConfigError
@@ -29,7 +26,7 @@ from unisono._engine.net.links.events import (
     Transmit,
     Unreachable,
 )
-from unisono._engine.net.sockets import failure_detector, linked, port_probe
+from unisono._engine.net.sockets import linked, port_probe
 from unisono._engine.net.sockets.linked import LinkedTransport
 from unisono._engine.net.sockets.secure_factory import connect
 from unisono._engine.net.ust.events import KeysChanged, SessionEstablished
@@ -202,6 +199,7 @@ async def test_closed_peer_port_produces_hint():
     with open_nodes(*LOOPBACK) as (a, b, c):
         b.close()
         a.transport.send_all([b"token"])
+        a.transport.check_port(NodeId(2), 0)
         await a.until(lambda: a.machine.requests_of(Unreachable))
         assert hints(a) == {(2, 0)}
         assert await c.wait_for(1) == [(1, b"token")]
@@ -218,6 +216,7 @@ async def test_closed_port_does_not_lose_datagrams_to_other_peers():
         await c.wait_for(len(sent))
         assert c.payloads(1) == sent
         assert a.transport.counters.send_errors == 0
+        a.transport.check_port(NodeId(2), 0)
         await a.until(lambda: a.machine.requests_of(Unreachable))
         assert a.transport.counters.receive_errors == 0
         assert a.log_events == []
@@ -234,163 +233,12 @@ async def test_closed_port_does_not_disable_batching():
         assert a.log_events == []
 
 
-async def test_closed_port_produces_one_hint_per_probe_interval():
-    with open_nodes(*LOOPBACK[:2]) as (a, b):
-        b.close()
-        began = time.monotonic()
-        await a.until(lambda: len(a.machine.requests_of(Unreachable)) >= 4)
-        port_probes = (time.monotonic() - began) / PROBE_SECONDS + 1
-        assert len(a.machine.requests_of(Unreachable)) <= port_probes
-        assert a.transport.counters.receive_errors == 0
-        assert a.log_events == []
-
-
-@pytest.fixture
-def no_connections(monkeypatch):
-    """Simulate a firewall that blocks TCP."""
-
-    def refuse(_address):
-        raise PermissionError
-
-    monkeypatch.setattr(failure_detector, "listen_tcp", refuse)
-
-
-@pytest.mark.usefixtures("no_connections")
-async def test_gone_peer_is_not_probed_until_it_returns():
-    with open_nodes(*LOOPBACK[:2]) as (a, b):
-        on_received = b.transport.counters
-        await wait_until(lambda: on_received.port_probes)
-        a.machine.effects.append(PeerGone(NodeId(2)))
-        a.transport.send_all([])
-        await wait_until(lambda: a.gone == [2])
-        port_probes = on_received.port_probes
-        await asyncio.sleep(4 * PROBE_SECONDS)
-        assert on_received.port_probes <= port_probes + 1  # one probe may have been in flight
-        a.machine.effects.append(SessionEstablished(NodeId(2), b"", False))
-        a.transport.send_all([])
-        await wait_until(lambda: on_received.port_probes > port_probes + 2)
-
-
-@pytest.mark.usefixtures("no_connections")
-async def test_peer_exit_is_detected_without_tcp():
-    with open_nodes(*LOOPBACK[:2]) as (a, b):
-        b.close()
-        await a.until(lambda: a.machine.requests_of(Unreachable))
-        assert hints(a) == {(2, 0)}
-
-
-@pytest.mark.usefixtures("no_connections")
 async def test_probes_are_counted_but_not_passed_on():
     with open_nodes(*LOOPBACK[:2]) as (a, b):
-        await wait_until(
-            lambda: a.transport.counters.port_probes and b.transport.counters.port_probes
-        )
+        b.transport.check_port(NodeId(1), 0)
+        await wait_until(lambda: a.transport.counters.port_probes)
         assert a.machine.sources == []
         assert a.transport.counters.received == 0
-
-
-def connected(end):
-    """Return the peers that the node watches by TCP on its first link."""
-    detector = end.transport._links[0]._failure_detector
-    return {node for node in detector._watching if node not in detector._probe._present}
-
-
-async def test_tcp_connection_replaces_probes_and_detects_exit(
-    monkeypatch,
-):
-    with open_nodes(*LOOPBACK) as (a, b, c):
-        await wait_until(lambda: connected(a) == {2, 3} and connected(b) == {1, 3})
-        await wait_until(lambda: connected(c) == {1, 2})
-        await run_loop(10)
-
-        async def probes():
-            await asyncio.sleep(2 * PROBE_SECONDS)
-            return [end.transport.counters.port_probes for end in (a, b)]
-
-        assert await probes() == await probes()  # some are sent while connecting
-        monkeypatch.setattr(port_probe, "PROBE_SECONDS", 2 * SECONDS_MAX)
-        b.close()
-        await wait_until(
-            lambda: a.machine.requests_of(Unreachable) and c.machine.requests_of(Unreachable)
-        )
-        assert hints(a) == {(2, 0)}
-        assert hints(c) == {(2, 0)}
-
-
-async def test_connection_closed_by_live_peer_is_hint_and_reopened():
-    with open_nodes(*LOOPBACK[:2]) as (a, b):
-        await wait_until(lambda: connected(a) == {2})
-        await wait_until(lambda: b.transport._links[0]._failure_detector._watched_by)
-        b.transport._links[0]._failure_detector._watched_by.popitem()[1][0].close()
-        await a.until(lambda: a.machine.requests_of(Unreachable))
-        await wait_until(lambda: b.transport.counters.port_probes)
-        a.transport._poll()
-        await wait_until(lambda: connected(a) == {2})
-
-
-async def test_peer_restart_replaces_connection():
-    with open_nodes(*LOOPBACK[:2]) as (a, b):
-        await wait_until(lambda: connected(a) == {2})
-        detector = a.transport._links[0]._failure_detector
-        previous = detector._watching[NodeId(2)]
-        a.machine.effects.append(SessionEstablished(NodeId(2), b"", is_new_incarnation=True))
-        a.transport.submit(KeysChanged())
-        await wait_until(
-            lambda: detector._watching[NodeId(2)] is not previous and connected(a) == {2}
-        )
-        assert previous.fileno() < 0
-        assert len(b.transport._links[0]._failure_detector._watched_by) == 1
-
-
-async def test_unlisted_connection_is_closed_and_peer_data_is_never_read():
-    loop = asyncio.get_running_loop()
-    with open_nodes(*LOOPBACK[:2]) as (a, b):
-        await wait_until(lambda: connected(b) == {1})
-        with socket.socket() as outsider:
-            outsider.setblocking(False)
-            outsider.bind((f"{LOOP}.1.99", 0))
-            await loop.sock_connect(outsider, (LOOPBACK[0][0], PORT))
-            async with asyncio.timeout(SECONDS_MAX):
-                assert await loop.sock_recv(outsider, 1) == b""
-        b.transport._links[0]._failure_detector._watching[NodeId(1)].send(b"anybody?")
-        await run_loop(10)
-        assert (a.machine.sources, a.failures, a.log_events) == ([], [], [])
-
-
-async def test_accepting_resumes_at_next_poll_after_emfile():
-    with open_nodes(*LOOPBACK[:2]) as (a, b):
-        detector = a.transport._links[0]._failure_detector
-        detector._acceptor._back_off(OSError(errno.EMFILE, ""))
-        b.transport._poll()
-        await wait_until(lambda: connected(b) == {1})  # completed by the kernel's backlog
-        await run_loop(10)
-        assert not detector._watched_by
-        a.transport._poll()
-        await wait_until(lambda: detector._watched_by)
-
-
-async def test_connection_flood_is_closed_and_rate_limited(
-    monkeypatch,
-):
-    monkeypatch.setattr(failure_detector, "ACCEPTS_PER_INTERVAL_MAX", 8)
-    with open_nodes(*LOOPBACK[:2]) as (a, _), contextlib.ExitStack() as stack:
-        await wait_until(lambda: connected(a) == {2})
-        a.transport._poll()
-        outsiders = [stack.enter_context(socket.socket()) for _ in range(20)]
-        for outsider in outsiders:
-            outsider.bind((f"{LOOP}.1.99", 0))
-            outsider.connect((LOOPBACK[0][0], PORT))
-            outsider.setblocking(False)
-
-        def closed():
-            return sum(1 for one in select.select(outsiders, [], [], 0)[0] if not one.recv(1))
-
-        await wait_until(lambda: closed() == 8)
-        await run_loop(50)
-        assert closed() == 8
-        assert len(a.transport._links[0]._failure_detector._watched_by) == 1
-        a.transport._poll()
-        await wait_until(lambda: closed() == 16)
 
 
 async def test_ring_socket_receives_no_icmp_errors():
@@ -400,6 +248,7 @@ async def test_ring_socket_receives_no_icmp_errors():
         sock = a.transport._links[0]._socket
         for _ in range(20):
             sock.sendto(b"anybody?", (LOOPBACK[1][0], PORT))
+        a.transport.check_port(NodeId(2), 0)
         await a.until(lambda: a.machine.requests_of(Unreachable))
         assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == 0
 
@@ -580,14 +429,6 @@ async def test_nothing_is_submitted_after_close():
         assert a.machine.requests[-1] == Shutdown()
 
 
-async def test_closed_transport_does_not_start_watching_a_peer():
-    with open_nodes(*LOOPBACK[:2]) as (a, _):
-        a.transport.watch(NodeId(2), is_present=False)
-        a.transport.close()
-        a.transport.watch(NodeId(2), is_present=True)
-        assert not a.transport._links[0]._failure_detector._watching
-
-
 async def test_timer_follows_machine_deadline():
     with open_nodes(*LOOPBACK[:2]) as (a, _):
         a.machine.due = Nanos(time.monotonic_ns() + 3_600_000 * MS)
@@ -674,19 +515,6 @@ async def test_interface_mtu_is_polled(monkeypatch):
         a.machine.submit = lambda request, now: (polls.append(request), original(request, now))
         link.max_payload = 1000
         await a.until(lambda: polls == [PathLimit(0, LOOPBACK_PAYLOAD)])
-
-
-async def test_watch_is_retried_after_emfile():
-    with open_nodes(*LOOPBACK[:2]) as (a, _):
-        a.transport.watch(NodeId(2), is_present=False)
-        with descriptors_left(0):
-            a.machine.effects.append(SessionEstablished(NodeId(2), b"", is_new_incarnation=True))
-            a.transport.submit(KeysChanged())
-            await run_loop()
-            assert not connected(a)
-        assert a.failures == []
-        a.transport._poll()
-        await wait_until(lambda: connected(a) == {2})
 
 
 async def test_failed_link_does_not_block_opening_others():

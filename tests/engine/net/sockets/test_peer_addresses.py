@@ -21,10 +21,8 @@ def test_nodes_sharing_address_are_identified_by_port() -> None:
     assert [peers.target(node) for node in places] == [("10.0.0.1", 7001), ("10.0.0.1", 7002)]
     assert peers.identify(("10.0.0.1", 7002)) == TWO
     assert peers.identify(("10.0.0.1", 7003)) is None, "unlisted port"
-    assert peers.count_at("10.0.0.1") == 2
     assert peers.forget(TWO)
     assert not peers.forget(TWO)
-    assert peers.count_at("10.0.0.1") == 1
 
 
 def test_move_keeps_port_unless_given() -> None:

@@ -12,7 +12,7 @@ from tests.support.loopback import LOOP
 from unisono._base.config.settings import NodeSettings, Settings
 from unisono._base.crypto.keys import derive
 from unisono._base.errors import UsageError
-from unisono._base.ids import SECOND, NodeId
+from unisono._base.ids import NodeId
 from unisono._base.limits import SECURE_FRAME_BYTES_MAX
 from unisono._engine.net.sockets.factory import open_transport
 from unisono._engine.net.sockets.secure_factory import SecureOwner, open_secure_transport
@@ -120,16 +120,16 @@ async def test_peer_shutdown_is_noticed_immediately():
                 await asyncio.sleep(0.001)
 
 
-async def test_peer_crash_is_detected_before_silence_timeout(monkeypatch):
-    monkeypatch.setattr("unisono._engine.net.ust.peer.SILENCE_NS", 2 * SECONDS_MAX * SECOND)
+async def test_closed_port_of_a_silent_peer_is_only_counted():
     nodes = await open_ready(ONE_LINK)
     with contextlib.ExitStack() as stack:
         stack.callback(close, nodes)
         nodes[2].close()
         nodes[0].transport.send_to(NodeId(3), b"token")
         async with asyncio.timeout(SECONDS_MAX):
-            while nodes[0].gone != [3]:
-                await asyncio.sleep(0.001)
+            while not nodes[0].transport.counters.port_closed:
+                await asyncio.sleep(0.01)
+        assert nodes[0].gone == []
 
 
 async def test_plain_factory_rejects_secure_transport():

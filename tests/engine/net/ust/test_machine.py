@@ -249,15 +249,14 @@ def test_swapped_addresses_are_logged_on_both_sides() -> None:
         assert "compare ringN_addr and nodeid" in line
 
 
-def test_crash_with_closed_port_is_detected_within_90_ms() -> None:
+def test_closed_port_of_a_silent_peer_is_only_logged() -> None:
     network = Network(3)
     network.form()
     network.run(1_000)
     network.kill(3)
-    died = network.now
+    network.run(3_000)
     network.submit(1, Unreachable(NodeId(3), 0))
-    network.run_until(lambda: PeerGone(NodeId(3)) in network.events[1], limit_ms=100)
-    assert network.now - died <= 90 * MS
+    assert PeerGone(NodeId(3)) not in network.events[1]
     assert network.logged(1, LogEvent.PEER_GONE)
 
 

@@ -51,10 +51,6 @@ class ControlChannel:
         self.is_incompatible = theirs is not None and common((self.levels, theirs)) is None
         self._echo = clock if self.is_unisono else None
 
-    def on_exit(self) -> None:
-        """Stop sending until the next ping, because the host may restart as Corosync."""
-        self._echo = None
-
     def make(self, me: NodeId, topic: int, payload: bytes) -> Control | None:
         """Build the next packet, for link 0, or return None if the host may not be Unisono."""
         if self._echo is None or not self._allows(topic):

@@ -65,7 +65,6 @@ from unisono._engine.net.links.events import (
     FramesReceived,
     PathLimit,
     Paused,
-    PeerGone,
     Reconfigure,
     SendControl,
     Shutdown,
@@ -164,10 +163,8 @@ class KnetTransport:
             case Shutdown():  # knet has no shutdown message
                 self._is_started = False
             case Unreachable():
-                suspect = self._hosts.get(request.node)
-                if suspect is not None and suspect.links.any_up:
-                    suspect.links.suspect(now)
-                    self._update_host(suspect, now)
+                if self.is_silent_unisono(request.node):
+                    self._effects.append(Log(LogEvent.PEER_GONE, request.node))
             case PathLimit():
                 self._limits[request.link] = request.bytes
                 for host in self._hosts.values():
@@ -481,12 +478,6 @@ class KnetTransport:
         self._effects += host.links.take_effects(host.node)
         if host.unsent is not None and host.links.any_up:
             self._send_unsent(host, *host.unsent, now)
-        if host.links.gone:
-            self._effects += PeerGone(host.node), Log(LogEvent.PEER_GONE, host.node)
-            host.links.stop(now)
-            host.control.on_exit()
-            self._health.on_exit(host.node, now)
-            self._start_host(host, now)
 
     def _send_unsent(
         self, host: Host, submitted: Nanos, datagrams: Sequence[bytes], now: Nanos

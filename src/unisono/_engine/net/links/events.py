@@ -63,7 +63,7 @@ class Shutdown:
 
 @event
 class Unreachable:
-    """An unauthenticated hint from the kernel that a peer's port is closed."""
+    """An unauthenticated hint from the kernel that a peer's port is closed. It is only logged."""
 
     node: NodeId
     link: int
@@ -141,7 +141,7 @@ class FramesReceived:
 
 @event
 class PeerGone:
-    """A peer's daemon has exited: it announced so, or its port is closed and it does not answer."""
+    """A peer's daemon has announced that it is exiting, or has removed this node."""
 
     node: NodeId
 

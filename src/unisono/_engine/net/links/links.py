@@ -1,7 +1,6 @@
-"""The links to one peer: their pings, the choice among them, and detection of the peer's exit.
+"""The links to one peer: their pings, and the choice among them.
 
-The failure of one link does not affect the others. A peer is declared gone only after authenticated
-pings go unanswered, never because of an ICMP or TCP hint alone.
+The failure of one link does not affect the others.
 """
 
 from collections import deque
@@ -11,7 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from unisono._base.config.settings import LinkSettings
 from unisono._base.errors import UsageError
-from unisono._base.ids import MS, Nanos, NodeId
+from unisono._base.ids import Nanos, NodeId
 from unisono._base.limits import LINKS_MAX
 from unisono._base.link_state import LinkState
 from unisono._base.log_events import LogEvent
@@ -30,14 +29,6 @@ from unisono._engine.net.links.selection import select, update_quality
 if TYPE_CHECKING:
     from unisono._base.status import LinkStatus
 
-SUSPECT_PINGS: Final = 4
-"""The number of pings sent over each link in one round of probing a suspected peer."""
-SUSPECT_STEP_NS: Final = 10 * MS
-"""The interval between pings to a suspected peer, and from the last one to the verdict."""
-SUSPECT_ROUNDS: Final = 2
-"""A second round is needed if packets arrive in the first, since they may predate the exit."""
-SUSPECT_INTERVAL_NS: Final = 100 * MS
-"""The minimum interval between accepted hints, which can be forged."""
 FRAME_UNIT_BYTES: Final = 200
 """A frame counts once more for each of these, so that one large frame prompts an MTU check."""
 MODES: Final = ("passive", "active", "rr")
@@ -80,9 +71,6 @@ class Links:
         )
         self._links = {config.number: self._make_link(config) for config in configs}
         self.numbers: tuple[int, ...] = tuple(sorted(self._links))
-        self.gone = False
-        """Whether the peer was suspected and did not answer, so that its daemon must have exited.
-        """
         self.unsolicited_pongs = 0
         """The number of pongs that matched no outstanding ping."""
         self.frames_sent = 0
@@ -107,17 +95,9 @@ class Links:
         self._next_index = 0
         self._probes: deque[Probe] = deque(maxlen=QUEUED_PROBES_MAX)
         self._changes: deque[tuple[int, bool]] = deque(maxlen=LINK_CHANGES_MAX)
-        self._is_running = False
         self._last_ping = int(now)
         self._awake_at = now
         """The time up to which pauses have been compensated."""
-        self._suspected_at: Nanos | None = None
-        self._round = 0
-        """The current round of probing, or 0 if the peer is not suspected."""
-        self._round_pings = 0
-        self._step_at = Nanos(0)
-        self._has_received = False
-        """Whether a packet has arrived in the current round of probing."""
 
     def reconfigure(self, configs: Sequence[LinkSettings], mode: str) -> None:
         """Apply new link settings. Existing links keep their state; new ones wait for `resume`."""
@@ -229,7 +209,6 @@ class Links:
 
     def on_session(self, link: int, now: Nanos) -> None:
         """Start monitoring all links, and mark the one that confirmed the session as up."""
-        self._is_running = True
         for item in self._links.values():
             item.start(now)
         if link in self._links and self._links[link].set_up(now):
@@ -238,25 +217,20 @@ class Links:
 
     def resume(self, now: Nanos) -> None:
         """Start monitoring all links without assuming that any of them is up."""
-        self._is_running = True
         for item in self._links.values():
             item.start(now)
         self._ping_due(now)
 
     def stop(self, now: Nanos) -> None:
         """Stop monitoring, and mark all links as down."""
-        self._is_running = False
         for number, link in self._links.items():
             if link.stop():
                 self._on_link_changed(number)
-        self._clear_suspicion()
         self._probes.clear()
 
     def on_received(self, link: int, now: Nanos) -> None:
         """Record that an authentic packet arrived over `link`."""
-        self.gone = False
         self.received_at = now
-        self._has_received = True
         if link in self._links:
             self._links[link].on_received()
 
@@ -277,7 +251,7 @@ class Links:
         heartbeat = item.on_pong(time_ns, now)
         sent = item.on_probe_reply(time_ns, now) if heartbeat is None else heartbeat
         if sent is not None:
-            self._on_answered(item, sent, now)
+            self._on_answered(item, now)
         else:
             self.unsolicited_pongs += 1
         if item.is_up != was_up:
@@ -288,10 +262,8 @@ class Links:
         if heartbeat is not None and (item.is_up or not self.any_up):
             self.on_answer(link, heartbeat, now)
 
-    def _on_answered(self, link: Link, sent: Nanos, now: Nanos) -> None:
+    def _on_answered(self, link: Link, now: Nanos) -> None:
         self.on_received(link.config.number, now)
-        if self._suspected_at is not None and sent >= self._suspected_at:
-            self._clear_suspicion()
         if link.is_up and not link.is_late:
             for other in self._by_priority:
                 if other is not link and other.is_up:
@@ -335,24 +307,12 @@ class Links:
             self._links[link].path.limit(payload, now)
             self._ping_due(now)
 
-    def suspect(self, now: Nanos) -> None:
-        """Probe the peer rapidly after a hint that its port is closed."""
-        if not self._is_running or self.gone:
-            return
-        if self._suspected_at is not None and now - self._suspected_at < SUSPECT_INTERVAL_NS:
-            return
-        self._suspected_at = now
-        self._round = 0
-        self._begin_round(now)
-
     # -- timers ------------------------------------------------------------------------------------
 
     @property
     def deadline(self) -> Nanos | None:
         """When `expire` must be called next, or None."""
         deadlines = [link.deadline for link in self._links.values()]
-        if self._round:
-            deadlines.append(self._step_at)
         return min((due for due in deadlines if due is not None), default=None)
 
     def expire(self, now: Nanos) -> None:
@@ -360,8 +320,6 @@ class Links:
         due = self.deadline
         if due is None or now < due:
             return
-        if self._round and self._step_at <= now:
-            self._step(now - due, now)
         self._compensate_pause(due, now)
         is_undecided = False
         for number, link in self._links.items():
@@ -412,33 +370,6 @@ class Links:
         # The timestamp is all that a pong echoes, so it must be unique.
         self._last_ping = max(now, self._last_ping + 1)
         return self._last_ping
-
-    # -- probing a suspected peer ------------------------------------------------------------------
-
-    def _begin_round(self, now: Nanos) -> None:
-        self._round += 1
-        self._round_pings = 0
-        self._has_received = False
-        self._ping_suspect(now)
-
-    def _ping_suspect(self, now: Nanos) -> None:
-        self._round_pings += 1
-        self._step_at = Nanos(now + SUSPECT_STEP_NS)
-        self.ping_all(now)
-
-    def _step(self, late: int, now: Nanos) -> None:
-        if self._round_pings < SUSPECT_PINGS:
-            self._ping_suspect(now)
-        elif (self._has_received or late > SUSPECT_STEP_NS) and self._round < SUSPECT_ROUNDS:
-            # The packet may predate the exit, or this process may have been paused.
-            self._begin_round(now)
-        else:
-            self.gone = not self._has_received
-            self._round = 0
-
-    def _clear_suspicion(self) -> None:
-        self._round = 0
-        self.gone = False
 
     # -- output ------------------------------------------------------------------------------------
 

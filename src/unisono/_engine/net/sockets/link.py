@@ -26,7 +26,6 @@ from unisono._engine.limits import (
     SOURCE_CACHE_ENTRIES_MAX,
 )
 from unisono._engine.net.sockets.bind import bind_ring_socket, own_address
-from unisono._engine.net.sockets.failure_detector import FailureDetector
 from unisono._engine.net.sockets.interface import OnLog, TransportCounters
 from unisono._engine.net.sockets.peer_addresses import Endpoint, PeerAddresses
 from unisono._engine.net.sockets.port_probe import PortCheck
@@ -49,8 +48,6 @@ Read: TypeAlias = tuple[Sequence[bytes], str, NodeId | None]
 """The packets of one read, their source as `address:port`, and the sending node if known."""
 OnReads: TypeAlias = Callable[[list[Read], int], None]
 """A callback for the reads of one wake-up and their link number."""
-OnHint: TypeAlias = Callable[[NodeId, int], None]
-"""A callback for a hint that a node's port on a link is closed."""
 OnLimit: TypeAlias = Callable[[int, int], None]
 """A callback for a change in the largest UDP payload that a link's interface accepts."""
 
@@ -59,10 +56,27 @@ class Link:
     """This node's socket on one link, with its peers' addresses and its interface's MTU."""
 
     __slots__ = (
-        "_address", "_checks_ports", "_counters", "_failure_detector", "_family", "_hint",
-        "_has_address", "port_check",
-        "_interface", "_is_busy", "_known", "_limit", "_local", "_loop", "_mtu_bytes", "_on_log",
-        "_on_reads", "_peers", "_recvmsg", "_socket", "max_payload", "number", "sender",
+        "_address",
+        "_checks_ports",
+        "_counters",
+        "_family",
+        "_has_address",
+        "_interface",
+        "_is_busy",
+        "_known",
+        "_limit",
+        "_local",
+        "_loop",
+        "_mtu_bytes",
+        "_on_log",
+        "_on_reads",
+        "_peers",
+        "_recvmsg",
+        "_socket",
+        "max_payload",
+        "number",
+        "port_check",
+        "sender",
     )  # fmt: skip
 
     def __init__(
@@ -73,19 +87,16 @@ class Link:
         peers: Mapping[NodeId, Endpoint],
         *,
         on_reads: OnReads,
-        hint: OnHint,
         limit: OnLimit,
         counters: TransportCounters,
         on_log: OnLog,
-        detects_exits: bool,
         checks_ports: bool,
         loop: asyncio.AbstractEventLoop,
     ) -> None:
         """Bind to `local` and start reading, or raise `ConfigError`. All addresses are numeric.
 
-        Set `detects_exits` if the peers run a `FailureDetector` too. Set `checks_ports` to identify
-        peers by port as well as address, so that other users on their hosts cannot impersonate
-        them.
+        Set `checks_ports` to identify peers by port as well as address, so that other users on
+        their hosts cannot impersonate them.
         """
         self.number = number
         self._local = local
@@ -93,7 +104,6 @@ class Link:
         self._has_address = True
         self._family = family_of(local)
         self._on_reads = on_reads
-        self._hint = hint
         self._limit = limit
         self._counters = counters
         self._checks_ports = checks_ports
@@ -115,15 +125,6 @@ class Link:
         """The largest UDP payload that the interface is known to accept."""
         self.max_payload = self._measure()
         loop.add_reader(self._socket.fileno(), self._read)
-        self._failure_detector: FailureDetector | None = None
-        if detects_exits:
-            self._failure_detector = FailureDetector(
-                local,
-                port,
-                self._peers,
-                hint=self._on_closed_port,
-                loop=loop,
-            )
 
     # -- peers -------------------------------------------------------------------------------------
 
@@ -135,20 +136,11 @@ class Link:
         """Change a node's address, keeping its port if `port` is None."""
         self._peers.move(node, address, port)
         self._known.clear()
-        if self._failure_detector is not None:
-            self._failure_detector.readdress(node)
 
     def forget(self, node: NodeId) -> None:
         """Remove a node from this link."""
         if self._peers.forget(node):
             self._known.clear()
-            if self._failure_detector is not None:
-                self._failure_detector.forget(node)
-
-    def watch(self, node: NodeId, *, is_present: bool) -> None:
-        """Start or stop watching for the exit of a node's daemon."""
-        if self._failure_detector is not None:
-            self._failure_detector.watch(node, is_present=is_present)
 
     def _identify(self, address: tuple[str, int]) -> tuple[str, NodeId | None]:
         """Return and cache a source's text form and node ID."""
@@ -199,10 +191,6 @@ class Link:
         number = error.errno or errno.EIO
         self._on_log(Log(LogEvent.RECEIVE_FAILED, number, text=error.strerror or ""))
 
-    def _on_closed_port(self, node: NodeId) -> None:
-        self._counters.port_closed += 1
-        self._hint(node, self.number)
-
     def discard(self) -> int:
         """Discard the waiting datagrams, and return the number of reads."""
         for count in range(DISCARD_READS_MAX):
@@ -217,9 +205,7 @@ class Link:
     # -- the interface -----------------------------------------------------------------------------
 
     def poll(self) -> None:
-        """Retry failure detector connections and check the MTU. Must be called periodically."""
-        if self._failure_detector is not None:
-            self._failure_detector.retry()
+        """Check the MTU and the address. Must be called periodically."""
         self._check_mtu()
         self._check_address()
 
@@ -294,8 +280,7 @@ class Link:
     def disown(self) -> None:
         """Close the sockets in a forked child without touching the parent's event loop."""
         self._socket.close()
-        if self._failure_detector is not None:
-            self._failure_detector.disown()
+        self.port_check.disown()
 
     def close(self) -> None:
         """Stop reading and close the sockets. Idempotent."""
@@ -303,5 +288,3 @@ class Link:
             self._loop.remove_reader(self._socket.fileno())
             self._socket.close()
             self.port_check.close()
-            if self._failure_detector is not None:
-                self._failure_detector.close()

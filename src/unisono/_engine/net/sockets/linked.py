@@ -98,7 +98,6 @@ class LinkedTransport:
         "_clock",
         "_closed",
         "_deferred",
-        "_detects_exits",
         "_handlers",
         "_is_failover_suspended",
         "_link_config",
@@ -131,14 +130,12 @@ class LinkedTransport:
         machine: Machine,
         on_peer_gone: Callable[[NodeId], None],
         on_failure: Callable[[Exception], None],
-        detects_exits: bool = True,
         clock: Callable[[], int] = time.monotonic_ns,
     ) -> None:
         """Bind the links and start the machine, or raise `ConfigError` if no link can be opened.
 
         `on_peer_gone` is called when a peer's daemon has exited. `on_failure` is called with any
-        unexpected exception, after the transport has been closed. Set `detects_exits` if the peers
-        run a `FailureDetector`.
+        unexpected exception, after the transport has been closed.
         """
         self.counters = TransportCounters()
         self._receive = receive
@@ -146,7 +143,6 @@ class LinkedTransport:
         self._loop = loop
         self._machine = machine
         self._on_peer_exit = on_peer_gone
-        self._detects_exits = detects_exits
         self._checks_ports = settings.transport.kind == KNET  # knet may be running without a key
         self._on_failure = on_failure
         self._clock = clock
@@ -191,13 +187,6 @@ class LinkedTransport:
             handler if previous is None else partial(_call_both, previous, handler)
         )
 
-    def watch(self, node: NodeId, *, is_present: bool) -> None:
-        """Start or stop watching for the exit of a node's daemon."""
-        if self._closed:  # by an earlier effect of the same batch
-            return
-        for link in self._links.values():  # links opened later start with the next session
-            link.watch(node, is_present=is_present)
-
     def link_states(self) -> LinkStates:
         """Return the state of each link."""
         return self._machine.link_states()
@@ -205,8 +194,7 @@ class LinkedTransport:
     def check_port(self, node: NodeId, link: int) -> None:
         """Log the exit of a node's daemon if its port is closed. This does not affect the ring."""
         if link in self._links:
-            entry = Log(LogEvent.PEER_GONE, node)
-            self._links[link].port_check.check(node, lambda: self._on_log(entry))
+            self._links[link].port_check.check(node, partial(self._on_hint, node, link))
 
     # -- Transport interface -----------------------------------------------------------------------
 
@@ -369,11 +357,9 @@ class LinkedTransport:
                 if number != self._me
             },
             on_reads=self._on_reads,
-            hint=self._on_hint,
             limit=self._on_limit,
             counters=self.counters,
             on_log=self._on_log,
-            detects_exits=self._detects_exits,
             checks_ports=self._checks_ports,
             loop=self._loop,
         )
@@ -428,6 +414,7 @@ class LinkedTransport:
         return len(reads) if self._closed else len(frames)
 
     def _on_hint(self, node: NodeId, link: int) -> None:
+        self.counters.port_closed += 1
         self._submit_safely(Unreachable(node, link))
 
     def _on_limit(self, link: int, max_payload: int) -> None:
@@ -524,7 +511,6 @@ class LinkedTransport:
         self._receive(effect.frames, effect.node)
 
     def _on_peer_gone(self, effect: PeerGone) -> None:
-        self.watch(effect.node, is_present=False)
         self._on_peer_exit(effect.node)
 
     # -- timers ------------------------------------------------------------------------------------

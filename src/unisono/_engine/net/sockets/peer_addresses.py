@@ -24,7 +24,7 @@ class Endpoint(NamedTuple):
 class PeerAddresses:
     """The endpoints of the peers on one link."""
 
-    __slots__ = ("_by_port", "_counts", "_family", "_hosts", "_endpoints", "_port")
+    __slots__ = ("_by_port", "_counts", "_endpoints", "_family", "_hosts", "_port")
 
     def __init__(self, local: str, port: int, peers: Mapping[NodeId, Endpoint]) -> None:
         self._family = family_of(local)
@@ -69,10 +69,6 @@ class PeerAddresses:
     def hosts(self) -> list[str]:
         """The distinct addresses of the peers."""
         return [*self._counts]
-
-    def count_at(self, host: str) -> int:
-        """Return the number of nodes at `host`, an address in the kernel's text form."""
-        return self._counts[host.partition("%")[0]]
 
     def _rebuild_index(self) -> None:
         known = {node: endpoint for node, endpoint in self._endpoints.items() if endpoint.address}

@@ -8,6 +8,8 @@ from typing import TypeAlias
 
 from unisono._base.config.settings import Settings
 from unisono._base.ids import Nanos, NodeId
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Log
 from unisono._engine.net.links.link_config import make_link_config
 from unisono._engine.net.sockets.interface import OnLog, Receive
 from unisono._engine.net.sockets.linked import LinkedTransport
@@ -42,28 +44,28 @@ def open_secure_transport(
     owner: SecureOwner,
 ) -> LinkedTransport:
     """Open the secure transport and start reading, or raise `ConfigError`."""
+    machine = SecureTransport(make_link_config(settings), owner.context, Nanos(owner.clock()))
     transport = LinkedTransport(
         settings,
         receive,
         on_log=on_log,
         loop=loop,
-        machine=SecureTransport(make_link_config(settings), owner.context, Nanos(owner.clock())),
+        machine=machine,
         on_peer_gone=owner.on_peer_gone,
         on_failure=owner.on_failure,
         clock=owner.clock,
     )
+
+    def check_port(entry: Log) -> None:
+        if entry.event is LogEvent.LINK_DOWN and machine.is_silent(NodeId(entry.a)):
+            transport.check_port(NodeId(entry.a), entry.b)
+
+    transport.register_handler(check_port, Log)
     connect(transport, owner.on_key_event)
     return transport
 
 
 def connect(transport: LinkedTransport, on_key_event: OnKeyEvent) -> None:
     """Register handlers for the effects that are specific to the secure transport."""
-
-    def on_session(effect: SessionEstablished) -> None:
-        if effect.is_new_incarnation:  # the TCP connection led to the previous incarnation
-            transport.watch(effect.node, is_present=False)
-        transport.watch(effect.node, is_present=True)
-        on_key_event(effect)
-
-    transport.register_handler(on_session, SessionEstablished)
+    transport.register_handler(on_key_event, SessionEstablished)
     transport.register_handler(on_key_event, KeyReceived)

@@ -51,7 +51,7 @@ class Channel:
         links.uses_late_links = True  # the default ping timeout is too short for a satellite hop
         self.opener = FrameOpener(self.peer.keys)
         self.is_gone = False
-        """Whether the peer's daemon is believed to have exited."""
+        """Whether the peer's daemon has announced its exit."""
         self.corrupted = 0
         """The number of our frames that the peer reported as corrupted; reset by the transport."""
         self.is_stale = True
@@ -244,9 +244,6 @@ class Channel:
             event = LogEvent.LINK_UP if is_up else LogEvent.LINK_DOWN
             self._effects.append(Log(event, self.node, number))
         self._effects += self.links.take_effects(self.node)
-        if self.links.gone and not self.is_gone:
-            self._mark_gone(now)
-            self._effects.append(Log(LogEvent.PEER_GONE, self.node))
 
     def _select_links(self, scope: LinkScope, link: int | None) -> tuple[int, ...]:
         match scope:

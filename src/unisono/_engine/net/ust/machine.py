@@ -126,9 +126,8 @@ class SecureTransport:
             case Shutdown():
                 self._announce_shutdown()
             case Unreachable():
-                if (channel := self._channels.get(request.node)) is not None:
-                    channel.links.suspect(now)
-                    self._update_channel(channel, None, now)
+                if self.is_silent(request.node):
+                    self._effects.append(Log(LogEvent.PEER_GONE, request.node))
             case PathLimit():
                 self._limits[request.link] = request.bytes
                 for channel in self._channels.values():
@@ -237,6 +236,11 @@ class SecureTransport:
             node: channel.links.states(lambda payload: payload - SEAL_BYTES)
             for node, channel in self._channels.items()
         }
+
+    def is_silent(self, node: NodeId) -> bool:
+        """Return True if all links to `node` are down, although it has not announced its exit."""
+        channel = self._channels.get(node)
+        return channel is not None and not (channel.links.any_up or channel.is_gone)
 
     # -- fast paths --------------------------------------------------------------------------------
 
