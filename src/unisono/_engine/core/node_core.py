@@ -191,29 +191,10 @@ class NodeCore:
     """One node's ring and services. The driver feeds it input and executes the drained effects."""
 
     __slots__ = (
-        "_effects",
-        "_fast_path",
-        "_has_lease",
-        "_has_more_work",
-        "_has_pending_request",
-        "_has_ring_work",
-        "_has_service_work",
-        "_is_query_mode",
-        "_left",
-        "_observed",
-        "_poll_at",
-        "_polled_at",
-        "_queues",
-        "_refused",
-        "_refused_in_sync",
-        "_ring",
-        "_services",
-        "_share_level",
-        "_view",
-        "fair_queue",
-        "has_synced",
-        "paused",
-        "readers",
+        "_effects", "_fast_path", "_has_lease", "_has_more_work", "_has_pending_request",
+        "_has_ring_work", "_has_service_work", "_is_query_mode", "_left", "_observed", "_poll_at",
+        "_polled_at", "_queues", "_refused", "_refused_in_sync", "_ring", "_services",
+        "_share_level", "_view", "fair_queue", "has_synced", "paused", "readers",
     )  # fmt: skip
 
     def __init__(

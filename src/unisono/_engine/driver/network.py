@@ -44,20 +44,8 @@ class Network:
     """A node's connection to its peers. No socket exists until `open` is called."""
 
     __slots__ = (
-        "_clock",
-        "_config_file",
-        "_driver",
-        "_ipc",
-        "_knet",
-        "_linked",
-        "_load",
-        "_loop",
-        "_on_failure",
-        "_on_log",
-        "_resolver",
-        "_secure",
-        "on_control",
-        "transport",
+        "_clock", "_config_file", "_driver", "_ipc", "_knet", "_linked", "_load", "_loop",
+        "_on_failure", "_on_log", "_resolver", "_secure", "on_control", "transport",
     )  # fmt: skip
 
     def __init__(

@@ -61,26 +61,9 @@ class HealthMonitor:
     """One node's failure detector and admission control."""
 
     __slots__ = (
-        "_config",
-        "_evaluate_at",
-        "_evaluated_at",
-        "_exclude",
-        "_exclusions",
-        "_gossip",
-        "_is_knet",
-        "_is_refused",
-        "_is_unisono",
-        "_journal",
-        "_me",
-        "_outbox",
-        "_peers",
-        "_quorum",
-        "_ring_seq",
-        "_successor",
-        "_timing",
-        "deadline",
-        "excluded",
-        "malformed",
+        "_config", "_evaluate_at", "_evaluated_at", "_exclude", "_exclusions", "_gossip",
+        "_is_knet", "_is_refused", "_is_unisono", "_journal", "_me", "_outbox", "_peers", "_quorum",
+        "_ring_seq", "_successor", "_timing", "deadline", "excluded", "malformed",
     )  # fmt: skip
 
     def __init__(

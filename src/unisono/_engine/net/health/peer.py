@@ -31,30 +31,10 @@ class PeerHealth:
     """One node's knowledge of one peer."""
 
     __slots__ = (
-        "_alerted_at",
-        "_answered_at",
-        "_busy_ticks",
-        "_current_at",
-        "_extra_pings",
-        "_frames",
-        "_incarnation",
-        "_lost_at",
-        "_pinged_at",
-        "_resumed_at",
-        "_sampled_at",
-        "_slack",
-        "_waiting_since",
-        "added_at",
-        "failover_ms",
-        "is_member",
-        "is_unseen",
-        "late_at",
-        "links",
-        "node",
-        "quality",
-        "quarantine",
-        "since",
-        "state",
+        "_alerted_at", "_answered_at", "_busy_ticks", "_current_at", "_extra_pings", "_frames",
+        "_incarnation", "_lost_at", "_pinged_at", "_resumed_at", "_sampled_at", "_slack",
+        "_waiting_since", "added_at", "failover_ms", "is_member", "is_unseen", "late_at", "links",
+        "node", "quality", "quarantine", "since", "state",
     )  # fmt: skip
 
     def __init__(self, node: NodeId, links: Links, now: Nanos) -> None:

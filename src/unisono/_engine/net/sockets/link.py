@@ -56,27 +56,9 @@ class Link:
     """This node's socket on one link, with its peers' addresses and its interface's MTU."""
 
     __slots__ = (
-        "_address",
-        "_checks_ports",
-        "_counters",
-        "_family",
-        "_has_address",
-        "_interface",
-        "_is_busy",
-        "_known",
-        "_limit",
-        "_local",
-        "_loop",
-        "_mtu_bytes",
-        "_on_log",
-        "_on_reads",
-        "_peers",
-        "_recvmsg",
-        "_socket",
-        "max_payload",
-        "number",
-        "port_check",
-        "sender",
+        "_address", "_checks_ports", "_counters", "_family", "_has_address", "_interface",
+        "_is_busy", "_known", "_limit", "_local", "_loop", "_mtu_bytes", "_on_log", "_on_reads",
+        "_peers", "_recvmsg", "_socket", "max_payload", "number", "port_check", "sender",
     )  # fmt: skip
 
     def __init__(

@@ -93,31 +93,10 @@ class LinkedTransport:
     """The `Transport` for `transport: ust` and `transport: knet`."""
 
     __slots__ = (
-        "_armed_ns",
-        "_checks_ports",
-        "_clock",
-        "_closed",
-        "_deferred",
-        "_handlers",
-        "_is_failover_suspended",
-        "_link_config",
-        "_links",
-        "_loop",
-        "_machine",
-        "_me",
-        "_nodes",
-        "_on_failure",
-        "_on_log",
-        "_on_peer_exit",
-        "_open_errors",
-        "_pause_ns",
-        "_poll_timer",
-        "_receive",
-        "_retry_timer",
-        "_routes",
-        "_timer",
-        "_wanted",
-        "counters",
+        "_armed_ns", "_checks_ports", "_clock", "_closed", "_deferred", "_handlers",
+        "_is_failover_suspended", "_link_config", "_links", "_loop", "_machine", "_me", "_nodes",
+        "_on_failure", "_on_log", "_on_peer_exit", "_open_errors", "_pause_ns", "_poll_timer",
+        "_receive", "_retry_timer", "_routes", "_timer", "_wanted", "counters",
     )  # fmt: skip
 
     def __init__(

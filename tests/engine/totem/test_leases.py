@@ -1,0 +1,190 @@
+"""Tests that an excluded node gives up quorum before the majority moves on."""
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from tests.engine.net.health.test_monitor import FAST, FAST_KNET, TOLERANT, formed, play, seen
+from tests.simulation.gray.cluster import GrayCluster
+from tests.simulation.gray.deployment import Deployment
+from unisono._base.errors import WireError
+from unisono._base.ids import MS, NodeId
+from unisono._base.ipc_interface import KeysChanged
+from unisono._base.ring_interface import LeaseReceived, NodeDown
+from unisono._engine.net.links.events import Reconfigure
+from unisono._engine.totem import ring
+from unisono._engine.totem.wire.lease import Kind, Lease, decode_lease, encode_lease
+from unisono._engine.totem.wire.srp import encode_commit
+from unisono.testing._simulator import trace
+
+
+class Overlap(AssertionError):
+    """A majority has installed a ring while a node outside it reports quorum."""
+
+
+def host(cluster: GrayCluster, node: int) -> Any:
+    return cluster.nodes[NodeId(node)]
+
+
+def watched(count: int = 3, deployment: Deployment = FAST) -> GrayCluster:
+    """Form an idle cluster that raises `Overlap`."""
+    cluster = formed(count, deployment)
+    cluster.stop_probes()
+
+    def check(record: trace.Installed) -> None:
+        if record.regular and 2 * len(record.members) > count:
+            for node in cluster.nodes.keys() - set(record.members):
+                other = host(cluster, node)
+                if other.running and not other.paused and other.services.quorate:
+                    raise Overlap(f"node {node} is still quorate: {record}")
+
+    cluster.trace.listen(trace.Installed, check)
+    return cluster
+
+
+def assert_survivors(cluster: GrayCluster, *members: int) -> None:
+    for node in members:
+        assert (seen(cluster, node).members, seen(cluster, node).quorum_losses) == (members, 0)
+
+
+@pytest.mark.parametrize("deployment", [FAST, pytest.param(FAST_KNET, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("fault", ["cut 3", "cut 3 in", "cut 3 out", "cut 3 peers=1"])
+def test_excluded_node_steps_down_first(deployment: Deployment, fault: str) -> None:
+    cluster = watched(3, deployment)
+    play(cluster, fault, 0.7 if fault == "cut 3" else 1.3)
+    assert_survivors(cluster, 1, 2)
+
+
+def test_minority_cannot_renew_its_own_leases() -> None:
+    cluster = watched(5)
+    play(cluster, "cut 4,5 peers=1,2,3", 0.8)
+    assert_survivors(cluster, 1, 2, 3)
+
+
+def test_lease_that_was_renewed_without_the_token_is_honoured() -> None:
+    cluster = watched()
+    play(cluster, "cut 3 peers=1", 0.45, "cut 3", 1.5)
+    assert_survivors(cluster, 1, 2)
+
+
+@pytest.mark.parametrize("deployment", [FAST, TOLERANT])
+def test_false_report_of_an_exit_is_no_shortcut(deployment: Deployment) -> None:
+    """Nor is a delayed acknowledgement from before the node joined."""
+    cluster = watched(3, deployment)
+    play(cluster, 2, "cut 3")
+    stale = encode_lease(Lease(Kind.RELEASE, host(cluster, 3).totem.ring.seq - 1))
+    for node in (1, 2):
+        host(cluster, node).submit(NodeDown(NodeId(3)))
+        host(cluster, node).submit(LeaseReceived(NodeId(3), stale))
+    cluster.wait(2.5)
+    assert_survivors(cluster, 1, 2)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("dies", [True, False])
+def test_lossy_node_is_awaited_until_it_acknowledges(dies: bool) -> None:
+    cluster = watched(3, TOLERANT)
+    cluster.degrade("loss 3 0.25")
+    monitors = [host(cluster, node).transport._health for node in (1, 2)]
+    assert cluster.scheduler.run_until(
+        cluster.now + 20_000 * MS, lambda: any(each.excluded for each in monitors)
+    )
+    play(cluster, *(("cut 3", 2.5) if dies else ("-loss 3 0.25", 0.5)))
+    assert_survivors(cluster, 1, 2)
+
+
+def test_clean_exit_is_not_awaited() -> None:
+    cluster = watched(3, TOLERANT)
+    play(cluster, "stop 3", 0.1)
+    assert_survivors(cluster, 1, 2)
+
+
+@pytest.mark.parametrize("deployment", [FAST, TOLERANT])
+def test_frozen_node_gives_up_quorum_before_it_serves_a_request(deployment: Deployment) -> None:
+    cluster = watched(3, deployment)
+    frozen = host(cluster, 3)
+    frozen.pause()
+    cluster.wait(2.5)
+    assert_survivors(cluster, 1, 2)
+    frozen.core.submit(KeysChanged(""), frozen._clock.now)
+    assert not frozen.services.quorate
+
+
+def test_restarted_node_keeps_the_promises_that_it_has_forgotten() -> None:
+    cluster = watched(3, Deployment("ust", failover_ms=1_000))
+    play(cluster, "stop 3", 2, "cut 1", "crash 2", "-crash 2", "-stop 3", 2)
+    assert seen(cluster, 2).members == (2, 3)
+
+
+@pytest.mark.parametrize("old", [1, 3])
+def test_member_without_leases_selects_corosync_timers(
+    old: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Like Corosync and release 0.2.0, the member drops the end of the commit token."""
+    monkeypatch.setattr(
+        ring,
+        "encode_commit",
+        lambda token: encode_commit(
+            replace(token, failover_ms=0) if token.sender == old else token
+        ),
+    )
+    cluster = watched()
+    play(cluster, "cut 3", 1.5)
+    assert_survivors(cluster, 1, 2, 3)
+    assert host(cluster, 2).services.status()["failover_timeout_ms"] == 0
+
+
+@pytest.mark.parametrize(
+    ("before_ms", "after_ms", "delay", "members"),
+    [(400, 0, 1, (1, 2, 3)), (0, 400, 0, (1, 2, 3)), (0, 400, 3, (1, 2))],
+)
+def test_change_of_mode_applies_once_all_have_agreed(
+    before_ms: int, after_ms: int, delay: float, members: tuple[int, ...]
+) -> None:
+    cluster = watched(3, Deployment("ust", before_ms, token_ms=1_000))
+    for node in (1, 2, 3) if delay else (1, 2):
+        config = replace(host(cluster, node)._plan(), failover_ns=after_ms * MS)
+        host(cluster, node).submit_to_transport(Reconfigure(config))
+    play(cluster, delay, "cut 3", 1)
+    assert_survivors(cluster, *members)
+
+
+@pytest.mark.parametrize("deployment", [FAST, TOLERANT])
+@pytest.mark.parametrize("failure", ["stop 1", pytest.param("cut 1", marks=pytest.mark.long)])
+def test_partly_reachable_node_replaces_the_member_that_it_cannot_reach(
+    deployment: Deployment, failure: str
+) -> None:
+    cluster = formed(3, deployment)
+    cluster.stop_probes()
+    play(cluster, "cut 3 peers=1", 3.5)
+    assert_survivors(cluster, 1, 2)
+    play(cluster, failure, 0.5 if failure == "stop 1" else 3)
+    assert (seen(cluster, 2).members, seen(cluster, 2).quorum_losses) == ((2, 3), 0)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("fault", ["loss 3 0.4", "mtu 3 300"])
+def test_fault_shorter_than_the_token_timeout_removes_no_node(fault: str) -> None:
+    cluster = formed(3, Deployment("knet", token_ms=10_000))
+    cluster.poll_ns = 1_000 * MS
+    play(cluster, fault, 9.5, f"-{fault}", 6)
+    assert_survivors(cluster, 1, 2, 3)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("transport", ["knet", "ust"])
+def test_bad_line_between_equal_sites_removes_no_node(transport: str) -> None:
+    cluster = formed(4, Deployment(transport, failover_ms=0))
+    cluster.poll_ns = 1_000 * MS
+    play(cluster, "loss 3,4 0.15 peers=1,2", 30)
+    assert_survivors(cluster, 1, 2, 3, 4)
+
+
+def test_lease_format_is_stable_and_validated() -> None:
+    message = Lease(Kind.GRANT, 1, 2, 3)
+    data = bytes.fromhex("02 0000000000000001 0000000000000002 0000000000000003")
+    assert (encode_lease(message), decode_lease(data)) == (data, message)
+    for invalid in (b"", data[:-1], b"\5" + data[1:]):
+        with pytest.raises(WireError):
+            decode_lease(invalid)
