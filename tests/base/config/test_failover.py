@@ -27,6 +27,10 @@ def settings(totem: str = "", transport: str = "ust", count: int = 2, more: str 
         ({"totem": "failover_timeout: 0"}, 0),
         ({"transport": "knet"}, 0),
         ({"more": DEVICE}, 0),
+        *(
+            ({"more": f"quorum {{\nprovider: corosync_votequorum\n{option}: 1\n}}"}, 0)
+            for option in ("two_node", "auto_tie_breaker", "last_man_standing", "allow_downscale")
+        ),
         ({"totem": "token: 5000\nfailover_timeout: 4000"}, 4000),
         ({"transport": "knet", "totem": "failover_timeout: 200", "more": DEVICE}, 200),
     ],

@@ -12,6 +12,7 @@ from tests.engine.daemon.conftest import LONG_TIMEOUTS, SECONDS_MAX, Ring
 from tests.support.loopback import LOOP
 from unisono._base.config.settings import (
     UST,
+    Failover,
     LinkSettings,
     NodeSettings,
     SecureSettings,
@@ -19,7 +20,7 @@ from unisono._base.config.settings import (
     TransportSettings,
 )
 from unisono._base.errors import ConfigError
-from unisono._base.ids import NodeId
+from unisono._base.ids import SECOND, NodeId
 from unisono._base.log_events import LogEvent
 from unisono._engine.net.ust.channel import Channel
 
@@ -64,8 +65,9 @@ def tokens_lost(ring: SecureRing, *numbers: int) -> int:
     return sum(ring.nodes[number].counters.of(LogEvent.TOKEN_LOST) for number in numbers)
 
 
+@pytest.mark.long
 async def test_crashed_node_is_removed_without_token_loss(ring):
-    ring.start(1, 2, 3, ring=LONG_TIMEOUTS)
+    ring.start(1, 2, 3, ring=LONG_TIMEOUTS, failover=Failover(SECOND))
     await ring.until_agreed(1, 2, 3)
     lost = tokens_lost(ring, 1, 3)
     ring.nodes[2].close()
@@ -95,7 +97,7 @@ async def test_clean_stop_notifies_the_peers(ring, monkeypatch):
     # the sockets.
     await ring.until(lambda: departures == [3, 3])
     ring.nodes[3].close()
-    for number in (1, 2):  # the failure detector was not needed
+    for number in (1, 2):
         assert ring.nodes[number].counters.of(LogEvent.PEER_GONE) == 0
     assert tokens_lost(ring, 1) == lost
 

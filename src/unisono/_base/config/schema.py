@@ -144,7 +144,8 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
             "Time after which a silent node is excluded (ust, knet): from 200 ms up to the token "
             "timeout, or 0 to wait for token plus consensus as Corosync does. The default is 400 "
             "ms plus 70 ms for each node beyond five. It is 0 with any transport but ust, if token "
-            "is set, with a quorum device, if the daemon was started as corosync, and while "
+            "is set, with a quorum device, two_node, auto_tie_breaker, last_man_standing or "
+            "allow_downscale, if the daemon was started as corosync, and while "
             "Pacemaker, sbd, dlm_controld or pmxcfs uses the cluster. An explicit value applies "
             "in those cases too, so that a pause of this length gets a node fenced.",
             unit="ms", derived_default="400 or 0", reload=True),

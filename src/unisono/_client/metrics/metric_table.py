@@ -198,9 +198,9 @@ _TRANSPORT: Final = (
     _transport("too_large", "too_large", "Datagrams too large for the network device."),
     _transport(
         "port_probes", "port_probes",
-        "Keepalive probes (empty datagrams) of peers that have no TCP connection.",
+        "Empty datagrams with which peers have checked that our port is open.",
     ),
-    _transport("port_closed", "port_closed", "Reports that a peer's daemon has exited."),
+    _transport("port_closed", "port_closed", "Reports that a silent peer's port is closed."),
     _counter(
         "transport_dropped", "daemon.transport.dropped.*",
         "Dropped incoming packets, and outgoing frames that had no connected peer (no_peer).",
