@@ -64,7 +64,7 @@ def test_replayed_packets_are_dropped_and_counted(
         assert_replay_changes_nothing(lab, recorded, spoofer)
         assert_load_ordered(lab, messages=2_000)
         assert_replay_changes_nothing(lab, recorded, spoofer)
-        lab.kill(2)
+        lab.stop(2)
         lab.wait_views([1, 3])
         lab.start(2)
         lab.wait_views()

@@ -31,7 +31,7 @@ CASES = [
             "Passing the token does not extend the promises.",
             Leases,
             "on_token_stopped",
-            "if self._renews:",
+            "if not self._resigned_seq or self._renews:",
             "if False:",
         ),
         false_exit,

@@ -41,6 +41,7 @@ from unisono._base.ipc_interface import (
 )
 from unisono._base.ipc_interface import Service as ServiceId
 from unisono._base.log_events import LogEvent
+from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import (
     ConfigurationChanged,
     ConfigurationKind,
@@ -230,6 +231,8 @@ class Node:
             self.finished.append(request)
         elif isinstance(request, Leave):
             self.has_left = True
+        elif isinstance(request, Electorate):
+            pass
         elif isinstance(request, ReformRing):
             self.is_forced_to_gather = True
         elif not (self.is_corosync and request.group == GROUP_EXTENSION):

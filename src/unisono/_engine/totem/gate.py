@@ -36,6 +36,11 @@ class Gate:
         for node in self._promises.keys() & nodes:
             self.promise(node, 0, until)
 
+    def shorten(self, nodes: Collection[NodeId], until: int) -> None:
+        """Cut short the promises on which `nodes` no longer rely. They can still be extended."""
+        for node in self._promises.keys() & nodes:
+            self._promises[node].until = until
+
     def release(self, node: NodeId, ring_seq: int) -> None:
         """End the promise to a node that claims no quorum on any ring up to `ring_seq`.
 

@@ -184,6 +184,8 @@ class Leases:
 
     def on_synced(self, now: Nanos) -> None:
         """Release the other nodes if clients have just learnt that the ring has no quorum."""
+        if self._renews and not self._tick_ns:  # Totem's timers apply, which a reload may shorten
+            self.gate.shorten(self._members, now)
         if self._electorate is None or self._renews:
             return
         self._resigned_seq, self._resigned_at = self._installed[0], now
@@ -196,7 +198,7 @@ class Leases:
 
     def on_token_stopped(self, forwarded_at: int) -> None:
         """Record the promises that the token's last visit implies."""
-        if self._renews:
+        if not self._resigned_seq or self._renews:
             self.gate.extend(self._members, max(self._visited_at, forwarded_at) + self._term_ns)
 
     def on_shortcut(self, node: NodeId, interrupted_at: int) -> None:

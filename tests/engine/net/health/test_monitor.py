@@ -209,7 +209,7 @@ def test_repeated_outages_exclude_a_node_under_corosync_timers() -> None:
     assert seen(cluster).members == (1, 2, 3)
     cluster.wait(18)
     assert (seen(cluster).members, seen(cluster).quorum_losses) == ((1, 2), 0)
-    assert seen(cluster).stalled_ns < 11_000 * MS
+    assert seen(cluster).stalled_ns < 16_000 * MS, "it is excluded during the third outage"
 
 
 @pytest.mark.long

@@ -81,6 +81,11 @@ def test_degraded_path_costs_one_of_its_ends() -> None:
     assert select(5, {1: {3: LOSSY}, 2: {1: OUTSIDE}, 3: {1: LOSSY}}).best == {2, 3, 4, 5}
 
 
+def test_no_member_is_removed_if_a_degraded_path_would_remain() -> None:
+    entries = {n: dict.fromkeys((3, 4) if n < 3 else (1, 2), LOSSY) for n in (1, 2, 3, 4)}
+    assert select(4, entries).best == {1, 2, 3, 4}
+
+
 def test_complaint_of_a_third_node_decides_which_end_is_degraded() -> None:
     assert select(5, {2: {3: LOSSY}, 3: {5: LOSSY}, 5: {3: LOSSY}}).best == {1, 2, 4, 5}
 

@@ -103,7 +103,7 @@ class Quality:
         loss.answered(sent, ends_outage=is_excused)
         if missed and not is_excused:
             # A flapping path has failed twice already, which is evidence enough.
-            margin_ns = timing.sustain_ns if is_outage else 0
+            margin_ns = 2 * timing.sustain_ns if is_outage else 0
             self._loss_end = Nanos(max(self._loss_end, sent + margin_ns))
         if loss.streak == PINGS_MIN:  # the loss is over, so do not wait for the window to pass
             loss.discard_losses()

@@ -155,16 +155,20 @@ class Selection:
         If it does by chance, the complaints of other nodes tell it from the healthy end.
         """
         complaints = Counter(n for report in self._reports.values() for n in report.nodes(DEGRADED))
-        paths = {
+        paths = self._degraded_paths()
+        while paths := {p: v for p, v in paths.items() if self.degraded.keys().isdisjoint(p)}:
+            outsiders, ends = self._outsiders(), Counter(author for author, _ in paths)
+            *_, blamed = max((n in outsiders, count, complaints[n], n) for n, count in ends.items())
+            self.degraded[blamed] = min(v for (author, _), v in paths.items() if author == blamed)
+
+    def _degraded_paths(self) -> dict[tuple[NodeId, NodeId], Verdict]:
+        """Return the paths whose ends complain about each other, in both directions."""
+        return {
             (author, node): report.entries[node].verdict
             for author, report in self._reports.items()
             for node in report.nodes(DEGRADED).intersection(self._reports)
             if author in self._reports[node].nodes(DEGRADED)
         }
-        while paths := {p: v for p, v in paths.items() if self.degraded.keys().isdisjoint(p)}:
-            outsiders, ends = self._outsiders(), Counter(author for author, _ in paths)
-            *_, blamed = max((n in outsiders, count, complaints[n], n) for n, count in ends.items())
-            self.degraded[blamed] = min(v for (author, _), v in paths.items() if author == blamed)
 
     def _outsiders(self) -> set[NodeId]:
         """Return the nodes that the main ring excludes, or that say they are not part of it.
@@ -225,10 +229,7 @@ class Selection:
 
     def _keep_unless_cured(self, clique: frozenset[NodeId]) -> frozenset[NodeId]:
         """Add the degraded members if the ring would still have a degraded path without them."""
-        inside = clique.intersection(self.degraded)
-        if inside and any(
-            clique & paths for n, paths in self._pairs(DEGRADED).items() if n in inside
-        ):
+        if any(clique.issuperset(path) for path in self._degraded_paths()):
             for node in sorted(self.degraded.keys() - clique - self._outsiders()):
                 if not self.broken[node] & clique:
                     clique |= {node}
