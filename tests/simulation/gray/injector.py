@@ -1,6 +1,7 @@
 """Injection and repair of gray faults. Overlapping faults add up, and each is repaired alone."""
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Final
 
 from tests.simulation.clients import ipc_of
@@ -33,7 +34,7 @@ class Injector:
         self._planes = [cluster.network]
         if isinstance(cluster, LinkedCluster):
             self._planes = list(cluster.fabric.planes)
-            cluster.fabric.listeners.append(self._reject)
+            cluster.fabric.listeners.append(partial(self._reject, cluster))
 
     def begin(self, fault: GrayFault) -> None:
         """Inject a fault that is not active yet."""
@@ -148,12 +149,14 @@ class Injector:
 
     # -- paths -------------------------------------------------------------------------------------
 
-    def _reject(self, source: NodeId, target: NodeId, link: int, _packet: bytes) -> None:
+    def _reject(
+        self, cluster: LinkedCluster, source: NodeId, target: NodeId, link: int, _packet: bytes
+    ) -> None:
         for fault in self.active:
             if fault.kind == "reject" and fault.link in (None, link):
                 if (source, target) in fault.paths(self._members):
-                    report = self._cluster.nodes[source].unreachable
-                    self._cluster.scheduler.after(MS, report, target, link)
+                    report = cluster.nodes[source].unreachable
+                    cluster.scheduler.after(MS, report, target, link)
 
     def _update_paths(self, changed: GrayFault) -> None:
         """Recompute the options of the paths that `changed` affects from all active faults."""

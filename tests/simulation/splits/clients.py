@@ -5,7 +5,7 @@ from typing import Final
 
 from tests.simulation.checkers.splits import QuorumNotified
 from tests.simulation.clients import SimulatedIpc
-from unisono._base.ids import SECOND, ClientId, NodeId, Pid, RingId
+from unisono._base.ids import SECOND, ClientId, NodeId, Pid, RingId, RingSeq
 from unisono._base.ipc_interface import (
     ClientConnected,
     ClientRequest,
@@ -97,7 +97,8 @@ class Arbiter:
         state = view.ring, vote, self._cluster.now // SECOND
         if self._polls.get(view.process) != state:
             self._polls[view.process] = state
-            poll = votequorum.Poll(_DEVICE_NAME, vote, RingId(view.ring.rep, view.ring.seq))
+            poll = votequorum.Poll(
+                _DEVICE_NAME, vote, RingId(view.ring.rep, RingSeq(view.ring.seq))
+            )
             request = ClientRequest(_DEVICE, memoryview(votequorum.encode_poll(poll)))
-            # The daemon reads a device's requests even during a sync.
-            self._cluster.nodes[view.process.node].post_notification(request)
+            self._cluster.nodes[view.process.node].post_notification(request)  # type: ignore[arg-type]  # The daemon reads it even during a sync.

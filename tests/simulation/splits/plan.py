@@ -218,7 +218,7 @@ class _Steps:
         random = self._random
         outage_ms = round(random.uniform(0.3, 1.5) * self._timeout_ms)
         periodic = outage_ms, round(outage_ms * random.uniform(1.2, 2.5))
-        values = {
+        values: dict[str, tuple[float, ...]] = {
             "loss": (random.choice((0.15, 0.3, 0.3, 0.5)),),
             "delay": (outage_ms // 2,),
             "mtu": (random.choice((300, 1_000)),),

@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Callable, Collection
-from typing import Final
+from typing import Any, Final
 
 from tests.simulation.checkers.availability import Bounds, is_probe_commit
 from tests.simulation.checkers.splits import (
@@ -24,6 +24,7 @@ from unisono._base.ids import MS, SECOND, NodeId
 from unisono.testing._simulator import trace
 from unisono.testing._simulator.checkers import Liveness, Violation
 from unisono.testing._simulator.checkers.votes import QuorumAgreement
+from unisono.testing._simulator.linked_node import LinkedNode
 
 POLL_NS: Final = 100 * MS
 HOP_NS: Final = MS // 4
@@ -141,7 +142,7 @@ class Run:
         if step.begin and step.begin not in injector.active:
             self._note(f"degrade {step.begin}")
             injector.begin(step.begin)
-        if step.end in injector.active and step.end != step.begin:
+        if step.end and step.end in injector.active and step.end != step.begin:
             self._note(f"restore {step.end}")
             injector.end(step.end)
         if step.reload:
@@ -183,7 +184,9 @@ class Run:
 
     # -- promises ----------------------------------------------------------------------------------
 
-    def _is_clean_split(self, fault: GrayFault) -> bool:
+    def _is_clean_split(self, fault: GrayFault | None) -> bool:
+        if fault is None:
+            return False
         is_total = not fault.peers or len(fault.nodes + fault.peers) == self.cluster.file.count
         return fault.kind in ("cut", "reject") and not fault.direction and is_total
 
@@ -191,7 +194,7 @@ class Run:
         """Return the nodes that must serve. Repaired faults count until the run ends."""
         file = self.cluster.file
         options, nodes = file.deployment.quorum, frozenset(file.nodes)
-        if is_clean and 2 * len(step.begin.nodes) == file.count:
+        if is_clean and step.begin and 2 * len(step.begin.nodes) == file.count:
             half = frozenset(step.begin.nodes)
             if TIE_BREAKER in options or (DEVICE in options and not self._plan.without_arbiter):
                 return half if 1 in half else nodes - half
@@ -214,7 +217,7 @@ class Run:
         is_steady = not any(fault.values for fault in self._injector.active)
         return step is not self._plan.steps[0] and not (is_steady and step.event == "settled")
 
-    def _announce(self, **changes: object) -> None:
+    def _announce(self, **changes: Any) -> None:
         self._conditions = self._conditions._replace(time=self.cluster.now, **changes)
         self.cluster.trace.emit(self._conditions)
 
@@ -253,7 +256,7 @@ class Run:
         accusers = Counter(
             peer["node"]
             for host in self.cluster.nodes.values()
-            if getattr(host, "transport", None)
+            if isinstance(host, LinkedNode) and host.transport
             for peer in host.transport.status(self.cluster.now)["health"]
             if peer["cause"]
         )

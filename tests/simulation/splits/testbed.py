@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import Any
+from typing import Any, cast
 
 from tests.simulation.checkers.splits import PauseChanged
 from tests.simulation.knet_cluster import KnetCluster
@@ -49,6 +49,7 @@ class _Node(SimulatedNode):
     """A node that applies a reload to its nodelist and transport too, as the daemon does."""
 
     _applied: Settings
+    loaded: Settings | None
 
     def boot(self, settings: Settings) -> None:
         self._use(settings)
@@ -76,6 +77,7 @@ class _Node(SimulatedNode):
             self.world.scheduler.after(int(DEPARTURE_SECONDS * SECOND), self._drop_removed_nodes)
 
     def _drop_removed_nodes(self) -> None:
+        assert isinstance(self.services, ServiceManager)
         self._use(self.services.settings)
         self.submit(Reconfigure(self.settings, self.known))
         self._reconfigure_transport()
@@ -115,7 +117,9 @@ class Testbed(Cluster):
             self._shared.transport, host.file = host.file.transport, self._shared
 
     def _services(self, node: NodeId, _ring: RingSettings) -> ServiceManager:
-        return ServiceManager(replace(self.loaded, node_id=node if node in self.file.nodes else 1))
+        # The constructor also asks for the services of the nodes that are not listed yet.
+        is_listed = node in self.file.nodes
+        return ServiceManager(replace(self.loaded, node_id=node) if is_listed else self.loaded)
 
     def write(self, file: File) -> None:
         """Replace the file on every host."""
@@ -126,8 +130,10 @@ class Testbed(Cluster):
     def start(self, node: NodeId, **_options: Any) -> None:
         """Start a node's daemon and its clients, if the file lists it."""
         if node in self.file.nodes and not self.nodes[node].running:
-            self.nodes[node].boot(replace(self.loaded, node_id=node))
-            self.ipc[node].connect(has_device=DEVICE in self.file.deployment.quorum)
+            cast("_Node", self.nodes[node]).boot(replace(self.loaded, node_id=node))
+            cast("QuorumIpc", self.ipc[node]).connect(
+                has_device=DEVICE in self.file.deployment.quorum
+            )
 
 
 class _Secure(Testbed, SecureCluster):
@@ -139,7 +145,9 @@ class _Knet(Testbed, KnetCluster):
 
 
 class _Udpu(Testbed):
-    def _create_node(self, node: NodeId, settings: RingSettings, _incarnations: int = 0) -> _Node:
+    def _create_node(
+        self, node: NodeId, settings: RingSettings, previous_incarnations: int = 0
+    ) -> _Node:
         return _Node(node, self.world, settings, self._create_services)
 
 

@@ -1,0 +1,43 @@
+"""Seeds of the generator of splits that have found bugs, and mutants that bring the bugs back."""
+
+import pytest
+
+from tests.campaigns.ring import splits
+from tests.mutants.mutant import Mutant
+from tests.mutants.reload import FROZEN_TIE_BREAKER
+from tests.mutants.test_lease_mutants import CASES as LEASE_CASES
+from unisono._engine.net.health.exclusions import Exclusions
+from unisono.testing._simulator.checkers import Violation
+
+OPEN_GATE = next(mutant for mutant, _ in LEASE_CASES if mutant.name == "gate-is-open")
+NO_STANDBY = Mutant(
+    "partitioned-node-is-no-standby",
+    "A ring that loses its majority does not wait for the excluded end of a dead pair.",
+    Exclusions,
+    "make_request",
+    "selection.electorate.is_majority(self.members)",
+    "False",
+)
+each_case = pytest.mark.parametrize(
+    ("mutant", "seed", "checker"),
+    [
+        pytest.param(OPEN_GATE, 245, "two quorate sides", id="lossy-card-dies"),
+        pytest.param(NO_STANDBY, 66, "entitled quorum", id="end-of-dead-pair-stops"),
+        pytest.param(FROZEN_TIE_BREAKER, 42, "entitled quorum", id="third-node-is-removed"),
+    ],
+)
+
+
+@pytest.mark.mutant
+@pytest.mark.long
+@each_case
+def test_seed_fails_only_with_the_mutant(mutant: Mutant, seed: int, checker: str) -> None:
+    splits(seed)
+    with mutant.applied(), pytest.raises(Violation, match=checker):
+        splits(seed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [0, 37, 51, 72, 117, 147, 195, 276])
+def test_seed_that_once_failed(seed: int) -> None:
+    splits(seed)
