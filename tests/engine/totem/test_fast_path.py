@@ -162,3 +162,13 @@ def test_fast_receive_declines_safe_message() -> None:
     (sent,) = [effect for effect in two.drain(ring.now) if isinstance(effect, SendAll)]
     three = deepcopy(ring.machines[3])
     assert three.try_fast_receive(sent.datagrams[0], NodeId(2), ring.now) is None
+
+
+def test_fast_send_does_not_extend_a_hold_beyond_the_limit_of_the_lease() -> None:
+    ring = Ring(3, all_unisono=True)
+    ring.form()
+    ring.send(1, b"first")
+    machine = ring.machines[1]
+    ring.run_until(lambda: ring.all_have(1)() and machine._hold.token is not None)
+    machine._context.hold_ns_max = 1_000
+    assert compare_sending(machine, Multicast(GROUP, b"second"), ring.now)

@@ -114,7 +114,7 @@ class TotemFastPath:
         ordering.seq_unchanged = hold.idle_rotations = 0
         hold.sent = sent
         ordering.sent_bytes += len(datagram)
-        end = hold.held_since + context.settings.token_retransmit_ns // 2
+        end = hold.held_since + hold.max_ns()
         self._deadlines[Timer.HOLD] = min(now + HOLD_INITIAL_NS, end)
         context.counters["messages_sent"] += 1
         delivered = Delivered(me, group, memoryview(payload), ring, Seq(seq))

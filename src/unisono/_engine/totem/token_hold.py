@@ -109,7 +109,7 @@ class TokenHold:
     def extend(self, store: SortQueue, now: Nanos) -> None:
         """Keep holding the token for further messages or for acknowledgements."""
         timeout = ACK_TIMEOUT_NS if seq_less(store.safe_point, store.safe_high) else HOLD_INITIAL_NS
-        self._deadlines[Timer.HOLD] = min(now + timeout, self.held_since + self._max_ns())
+        self._deadlines[Timer.HOLD] = min(now + timeout, self.held_since + self.max_ns())
 
     def send_queued(self, now: Nanos) -> None:
         """Send queued messages if the token is held here, then extend or end the hold."""
@@ -182,12 +182,12 @@ class TokenHold:
             return 0
         if store.has_unsafe(token.seq):
             return ACK_TIMEOUT_NS
-        limit = self._max_ns()
+        limit = self.max_ns()
         duration = min(HOLD_INITIAL_NS << self.idle_rotations, limit)
         if duration < limit:
             self.idle_rotations += 1
         return duration
 
-    def _max_ns(self) -> int:
+    def max_ns(self) -> int:
         """Return the longest hold, which is well below the other members' retransmit timeout."""
         return min(self._context.settings.token_retransmit_ns // 2, self._context.hold_ns_max)
