@@ -90,7 +90,7 @@ class Exclusions:
         pending = frozenset(() if timing.is_fast else selection.live - selection.group - failed)
         spare = set(selection.sick)
         if selection.electorate.is_majority(self.members):
-            spare |= selection.live - (self.members & selection.best)
+            spare |= selection.live - self.members
         if not spare or self._me not in selection.best:
             return Exclude(failed, pending=pending, failover_ns=failover_ns)
         standby = {node: frozenset(selection.broken[node]) for node in spare}
@@ -106,7 +106,10 @@ class Exclusions:
     def _eviction_time(self, node: NodeId, selection: Selection, timing: Timing) -> Nanos:
         """Return when to exclude a live node that the selection leaves out."""
         if not self._is_inside(node):
-            return Nanos(0)
+            # Another member may have just installed a ring that includes both the node and us.
+            is_behind = bool(selection.authorities) and self._me not in selection.authorities
+            is_joining = is_behind and node not in self.effective
+            return Nanos(self._wanted_since[node] + timing.probe_ns if is_joining else 0)
         is_first = selection.is_quorate and selection.is_arbiter
         wait_ns = timing.grace_ns * (1 if is_first else BACKUP_GRACES)
         if is_first and timing.is_fast and selection.is_conclusive(node):

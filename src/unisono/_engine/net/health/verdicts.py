@@ -49,8 +49,11 @@ def _is_outlier(
     others = sorted(other.quality.baseline(kind, now) for other in reachable if other is not peer)
     if not others:
         return False
-    # The high median: this node and the better peers must be a majority, or nothing is cured.
-    return peer.quality.severity[kind] >= OUTLIER_FACTOR * others[len(others) // 2]
+    # A bad line affects all nodes behind it, so removing a member cures nothing unless this node
+    # and the better peers are a majority. The high median ensures that.
+    is_strict = peer.is_member and kind is not Verdict.STUTTERING
+    median = others[len(others) // 2 if is_strict else (len(others) - 1) // 2]
+    return peer.quality.severity[kind] >= OUTLIER_FACTOR * median
 
 
 def make_entries(

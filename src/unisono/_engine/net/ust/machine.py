@@ -140,7 +140,8 @@ class SecureTransport:
                     channel.peer.renew(now)
                     channel.is_stale = True
             case SendRecord():
-                if (channel := self._channels.get(request.node)) is not None:
+                if request.node in self._channels:
+                    channel = self._channels[request.node]
                     channel.send_record(request.record)
                     self._effects += channel.take_effects()
             case Reconfigure():
