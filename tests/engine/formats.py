@@ -35,8 +35,9 @@ from unisono._engine.net.knet.wire import packets as knet
 from unisono._engine.net.links.events import Topic
 from unisono._engine.net.ust.wire import fragments, handshake, header, records
 from unisono._engine.services.cfg.reload_reports import make_report
+from unisono._engine.totem.leases import TERM_TICKS, TICKS_PER_TIMEOUT
 from unisono._engine.totem.refusals import Refusal, make_refusal, make_relay
-from unisono._engine.totem.wire import srp
+from unisono._engine.totem.wire import lease, srp
 from unisono._engine.totem.wire.srp import encode_join
 from unisono._runtime.blackbox.wire import dump_file, ring
 
@@ -152,7 +153,7 @@ def _control_messages() -> dict[str, bytes]:
 def describe_ring_protocol() -> Iterator[str]:
     yield from _hex(_ring_messages() | _transport_packets() | _control_messages())
     yield from _fingerprints()
-    yield f"topics: {_numbers(Topic)}"
+    yield f"topics: {_numbers(topic for topic in Topic if topic is not Topic.LEASE)}"
     kinds = (str(value) for name, value in vars(extension).items() if name.startswith("KIND_"))
     yield f"extension kinds: {','.join(kinds)}"
     modules = {
@@ -170,6 +171,11 @@ def describe_ring_level_2() -> Iterator[str]:
     (part,) = srp.encode_slices(message, TWO)
     yield from _hex({"loaded token": srp.encode_token(token), "slice": part})
     yield f"slice bytes: {srp.SLICE_BYTES}"
+    commit = srp.CommitToken(ONE, 2, RING, 0, 1, [ONE], [srp.CommitEntry(RING, 3, 4, 1)], TWO, 400)
+    grant = lease.encode_lease(lease.Lease(lease.Kind.GRANT, 1, 2, 3))
+    yield from _hex({"commit token with leases": srp.encode_commit(commit), "lease": grant})
+    yield f"lease types: {_numbers(lease.Kind)}; term in ticks: {TERM_TICKS}/{TICKS_PER_TIMEOUT}"
+    yield f"topics: {_numbers(Topic)}"
 
 
 def describe_stream_protocol() -> Iterator[str]:

@@ -4,7 +4,7 @@ import pytest
 
 from tests.interop.lab import SECONDS_MAX
 from tests.interop.rings import assert_load_ordered
-from tests.interop.secure_lab import encrypted_corosync, secure
+from tests.interop.secure_lab import encrypted_corosync, secure, status
 
 pytestmark = pytest.mark.root
 
@@ -26,3 +26,9 @@ def test_paused_member_is_excluded_before_the_consensus_timeout(transport: str) 
         assert_load_ordered(lab, [1, 3], messages=10)
         lab.thaw(2)
         lab.wait_views()
+
+
+def test_corosync_member_selects_its_timers_for_the_ring() -> None:
+    with encrypted_corosync("ucu", totem=TIMERS) as lab:
+        lab.form()
+        assert [status(lab, n)["failover_timeout_ms"] for n in (1, 3)] == [0, 0]
