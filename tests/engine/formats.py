@@ -5,7 +5,7 @@ which also reveals additions. `python -m tests.engine.formats` records the forma
 """
 
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from enum import Enum
 from pathlib import Path
@@ -52,7 +52,7 @@ def _hex(samples: Mapping[str, bytes]) -> Iterator[str]:
     return (f"{name}: {data.hex()}" for name, data in samples.items())
 
 
-def _numbers(enum: type[Enum]) -> str:
+def _numbers(enum: Iterable[Enum]) -> str:
     return ",".join(str(member.value) for member in enum)
 
 
