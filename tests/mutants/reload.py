@@ -57,3 +57,11 @@ FROZEN_TIE_BREAKER: Final = Mutant(
     "= settings, replace(settings.quorum, auto_tie_breaker=self.options.auto_tie_breaker)",
 )
 """Caught by the comparisons with a fresh start, in test_reload_quorum and test_reload_property."""
+NO_JOINT_QUORUM: Final = Mutant(
+    "no-joint-quorum",
+    "A node that has voted for an interrupted reload counts votes by the old file alone.",
+    Reload,
+    "on_membership_change",
+    "self._doubt(proposal)",
+    "pass",
+)

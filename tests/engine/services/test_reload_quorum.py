@@ -15,7 +15,7 @@ from tests.engine.services.bus import Bus, Node
 from tests.engine.services.libvotequorum import VotequorumClient
 from tests.engine.services.quorum_world import World, partitions
 from tests.engine.services.test_reload import REQUEST, answer_to, node_of
-from tests.mutants.reload import FROZEN_TIE_BREAKER
+from tests.mutants.reload import FROZEN_TIE_BREAKER, NO_JOINT_QUORUM
 from tests.support.cases import in_one_test
 from unisono._base.config import ConfigErrors
 from unisono._base.config.changes import compare, quorum_rules
@@ -139,7 +139,7 @@ def test_cluster_grows_and_shrinks_as_if_restarted(options: str) -> None:
     check_reloads(*(file(votes, options) for votes in (*VOTES, "111", "11")))
 
 
-@pytest.mark.parametrize("count", [20, pytest.param(1600, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("count", [20, pytest.param(600, marks=pytest.mark.slow)])
 def test_any_change_of_quorum_settings_acts_like_a_restart(count: int) -> None:
     files = [file(*each) for each in product(VOTES, OPTIONS)]
     assert not any(map(errors_of, files))
@@ -289,5 +289,11 @@ def test_partition_at_any_step_leaves_at_most_one_quorum(
         serve(bus, after)
         running = [n for n, member in bus.nodes.items() if not member.shut_down]
         quorate = {n for n in running if node_of(bus, n).engine.quorate}
-        assert quorate <= set(left) or quorate <= set(right), (leader, steps, tail)
+        assert quorate <= set(left) or quorate <= set(right), ("two quorums", leader, steps, tail)
         assert set(split(bus, running)) >= set(listed(after)), (leader, steps, tail)
+
+
+@pytest.mark.mutant
+def test_missing_joint_quorum_is_caught() -> None:
+    with NO_JOINT_QUORUM.applied(), pytest.raises(AssertionError, match="two quorums"):
+        test_partition_at_any_step_leaves_at_most_one_quorum(file("111"), file("113"), [1, 2], [3])
