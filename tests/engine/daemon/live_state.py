@@ -28,6 +28,10 @@ EPOCH_SECONDS: Final = 1_000_000
 """The start of the clock. It is late enough to tell points in time from durations."""
 TIME: Final = "a point in time"
 HISTORY: Final = {
+    "messages", "answered_at", "_timely_at", "_silent_since",  # what has been received
+    "idle_rotations", "seq_unchanged",
+    "stream", "lines", "_writing_since", "_last_ms", "Target._failed",  # earlier log lines
+    "Target._reported", "_last_error", "_quiet_until",
     "counters", "_counters", "counts", "_counts", "_observer", "_rate_limit", "_absent_seconds",
     "hellos", "_repeats", "_sequence", "_retry_ns", "_handshakes",  # messages already sent
     "_unused", "_limits",  # of log files and links that have been closed
@@ -132,6 +136,7 @@ class LiveNode:
 
     def internal(self) -> State:
         """Return every value that is reachable from the node, by its path."""
+        assert self._node._log.flush(60)  # each target's thread applies its own settings
         state: State = {}
         seen: set[int] = set()
         waiting: list[tuple[str, Any]] = [("node", self._node)]
@@ -154,7 +159,8 @@ class LiveNode:
 @cache
 def _is_value(kind: Any) -> bool:
     options = getattr(kind, "__dataclass_params__", None)
-    return issubclass(kind, tuple | dict) or bool(options and options.frozen)
+    is_event = options is not None and not options.eq and kind.__hash__ is None
+    return issubclass(kind, tuple | dict) or is_event or bool(options and options.frozen)
 
 
 @cache

@@ -161,6 +161,7 @@ class UdpTransport:
             self._rebuild_index()
 
     def reconfigure(self, settings: Settings) -> None:
+        self._settings = settings
         self._sources.block_unlisted = settings.transport.block_unlisted_ips
         self._addresses = {node.node_id: node.addresses[0] for node in settings.nodes}
         self._rebuild_index()
