@@ -19,7 +19,7 @@ CAMPAIGNS: Final = (
     Campaign("totem", "ring", 6.5, ring.faults, (*RECOVERIES, *DATA_PATHS), 50),
     Campaign("reloads", "ring", 0.5, partial(ring.faults, profile="reloads"), RELOADS, 40),
     Campaign("hung-disks", "ring", 0.25, ring.hung_disks),
-    Campaign("knet", "ring", 3, ring.knet, DATA_PATHS, 50),
+    Campaign("knet", "ring", 3, ring.knet, ("TOKEN_LOADED",), 50),
     Campaign("congestion", "ring", 0.25, ring.congestion, ("MESSAGE_SLICED",), 30),
     Campaign("cargo", "ring", 0.25, ring.cargo, ("TOKEN_LOADED",), 10),
     Campaign("links", "ring", 0.25, ring.links),

@@ -19,10 +19,10 @@ def run_conversation(seed: int) -> Cluster:
         cluster.start(node)
     assert cluster.run_until_converged(10 * SECOND)
     cluster.set_network(loss=random.choice((0, 0, 0.02)), duplicate=0.05, reorder=0.01)
-    safe_share, size_max = random.choice((0, 0.1, 0.5)), random.choice((40, 40, 400))
-    for _ in range(random.randint(30, 90)):
-        size, safe = random.randint(8, size_max), random.random() < safe_share
-        cluster.send(random.choice(nodes), size, safe=safe)
+    safe_share, size_max = random.choice((0, 0.3, 1)), random.choice((40, 40, 400))
+    for remaining in range(random.randint(30, 90), 0, -1):
+        safe = remaining < 20 and random.random() < safe_share  # they start no cargo, but join one
+        cluster.send(random.choice(nodes), random.randint(8, size_max), safe=safe)
         cluster.run_until(cluster.now + random.randrange(100_000))
     shuffled, cut = random.sample(nodes, len(nodes)), random.randrange(1, len(nodes))
     if random.random() < 0.7:

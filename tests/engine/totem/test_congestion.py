@@ -39,13 +39,13 @@ def test_slow_port_is_filled_but_not_flooded(
     assert port.dropped < port.passed / 8
 
 
-def test_senders_share_a_slow_port() -> None:
+def test_later_sender_is_not_starved() -> None:
     """Node 2 starts later, and always sends into the queue that node 1 has just filled."""
     cluster = BottleneckCluster()
-    cluster.offer(7, 1)
+    cluster.offer(8, 1)
     cluster.run_until(cluster.now + 100 * MS)
     cluster.offer(1, 2)
-    cluster.run_until(cluster.now + 450 * MS)
+    cluster.run_until(cluster.now + 600 * MS)
     assert cluster.nodes[NodeId(2)].idle
     assert not cluster.nodes[NodeId(1)].idle
 

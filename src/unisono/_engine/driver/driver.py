@@ -31,6 +31,7 @@ from unisono._base.ring_interface import Buffer, Discard, Log, SendAll, SendTo
 from unisono._engine.core import NodeCore
 from unisono._engine.driver.local_clients import LocalClients
 from unisono._engine.net.sockets.interface import Transport
+from unisono._engine.totem.wire.srp import is_loaded_token
 
 YIELD_IDLE_NS: Final = 1_000_000
 """Idle time after which the driver yields to a woken client before it sends datagrams.
@@ -52,7 +53,7 @@ class NodeDriver:
         "_armed_ns", "_clock", "_core", "_flush", "_handlers", "_has_external_clients",
         "_has_ring_input", "_is_batch_open", "_is_running", "_is_scheduled", "_is_stopped", "_loop",
         "_may_yield", "_notify", "_on_failure", "_on_log", "_sent_ns", "_timer", "on_direct",
-        "transport",
+        "transport", "_is_token_away",
     )  # fmt: skip
 
     transport: Transport
@@ -95,6 +96,8 @@ class NodeDriver:
         self._sent_ns = 0
         self._has_ring_input = False
         """Whether datagrams have been processed since the effects were last executed."""
+        self._is_token_away = False
+        """Whether the token has been forwarded since the last datagram arrived."""
         self._may_yield = False
         self._is_scheduled = False
         self._is_running = False
@@ -112,7 +115,7 @@ class NodeDriver:
             PauseClients: lambda _: ipc.pause(),
             ResumeControlClients: lambda _: ipc.answer(),
             ResumeClients: lambda _: ipc.resume(),
-            SendTo: lambda effect: self.transport.send_to(effect.target, effect.datagram),
+            SendTo: self._send_to,
             SendAll: self._send_all,
             Discard: self._discard,
             Log: on_log,
@@ -146,7 +149,7 @@ class NodeDriver:
                     on_direct(memoryview(datagram)[2:], source)
                 else:
                     receive(datagram, source, now)
-                    self._has_ring_input = True
+                    self._has_ring_input, self._is_token_away = True, False
             if self._has_ring_input and not has_more:
                 self._execute_effects(now)
         except Exception as error:  # noqa: BLE001  the core may be inconsistent
@@ -164,7 +167,11 @@ class NodeDriver:
             if type(request) is ClientRequest and not (request.has_more or self._is_batch_open):
                 is_busy = self._is_running or self._is_scheduled
                 is_idle = not is_busy and now - self._sent_ns > BATCHING_IDLE_NS
-                if is_idle and core.relay(request.client, request.message, now):
+                if is_idle and (
+                    core.submit_run(request.client, (request.message,), now)
+                    if self._is_token_away
+                    else core.relay(request.client, request.message, now)
+                ):
                     self._execute_effects(now)
                     return
             if not core.submit(request, now) and not self._is_running:
@@ -278,6 +285,13 @@ class NodeDriver:
         except Exception as error:  # noqa: BLE001  the core may be inconsistent
             self._fail(error)
         self.run()
+
+    def _send_to(self, effect: SendTo) -> None:
+        """Forward the token. As in `_send_all`, deliveries go before any messages in it."""
+        if is_loaded_token(effect.datagram):
+            self._flush()
+        self._is_token_away = True
+        self.transport.send_to(effect.target, effect.datagram)
 
     def _send_all(self, effect: SendAll) -> None:
         """Flush deliveries before sending the datagrams, so that both proceed in parallel."""

@@ -221,7 +221,9 @@ class ServiceManager:
         connection = self._connections.get(client)
         if not (isinstance(connection, CpgClient) and self.accepting):
             return []
-        if connection.headers is None or connection.name in self._context.find(Cpg).held.names:
+        cpg = connection.service
+        assert isinstance(cpg, Cpg)
+        if connection.headers is None or connection.name in cpg.held.names:
             return []
         return encode_run(connection.headers, messages)
 

@@ -57,8 +57,8 @@ class Congestion:
 
     __slots__ = (
         "_base_rotation_ns", "_blocked_visits", "_bursts", "_capacity", "_cautious_bursts",
-        "_expires_at", "_flight_bytes", "_lost", "budget_bytes", "frame_bytes", "small_bytes",
-        "window_bytes", "_effects", "_stale_bursts",
+        "_effects", "_expires_at", "_flight_bytes", "_lost", "_stale_bursts", "budget_bytes",
+        "frame_bytes", "small_bytes", "window_bytes",
     )  # fmt: skip
 
     def __init__(self, capacity: int, effects: list[object]) -> None:
@@ -96,7 +96,8 @@ class Congestion:
             self._flight_bytes += burst_bytes
         if now >= self._expires_at:
             self._expires_at = now + UNUSED_NS_MAX
-            self._resize(min(self.window_bytes, WINDOW_BYTES_INITIAL))
+            self._cautious_bursts = 0
+            self._resize(WINDOW_BYTES_INITIAL)
         if self._bursts:
             self._acknowledge(token, rotation_ns - self._base_rotation_ns, now)
         self.budget_bytes = (

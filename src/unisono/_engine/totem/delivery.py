@@ -16,6 +16,7 @@ from unisono._base.ring_interface import ConfigurationChanged, ConfigurationKind
 from unisono._engine.totem.sort_queue import SortQueue
 from unisono._engine.totem.totempg_assembly import Assembler
 from unisono._engine.totem.wire.pg import decode_prefix
+from unisono._engine.totem.wire.single import decode_single
 from unisono._engine.totem.wire.srp import MCAST_HEADER_BYTES, Mcast
 
 
@@ -177,6 +178,9 @@ class Delivery:
                 effects.append(Delivered(origin, group, memoryview(payload), ring, seq))
             return
         assembler = self.assembler
+        if origin not in assembler.partial and (single := decode_single(message.datagram)):
+            effects.append(Delivered(origin, single[0], single[1], ring, seq))
+            return
         orphans = assembler.orphans
         try:
             messages = assembler.accept(origin, memoryview(message.datagram)[MCAST_HEADER_BYTES:])

@@ -33,6 +33,8 @@ from unisono._engine.totem.wire.single import (
     SINGLE_LAYOUT,
 )
 from unisono._engine.totem.wire.srp import (
+    TYPE_MCAST,
+    TYPE_OFFSET,
     Mcast,
 )
 
@@ -134,6 +136,7 @@ class TotemFastPath:
         size = len(datagram)
         if (
             size < SINGLE_HEADER_BYTES
+            or datagram[TYPE_OFFSET] != TYPE_MCAST
             or not ordering.is_operational
             or store is None
             or self._hold.token is not None

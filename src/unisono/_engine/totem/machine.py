@@ -374,14 +374,6 @@ class Totem:
     def _dispatch(self, message: RingMessage, now: Nanos) -> None:
         ring = self._ring
         match message:
-            case Mcast():
-                if message.ring is ring.id or message.ring == ring.id:
-                    self._visit.on_mcast(message, now)
-                else:
-                    ring.on_foreign_message(message.system_from, message.ring.seq, now)
-            case Ack():
-                if message.ring == ring.id:
-                    self._visit.on_ack(message, now)
             case Token():
                 if ring.pause.has_missed_token(now):
                     self.expire(now)
@@ -392,6 +384,14 @@ class Totem:
                     and self._ordering.is_flushed()
                 ):
                     ring.step(Input.LEAVE_DUE, now)
+            case Mcast():
+                if message.ring is ring.id or message.ring == ring.id:
+                    self._visit.on_mcast(message, now)
+                else:
+                    ring.on_foreign_message(message.system_from, message.ring.seq, now)
+            case Ack():
+                if message.ring == ring.id:
+                    self._visit.on_ack(message, now)
             case Slice() if message.ring == ring.id:
                 self._visit.on_slice(message, now)
             case Join():

@@ -55,6 +55,8 @@ class Ordering:
         all_unisono: Whether every member is known to run Unisono.
         is_optimized: Whether our extensions may be used, because there is no Corosync member.
         may_carry: Whether all members accept messages that travel with the token.
+        was_loaded: Whether the token arrived or left with cargo on the last visit. If so, it
+            completes another rotation before any member holds it.
         successor: The member to which this node passes the token.
         sync_queue: Messages of the sync protocol. Nothing else is sent while `syncing` is set.
         seq_unchanged: The number of token visits since any member last sent a message.
@@ -65,10 +67,11 @@ class Ordering:
     """
 
     __slots__ = (
-        "_context", "_delivery", "_effects", "retransmission", "all_unisono", "flow", "had_unsafe",
+        "_context", "_delivery", "_effects", "all_unisono", "congestion", "flow", "had_unsafe",
         "is_leaving", "is_operational", "is_optimized", "last_aru", "last_origin", "last_seq",
-        "members", "own_high", "queue", "recovery", "sent_bytes", "seq_unchanged", "store",
-        "sync_queue", "syncing", "this_seqno", "token_seq", "congestion", "may_carry", "successor",
+        "may_carry", "members", "own_high", "queue", "recovery", "retransmission", "sent_bytes",
+        "seq_unchanged", "store", "successor", "sync_queue", "syncing", "this_seqno", "token_seq",
+        "was_loaded",
     )  # fmt: skip
 
     def __init__(self, context: Context, delivery: Delivery, store: SortQueue) -> None:
@@ -87,7 +90,7 @@ class Ordering:
         self.is_leaving = False
         self.all_unisono = False
         self.is_optimized = False
-        self.may_carry = False
+        self.may_carry = self.was_loaded = False
         self.successor = context.me
 
         self.queue = SendQueue(capacity)
@@ -116,7 +119,7 @@ class Ordering:
         self.token_seq = SEQ_BEFORE_FIRST
         self.last_aru = self.last_seq = self.own_high = self.seq_unchanged = self.sent_bytes = 0
         self.last_origin = NO_NODE
-        self.may_carry = False
+        self.may_carry = self.was_loaded = False
         self.congestion.begin(now)
         self.retransmission.begin(now, has_newcomers=has_newcomers)
         self.flow.my_trc = self.flow.my_pbl = 0
@@ -212,7 +215,8 @@ class Ordering:
             that were retransmitted.
         """
         recovery, flow = self.recovery, self.flow
-        is_taking_turns = token.seq != self.last_seq and bool(self.sent_bytes or token.cargo)
+        may_carry = self.may_carry and self._is_taking_turns(token, store)
+        self.was_loaded = bool(token.cargo)
         self.sent_bytes = resent = 0
         self._track_idle(token)
         if seq_less(token.seq, store.high):
@@ -242,7 +246,7 @@ class Ordering:
         if recovery is None:
             self._delivery.deliver(store)  # serve local clients first, since sending is slower
         if messages or token.cargo:
-            self._send(token, messages, may_carry=self.may_carry and is_taking_turns)
+            self._send(token, messages, may_carry=may_carry)
         self.token_seq = token.token_seq
         token.token_seq = seq_add(token.token_seq, 1)
         if recovery is None:
@@ -253,6 +257,17 @@ class Ordering:
         if recovery.is_stuck(token, now):
             return Input.RECOVERY_STUCK, resent
         return Input.RECOVERED if recovery.on_token(token) else None, resent
+
+    def _is_taking_turns(self, token: Token, store: SortQueue) -> bool:
+        """Return True if this node and others keep sending, so that the token keeps rotating.
+
+        What follows a safe message is typically a replica's reply, for which a multicast is faster.
+        """
+        if token.seq == self.last_seq:
+            return False
+        if token.cargo or self.was_loaded:
+            return True
+        return self.sent_bytes > 0 and store.safe_high == store.released
 
     def _send(self, token: Token, new: list[Mcast], *, may_carry: bool) -> None:
         """Add new messages to the token's cargo, or multicast them along with that cargo.
@@ -271,15 +286,14 @@ class Ordering:
         if not messages or (may_carry and not token.rtr and size <= self.congestion.small_bytes):
             if not token.cargo:
                 self._effects.append(Log(LogEvent.TOKEN_LOADED, token.seq))
-            token.cargo = messages
+            token.cargo, self.was_loaded = messages, True
         else:
             token.cargo = ()
             self._effects.append(SendAll([bytes(message.datagram) for message in messages]))
 
     def _track_idle(self, token: Token) -> None:
         flow = self.flow
-        is_silent = not token.rtr or token.fcc > flow.window
-        if is_silent and self.seq_unchanged >= FLOW_SETTLED_VISITS:
+        if self.seq_unchanged >= FLOW_SETTLED_VISITS and (not token.rtr or token.fcc > flow.window):
             # Nothing was sent for several rotations, so any remaining count is stale or forged.
             token.fcc = flow.my_trc
             if self.all_unisono:  # a Corosync member would underflow when it subtracts its share
@@ -373,7 +387,8 @@ class Ordering:
         """Return the number of queued packets, which is our share of the token's backlog."""
         if self.recovery is not None:
             return len(self.recovery.old_messages)
-        return self.queue_in_use().packets
+        queue = self.sync_queue if self.syncing else self.queue
+        return queue.bytes_waiting and queue.packets
 
     @property
     def needs_token(self) -> bool:

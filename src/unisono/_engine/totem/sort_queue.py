@@ -5,7 +5,7 @@ that is compared is at least `released`, which makes wrap-around safe. See regul
 recovery_sort_queue in Corosync's exec/totemsrp.c, and include/corosync/sq.h.
 """
 
-from unisono._base.ids import SEQ_MASK, RingId, seq_add, seq_distance, seq_less, seq_min
+from unisono._base.ids import SEQ_MASK, RingId, seq_add, seq_less, seq_min
 from unisono._engine.limits import STORED_MESSAGES_MAX
 from unisono._engine.totem.wire.srp import Mcast
 
@@ -37,11 +37,11 @@ class SortQueue:
 
     def fits(self, seq: int) -> bool:
         """Return True if `seq` is within the window that the store may hold."""
-        return 0 < seq_distance(self.released, seq) <= STORED_MESSAGES_MAX
+        return 0 < (seq - self.released) & SEQ_MASK <= STORED_MESSAGES_MAX
 
     def has_unsafe(self, token_seq: int) -> bool:
         """Return True if a safe message is unconfirmed, ignoring forged ones above `token_seq`."""
-        return seq_less(self.safe_point, seq_min(self.safe_high, token_seq))
+        return seq_less(self.safe_point, self.safe_high) and seq_less(self.safe_point, token_seq)
 
     def add(self, message: Mcast) -> bool:
         """Store `message`, or return False if it is a duplicate or outside the window."""
@@ -69,7 +69,7 @@ class SortQueue:
             return
         pop = self.messages.pop
         while released != upto:
-            released = seq_add(released, 1)
+            released = (released + 1) & SEQ_MASK
             pop(released, None)
         self.released = upto
         if seq_less(self.safe_high, upto):

@@ -72,16 +72,17 @@ class TokenHold:
         self.idle_rotations = 0
 
     def hold_or_forward(
-        self, token: Token, store: SortQueue, now: Nanos, resent: int, *, others_sent: bool
+        self, token: Token, store: SortQueue, now: Nanos, resent: int, *, is_shared: bool
     ) -> None:
         """Hold or forward the token after a visit that retransmitted `resent` messages.
 
-        `others_sent` says whether another member has sent a message since the previous visit.
+        `is_shared` says whether another member has sent since the previous visit, or may expect the
+        token because it had cargo then.
         """
         ordering = self._ordering
         if ordering.is_leaving and ordering.keeps_token_when_leaving and ordering.is_flushed():
             return
-        if others_sent and ordering.all_unisono and not self._acks.is_requested:
+        if is_shared and ordering.all_unisono and not self._acks.is_requested:
             duration = self.idle_rotations = 0
         else:
             duration = self._duration_ns(token, store, resent) if ordering.is_operational else 0

@@ -135,13 +135,13 @@ class TokenVisit:
         ordering.congestion.on_token(token, ordering.own_high, sent_bytes, self._rotation_ns, now)
         for message in token.cargo:
             self._store(message, store)
+        is_shared = arrival_seq != last_seq or ordering.was_loaded
         outcome, resent = ordering.visit(token, store, now, acks.try_request)
         acks.prune(store.safe_point)
         self.batching.update(store, sent_bytes + ordering.sent_bytes, last_seq, arrival_seq)
         sender.restart_timers(now)
         if outcome is None or outcome is Input.RECOVERED:  # any other outcome ends the ring
-            others_sent = arrival_seq != last_seq
-            self.hold.hold_or_forward(token, store, now, resent, others_sent=others_sent)
+            self.hold.hold_or_forward(token, store, now, resent, is_shared=is_shared)
         return outcome
 
     def on_duplicate_token(self, token: Token, now: Nanos) -> None:
@@ -198,9 +198,9 @@ class TokenVisit:
         """Return how long after its departure the token can be expected back without a request."""
         if self.batching.is_active:
             return 2 * BATCH_INTERVAL_NS
-        if not self.ordering.sent_bytes:
+        if not (self.ordering.sent_bytes or self.ordering.was_loaded):
             return 0
-        # No member holds the token on the rotation that follows our messages.
+        # No member holds the token on the rotation that follows our messages or a cargo.
         wait = RETURN_WAIT_ROTATIONS * self._rotation_ns
         return min(max(wait, RETURN_WAIT_NS_MIN), RETURN_WAIT_NS_MAX)
 

@@ -7,7 +7,6 @@ peer's. The peer therefore cannot crash us by truncating or overwriting the file
 `_engine/ipc/DESIGN.md` has the full argument.
 """
 
-import contextlib
 import os
 from collections.abc import Iterable, Sequence
 from typing import Final, TypeAlias
@@ -345,8 +344,10 @@ class Producer:
 
     def _publish(self) -> None:
         """Publish the write index. A torn write is harmless, as readers rely on the semaphore."""
-        with contextlib.suppress(OSError):
+        try:
             os.pwrite(self._ring.header_fd, WORD.pack(self._write), WRITE_OFFSET)
+        except OSError:
+            return
 
     def _refresh(self) -> None:
         """Recompute the free space from the consumer's read index, which may only move forward."""

@@ -29,7 +29,6 @@ assert _MCAST_FACTS.size == srp.MCAST_LAYOUT.size
 assert _COMMIT_FACTS.size == srp.COMMIT_LAYOUT.size
 _MCAST: Final = bytes((srp.TYPE_MCAST,))
 _SLICE: Final = bytes((srp.TYPE_SLICE,))
-_LOADED_TOKEN: Final = bytes((srp.TYPE_TOKEN, srp.LOADED))
 UNREPORTED_MAX: Final = 1_024
 _new: Final = tuple.__new__
 """Constructs the most frequent facts in half the time of the NamedTuple constructor."""
@@ -233,7 +232,7 @@ def _is_first_slice(datagram: bytes) -> bool:
 
 def _cargo_of(datagram: bytes) -> list[bytes]:
     """Return the messages in a datagram if it is a well-formed token."""
-    if datagram[_KIND : _KIND + 2] != _LOADED_TOKEN:
+    if not srp.is_loaded_token(datagram):
         return []
     try:
         token = srp.decode(datagram)

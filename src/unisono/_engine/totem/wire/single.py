@@ -7,6 +7,7 @@ and `pg` produce together.
 from struct import Struct
 from typing import Final
 
+from unisono._base.ring_interface import Buffer
 from unisono._engine.totem.wire.pg import LENGTH_BYTES, PACKET_LAYOUT
 from unisono._engine.totem.wire.srp import MAGIC, MCAST_HEADER_BYTES, PLAIN, TYPE_MCAST, VERSION
 
@@ -24,3 +25,16 @@ PREFIX_BYTES: Final = SINGLE_HEADER_BYTES - PART_START
 
 MCAST_START: Final = Struct("<HBBB").pack(MAGIC, VERSION, TYPE_MCAST, PLAIN)
 ONE_PART: Final = PACKET_LAYOUT.pack(0, 0, 0, 0, 1)
+_BODY_LAYOUT: Final = Struct("<8sHHH")
+
+
+def decode_single(datagram: Buffer) -> tuple[bytes, memoryview] | None:
+    """Return the group and payload of an mcast, or None unless it has this form and is valid."""
+    size = len(datagram)
+    if size < SINGLE_HEADER_BYTES:
+        return None
+    packet, length, groups, name_bytes = _BODY_LAYOUT.unpack_from(datagram, MCAST_HEADER_BYTES)
+    name_end = SINGLE_HEADER_BYTES + name_bytes
+    if packet != ONE_PART or groups != 1 or length != size - PART_START or name_end > size:
+        return None
+    return bytes(datagram[SINGLE_HEADER_BYTES:name_end]), memoryview(datagram)[name_end:]

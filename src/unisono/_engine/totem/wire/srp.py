@@ -21,6 +21,7 @@ MAGIC: Final = 0xC070
 MAGIC_SWAPPED: Final = 0x70C0
 VERSION: Final = 3
 
+TYPE_OFFSET: Final = 3
 TYPE_TOKEN: Final = 0
 TYPE_MCAST: Final = 1
 TYPE_MERGE_DETECT: Final = 2
@@ -40,6 +41,7 @@ ENCAPSULATED: Final = 1
 PLAIN: Final = 2
 LOADED: Final = 3
 """The encapsulation value of a token that is followed by mcasts, each preceded by its length."""
+_LOADED_TOKEN: Final = bytes((TYPE_TOKEN, LOADED))
 CARGO_LENGTH_LAYOUT: Final = Struct("<H")
 
 _HEADER_FORMAT: Final = "<HBBBII"
@@ -213,6 +215,11 @@ def target_of(datagram: Buffer) -> int:
     return target if magic == MAGIC else 0
 
 
+def is_loaded_token(datagram: bytes) -> bool:
+    """Return True if a datagram's header is that of a token with cargo."""
+    return datagram.startswith(_LOADED_TOKEN, TYPE_OFFSET)
+
+
 def decode(datagram: Buffer, ring: RingId = NO_RING) -> RingMessage:
     """Decode a UDP payload, ignoring trailing bytes as Corosync does.
 
@@ -306,7 +313,7 @@ def _decode_token(datagram: Buffer, ring: RingId) -> Token:
         _, _, _, encapsulated, sender, target, seq, token_seq, aru, aru_addr, rep, ring_seq,
         backlog, fcc, retrans_flg, entries,
     ) = TOKEN_LAYOUT.unpack_from(datagram)  # fmt: skip
-    if (rep, ring_seq) != ring:
+    if ring_seq != ring.seq or rep != ring.rep:
         ring = RingId(rep, ring_seq)
     rtr = _decode_requests(datagram, entries) if entries else []
     end = TOKEN_LAYOUT.size + entries * RTR_LAYOUT.size
