@@ -13,9 +13,11 @@ from typing import Final, Protocol
 from tests.fencing.core.runs import judge_run
 from tests.mutants.catalogue import MUTANTS
 from tests.mutants.mutant import Mutant, SnippetMismatch
+from tests.simulation.conversation import run_conversation
 from tests.simulation.run import Request, run_seed
 from tests.testing.simulator.quorum_runs import run_votes, voting_plan
 from unisono._engine.services.votequorum import Votequorum
+from unisono.testing._simulator.checkers import Violation
 from unisono.testing._simulator.cluster import Cluster
 from unisono.testing._simulator.trace import Record
 
@@ -92,6 +94,18 @@ def run_with_mutant(mutant: Mutant, seed: int) -> Catch | None:
 def is_caught(mutant: Mutant, seeds: Iterable[int]) -> bool:
     """Return True if one of `seeds` fails with the mutant and passes without it."""
     return any(run_with_mutant(mutant, seed) and not _run(mutant, seed).name for seed in seeds)
+
+
+def is_caught_in_conversation(mutant: Mutant, seeds: Iterable[int]) -> bool:
+    """Return True if a checker catches a mutant of Totem when a fault strikes a busy ring."""
+    for seed in seeds if mutant.stack == "clear" else ():
+        try:
+            with mutant.applied():
+                run_conversation(seed)
+        except Violation:
+            run_conversation(seed)  # it must pass without the mutant
+            return True
+    return False
 
 
 def find_catch(mutant: Mutant, seeds: Iterable[int]) -> Catch | None:

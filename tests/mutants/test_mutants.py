@@ -11,8 +11,9 @@ from tests.mutants.cuts import CUTS
 from tests.mutants.fencing import RULES
 from tests.mutants.membership import CONSENSUS_TIMEOUT, JOIN_NOT_REPEATED
 from tests.mutants.mutant import Mutant, SnippetMismatch
+from tests.mutants.ordering import CARGO
 from tests.mutants.replication import REPLICATION
-from tests.mutants.search import CRASH_KINDS, is_caught, run_with_mutant
+from tests.mutants.search import CRASH_KINDS, is_caught, is_caught_in_conversation, run_with_mutant
 from tests.simulation.script import run_script
 from unisono._engine.totem.timers import Timers
 
@@ -26,7 +27,7 @@ def test_mutant_names_are_unique() -> None:
 
 def test_every_mutant_applies() -> None:
     """A stale snippet raises SnippetMismatch. Only the slow tests run the mutated code."""
-    for mutant in (*MUTANTS.values(), *AIS, *AIS_GROUP, *CUTS, *RULES, *REPLICATION):
+    for mutant in (*MUTANTS.values(), *AIS, *AIS_GROUP, *CARGO, *CUTS, *RULES, *REPLICATION):
         with mutant.applied():
             pass
 
@@ -48,7 +49,9 @@ def test_most_mutants_are_caught_by_a_checker() -> None:
 def test_mutant_is_caught(name: str) -> None:
     """A change to the engine's timing alters every run, so the recorded seed is only a shortcut."""
     mutant, seed = MUTANTS[name], RECORDED[name].seed
-    assert run_with_mutant(mutant, seed) or is_caught(mutant, FALLBACK_SEEDS), (
+    if run_with_mutant(mutant, seed) or is_caught_in_conversation(mutant, range(20)):
+        return
+    assert is_caught(mutant, FALLBACK_SEEDS), (
         f"survived its seed {seed} and seeds up to {FALLBACK_SEEDS[-1]}: "
         f"run make mutants MUTANTS={name}"
     )
@@ -68,6 +71,13 @@ def test_mutant_is_caught_by_scenario(mutant: Mutant, scenario: str) -> None:
     assert run_script(expected) == expected
     with mutant.applied():
         assert run_script(expected) != expected
+
+
+@pytest.mark.mutant
+@pytest.mark.long
+@pytest.mark.parametrize("mutant", CARGO, ids=lambda mutant: mutant.name)
+def test_cargo_mutant_is_caught(mutant: Mutant) -> None:
+    assert is_caught_in_conversation(mutant, range(500))
 
 
 EXPIRED = Mutant(
