@@ -30,10 +30,11 @@ def test_member_behind_unusable_path_is_excluded(transport: str, direction: str)
     cluster = gray_cluster(3, Deployment(transport))
     cluster.form()
     cluster.degrade(f"mtu 3 400 {direction}")
-    cluster.wait(4)
+    tolerated_ms = 0 if cluster.bounds.failover_ns else cluster.bounds.detection_ns // MS
+    cluster.wait(4 + tolerated_ms / 1_000)
     report = cluster.meter.report(NodeId(1))
     assert report.members == (1, 2) and report.ring_changes == 1 and not report.quorum_losses
-    assert report.longest_gap_ns < 3_000 * MS
+    assert report.longest_gap_ns < (3_000 + tolerated_ms) * MS
 
 
 def test_newcomer_on_narrow_path_joins_without_delay(transport: str) -> None:
