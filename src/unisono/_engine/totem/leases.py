@@ -16,6 +16,7 @@ from typing import Final
 from unisono._base.ids import MS, NO_NODE, Nanos, NodeId
 from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import LeasesRefused, SendLease
+from unisono._base.scaling import stretch
 from unisono._engine.totem.context import Context
 from unisono._engine.totem.gate import Gate
 from unisono._engine.totem.timers import NEVER, Timer
@@ -30,6 +31,8 @@ RENEW_TICKS: Final = 2 * HOLD_TICKS + 1
 """The age of a lease at which the token is late."""
 TERM_TICKS: Final = RENEW_TICKS + TICKS_PER_TIMEOUT
 """The length of a promise, which lets a lease outlast a pause of one failover timeout."""
+RETRY_TICKS_MAX: Final = 3
+"""The interval between requests on a large ring, where a lost grant rarely matters."""
 ROUND_TRIP_TICKS_MAX: Final = 32
 """The longest round trip for which a node requests a longer term."""
 MARGIN_DIVISOR: Final = 16
@@ -287,7 +290,8 @@ class Leases:
         """Ask all nodes for a lease, and wake up again no later than the current one ends."""
         term_ns = TERM_TICKS * self._tick_ns + self._round_trip_ns
         self._send(NO_NODE, Lease(Kind.REQUEST, self._installed[0], now, term_ns))
-        self._renew_at = now + self._tick_ns
+        ticks = min(stretch(1, len(self._installed[1])), RETRY_TICKS_MAX)
+        self._renew_at = now + ticks * self._tick_ns
         if now < self._valid_until:
             self._renew_at = min(self._renew_at, self._valid_until)
         self._schedule()

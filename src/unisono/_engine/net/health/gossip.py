@@ -1,19 +1,24 @@
 """Distribution of health reports to all nodes, including those that the author cannot reach.
 
 A report is sent when it changes and is then repeated with back-off. An empty report is repeated
-only a few times, so a healthy cluster is quiet.
+only a few times, so a healthy cluster is quiet. In a large cluster, a token bucket limits the rate
+of reports, and changes that exceed it are sent together.
 """
 
 from collections.abc import Collection
 from typing import Final, NamedTuple
 
 from unisono._base.ids import Nanos, NodeId
-from unisono._engine.net.health.reports import BROKEN, Envelope, Report, encode_report
+from unisono._engine.net.health.reports import UNRESPONSIVE, Envelope, Report, encode_report
 from unisono._engine.net.health.timing import NEVER, Timing
 from unisono._engine.net.links.events import SendControl, Topic
 
 EMPTY_REPEATS: Final = 3
 """How often an empty report is repeated. If all are lost, the previous report expires instead."""
+BURST: Final = 4
+"""The size of the bucket: one failure takes a suspicion, a verdict, an exclusion and a new ring."""
+RELAYS_MAX: Final = 4
+"""How many nodes forward a report to one that cannot reach its author, like SWIM's k helpers."""
 EXPIRY_TOKENS: Final = 5
 """How many token timeouts a report stays valid. Its author repeats it once in each."""
 
@@ -26,7 +31,10 @@ class _Stored(NamedTuple):
 class Gossip:
     """This node's report, and the latest one of each peer."""
 
-    __slots__ = ("_incarnation", "_me", "_repeats", "_sequence", "_stored", "own", "repeat_at")
+    __slots__ = (
+        "_allowed_at", "_incarnation", "_me", "_repeats", "_sequence", "_stored", "own",
+        "repeat_at",
+    )  # fmt: skip
 
     def __init__(self, me: NodeId, incarnation: int) -> None:
         self._me = me
@@ -34,6 +42,8 @@ class Gossip:
         self._sequence = 0
         self._repeats = 0
         self._stored: dict[NodeId, _Stored] = {}
+        self._allowed_at = -NEVER
+        """When the bucket has room for another report."""
         self.own = Report()
         self.repeat_at = NEVER
         """When `own` must be sent next."""
@@ -49,7 +59,7 @@ class Gossip:
     def resend(self, now: Nanos) -> None:
         """Schedule our report for sending as if it were new."""
         self._repeats = 0
-        self.repeat_at = now
+        self.repeat_at = Nanos(max(now, self._allowed_at))
 
     def send(
         self, peers: Collection[NodeId], timing: Timing, now: Nanos, *, is_lasting: bool = False
@@ -58,9 +68,11 @@ class Gossip:
 
         If `is_lasting` is set, the report is repeated indefinitely even if it is empty.
         """
+        round_ns = timing.round_ns(len(peers))
+        self._allowed_at = max(self._allowed_at, now - (BURST - 1) * round_ns) + round_ns
         is_lasting = is_lasting or bool(self.own.entries)
         if is_lasting or self._repeats < EMPTY_REPEATS:
-            delay_ns = timing.heartbeat_ns << self._repeats
+            delay_ns = max(timing.heartbeat_ns, 2 * round_ns) << self._repeats
             self.repeat_at = Nanos(now + min(delay_ns, timing.token_ns))
             self._repeats += delay_ns < timing.token_ns or not is_lasting
         else:
@@ -119,13 +131,25 @@ class Gossip:
         targets = [
             peer
             for peer in peers
-            if self._is_cut_off(peer, author) and not self._is_cut_off(peer, self._me)
+            if self._is_cut_off(peer, author)
+            and not self._is_cut_off(peer, self._me)
+            and self._is_relay(author, peer)
         ]
         return _messages(stored.envelope, targets) if stored is not None and targets else []
 
+    def _is_relay(self, author: NodeId, target: NodeId) -> bool:
+        """Return False if enough nodes with lower IDs are in a position to forward the report."""
+        relays = sum(
+            self.own.verdict_on(node) not in UNRESPONSIVE
+            and not (self._is_cut_off(node, author) or self._is_cut_off(target, node))
+            for node in self._stored
+            if node < self._me and node != target
+        )
+        return relays < RELAYS_MAX
+
     def _is_cut_off(self, node: NodeId, other: NodeId) -> bool:
-        report = self.get(node)
-        return report is not None and report.verdict_on(other) in BROKEN
+        stored = self._stored.get(node)
+        return stored is not None and other in stored.envelope.report.unreachable
 
 
 def _messages(envelope: Envelope, peers: Collection[NodeId]) -> list[SendControl]:

@@ -7,7 +7,7 @@ burst of reports costs one evaluation.
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
 
 from unisono._base.errors import WireError
 from unisono._base.event import event
@@ -21,6 +21,7 @@ from unisono._base.ring_interface import (
     RingInstalled,
     SendLease,
 )
+from unisono._base.scaling import extra_nodes
 from unisono._engine.net.health.exclusions import Exclusions
 from unisono._engine.net.health.gossip import Gossip
 from unisono._engine.net.health.journal import Journal
@@ -43,9 +44,6 @@ from unisono._engine.net.links.links import Links
 if TYPE_CHECKING:
     from unisono._base.status import TransportStatus
 
-SPACING_PER_NODE_NS: Final = MS
-"""The minimum time between evaluations, each of which may send a report to every node."""
-
 
 @event
 class PingPeer:
@@ -62,8 +60,8 @@ class HealthMonitor:
 
     __slots__ = (
         "_config", "_evaluate_at", "_evaluated_at", "_exclude", "_exclusions", "_gossip",
-        "_is_knet", "_is_refused", "_is_unisono", "_journal", "_me", "_outbox", "_peers", "_quorum",
-        "_ring_seq", "_successor", "_timing", "deadline", "excluded", "malformed",
+        "_is_knet", "_is_refused", "_is_unisono", "_journal", "_me", "_outbox", "_pace", "_peers",
+        "_quorum", "_ring_seq", "_successor", "_timing", "deadline", "excluded", "malformed",
     )  # fmt: skip
 
     def __init__(
@@ -75,6 +73,8 @@ class HealthMonitor:
         self._is_unisono = is_unisono
         self._config = LinkConfig({})
         self._timing = Timing.derive(0, self._config.silence_ns, self._config.consensus_ns)
+        self._pace = self._timing
+        """The same, with the ping intervals that the number of troubled peers allows."""
         self._peers: dict[NodeId, PeerHealth] = {}
         self._gossip = Gossip(me, incarnation=now)
         self._exclusions = Exclusions(me, self._peers)
@@ -110,7 +110,7 @@ class HealthMonitor:
             peer.is_unseen = not is_serving  # a working ring admits a node only once it answers
             peer.links.on_heartbeat = partial(self._on_link_heartbeat, peer)
             peer.links.on_answer = partial(self._on_pong, peer)
-        self._update_timing()
+        self._update_timing(now)
         self._request_evaluation(now)
 
     def submit(self, request: RingNotification, now: Nanos) -> list[SendControl]:
@@ -227,7 +227,8 @@ class HealthMonitor:
         """Ping the peers on which `author` has a new opinion that differs from ours."""
         accused = report.nodes(UNRESPONSIVE) - previous.nodes(UNRESPONSIVE)
         vouched = report.nodes(RESPONSIVE) - previous.nodes(RESPONSIVE)
-        for node, peer in self._peers.items():
+        for node in self._peers.keys() & (accused | vouched):
+            peer = self._peers[node]
             if node in (vouched if peer.state in BROKEN else accused):
                 peer.alert(now)
         for node in sorted(report.nodes(BROKEN) - previous.nodes(BROKEN)):
@@ -280,13 +281,14 @@ class HealthMonitor:
         """Send the pings that are due, update the verdicts, and return the resulting effects."""
         self._notice_pause(now)
         timing, outbox = self._timing, self._outbox
+        self._update_pace(now)
         for node, peer in self._peers.items():
             state = peer.state
             peer.judge(timing, now)
             if peer.state is not state:
                 self._on_overdue(peer, now)
             # Sending slightly early lets the pings to all peers share one wake-up.
-            if self._ping_at(peer) <= now + timing.probe_ns // 4:
+            if self._ping_at(peer) <= now + self._pace.probe_ns // 4:
                 peer.on_pinged(now)
                 outbox.append(PingPeer(node))
         if self._evaluate_at <= now:
@@ -315,14 +317,14 @@ class HealthMonitor:
         self._outbox += self._gossip.send(nodes, self._timing, now, is_lasting=is_lasting)
 
     def _ping_at(self, peer: PeerHealth) -> Nanos:
-        return peer.ping_at(self._timing, is_successor=peer.node == self._successor)
+        return peer.ping_at(self._pace, is_successor=peer.node == self._successor)
 
     def _schedule(self, peer: PeerHealth, now: Nanos) -> None:
         due = min(self._ping_at(peer), peer.verdict_at(self._timing))
         self.deadline = min(self.deadline, max(due, now))
 
     def _request_evaluation(self, now: Nanos) -> None:
-        earliest = max(now, self._evaluated_at + SPACING_PER_NODE_NS * len(self._peers))
+        earliest = max(now, self._evaluated_at + self._timing.evaluation_ns)
         self._evaluate_at = Nanos(min(self._evaluate_at, earliest))
         self.deadline = min(self.deadline, self._evaluate_at)
 
@@ -340,20 +342,32 @@ class HealthMonitor:
     def _failover_ns(self) -> int:
         return 0 if self._is_refused else self._config.failover_ns
 
-    def _update_timing(self) -> None:
+    def _update_timing(self, now: Nanos) -> None:
         """Use the most tolerant setting of any node, since each relies on its own being met."""
         timeouts = [self._failover_ns]
         timeouts += [p.failover_ms * MS for p in self._peers.values() if p.failover_ms is not None]
         failover_ns = max(timeouts) if all(timeouts) else 0
         self._timing = Timing.derive(
             failover_ns, self._config.silence_ns, self._config.consensus_ns
+        ).for_cluster(len(self._peers) + 1)
+        self._update_pace(now)
+
+    def _update_pace(self, now: Nanos) -> None:
+        timing, peers = self._timing, self._peers.values()
+        is_overloaded = extra_nodes(sum(peer.extra_pings > 0 for peer in peers))
+        if is_overloaded and not any(peer.quality.is_losing_packets for peer in peers):
+            for peer in peers:  # so many late pongs say nothing about any one peer
+                peer.extra_pings = 0
+        self._pace = timing.paced(
+            overdue=sum(peer.is_overdue(timing, now) for peer in peers),
+            watched=sum(peer.is_watched for peer in peers),
         )
 
     # -- decisions ---------------------------------------------------------------------------------
 
     def _evaluate(self, now: Nanos) -> None:
         """Combine our verdicts with the peers' reports, act on the result, and report it."""
-        self._update_timing()
+        self._update_timing(now)
         for peer in self._peers.values():
             peer.is_unseen &= now < peer.added_at + self._timing.token_ns
         self._gossip.expire(self._timing, now)

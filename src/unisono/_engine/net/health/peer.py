@@ -11,7 +11,7 @@ from unisono._base.ids import SECOND, Nanos, NodeId
 from unisono._engine.net.health.quality import Quality
 from unisono._engine.net.health.quarantine import Quarantine
 from unisono._engine.net.health.reports import BROKEN, Verdict
-from unisono._engine.net.health.timing import NEVER, RETRY_FOR_NS, RETRY_NS, Timing
+from unisono._engine.net.health.timing import NEVER, RETRY_FOR_NS, Timing
 from unisono._engine.net.links.links import Links
 
 ONE_WAY_TIMEOUTS: Final = 3
@@ -31,7 +31,7 @@ class PeerHealth:
     """One node's knowledge of one peer."""
 
     __slots__ = (
-        "_alerted_at", "_answered_at", "_busy_ticks", "_current_at", "_extra_pings", "_frames",
+        "_alerted_at", "_answered_at", "_busy_ticks", "_current_at", "extra_pings", "_frames",
         "_incarnation", "_lost_at", "_pinged_at", "_resumed_at", "_sampled_at", "_slack",
         "_waiting_since", "added_at", "failover_ms", "is_member", "is_unseen", "late_at", "links",
         "node", "quality", "quarantine", "since", "state",
@@ -68,7 +68,8 @@ class PeerHealth:
         self._slack = 0, now
         """The extension of the timeout after our own pause, and when it lapses."""
         self._busy_ticks = 0
-        self._extra_pings = 0
+        self.extra_pings = 0
+        """For how many more pings the peer is under observation."""
         self._incarnation: int | None = None
 
     @property
@@ -105,7 +106,7 @@ class PeerHealth:
         """Record the answer to a ping that was sent at `sent`."""
         overdue_ns = now - self._expected_at
         if overdue_ns >= timing.probe_ns and self.state not in BROKEN:
-            self._extra_pings = OBSERVED_PINGS
+            self.extra_pings = OBSERVED_PINGS
             self.late_at = self.late_at[-1], now
         if overdue_ns >= timing.suspect_ns and timing.is_fast and self.state is not Verdict.ABSENT:
             self.quality.on_stall(overdue_ns, now)
@@ -135,7 +136,7 @@ class PeerHealth:
 
     def observe(self) -> None:
         """Measure the peer's loss for a while, even if nothing suggests any."""
-        self._extra_pings = OBSERVED_PINGS
+        self.extra_pings = OBSERVED_PINGS
 
     def on_exit(self, now: Nanos) -> None:
         """Record that the peer's daemon has exited."""
@@ -222,9 +223,9 @@ class PeerHealth:
         if last < self._alerted_at and not self.is_checked:
             return Nanos(max(self._alerted_at, last + timing.probe_ns))
         if self.state in BROKEN and not (self.is_member and timing.is_fast):
-            return Nanos(last + RETRY_NS) if last - self.since < RETRY_FOR_NS else NEVER
+            return Nanos(last + timing.retry_ns) if last - self.since < RETRY_FOR_NS else NEVER
         probe_at = max(last, self._expected_at) + timing.probe_ns
-        if self._extra_pings or self.quality.needs_observation or self.quarantine.is_active:
+        if self._is_observed:
             # Only our own pings measure loss, so the links' heartbeats must not displace them.
             return Nanos(min(probe_at, self._sampled_at + timing.heartbeat_ns))
         if timing.is_fast and self._is_busy:
@@ -232,6 +233,20 @@ class PeerHealth:
         if timing.is_fast and is_successor:
             return Nanos(min(probe_at, last + timing.idle_ns))
         return Nanos(min(probe_at, NEVER))
+
+    def is_overdue(self, timing: Timing, now: Nanos) -> bool:
+        """Return True if the peer is being probed for a missing pong."""
+        is_late = self._expected_at + timing.probe_ns <= now
+        return is_late and (self.is_member or self.state not in BROKEN)
+
+    @property
+    def is_watched(self) -> bool:
+        """Whether the peer needs regular pings."""
+        return self.state not in BROKEN and (self._is_observed or self._is_busy)
+
+    @property
+    def _is_observed(self) -> bool:
+        return self.extra_pings > 0 or self.quality.needs_observation or self.quarantine.is_active
 
     @property
     def _is_busy(self) -> bool:
@@ -243,7 +258,7 @@ class PeerHealth:
         has_sent = self.links.frames_sent != self._frames
         self._busy_ticks = self._busy_ticks + 1 if has_sent else 0
         self._frames = self.links.frames_sent
-        self._extra_pings = max(0, self._extra_pings - 1)
+        self.extra_pings = max(0, self.extra_pings - 1)
         self._sampled_at = now
         self.quality.on_ping(now)
         self.on_link_heartbeat(now)

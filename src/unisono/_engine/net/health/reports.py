@@ -72,6 +72,11 @@ class Report:
         return Verdict.UNCHECKED if entry is None else entry.verdict
 
     @cached_property
+    def unreachable(self) -> frozenset[NodeId]:
+        """The peers with which the author cannot communicate."""
+        return frozenset(self.nodes(BROKEN))
+
+    @cached_property
     def excluded(self) -> frozenset[NodeId]:
         """The peers that the author has decided to keep out of its ring."""
         return frozenset(node for node, entry in self.entries.items() if entry.is_excluded)

@@ -109,10 +109,11 @@ class Selection:
         return self.broken[node] & self.best
 
     def _find_authorities(self) -> dict[NodeId, Report]:
+        opposed = {node for report in self._reports.values() for node in report.excluded}
         claims = {
             author: report
             for author, report in self._reports.items()
-            if report.quorate_ring and self._has_support(author)
+            if report.quorate_ring and (author not in opposed or self._has_support(author))
         }
         newest = max((report.quorate_ring for report in claims.values()), default=0)
         return {
@@ -122,8 +123,6 @@ class Selection:
     def _has_support(self, author: NodeId) -> bool:
         """Return False if `author` has lost its majority, even if it has not noticed yet."""
         opponents = {node for node, report in self._reports.items() if author in report.excluded}
-        if not opponents:
-            return True
         rest = self.electorate.votes.keys() - opponents - self._reports[author].excluded
         return self.electorate.is_majority(rest)
 

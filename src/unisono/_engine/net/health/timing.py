@@ -1,15 +1,20 @@
 """The health monitor's intervals, all derived from the failover timeout or the token timeout."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from unisono._base.ids import MS, SECOND, Nanos
+from unisono._base.scaling import extra_nodes, stretch
 
 NEVER: Final = Nanos(1 << 63)
 RETRY_NS: Final = 200 * MS
-"""The ping interval for a silent peer, which bounds the time to rejoin after a partition."""
+"""The shortest ping interval for a silent peer, which bounds the time that it needs to rejoin."""
 RETRY_FOR_NS: Final = 60 * SECOND
 """How long a silent peer is pinged at that rate. The links' own heartbeats continue afterwards."""
+PACKET_SPACING_NS: Final = 50 * MS
+"""In a large cluster, the average time between two packets of one kind, over all peers."""
+EVALUATION_NS: Final = MS
+"""The minimum time between evaluations per peer, since their cost grows with the cluster."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +41,7 @@ class Timing:
     """The shortest quarantine."""
     token_ns: int
     """The token timeout, which paces whatever is not urgent."""
+    node_count: int = 1
 
     @classmethod
     def derive(cls, failover_ns: int, token_ns: int, consensus_ns: int) -> "Timing":
@@ -65,6 +71,45 @@ class Timing:
             quarantine_ns=2 * token_ns,
             token_ns=token_ns,
         )
+
+    def for_cluster(self, node_count: int) -> "Timing":
+        """Adapt the intervals that do not already grow with the failover timeout."""
+        if self.is_fast:
+            return replace(self, node_count=node_count)
+        return replace(
+            self,
+            node_count=node_count,
+            heartbeat_ns=min(stretch(self.heartbeat_ns, node_count), self.token_ns // 4),
+            probe_ns=min(stretch(self.probe_ns, node_count), self.token_ns // 8),
+        )
+
+    def paced(self, *, overdue: int, watched: int) -> "Timing":
+        """Return the ping intervals while this many peers need probes and heartbeats.
+
+        If many peers are late, the likely cause is overload, which more pings would prolong. This
+        corresponds to the local health multiplier of Lifeguard's probes.
+        """
+        if not extra_nodes(max(overdue, watched)):
+            return self
+        return replace(
+            self,
+            probe_ns=max(self.probe_ns, self.round_ns(overdue)),
+            heartbeat_ns=max(self.heartbeat_ns, self.round_ns(watched)),
+        )
+
+    def round_ns(self, node_count: int) -> int:
+        """Return the time to allow for one packet to each of these nodes; 0 if they are few."""
+        return min(PACKET_SPACING_NS * extra_nodes(node_count), self.timeout_ns // 2)
+
+    @property
+    def evaluation_ns(self) -> int:
+        """The minimum time between evaluations."""
+        return max(EVALUATION_NS * (self.node_count - 1), self.round_ns(self.node_count) // 8)
+
+    @property
+    def retry_ns(self) -> int:
+        """The ping interval for a silent peer."""
+        return max(RETRY_NS, self.round_ns(self.node_count))
 
     @property
     def suspect_ns(self) -> int:
