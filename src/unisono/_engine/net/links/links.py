@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from unisono._base.config.settings import LinkSettings
 from unisono._base.errors import UsageError
-from unisono._base.ids import Nanos, NodeId
+from unisono._base.ids import MS, Nanos, NodeId
 from unisono._base.limits import LINKS_MAX
 from unisono._base.link_state import LinkState
 from unisono._base.log_events import LogEvent
@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 
 FRAME_UNIT_BYTES: Final = 200
 """A frame counts once more for each of these, so that one large frame prompts an MTU check."""
+IDLE_TOKEN_NS: Final = 90 * MS
+"""The least time between the tokens of an idle ring, with the default failover timeout."""
 MODES: Final = ("passive", "active", "rr")
 
 
@@ -142,6 +144,10 @@ class Links:
             return choice
         self._next_index = (self._next_index + 1) % len(choice)
         return choice[self._next_index : self._next_index + 1]
+
+    def is_idle_token(self, now: Nanos) -> bool:
+        """Return True if a small unicast at this time is too rare to count as traffic."""
+        return self.last_unicast is not None and now - self.last_unicast[0] >= IDLE_TOKEN_NS
 
     def for_control(self) -> tuple[int, ...]:
         """Return the links for a control message: those that are up, or all if none is."""

@@ -377,9 +377,12 @@ class SecureTransport:
             return
         own, (paths, max_payload, used) = self._keys.current, recipients
         count = len(frames) + max(map(len, frames), default=0) // FRAME_UNIT_BYTES
-        for links in used:
-            links.frames_sent += count
-        self._is_stale |= self._health.on_frames_sent(now)
+        if target and count == 1 and used[0].is_idle_token(now):
+            self._recipients.pop(target, None)  # the fast path would not start the heartbeats
+        else:
+            for links in used:
+                links.frames_sent += count
+            self._is_stale |= self._health.on_frames_sent(now)
         for packets in self._batches(own, frames, max_payload, target or None, now):
             self._effects.append(Transmit(paths, packets))
             if target:
