@@ -92,7 +92,9 @@ class TokenHold:
             self.token = token
             self.held_since = now
             self.sent = 0
-            self._deadlines[Timer.HOLD] = now + duration
+            # The rotation has used up part of the time within which the leases need the token.
+            left_ns = self._sender.forwarded_at + self._context.hold_ns_max - now
+            self._deadlines[Timer.HOLD] = now + min(duration, max(left_ns, HOLD_INITIAL_NS))
             self._deadlines[Timer.RETRANSMIT] = NEVER
         else:
             self.token = None
