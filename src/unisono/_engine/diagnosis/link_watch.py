@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 LATENCY_US_MIN: Final = 100_000
 """The round-trip time from which even the best link is slow. Every message waits for it."""
 QUIET_NS: Final = 4 * SECOND
-"""The time without a packet after which a link counts as neither slow nor one-way."""
+"""The time without a packet after which a link that is down is neither slow nor one-way."""
 REJECTION_QUIET_SECONDS: Final = 10
 _READINGS_MIN: Final = {Kind.NO_CONTACT: 2, Kind.ONE_WAY: 2, Kind.LATENCY: 3, Kind.MTU: 3}
 """How many consecutive readings must show a condition, because each can also be transient."""
@@ -79,7 +79,7 @@ class LinkWatch:
         before.late_handshakes = link["late_handshakes"]
         if has_answer or has_arrival:
             before.heard_at = now
-        is_quiet = now - before.heard_at >= QUIET_NS
+        is_quiet = now - before.heard_at >= QUIET_NS and not link["up"]
         track(Kind.NO_CONTACT, not link["changes"], "has not come up yet")
         if has_answer or has_arrival or is_quiet:
             is_one_way = has_arrival and not (has_answer or is_late or link["up"])
