@@ -76,11 +76,14 @@ def _run(nodes: int, mode: str, seed: int) -> tuple[float, ...]:
     writer, cluster.probes = cluster.probes[WRITER], {}
     packets = _Packets(cluster)
     cluster.form()
-    cluster.wait(WARM_UP_SECONDS)
-    idle = _heartbeat_rate(cluster, packets, 2)
+    linked = deployment.settings(list(cluster.nodes)).transport.linked
+    assert linked is not None
+    period = linked.links[0].idle_interval_ns / SECOND
+    cluster.wait(max(WARM_UP_SECONDS, 2 * period))
+    idle = _heartbeat_rate(cluster, packets, max(2, period))
     cluster.probes, cluster.poll_ns = {WRITER: writer}, WRITE_INTERVAL_NS
     cluster.wait(1 + Random(seed).random() / 2)
-    busy = _heartbeat_rate(cluster, packets, 1)
+    busy = _heartbeat_rate(cluster, packets, max(1, period / 4))
     cluster.meter.reset()
     before = packets.total
     cluster.degrade(f"cut {nodes}")

@@ -19,11 +19,12 @@ from bench.processes import cpu_seconds
 from bench.ring import ROOT, Metrics, run_metadata
 
 LOGS: Final = ROOT / "build" / "scale"
+FORMATION_SECONDS_MAX: Final = 240.0
 SETTLE_SECONDS: Final = 10.0
 IDLE_SECONDS: Final = 20.0
 PROGRESS_SECONDS: Final = 10.0
 SEND_INTERVAL_MS: Final = 1_000
-GAP_SECONDS_MAX: Final = 5.0
+GAP_SECONDS_MAX: Final = 10.0
 
 
 def _progress(text: str) -> None:
@@ -40,10 +41,17 @@ def _usage(cluster: Daemons) -> tuple[float, float]:
 
 def _form(cluster: Daemons) -> Metrics:
     """Start all daemons together, and return what it takes until a client sees the whole ring."""
+    # Otherwise the first daemons would raise their priority, and starve those that are loading.
+    cluster.lab.wrapper = ("setpriv", "--bounding-set", "-sys_nice")
     cluster.observe(1, *cluster.probe("watch"))
     start = time.monotonic()
     cluster.start(*cluster.nodes)
-    cluster.require("the complete ring", lambda seen: seen.members == set(cluster.nodes))
+    while not cluster.wait(lambda seen: seen.members == set(cluster.nodes), PROGRESS_SECONDS):
+        elapsed, size = time.monotonic() - start, len(cluster.observers[1].members)
+        if elapsed > FORMATION_SECONDS_MAX or cluster.exited():
+            raise ClusterError(f"{size} members after {elapsed:.0f} s; exited: {cluster.exited()}")
+        cpu, packets = _usage(cluster)
+        _progress(f"  {elapsed:.0f} s: {size} members; each {cpu:.1f} CPU-s, {packets:.0f} packets")
     rings, (cpu, packets) = cluster.observers[1].rings, _usage(cluster)
     return {
         "formation_s": round(rings[-1].time - start, 1),

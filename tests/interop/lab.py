@@ -68,6 +68,8 @@ class Lab:
         self.daemons: dict[int, subprocess.Popen[bytes]] = {}
         self.environment: dict[str, str] = {}
         """Additional environment variables for daemons that are started from now on."""
+        self.wrapper: tuple[str, ...] = ()
+        """A command through which daemons are started from now on."""
         self._group = group
         self._transport = transport
         self.configuration = corosync_conf(
@@ -96,6 +98,7 @@ class Lab:
             client.kill()
         for daemon in self.daemons.values():
             daemon.send_signal(signal.SIGKILL)
+        for daemon in self.daemons.values():
             daemon.wait(SECONDS_MAX)
         if self._capture:
             self._capture.terminate()
@@ -111,7 +114,7 @@ class Lab:
     def start(self, *nodes: int, client: bool = True) -> None:
         """Start the daemons on these hosts (default: all), and optionally a client on each."""
         for n in nodes or self.nodes:
-            argv = self.network.host(n).command(*DAEMONS[self.kinds[n]])
+            argv = self.network.host(n).command(*self.wrapper, *DAEMONS[self.kinds[n]])
             environment = os.environ | self.environment
             with self.log(n).open("ab") as log:
                 self.daemons[n] = subprocess.Popen(
