@@ -148,7 +148,7 @@ SECURE: Final = (
         "A lost HELLO is not retried.",
         Peer,
         "_send_hello",
-        "self._hello_at = Nanos(now + self._retry_ns + jitter)",
+        "self._hello_at = Nanos(now + retry_ns + jitter)",
         "self._hello_at = Nanos(now + (1 << 60) + jitter)",
     ),
 )

@@ -18,8 +18,10 @@ def extra_nodes(node_count: int) -> int:
 
 
 def stretch(interval: int, node_count: int) -> int:
-    """Return `interval` plus half of it for each extra node.
+    """Return `interval`, lengthened for a cluster of this size.
 
-    One packet to every peer per stretched interval makes at most four per `interval`.
+    Each extra node adds half of it at first, which keeps a node's packet rate constant. The share
+    rises to three halves, because the packets of a larger cluster also take longer to process.
     """
-    return interval + interval * extra_nodes(node_count) // 2
+    extra = extra_nodes(node_count)
+    return interval + interval * extra * min(32 + extra, 96) // 64

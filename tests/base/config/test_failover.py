@@ -42,8 +42,8 @@ def test_timeout_reaches_the_transport(options: dict[str, object], expected_ms: 
 def test_reload_adapts_the_intervals_to_the_nodelist() -> None:
     grown = compare(settings(count=5), settings(count=16)).settings
     (link,) = next(iter(make_link_config(grown).links.values()))
-    assert (link.ping_interval_ns, link.idle_interval_ns) == (650 * MS, 2_600 * MS)
-    assert (grown.failover.timeout_ns, grown.ring.forming_retransmit_ns) == (1_170 * MS, 325 * MS)
+    assert (link.ping_interval_ns, link.idle_interval_ns) == (839 * MS, 3_356 * MS)
+    assert (grown.failover.timeout_ns, grown.ring.forming_retransmit_ns) == (1_170 * MS, 419 * MS)
 
 
 def test_daemon_started_as_corosync_is_tolerant_on_ust() -> None:

@@ -257,11 +257,11 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
         number("knet_ping_interval", 0,
             "Heartbeat interval (ust, knet). With ust, it applies while the link is in use and is "
             "capped at a third of token. 0 means token / (2 * knet_pong_count), which ust caps at "
-            "100, plus 50 for each node beyond five.", unit="ms", reload=True),
+            "100 for up to five nodes. The cap grows with the cluster.", unit="ms", reload=True),
         number("knet_ping_timeout", 0,
             "Heartbeat timeout (ust, knet). With ust, it is also the heartbeat interval of an "
-            "idle link. 0 means token / knet_pong_count, which ust caps at 400, plus 200 for "
-            "each node beyond five.", unit="ms",
+            "idle link. 0 means token / knet_pong_count, which ust caps at 400 for up to five "
+            "nodes. The cap grows with the cluster.", unit="ms",
             reload=True),
         number("knet_ping_precision", 2048,
             "Number of samples used to compute the average latency (ust, knet).", reload=True,

@@ -8,6 +8,7 @@ from unisono._base.ids import MS, SECOND, Nanos, NodeId, RingId, RingSeq
 from unisono._base.incidents import SELF_CHECK_KINDS, Kind
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
+from unisono._base.scaling import stretch
 from unisono._engine.core.membership_log import parse_membership
 from unisono._engine.diagnosis.exchange import Exchange
 from unisono._engine.diagnosis.floods import Floods
@@ -26,6 +27,8 @@ if TYPE_CHECKING:
 
 READING_INTERVAL_NS: Final = 2 * SECOND
 """The time between readings. Its multiples coincide with the pings of idle links."""
+PUSH_INTERVAL_NS: Final = 400 * MS
+"""The least time between pushes, before stretching. An overloaded node always has news."""
 
 
 class Reading(NamedTuple):
@@ -49,7 +52,7 @@ class Observer:
     __slots__ = (
         "_backlogs", "_changed", "_due", "_exchange", "_floods", "_history", "_leaving",
         "_link_watch", "_me", "_members", "_pauses", "_read", "_reading_at", "_series",
-        "_started_at", "_was_quorate", "_missed",
+        "_started_at", "_was_quorate", "_missed", "_push_at",
     )  # fmt: skip
 
     EVENTS: Final = frozenset(
@@ -86,7 +89,7 @@ class Observer:
         self._backlogs = 0
         """The number of local clients that are lagging."""
         self._was_quorate = False
-        self._reading_at = now
+        self._reading_at = self._push_at = now
         self._due: Nanos | None = None
         self._history.record(Subject(Kind.STARTED, me), now, "started")
 
@@ -244,7 +247,8 @@ class Observer:
         self._series.update(
             reading.transport, reading.messages, self._pauses.total_ns, len(self._members), now
         )
-        self._push_changes(now)
+        if now >= self._push_at:
+            self._push_changes(now)
 
     def _read_row(self, now: Nanos) -> tuple[Summary, list[Cell]]:
         reading, pauses = self._read(), self._pauses.lengths(now)
@@ -265,3 +269,4 @@ class Observer:
         if self._changed:
             self._exchange.push(self._exchange.peers, list(self._changed.values()), now)
             self._changed.clear()
+            self._push_at = Nanos(now + stretch(PUSH_INTERVAL_NS, len(self._exchange.peers)))

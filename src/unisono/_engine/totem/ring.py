@@ -56,7 +56,7 @@ NEW_TERMS_DELAY_NS: Final = 500 * MS
 """How long a changed failover timeout waits for its ring, so that all members have changed too."""
 DELAYS_PER_TOKEN: Final = 20
 """The ratio of the token timeout to the longest network delay that we design for."""
-JOINS_PER_CONSENSUS_MIN: Final = 16
+JOINS_PER_CONSENSUS_MIN: Final = 8
 """How often a join is repeated within the consensus timeout, however large the ring is."""
 
 
@@ -68,7 +68,7 @@ class Ring:
         "_failed", "_failed_to_recv", "_interrupted_at", "_jitter", "_logged_mismatches", "_me",
         "_new_members", "_next_join_at", "_ordering", "_parked", "_proc", "_regular",
         "_ringless_ns", "_token_ring_seq", "_visit", "backoff", "id", "known", "leases", "members",
-        "pause", "sequence", "state",
+        "pause", "sequence", "state", "_is_proposal_new",
     )  # fmt: skip
 
     def __init__(
@@ -116,6 +116,7 @@ class Ring:
         """The remaining time without a ring before `RingLost` is reported; 0 once it has been."""
         self._interrupted_at = 0
         """When this node last left the operational state."""
+        self._is_proposal_new = False
         self._next_join_at = 0
         """The earliest time to send a changed proposal."""
         self._parked: CommitToken | None = None
@@ -483,7 +484,9 @@ class Ring:
         self.step(Input.MEMBERSHIP_DIFFERS, now)
         # The sender of a proposal that we have adopted will not answer until its join timer fires.
         # That delay lets more nodes arrive while rings merge, but is useless when a ring shrinks.
-        if self.state is State.GATHER and proc <= {*self.members} and self._is_our_proposal(join):
+        # A large ring has waited already, since it sends its changes together.
+        is_urgent = proc <= {*self.members} or extra_nodes(len(proc))
+        if self.state is State.GATHER and is_urgent and self._is_our_proposal(join):
             self._count_agreement(join, now)
         return True
 
@@ -651,28 +654,34 @@ class Ring:
         self._parked = None
         self._consensus = {self._me}
         self._deadlines[Timer.CONSENSUS] = now + self._context.settings.consensus_ns
+        self._is_proposal_new = True
         # Stagger the joins, which would otherwise all arrive at once in a large cluster.
         delay = int(self._context.settings.send_join_ns * self._jitter)
         if self._context.settings.send_join_ns or now < self._next_join_at:
             due = self._deadlines[Timer.SEND_JOIN] = max(now + delay, self._next_join_at)
-            self._deadlines[Timer.JOIN] = due + self._join_interval_ns()
+            self._deadlines[Timer.JOIN] = due + self._join_interval_ns(now)
         else:
             self._repeat_join(now, None)
 
     def _repeat_join(self, now: Nanos, _subject: object) -> None:
         self._counters["joins_sent"] += 1
         self._effects.append(SendAll([encode_join(self._own_join())]))
-        interval_ns = self._join_interval_ns()
+        interval_ns = self._join_interval_ns(now)
         self._deadlines[Timer.JOIN] = now + interval_ns
         # Each of n nodes may change its proposal n times. A large ring sends the changes together.
-        self._next_join_at = now + (interval_ns - self._context.settings.join_ns) // 2
+        if self._is_proposal_new:
+            self._is_proposal_new = False
+            self._next_join_at = now + (interval_ns - self._context.settings.join_ns) // 2
         self.leases.recall(self._candidates(), now)
         self._try_commit(now)
 
-    def _join_interval_ns(self) -> int:
+    def _join_interval_ns(self, now: Nanos) -> int:
+        """Return the time until the next join. A large ring backs off while gathering lasts."""
         settings = self._context.settings
         limit_ns = max(settings.join_ns, settings.consensus_ns // JOINS_PER_CONSENSUS_MIN)
-        return min(stretch(settings.join_ns, len(self._proc)), limit_ns)
+        first_ns = stretch(settings.join_ns, len(self._proc))
+        backoff_ns = max(first_ns, (now - self._interrupted_at) // 4)
+        return min(backoff_ns, stretch(first_ns, len(self._proc)), limit_ns)
 
     def _own_join(self) -> Join:
         return Join(self._me, list(self._proc), list(self._failed), RingSeq(self._token_ring_seq))

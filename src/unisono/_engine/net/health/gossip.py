@@ -9,6 +9,7 @@ from collections.abc import Collection
 from typing import Final, NamedTuple
 
 from unisono._base.ids import Nanos, NodeId
+from unisono._base.scaling import extra_nodes
 from unisono._engine.net.health.reports import UNRESPONSIVE, Envelope, Report, encode_report
 from unisono._engine.net.health.timing import NEVER, Timing
 from unisono._engine.net.links.events import SendControl, Topic
@@ -60,6 +61,18 @@ class Gossip:
         """Schedule our report for sending as if it were new."""
         self._repeats = 0
         self.repeat_at = Nanos(max(now, self._allowed_at))
+
+    def greet(self, peer: NodeId, timing: Timing, now: Nanos) -> list[SendControl]:
+        """Get our report to a peer that may lack it, and return any message to send for that.
+
+        A large cluster cannot afford a report to all for each peer that appears.
+        """
+        if not extra_nodes(timing.node_count):
+            self.resend(now)
+            return []
+        self.repeat_at = Nanos(min(self.repeat_at, now + timing.token_ns))
+        self._sequence += 1
+        return _messages(Envelope(self._me, self._incarnation, self._sequence, self.own), [peer])
 
     def send(
         self, peers: Collection[NodeId], timing: Timing, now: Nanos, *, is_lasting: bool = False

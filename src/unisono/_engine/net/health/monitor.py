@@ -171,7 +171,7 @@ class HealthMonitor:
         """Forget what is known about a peer's previous incarnation."""
         self._peers[node].on_restart()
         self._gossip.forget(node)
-        self._gossip.resend(now)
+        self._outbox += self._gossip.greet(node, self._timing, now)
         self._request_evaluation(now)
 
     def on_starting(self, node: NodeId, now: Nanos) -> None:
@@ -209,7 +209,8 @@ class HealthMonitor:
         previous = self._gossip.get(author.node)
         is_trusted = author.node == sender or author.state in BROKEN
         if author.node == sender and author.note_incarnation(envelope.incarnation):
-            self._gossip.resend(now)  # knet has no sessions that would reveal a restart
+            # knet has no sessions that would reveal a restart.
+            self._outbox += self._gossip.greet(sender, self._timing, now)
             self._request_evaluation(now)
         if not self._gossip.accept(envelope, now, is_trusted=is_trusted):
             return
@@ -245,7 +246,7 @@ class HealthMonitor:
         state, degradation, was_checked = peer.state, peer.quality.degradation, peer.is_checked
         peer.on_pong(sent, self._timing, now)
         if state in BROKEN and peer.state is Verdict.HEALTHY:
-            self._gossip.resend(now)
+            self._outbox += self._gossip.greet(peer.node, self._timing, now)
             if state is not Verdict.ABSENT:
                 self._exclusions.postpone(Nanos(now + self._timing.settle_ns))
             elif not peer.is_member:  # the ring can admit a peer before its first pong arrives

@@ -11,8 +11,8 @@ RETRY_NS: Final = 200 * MS
 """The shortest ping interval for a silent peer, which bounds the time that it needs to rejoin."""
 RETRY_FOR_NS: Final = 60 * SECOND
 """How long a silent peer is pinged at that rate. The links' own heartbeats continue afterwards."""
-PACKET_SPACING_NS: Final = 50 * MS
-"""In a large cluster, the average time between two packets of one kind, over all peers."""
+ROUND_NS: Final = 100 * MS
+"""The interval whose stretching limits a large cluster to under 20 packets of a kind per second."""
 EVALUATION_NS: Final = MS
 """The minimum time between evaluations per peer, since their cost grows with the cluster."""
 
@@ -99,7 +99,7 @@ class Timing:
 
     def round_ns(self, node_count: int) -> int:
         """Return the time to allow for one packet to each of these nodes; 0 if they are few."""
-        return min(PACKET_SPACING_NS * extra_nodes(node_count), self.timeout_ns // 2)
+        return min(stretch(ROUND_NS, node_count) - ROUND_NS, self.timeout_ns)
 
     @property
     def evaluation_ns(self) -> int:

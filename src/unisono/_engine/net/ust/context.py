@@ -9,13 +9,15 @@ from typing import Final
 
 from unisono._base.crypto.keys import ClusterKeys
 from unisono._base.crypto.noise import StaticKeys
-from unisono._base.ids import NodeId
+from unisono._base.ids import SECOND, NodeId
 from unisono._base.scaling import stretch
 from unisono._base.wire.announcement import THIS_NODE, Announcement
 from unisono._engine.net.ust.sender_keys import Cipher
 from unisono._engine.net.ust.session import Session
 
 _PROLOGUE: Final = b"unisono/ust1"
+RETRY_NS_MAX: Final = 15 * SECOND
+"""The longest interval between handshakes, however large the cluster is."""
 Entropy = Callable[[int], bytes]
 """A function that returns the given number of fresh random bytes."""
 
@@ -75,8 +77,8 @@ class Context:
     """The size of the cluster; set by the transport."""
 
     def stretch(self, interval_ns: int) -> int:
-        """Return an interval that is adapted to the size of the cluster."""
-        return stretch(interval_ns, self.node_count)
+        """Return an interval between handshakes that is adapted to the size of the cluster."""
+        return min(stretch(interval_ns, self.node_count), RETRY_NS_MAX)
 
     def new_index(self) -> int:
         """Return an unused 32-bit session index, chosen at random so that it reveals nothing."""

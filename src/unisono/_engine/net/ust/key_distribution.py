@@ -10,21 +10,23 @@ from unisono._engine.net.ust.sender_keys import OwnKey
 from unisono._engine.net.ust.wire.records import Key
 
 KEY_RETRY_NS: Final = 100 * MS
-KEY_RETRY_NS_MAX: Final = SWITCH_NS // 3
-"""The interval in large clusters, which still leaves three attempts before a new key is used."""
+FIRST_RETRY_NS_MAX: Final = SWITCH_NS * 3 // 4
+"""A large cluster retries once before a new key is used, and then backs off."""
 KEY_LIFETIME_MS: Final = 3_600_000
 
 
 class KeyDistribution:
     """Tracks which of our sender keys one peer has acknowledged."""
 
-    __slots__ = ("_acknowledged", "_confirmed", "_keys", "retry_at")
+    __slots__ = ("_acknowledged", "_confirmed", "_keys", "_offered_at", "retry_at")
 
     def __init__(self) -> None:
         self._keys: Sequence[OwnKey] = ()
         self._acknowledged: set[int] = set()
         self._confirmed: set[int] = set()
         """The generations acknowledged since the current session began."""
+        self._offered_at = Nanos(0)
+        """When the current series of retries began."""
         self.retry_at: Nanos | None = None
         """When to resend the unacknowledged keys, or None."""
 
@@ -65,12 +67,16 @@ class KeyDistribution:
 
     def resume(self, now: Nanos) -> None:
         """Resend the unacknowledged keys now that the peer is reachable again."""
+        self._offered_at = now
         self.retry_at = now if self._unacknowledged() else None
 
     def take_unacknowledged(self, node_count: int, now: Nanos) -> list[Key]:
         """Return the unacknowledged keys as records, and schedule the next retry."""
         unacknowledged = self._unacknowledged()
-        retry_ns = min(stretch(KEY_RETRY_NS, node_count), KEY_RETRY_NS_MAX)
+        if self.retry_at is None:
+            self._offered_at = now
+        backoff_ns = FIRST_RETRY_NS_MAX + now - self._offered_at
+        retry_ns = min(stretch(KEY_RETRY_NS, node_count), backoff_ns)
         self.retry_at = Nanos(now + retry_ns) if unacknowledged else None
         return [_key(key) for key in unacknowledged]
 

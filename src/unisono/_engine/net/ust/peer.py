@@ -14,6 +14,7 @@ from unisono._base.errors import WireError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
+from unisono._base.scaling import stretch
 from unisono._engine.net.ust.context import Context
 from unisono._engine.net.ust.events import SessionEstablished
 from unisono._engine.net.ust.handshakes import Handshakes
@@ -135,7 +136,7 @@ class Peer:
         """When continued silence triggers a new handshake, or None."""
         if self.last_seen_at is None or self._hello_at is not None:
             return None
-        return Nanos(self.last_seen_at + self._context.stretch(SILENCE_NS))
+        return Nanos(self.last_seen_at + stretch(SILENCE_NS, self._context.node_count))
 
     def expire(self, now: Nanos) -> None:
         """Handle all timers that are due."""
