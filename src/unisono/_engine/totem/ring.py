@@ -218,7 +218,8 @@ class Ring:
             settings = self._context.settings
             # Corosync members abandon their ring on every merge detect.
             silence = self.backoff.merge_delay_ns(settings.consensus_ns)
-            self._deadlines[Timer.MERGE] = now + max(settings.merge_ns, silence)
+            spacing = (stretch(settings.join_ns, self._audience) - settings.join_ns) // 2
+            self._deadlines[Timer.MERGE] = now + max(settings.merge_ns, silence, spacing)
 
     def send_merge_detect(self) -> None:
         """Announce this ring, so that other rings in reach propose a merge."""
@@ -485,7 +486,7 @@ class Ring:
         # The sender of a proposal that we have adopted will not answer until its join timer fires.
         # That delay lets more nodes arrive while rings merge, but is useless when a ring shrinks.
         # A large ring has waited already, since it sends its changes together.
-        is_urgent = proc <= {*self.members} or extra_nodes(len(proc))
+        is_urgent = proc <= {*self.members} or extra_nodes(self._audience)
         if self.state is State.GATHER and is_urgent and self._is_our_proposal(join):
             self._count_agreement(join, now)
         return True
@@ -675,13 +676,18 @@ class Ring:
         self.leases.recall(self._candidates(), now)
         self._try_commit(now)
 
+    @property
+    def _audience(self) -> int:
+        """The number of nodes that a multicast may reach, even from a small ring."""
+        return len(self.known or self._proc)
+
     def _join_interval_ns(self, now: Nanos) -> int:
         """Return the time until the next join. A large ring backs off while gathering lasts."""
         settings = self._context.settings
         limit_ns = max(settings.join_ns, settings.consensus_ns // JOINS_PER_CONSENSUS_MIN)
-        first_ns = stretch(settings.join_ns, len(self._proc))
+        first_ns = stretch(settings.join_ns, self._audience)
         backoff_ns = max(first_ns, (now - self._interrupted_at) // 4)
-        return min(backoff_ns, stretch(first_ns, len(self._proc)), limit_ns)
+        return min(backoff_ns, stretch(first_ns, self._audience), limit_ns)
 
     def _own_join(self) -> Join:
         return Join(self._me, list(self._proc), list(self._failed), RingSeq(self._token_ring_seq))

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from unisono._base.ids import Nanos, NodeId
 from unisono._base.scaling import extra_nodes
-from unisono._engine.net.health.reports import UNRESPONSIVE, Envelope, Report, encode_report
+from unisono._engine.net.health.reports import Envelope, Report, encode_report
 from unisono._engine.net.health.timing import NEVER, Timing
 from unisono._engine.net.links.events import SendControl, Topic
 
@@ -19,7 +19,7 @@ EMPTY_REPEATS: Final = 3
 BURST: Final = 4
 """The size of the bucket: one failure takes a suspicion, a verdict, an exclusion and a new ring."""
 RELAYS_MAX: Final = 4
-"""How many nodes forward a report to one that cannot reach its author, like SWIM's k helpers."""
+"""How many nodes forward a report, like SWIM's k helpers, and to how many each of them does."""
 EXPIRY_TOKENS: Final = 5
 """How many token timeouts a report stays valid. Its author repeats it once in each."""
 
@@ -148,12 +148,15 @@ class Gossip:
             and not self._is_cut_off(peer, self._me)
             and self._is_relay(author, peer)
         ]
+        if len(targets) > RELAYS_MAX:  # take turns, or a widespread fault would cause a storm
+            turn = self._me + (stored.envelope.sequence if stored else 0)
+            targets = [targets[(turn * RELAYS_MAX + i) % len(targets)] for i in range(RELAYS_MAX)]
         return _messages(stored.envelope, targets) if stored is not None and targets else []
 
     def _is_relay(self, author: NodeId, target: NodeId) -> bool:
         """Return False if enough nodes with lower IDs are in a position to forward the report."""
         relays = sum(
-            self.own.verdict_on(node) not in UNRESPONSIVE
+            node not in self.own.unreachable
             and not (self._is_cut_off(node, author) or self._is_cut_off(target, node))
             for node in self._stored
             if node < self._me and node != target

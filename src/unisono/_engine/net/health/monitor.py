@@ -62,6 +62,7 @@ class HealthMonitor:
         "_config", "_evaluate_at", "_evaluated_at", "_exclude", "_exclusions", "_gossip",
         "_is_knet", "_is_refused", "_is_unisono", "_journal", "_me", "_outbox", "_pace", "_peers",
         "_quorum", "_ring_seq", "_successor", "_timing", "deadline", "excluded", "malformed",
+        "_has_served",
     )  # fmt: skip
 
     def __init__(
@@ -82,6 +83,8 @@ class HealthMonitor:
         self._quorum: Electorate | None = None
         """The votes and options of the quorum service, if there is one."""
         self._ring_seq = 0
+        self._has_served = False
+        """Whether this node has been in a ring with a majority."""
         self._is_refused = False
         """Whether a member holds no lease, so that excluding it early would gain nothing."""
         self._successor: NodeId | None = None
@@ -348,6 +351,8 @@ class HealthMonitor:
         timeouts = [self._failover_ns]
         timeouts += [p.failover_ms * MS for p in self._peers.values() if p.failover_ms is not None]
         failover_ns = max(timeouts) if all(timeouts) else 0
+        if extra_nodes(len(self._peers) + 1) and not self._has_served:
+            failover_ns = 0  # there is no service to protect yet, and starting is hard work
         self._timing = Timing.derive(
             failover_ns, self._config.silence_ns, self._config.consensus_ns
         ).for_cluster(len(self._peers) + 1)
@@ -382,6 +387,9 @@ class HealthMonitor:
 
         own = self._make_report(verdicts, electorate)
         self._gossip.publish(own, now)
+        if own.quorate_ring and not self._has_served:
+            self._has_served = True
+            self._update_timing(now)
         self._evaluated_at = now
         self._evaluate_at = self._next_evaluation()
         if own != reports[self._me]:  # our decisions are input to the next selection
