@@ -62,4 +62,4 @@ def test_timers_grow_with_the_number_of_members() -> None:
     settings = make_settings("test", "", members, {SEED: (SEED.host,)})
     assert settings.transport.linked is not None
     assert settings.transport.linked.links[0].ping_interval_ns == 8_489 * MS
-    assert settings.ring.token_timeout_ns > 5 * default_timeout_ns(64)
+    assert settings.ring.token_timeout_ns > 4 * default_timeout_ns(64)

@@ -9,7 +9,7 @@ from typing import Final
 from unisono._base.config.key_map import KeyMap
 from unisono._base.config.settings import LINKED, UST, Failover, QuorumSettings
 from unisono._base.ids import MS
-from unisono._base.scaling import extra_nodes
+from unisono._base.scaling import extra_nodes, stretch
 
 DEFAULT_NS: Final = 400 * MS
 PER_NODE_NS: Final = 70 * MS
@@ -27,7 +27,8 @@ _KEY: Final = "failover_timeout"
 
 def default_timeout_ns(node_count: int) -> int:
     """Return the default failover timeout for a cluster of `node_count` nodes."""
-    return DEFAULT_NS + extra_nodes(node_count) * PER_NODE_NS
+    heartbeat_ns = stretch(DEFAULT_NS // MS // 4, node_count) * MS  # longer from 28 nodes
+    return max(DEFAULT_NS + extra_nodes(node_count) * PER_NODE_NS, heartbeat_ns)
 
 
 def failover_settings(

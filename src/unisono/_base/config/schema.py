@@ -143,7 +143,8 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
         number("failover_timeout", None,
             "Time after which a silent node is excluded (ust, knet): from 200 ms up to the token "
             "timeout, or 0 to wait for token plus consensus as Corosync does. The default is 400 "
-            "ms plus 70 ms for each node beyond five. It is 0 with any transport but ust, if token "
+            "ms plus at least 70 ms "
+            "for each node beyond five. It is 0 with any transport but ust, if token "
             "is set, with a quorum device, two_node, auto_tie_breaker, last_man_standing or "
             "allow_downscale, if the daemon was started as corosync, and while "
             "Pacemaker, sbd, dlm_controld or pmxcfs uses the cluster. An explicit value applies "

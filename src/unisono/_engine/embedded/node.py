@@ -95,7 +95,7 @@ def embedded(
         namespace: Separates applications that share a cluster. Each has its own objects and locks.
         failover_timeout: How long a member may be silent before the others continue without it,
             in seconds, from 0.2 to 3. It rejoins as soon as it responds again. None selects 0.4,
-            plus 0.07 for each member beyond five. 0 tolerates pauses of up to 6.6 seconds, and
+            plus 0.07 or more per member over five. 0 tolerates pauses of up to 6.6 seconds, and
             stalls the cluster for as long. If the members differ, the most tolerant value applies.
             Beyond five members, the limits of 3 and 6.6 seconds grow by 0.65 and 1.43 for each.
         reconnect: Ignored; accepted for compatibility with `connect`. A member rejoins its peers
