@@ -86,6 +86,8 @@ class ReplicaDriver:
         self._was_synced = False
         self._is_in_doubt = False
         """Whether the daemon has lost its quorum, and perhaps its ring, since the view started."""
+        self._is_paused = False
+        """Whether the daemon lacks a quorum that this replica needs. It then joins no view."""
         self._is_closing = False
         self._is_disconnected = False
         self._has_warned_of_no_store = False
@@ -203,13 +205,16 @@ class ReplicaDriver:
     def poll(self) -> None:
         """Act on the core's output. Call this after calling one of its methods directly."""
         core = self.core
+        if self._is_paused and self._members and (core.view is None or core.settings.is_mergeable):
+            self._members = ()
+            core.on_members(self.me, ())
         while core.events:
             event = core.events.popleft()
             if isinstance(event, Established):
                 behind = tuple(
                     each.process for each in event.record.participants if each.was_behind
                 )
-                self._is_in_doubt = False
+                self._is_in_doubt = self._is_paused
                 self._log_view(event)
                 self._watch(Synced(behind, event.received_bytes))
             elif isinstance(event, Mismatch):
@@ -389,10 +394,10 @@ class ReplicaDriver:
         match event:
             case View(members=members, quorate=quorate):
                 self._is_disconnected = False
-                is_paused = quorate is False and self._needs_ring_quorum
-                self._on_view(() if is_paused else tuple(members), quorate)
+                self._on_view(tuple(members), quorate)
             case Ring():
                 # Members may have delivered different messages even if none has left the group.
+                self._members = () if self._is_paused else self._members
                 self.core.on_members(self.me, self._members)
             case Gap():
                 self._is_disconnected = True
@@ -409,12 +414,14 @@ class ReplicaDriver:
         A change of quorum alone is a local event. Messages that others have committed may still
         follow it, and leaving now would discard them.
         """
+        was_paused, self._is_paused = self._is_paused, quorate is False and self._needs_ring_quorum
         if members != self._members:
-            self._members = members
-            self.core.on_members(self.me, members)
-        elif quorate is False:
+            self._members = () if self._is_paused else members
+            self.core.on_members(self.me, self._members)
+        elif quorate is False or was_paused:
             self._is_in_doubt = True
-            self.core.propose_view()
+            if not self._is_paused:
+                self.core.propose_view()
 
     async def _send(self, group: OrderedGroup) -> None:
         core = self.core
