@@ -12,7 +12,7 @@ from unisono._base.errors import CsError
 from unisono._base.ids import NO_RING, NodeId, Seq
 from unisono._base.ipc_interface import Service
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Delivered, Log, Multicast, RingLost
+from unisono._base.ring_interface import Delivered, LeaseChanged, Log, Multicast, RingLost
 from unisono._base.wire.ipc import quorum as ipc
 from unisono._base.wire.ipc.qb import decode_status, encode_request, message_id
 from unisono._base.wire.service import votequorum as wire
@@ -478,6 +478,24 @@ def test_stream_views_report_quorum_loss_on_lost_ring() -> None:
     bus.form([1, 2, 3])
     bus.settle()
     assert [client.quorum_states for client in clients] == [[True, False, True], []]
+
+
+@pytest.mark.parametrize("loss", [RingLost(), LeaseChanged(is_held=False)])
+def test_quorum_loss_does_not_wait_for_a_stalled_sync(loss: RingLost | LeaseChanged) -> None:
+    bus = cluster(3)
+    client = bus.stream_client(1)
+    client.join(b"g")
+    bus.settle()
+    bus.form([1, 2, 3])
+    node = bus.nodes[NodeId(1)]
+    node.core._notify_services(loss, node.now)
+    node.flush()
+    assert client.quorum_states[-2:] == [True, False]
+    node.core._notify_services(LeaseChanged(is_held=True), node.now)
+    node.flush()
+    assert not client.quorum_states[-1]
+    bus.settle()
+    assert client.quorum_states[-1]
 
 
 def test_lost_ring_has_no_effect_without_provider() -> None:

@@ -100,7 +100,7 @@ class Quorum(Service):
             self.is_withheld = False
             self._publish(True)
 
-    def _publish(self, quorate: bool) -> None:
+    def _publish(self, quorate: bool, *, is_urgent: bool = False) -> None:
         context = self.context
         self._has_votes = quorate
         quorate = quorate and self._has_lease
@@ -110,7 +110,8 @@ class Quorum(Service):
         for client in self.clients.values():
             if client.is_tracking:
                 self._notify_quorum(client)
-        if context.is_synced:  # otherwise they are notified when synchronisation ends
+        # Services are notified when synchronisation ends, but on a broken ring it never does.
+        if context.is_synced or is_urgent:
             for service in context.services:
                 service.quorum_known()
 
@@ -118,14 +119,14 @@ class Quorum(Service):
         """Give up quorum until the next synchronisation; another partition may have it by now."""
         self.is_withheld = self._has_votes = False
         if self.has_provider and self.context.is_quorate:
-            self._publish(False)
+            self._publish(False, is_urgent=True)
 
     def _on_lease(self, report: LeaseChanged) -> None:
         """Suspend or restore quorum. The votes of an earlier ring never restore it."""
         context = self.context
         self._has_lease = report.is_held
         if self._has_votes and (context.is_synced if report.is_held else context.is_quorate):
-            self._publish(True)
+            self._publish(True, is_urgent=True)
 
     # -- synchronisation ---------------------------------------------------------------------------
 
