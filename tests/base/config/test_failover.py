@@ -32,11 +32,17 @@ def settings(totem: str = "", transport: str = "ust", count: int = 2, more: str 
             for option in ("two_node", "auto_tie_breaker", "last_man_standing", "allow_downscale")
         ),
         ({"totem": "token: 5000\nfailover_timeout: 4000"}, 4000),
-        ({"transport": "knet", "totem": "failover_timeout: 200", "more": DEVICE}, 200),
+        ({"transport": "knet", "totem": "failover_timeout: 200"}, 200),
     ],
 )
 def test_timeout_reaches_the_transport(options: dict[str, object], expected_ms: int) -> None:
     assert make_link_config(settings(**options)).failover_ns == expected_ms * MS
+
+
+def test_quorum_device_overrides_an_explicit_timeout() -> None:
+    loaded = read(conf(NAME + "failover_timeout: 400", more=DEVICE, transport="ust"))
+    assert loaded.settings.failover.timeout_ns == 0
+    assert any("failover_timeout: ignored" in warning for warning in loaded.warnings)
 
 
 def test_reload_adapts_the_intervals_to_the_nodelist() -> None:

@@ -23,6 +23,10 @@ It makes both sides quorate with the first. The others give quorum to half of th
 which do not get it back once they have lost it.
 """
 _KEY: Final = "failover_timeout"
+_IGNORED_WITH_DEVICE: Final = (
+    "ignored, because a quorum device grants no leases, so even the side that it votes for would "
+    "lose quorum in a split; remove the key, and lower totem.token for faster failover"
+)
 
 
 def default_timeout_ns(node_count: int) -> int:
@@ -40,13 +44,15 @@ def failover_settings(
         timeout_ns = totem.number(_KEY) * MS
         if problem := _problem_with(timeout_ns, kind, token_ns):
             totem.error(_KEY, problem)
-        return Failover(timeout_ns, f"totem.{_KEY} is set", is_explicit=True)
+        if not (timeout_ns and quorum.device_model):
+            return Failover(timeout_ns, f"totem.{_KEY} is set", is_explicit=True)
+        totem.warning(_KEY, _IGNORED_WITH_DEVICE)
+    if quorum.device_model:
+        return Failover(0, "a quorum device is configured")
     if kind != UST:
         return Failover(0, f"transport {kind} keeps Corosync's timers")
     if "token" in totem.explicit:
         return Failover(0, "totem.token is set")
-    if quorum.device_model:
-        return Failover(0, "a quorum device is configured")
     for option in _FRAGILE_OPTIONS:
         if getattr(quorum, option):
             return Failover(0, f"quorum.{option} is set")

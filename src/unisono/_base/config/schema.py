@@ -148,7 +148,8 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
             "is set, with a quorum device, two_node, auto_tie_breaker, last_man_standing or "
             "allow_downscale, if the daemon was started as corosync, and while "
             "Pacemaker, sbd, dlm_controld or pmxcfs uses the cluster. An explicit value applies "
-            "in those cases too, so that a pause of this length gets a node fenced.",
+            "in those cases too, so that a pause of this length gets a node fenced, but is ignored "
+            "with a quorum device.",
             unit="ms", derived_default="400 or 0", reload=True),
         number("token_coefficient", 650, "Extra token timeout for each node beyond the first two.",
             unit="ms", reload=True),
