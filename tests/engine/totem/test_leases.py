@@ -164,6 +164,23 @@ def test_partly_reachable_node_replaces_the_member_that_it_cannot_reach(
 
 
 @pytest.mark.long
+@pytest.mark.parametrize(
+    ("deployment", "fault"), [(FAST, "cut 3 peers=1"), (TOLERANT, "loss 3 0.25")]
+)
+@pytest.mark.parametrize("failure", ["stop 1", "cut 1"])
+def test_exclusion_is_revoked_if_a_second_member_fails_meanwhile(
+    deployment: Deployment, fault: str, failure: str
+) -> None:
+    cluster = formed(3, deployment)
+    cluster.stop_probes()
+    cluster.degrade(fault)
+    monitor = host(cluster, 2).transport._health
+    assert cluster.scheduler.run_until(cluster.now + 20_000 * MS, lambda: bool(monitor.excluded))
+    play(cluster, failure, f"-{fault}", 3)
+    assert (seen(cluster, 2).members, seen(cluster, 2).quorum_losses) == ((2, 3), 0)
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("fault", ["loss 3 0.4", "mtu 3 300"])
 def test_fault_shorter_than_the_token_timeout_removes_no_node(fault: str) -> None:
     cluster = formed(3, Deployment("knet", token_ms=10_000))

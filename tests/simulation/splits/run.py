@@ -136,8 +136,6 @@ class Run:
             self._oracle.begin(step.begin)
         is_clean = is_first and self._is_clean_split(step.begin)
         entitled = self._healthy = self._find_healthy(step, is_clean=is_clean)
-        if self._may_interrupt_quorum(step):
-            entitled = frozenset()
         self._announce(entitled=entitled & self._conditions.entitled, is_clean_split=is_clean)
         if step.begin and step.begin not in injector.active:
             self._note(f"degrade {step.begin}")
@@ -205,17 +203,6 @@ class Run:
         if any(fault.kind == "mtu" and fault.values[0] < MTU_BYTES_MIN for fault in faults):
             return frozenset()  # only the paths in use are measured, so either end of one may go
         return self._oracle.judge(self.cluster.now).healthy
-
-    def _may_interrupt_quorum(self, step: Step) -> bool:
-        """Return True if the healthy nodes may lose quorum before they serve again."""
-        file = self.cluster.file
-        if 2 * len(self._healthy) > file.count:
-            return False
-        if self._arbiter and not file.keeps_corosync_timers:
-            return True  # both halves must give up their leases before the arbiter can choose
-        # They may need a node that they are just dropping, and Totem's failed list only grows.
-        is_steady = not any(fault.values for fault in self._injector.active)
-        return step is not self._plan.steps[0] and not (is_steady and step.event == "settled")
 
     def _announce(self, **changes: Any) -> None:
         self._conditions = self._conditions._replace(time=self.cluster.now, **changes)

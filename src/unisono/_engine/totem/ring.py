@@ -1,8 +1,9 @@
 """The Totem membership protocol: gather, commit, recovery and operational states.
 
 The `on_*` methods validate incoming messages, and `step` performs every state change according to
-`TABLE`. The proc and failed sets only grow during gather, which guarantees termination. See
-memb_join_process, message_handler_memb_* and memb_state_* in Corosync's exec/totemsrp.c.
+`TABLE`. Apart from `_revoke_exclusions`, the proc and failed sets only grow during gather, which
+guarantees termination. See memb_join_process, message_handler_memb_* and memb_state_* in Corosync's
+exec/totemsrp.c.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -66,7 +67,7 @@ class Ring:
     __slots__ = (
         "_consensus", "_context", "_counters", "_deadlines", "_delivery", "_effects", "_exclude",
         "_failed", "_failed_to_recv", "_interrupted_at", "_jitter", "_logged_mismatches", "_me",
-        "_new_members", "_next_join_at", "_ordering", "_parked", "_proc", "_regular",
+        "_new_members", "_next_join_at", "_ordering", "_parked", "_proc", "_regular", "_revocable",
         "_ringless_ns", "_token_ring_seq", "_visit", "backoff", "id", "known", "leases", "members",
         "pause", "sequence", "state", "_is_proposal_new",
     )  # fmt: skip
@@ -108,6 +109,8 @@ class Ring:
         self._failed: list[NodeId] = []
         self._consensus: set[NodeId] = set()
         self._exclude = Exclude(frozenset())
+        self._revocable: set[NodeId] = set()
+        """The members that the health monitor has excluded since the last recovery began."""
         self._failed_to_recv = False
         self.backoff = JoinBackoff()
         self._logged_mismatches: set[NodeId] = set()
@@ -589,6 +592,7 @@ class Ring:
     def exclude(self, request: Exclude, now: Nanos) -> None:
         """Apply the health monitor's decision on which nodes to keep out."""
         readmitted = self._exclude.nodes - request.nodes
+        self._revocable |= (request.nodes - self._exclude.nodes).intersection(self.members)
         self._exclude = request
         self.leases.offer_ms = request.failover_ns // MS
         self._schedule_new_terms(now)
@@ -618,6 +622,18 @@ class Ring:
         return frozenset(
             node for node, conflicts in request.standby.items() if conflicts.isdisjoint(present)
         )
+
+    def _revoke_exclusions(self) -> None:
+        """Take back excluded members whose votes a second failure has made necessary.
+
+        The failed set shrinks only here, and once per exclusion, so gathering still terminates.
+        """
+        excluded, may_be_quorate = self._exclude.nodes, self.leases.may_be_quorate
+        if revoked := self._revocable - (excluded - self._needed_standby()):
+            present = {*self._candidates()} - excluded
+            if may_be_quorate(present | revoked) and not may_be_quorate(present):
+                self._revocable -= revoked
+                self._failed = [node for node in self._failed if node not in revoked]
 
     def _propose_standby(self) -> None:
         """Add standby nodes to the proposal, excluded ones only if the others are not enough."""
@@ -650,6 +666,7 @@ class Ring:
         self._deadlines[Timer.MERGE] = NEVER
         self._deadlines[Timer.SYNC] = NEVER
         self._add_to_proc(self._me)
+        self._revoke_exclusions()
         self._propose_standby()
         self._fail_early(self._unwanted(self._proc), now)
         self._parked = None
@@ -824,6 +841,7 @@ class Ring:
         # failed list and respond in kind, indefinitely.
         self._proc = list(commit.addr)
         self._failed = []
+        self._revocable.clear()
         recovery = Recovery(self._context, commit, self._regular, self.members, now)
         self.leases.on_recovery(commit, now)
         self._visit.begin(self._new_members, recovery, now)
