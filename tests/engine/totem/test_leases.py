@@ -94,6 +94,15 @@ def test_lossy_node_is_awaited_until_it_acknowledges(dies: bool) -> None:
     assert_survivors(cluster, 1, 2)
 
 
+@pytest.mark.long
+def test_majority_keeps_quorum_through_a_second_consensus_timeout() -> None:
+    cluster = formed(5, TOLERANT)
+    cluster.stop_probes()
+    token_seconds = cluster.settings.token_timeout_ns / (1_000 * MS)
+    play(cluster, "cut 5", 1.5 * token_seconds, "cut 4", 2.5 * token_seconds)
+    assert_survivors(cluster, 1, 2, 3)
+
+
 def test_clean_exit_is_not_awaited() -> None:
     cluster = watched(3, TOLERANT)
     play(cluster, "stop 3", 0.1)

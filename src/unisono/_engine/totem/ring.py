@@ -515,9 +515,9 @@ class Ring:
 
     def _try_commit(self, now: Nanos) -> bool:
         """Create the commit token if all candidates agree and this node has the lowest ID."""
+        self._postpone_ring_loss()
         if not self._has_consensus():
             return False
-        self._allow_for_gate()
         if self._failed_to_recv:
             # This node would stall any ring that it joined, so it forms a ring of its own.
             self._failed_to_recv = False
@@ -553,10 +553,14 @@ class Ring:
         elif self.state is State.GATHER:
             self._try_commit(now)
 
-    def _allow_for_gate(self) -> None:
-        """Keep the quorum of a majority that has agreed, but must wait for an excluded node."""
-        candidates, settings = self._candidates(), self._context.settings
-        if not {*self.members} <= {*candidates} and self.leases.may_be_quorate(candidates):
+    def _postpone_ring_loss(self) -> None:
+        """Keep the quorum of a majority that has agreed to drop a member.
+
+        It may have to wait for the gate, or for the consensus timeout to remove a second member.
+        """
+        candidates, settings = {*self._candidates()}, self._context.settings
+        is_shrinking = not candidates.issuperset(self.members)
+        if is_shrinking and self.leases.may_be_quorate(candidates & self._consensus):
             due = self._interrupted_at + settings.token_timeout_ns * 3 // 2 + settings.consensus_ns
             self._deadlines[Timer.NO_RING] = max(self._deadlines[Timer.NO_RING], due)
 
