@@ -103,6 +103,14 @@ def test_majority_keeps_quorum_through_a_second_consensus_timeout() -> None:
     assert_survivors(cluster, 1, 2, 3)
 
 
+@pytest.mark.long
+def test_doomed_end_of_a_dead_pair_cannot_split_the_majority() -> None:
+    cluster = formed(5, TOLERANT)
+    cluster.stop_probes()
+    play(cluster, "cut 3 peers=2", 4)
+    assert_survivors(cluster, 1, 2, 4, 5)
+
+
 def test_clean_exit_is_not_awaited() -> None:
     cluster = watched(3, TOLERANT)
     play(cluster, "stop 3", 0.1)

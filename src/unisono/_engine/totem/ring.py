@@ -472,8 +472,9 @@ class Ring:
         if self._me in failed:
             # The sender considers us failed, so we cannot share a ring with it.
             self._add_failed([sender])
-        elif sender in self.members:
-            # Trust the failed list of a member of our previous ring.
+        elif sender in self.members and sender not in self._exclude.pending:
+            # Trust the failed list of a member of our previous ring, unless it is about to be
+            # excluded. It then fails the first nodes that drop it, which would split the majority.
             self._add_failed(join.failed)
         elif join.leave:
             self._add_failed([sender])
