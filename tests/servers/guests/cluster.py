@@ -87,7 +87,7 @@ def write(path: str, text: str) -> str:
     return f"cat >{path} <<'END'\n{text}\nEND\n"
 
 
-def _cib(fencing: Fencing, resources: str) -> str:
+def _cib(fencing: Fencing, resources: str, constraints: str) -> str:
     options = {"no-quorum-policy": "freeze", "stonith-timeout": "300s"}
     if fencing == "watchdog":
         options = {"stonith-watchdog-timeout": f"{FENCING_SECONDS}s", "stonith-timeout": "300s"}
@@ -98,7 +98,7 @@ def _cib(fencing: Fencing, resources: str) -> str:
 </crm_config>
 <nodes><node id="1" uname="one"/><node id="2" uname="two"/></nodes>
 <resources>{_FENCE_DEVICE if fencing == "disk" else ""}{resources}</resources>
-<constraints>{HOME}</constraints>
+<constraints>{HOME}{constraints}</constraints>
 {_OPERATIONS}
 </configuration><status/></cib>"""
 
@@ -119,9 +119,11 @@ def start(lab: Lab, fencing: Fencing) -> None:
     wait_for_progress(lab, job=lab.one, writers=lab.guests)
 
 
-def start_services(lab: Lab, script: str, fencing: Fencing, resources: str) -> None:
+def start_services(
+    lab: Lab, script: str, fencing: Fencing, resources: str, constraints: str = ""
+) -> None:
     """Run `script` on both guests, and start the cluster's services without waiting for them."""
-    script += write("/var/lib/pacemaker/cib/cib.xml", _cib(fencing, resources))
+    script += write("/var/lib/pacemaker/cib/cib.xml", _cib(fencing, resources, constraints))
     script += f"""
         chown hacluster:haclient /var/lib/pacemaker/cib/cib.xml
         sed -i '/^SBD_WATCHDOG_TIMEOUT=/s/=.*/={WATCHDOG_SECONDS}/' /etc/default/sbd

@@ -21,6 +21,11 @@ pytestmark = MARKS
 
 TOKEN_MS: Final = 30_000
 LOSE_PACKETS: Final = "tc qdisc add dev eth0 root netem loss 30%"
+VOTES_ONLY: Final = (
+    '<rsc_location id="votes-only" rsc="job" node="witness" score="-INFINITY" '
+    'resource-discovery="never"/>'
+)
+"""Keeps Pacemaker from waiting for a probe on the witness."""
 START_WITNESS: Final = f"""
 ip netns add witness
 ip link add witness type veth peer name eth0 netns witness
@@ -64,7 +69,7 @@ def start(lab: Lab) -> None:
     lab.one.run(f"ip route add {WITNESS_ADDRESS} via {ADDRESSES['two']}")
     # While sbd waits for the cluster, it leaves too little processor time to start two daemons.
     lab.two.run(script + START_WITNESS + cluster.write("/srv/watcher.py", WATCHER))
-    cluster.start_services(lab, script, "watchdog", cluster.JOB)
+    cluster.start_services(lab, script, "watchdog", cluster.JOB, VOTES_ONLY)
     cluster.wait_for_progress(lab, job=lab.one, writers=[])
 
 
