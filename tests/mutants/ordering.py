@@ -140,7 +140,7 @@ ORDERING: Final = (
         "The token is held without a timer to release it.",
         TokenHold,
         "hold_or_forward",
-        "self._deadlines[Timer.HOLD] = now + duration",
+        "self._deadlines[Timer.HOLD] = now + min(duration, max(left_ns, HOLD_INITIAL_NS))",
         "pass",
         profile="lossy",
     ),

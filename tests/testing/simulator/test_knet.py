@@ -50,12 +50,12 @@ def test_ring_forms_within_a_second_and_delivers_once(mode: str, hash_name: str)
     cluster.conclude()
 
 
-def test_killed_daemon_is_detected_before_token_timeout() -> None:
+def test_closed_port_of_a_killed_daemon_does_not_shorten_the_timeouts() -> None:
     cluster = formed_cluster(KnetOptions())
     killed_at = cluster.now
     cluster.kill(THREE)
-    cluster.run_until_converged(cluster.now + 5 * SECOND)
-    assert cluster.now - killed_at < 200 * MS
+    assert cluster.run_until_converged(cluster.now + 5 * SECOND)
+    assert SECOND < cluster.now - killed_at < 1_300 * MS
 
 
 def run_seeds(seeds: Iterable[int], profile: str = "") -> None:
