@@ -48,7 +48,7 @@ _REMEDIES: Final = {
     ),
     Reason.CLUSTER_DIFFERS: (
         "the authkey matches but the cluster names differ; set the same totem.cluster_name on "
-        "all nodes, then restart unisonod on all of them"
+        "all nodes, then restart unisonod where it has changed"
     ),
     Reason.WRONG_ADDRESS: (
         "the two hosts' configuration files assign this address to different nodes; compare "
