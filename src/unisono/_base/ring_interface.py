@@ -173,6 +173,8 @@ class RingInstalled:
 
     ring: RingId
     members: tuple[NodeId, ...]
+    is_synced: bool = False
+    """Set in a second notification, which a large cluster sends after synchronisation."""
 
 
 @event

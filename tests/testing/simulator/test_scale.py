@@ -63,3 +63,13 @@ def test_waiting_for_consensus_causes_no_storm_of_joins() -> None:
     cluster.degrade("cut 12")
     cluster.wait(cluster.nodes[NodeId(1)].settings.token_timeout_ns / SECOND + 1)
     assert 20 <= packet_rate(cluster, 1) <= 120
+
+
+def test_failover_is_fast_once_the_first_ring_has_synchronised() -> None:
+    cluster = idle_cluster(7, Deployment())
+    cluster.form()
+    cluster.degrade("cut 7")
+    cluster.wait(1.5)
+    totem = cluster.nodes[NodeId(1)].totem
+    assert totem is not None
+    assert len(totem.members) == 6

@@ -16,7 +16,7 @@ from typing import Final
 from unisono._base.ids import MS, NO_NODE, Nanos, NodeId
 from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import LeasesRefused, SendLease
-from unisono._base.scaling import stretch
+from unisono._base.scaling import extra_nodes, stretch
 from unisono._engine.totem.context import Context
 from unisono._engine.totem.gate import Gate
 from unisono._engine.totem.timers import NEVER, Timer
@@ -53,6 +53,7 @@ class Leases:
         "_is_refused", "_latest", "_members", "_offered_ms", "_renew_at", "_renews",
         "_resigned_at", "_resigned_seq", "_round_trip_ns", "_started_at", "_tick_ns",
         "_token_tick_ns", "_valid_until", "_visited_at", "expires_at", "gate", "offer_ms",
+        "_is_serving",
     )  # fmt: skip
 
     def __init__(self, context: Context, ring_seq: int, *, is_dynamic: bool) -> None:
@@ -75,6 +76,8 @@ class Leases:
         # the installed ring
         self._installed: tuple[int, Collection[NodeId]] = ring_seq, ()
         self._tick_ns = 0
+        self._is_serving = False
+        """Whether the last ring that completed synchronisation may be quorate."""
         self._is_needed = False
         """Whether this node's quorum depends on other nodes."""
         self._resigned_seq = self._resigned_at = 0
@@ -90,6 +93,7 @@ class Leases:
         self._renews = self.may_be_quorate(self._members)
         if self._resigned_seq and self.may_be_quorate(self._installed[1]):
             self._resigned_seq, self._latest = 0, self._installed
+            self._is_serving = True
         self._update_need()
 
     def _votes(self, nodes: Collection[NodeId]) -> Electorate:
@@ -187,6 +191,8 @@ class Leases:
 
     def on_synced(self, now: Nanos) -> None:
         """Release the other nodes if clients have just learnt that the ring has no quorum."""
+        self._is_serving = self._renews
+        self._schedule()
         if self._renews and not self._tick_ns:  # Totem's timers apply, which a reload may shorten
             self.gate.shorten(self._members, now)
         if self._electorate is None or self._renews:
@@ -300,7 +306,9 @@ class Leases:
         due = NEVER
         if self._is_needed and self._tick_ns:
             self.expires_at = self._valid_until
-            due = NEVER if self._resigned_seq else self._renew_at
+            # Requests would slow a large ring's first synchronisation, with no quorum to keep.
+            is_starting = not self._is_serving and extra_nodes(len(self._installed[1]))
+            due = NEVER if self._resigned_seq or is_starting else self._renew_at
         self._context.timers.deadlines[Timer.LEASE] = due
 
     def _send(self, node: NodeId, message: Lease) -> None:

@@ -18,6 +18,7 @@ from unisono._base.ring_interface import (
     Left,
     Log,
     NodeDown,
+    RingInstalled,
     RingLost,
     SendAll,
     SendTo,
@@ -167,6 +168,8 @@ class Ring:
     def sync_finished(self, now: Nanos) -> None:
         """Cancel the sync timeout and reset the time allowed without a ring."""
         self.leases.on_synced(now)
+        if extra_nodes(self._audience):
+            self._effects.append(RingInstalled(self.id, self.members, is_synced=True))
         self._schedule_new_terms(now)
         self._deadlines[Timer.SYNC] = NEVER
         self._ringless_ns = self._ringless_ns_max()

@@ -84,7 +84,7 @@ class HealthMonitor:
         """The votes and options of the quorum service, if there is one."""
         self._ring_seq = 0
         self._has_served = False
-        """Whether this node has been in a ring with a majority."""
+        """Whether this node has been in a ring with a majority; a large one must have synced."""
         self._is_refused = False
         """Whether a member holds no lease, so that excluding it early would gain nothing."""
         self._successor: NodeId | None = None
@@ -128,6 +128,8 @@ class HealthMonitor:
             case NodeDown():
                 if request.node in self._peers:
                     self.on_exit(request.node, now)
+            case RingInstalled(is_synced=True):
+                self._has_served |= self._exclusions.has_quorum(self._electorate())
             case RingInstalled():
                 self._on_ring(request, now)
         self._request_evaluation(now)
@@ -387,7 +389,9 @@ class HealthMonitor:
 
         own = self._make_report(verdicts, electorate)
         self._gossip.publish(own, now)
-        if own.quorate_ring and not self._has_served:
+        if own.quorate_ring and not (
+            self._has_served or extra_nodes(len(self._exclusions.members))
+        ):
             self._has_served = True
             self._update_timing(now)
         self._evaluated_at = now

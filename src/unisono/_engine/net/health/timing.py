@@ -93,7 +93,7 @@ class Timing:
             return self
         return replace(
             self,
-            probe_ns=max(self.probe_ns, self.round_ns(overdue)),
+            probe_ns=max(self.probe_ns, self.round_ns(min(2 * overdue, self.node_count))),
             heartbeat_ns=max(self.heartbeat_ns, self.round_ns(watched)),
         )
 
