@@ -53,7 +53,7 @@ class Leases:
         "_is_refused", "_latest", "_members", "_offered_ms", "_renew_at", "_renews",
         "_resigned_at", "_resigned_seq", "_round_trip_ns", "_started_at", "_tick_ns",
         "_token_tick_ns", "_valid_until", "_visited_at", "expires_at", "gate", "offer_ms",
-        "_is_serving",
+        "_was_quorate",
     )  # fmt: skip
 
     def __init__(self, context: Context, ring_seq: int, *, is_dynamic: bool) -> None:
@@ -76,8 +76,8 @@ class Leases:
         # the installed ring
         self._installed: tuple[int, Collection[NodeId]] = ring_seq, ()
         self._tick_ns = 0
-        self._is_serving = False
-        """Whether the last ring that completed synchronisation may be quorate."""
+        self._was_quorate = False
+        """Whether clients may have seen quorum at any time since the last synchronisation."""
         self._is_needed = False
         """Whether this node's quorum depends on other nodes."""
         self._resigned_seq = self._resigned_at = 0
@@ -93,7 +93,7 @@ class Leases:
         self._renews = self.may_be_quorate(self._members)
         if self._resigned_seq and self.may_be_quorate(self._installed[1]):
             self._resigned_seq, self._latest = 0, self._installed
-            self._is_serving = True
+            self._was_quorate = True
         self._update_need()
 
     def _votes(self, nodes: Collection[NodeId]) -> Electorate:
@@ -191,7 +191,7 @@ class Leases:
 
     def on_synced(self, now: Nanos) -> None:
         """Release the other nodes if clients have just learnt that the ring has no quorum."""
-        self._is_serving = self._renews
+        self._was_quorate = self._renews
         self._schedule()
         if self._renews and not self._tick_ns:  # Totem's timers apply, which a reload may shorten
             self.gate.shorten(self._members, now)
@@ -307,7 +307,7 @@ class Leases:
         if self._is_needed and self._tick_ns:
             self.expires_at = self._valid_until
             # Requests would slow a large ring's first synchronisation, with no quorum to keep.
-            is_starting = not self._is_serving and extra_nodes(len(self._installed[1]))
+            is_starting = not self._was_quorate and extra_nodes(len(self._installed[1]))
             due = NEVER if self._resigned_seq or is_starting else self._renew_at
         self._context.timers.deadlines[Timer.LEASE] = due
 
