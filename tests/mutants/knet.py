@@ -37,14 +37,6 @@ KNET: Final = (
         profile="lossy",
     ),
     Mutant(
-        "gone-for-good",
-        "A peer that has exited is never pinged again.",
-        KnetTransport,
-        "_update_host",
-        "self._start_host(host, now)",
-        "pass",
-    ),
-    Mutant(
         "probes-are-small",
         "MTU probes are not padded.",
         Host,

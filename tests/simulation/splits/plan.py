@@ -28,18 +28,18 @@ _EVENTS: Final = ("accused", "gather", "commit", "notified", "")
 
 
 class File(NamedTuple):
-    """A configuration file that lists the nodes from 1 to `count`."""
+    """A configuration file that lists the nodes from 1 to `size`."""
 
-    count: int
+    size: int
     deployment: Deployment
 
     @property
     def nodes(self) -> tuple[NodeId, ...]:
-        return tuple(map(NodeId, range(1, self.count + 1)))
+        return tuple(map(NodeId, range(1, self.size + 1)))
 
     @property
     def is_two_node(self) -> bool:
-        return self.count == 2 and TWO_NODE in self.deployment.quorum
+        return self.size == 2 and TWO_NODE in self.deployment.quorum
 
     @property
     def keeps_corosync_timers(self) -> bool:
@@ -139,7 +139,7 @@ class _Steps:
         self._token_ms = file.deployment.settings(file.nodes).ring.token_timeout_ns // MS
         fast_ms = file.deployment.failover_ms or 400
         self._timeout_ms = self._token_ms if file.keeps_corosync_timers else fast_ms
-        self.site = tuple(sorted(random.sample(file.nodes, file.count // 2)))
+        self.site = tuple(sorted(random.sample(file.nodes, file.size // 2)))
 
     def changes(self) -> Iterator[Step]:
         """Turn one node's fault into others while the cluster is reacting to it."""
@@ -167,10 +167,10 @@ class _Steps:
     def reloads(self) -> Iterator[Step]:
         """Move through partitions one at a time, since the quorum options remember the last."""
         random = self._random
-        if self._file.count % 2 == 0 and random.random() < 0.6:
+        if self._file.size % 2 == 0 and random.random() < 0.6:
             yield self._step("", self.between_sites("cut")._replace(direction=""))
             return
-        nodes = random.sample(self._file.nodes, max(2, self._file.count - 1))
+        nodes = random.sample(self._file.nodes, max(2, self._file.size - 1))
         faults = [GrayFault(random.choice(("cut",) * 4 + ("stop", "crash")), (n,)) for n in nodes]
         for fault in faults:
             yield self._step("" if fault is faults[0] else "settled", fault)

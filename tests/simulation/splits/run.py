@@ -71,7 +71,7 @@ class Run:
         self._form()
         for file in plan.files[1:]:
             self._reload(file)
-        if self.cluster.file.count == plan.files[-1].count:
+        if self.cluster.file.size == plan.files[-1].size:
             self._inject_faults()
             self._heal()
         return self._events
@@ -111,7 +111,7 @@ class Run:
             token_ns=ring.token_timeout_ns,
             consensus_ns=ring.consensus_ns,
             rotation_ns=ring.token_retransmit_ns,
-            latency_ns=FORMATION_ROTATIONS * file.count * hop_ns,
+            latency_ns=FORMATION_ROTATIONS * file.size * hop_ns,
             is_two_node=file.is_two_node,
         )
 
@@ -185,14 +185,14 @@ class Run:
     def _is_clean_split(self, fault: GrayFault | None) -> bool:
         if fault is None:
             return False
-        is_total = not fault.peers or len(fault.nodes + fault.peers) == self.cluster.file.count
+        is_total = not fault.peers or len(fault.nodes + fault.peers) == self.cluster.file.size
         return fault.kind in ("cut", "reject") and not fault.direction and is_total
 
     def _find_healthy(self, step: Step, *, is_clean: bool) -> frozenset[NodeId]:
         """Return the nodes that must serve. Repaired faults count until the run ends."""
         file = self.cluster.file
         options, nodes = file.deployment.quorum, frozenset(file.nodes)
-        if is_clean and step.begin and 2 * len(step.begin.nodes) == file.count:
+        if is_clean and step.begin and 2 * len(step.begin.nodes) == file.size:
             half = frozenset(step.begin.nodes)
             if TIE_BREAKER in options or (DEVICE in options and not self._plan.without_arbiter):
                 return half if 1 in half else nodes - half
@@ -247,7 +247,7 @@ class Run:
             for peer in host.transport.status(self.cluster.now)["health"]
             if peer["cause"]
         )
-        return 2 * max(accusers.values(), default=0) >= self.cluster.file.count
+        return 2 * max(accusers.values(), default=0) >= self.cluster.file.size
 
     def _is_whole(self) -> bool:
         nodes = frozenset(self.cluster.file.nodes)
@@ -273,7 +273,7 @@ class Run:
         before = self._views.get(fact.process.node, fact)
         self._views[fact.process.node], self._notified_at = fact, fact.time
         if fact.quorate and before.members - fact.members:
-            is_tie = 2 * len(fact.members) == self.cluster.file.count
+            is_tie = 2 * len(fact.members) == self.cluster.file.size
             self._events["device votes" if is_tie and self._arbiter else "removals"] += 1
 
     def _on_commit(self, record: trace.GroupCommitted) -> None:

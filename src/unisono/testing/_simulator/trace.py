@@ -619,8 +619,8 @@ class Trace:
         """Return the live list of listeners for `kind`, which also reflects later subscriptions."""
         return self._listeners.setdefault(kind, [])
 
-    def emit(self, fact: Fact) -> None:
-        """Pass a fact to its listeners. Their exceptions propagate."""
+    def emit(self, fact: NamedTuple) -> None:
+        """Pass a `Fact`, or a checker's own event, to its listeners. Their exceptions propagate."""
         for listener in self._listeners.get(type(fact), ()):
             listener(fact)
 

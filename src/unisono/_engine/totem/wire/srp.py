@@ -72,7 +72,7 @@ assert COMMIT_LAYOUT.size == 41
 COMMIT_ENTRY_LAYOUT: Final = Struct("<IQIII")
 assert COMMIT_ENTRY_LAYOUT.size == 24
 _FAILOVER_LAYOUT: Final = Struct("<4sI")
-_FAILOVER_TAG: Final = b"LEAS"
+_FAILOVER_TAG: Final = b"LEAS"  # codespell:ignore
 
 
 @event
