@@ -74,7 +74,7 @@ async def test_read_waits_for_a_message_that_is_safe_only_elsewhere(
 async def test_excluded_member_does_not_confirm_a_stale_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The reader's ring stands still, so it believes in its view. Direct datagrams still arrive."""
+    """The reader's ring and lease stand still, so it trusts its view. Direct datagrams arrive."""
     make_settings = vars(running_member)["make_settings"]  # as patched by the fixture
 
     def make_impatient_settings(*arguments: Any) -> Settings:
@@ -91,7 +91,7 @@ async def test_excluded_member_does_not_confirm_a_stale_read(
         while not (confirmed_reads(reader) and frozen.is_drained and reader.is_synced):
             await reader.latest()
         with monkeypatch.context() as patch:
-            for name in ("receive", "expire", "deadline"):
+            for name in ("receive", "expire", "deadline", "_check_lease"):
                 patch.setattr(NodeCore, name, skip_for(frozen._core, getattr(NodeCore, name)))
             written = await writer.add()
             assert reader.is_synced
