@@ -277,6 +277,7 @@ async def test_replaced_ust_key_file_is_refused(tmp_path):
     """The node would keep the old key, and lock itself out at its next start."""
     async with two_node_ring(SecureRing, tmp_path) as ring:
         key_file = Path(ring.settings(2).transport.secure.key_file)
+        await asyncio.to_thread(key_file.chmod, 0o600)
         await asyncio.to_thread(key_file.write_bytes, bytes(range(1, 200)))
         status, _, errors = await run_cli("cfgtool", "-R", "--instance", str(ring.path(1)))
         assert status == CsError.INVALID_PARAM
