@@ -120,6 +120,11 @@ class Gossip:
         self._stored[envelope.author] = _Stored(envelope, now)
         return True
 
+    def has_other_incarnation(self, envelope: Envelope) -> bool:
+        """Return True if the stored report of the same author is from another incarnation."""
+        stored = self._stored.get(envelope.author)
+        return stored is not None and stored.envelope.incarnation != envelope.incarnation
+
     def forget(self, node: NodeId) -> None:
         """Discard the report of a node that has exited, restarted or been removed."""
         self._stored.pop(node, None)

@@ -217,12 +217,15 @@ class HealthMonitor:
             # knet has no sessions that would reveal a restart.
             self._outbox += self._gossip.greet(sender, self._timing, now)
             self._request_evaluation(now)
+        # Relayed reports of two incarnations replace each other, and would circulate forever.
+        may_relay = author.node == sender or not self._gossip.has_other_incarnation(envelope)
         if not self._gossip.accept(envelope, now, is_trusted=is_trusted):
             return
         if report.failover_ms not in (author.failover_ms, self._gossip.own.failover_ms):
             self._gossip.resend(now)
         author.failover_ms = report.failover_ms
-        self._outbox += self._gossip.relay(author.node, self._reachable())
+        if may_relay:
+            self._outbox += self._gossip.relay(author.node, self._reachable())
         if report != previous:
             self._check_claims(author.node, report, previous or Report(), now)
             self._request_evaluation(now)
