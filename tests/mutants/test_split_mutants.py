@@ -38,6 +38,6 @@ def test_seed_fails_only_with_the_mutant(mutant: Mutant, seed: int, checker: str
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [0, 37, 51, 72, 117, 147, 188, 195, 236, 276, 286])
+@pytest.mark.parametrize("seed", [0, 37, 51, 70, 72, 117, 147, 188, 195, 236, 276, 286])
 def test_seed_that_once_failed(seed: int) -> None:
     splits(seed)

@@ -16,7 +16,7 @@ from tests.simulation.clients import ipc_of
 from tests.simulation.gray.clients import Probe
 from tests.simulation.gray.fault import GrayFault
 from tests.simulation.gray.injector import Injector
-from tests.simulation.gray.oracle import MTU_BYTES_MIN, Oracle
+from tests.simulation.gray.oracle import Oracle
 from tests.simulation.splits.clients import Arbiter
 from tests.simulation.splits.plan import DEVICE, TIE_BREAKER, File, Plan, Step
 from tests.simulation.splits.testbed import create_testbed
@@ -199,9 +199,6 @@ class Run:
             return nodes if file.is_two_node else frozenset()
         if step.reload or (file.deployment.transport == "udpu" and not is_clean):
             return frozenset()
-        faults = [each.begin for each in self._plan.steps if each.begin]
-        if any(fault.kind == "mtu" and fault.values[0] < MTU_BYTES_MIN for fault in faults):
-            return frozenset()  # only the paths in use are measured, so either end of one may go
         return self._oracle.judge(self.cluster.now).healthy
 
     def _announce(self, **changes: Any) -> None:

@@ -259,6 +259,8 @@ class HealthMonitor:
                 self._exclusions.postpone(Nanos(now + self._timing.settle_ns))
             elif not peer.is_member:  # the ring can admit a peer before its first pong arrives
                 self._delay_admission(peer)
+        if state is Verdict.HEALTHY and peer.state is Verdict.SUSPECT:
+            self._on_suspicion(peer, now)
         if peer.is_member and peer.quality.is_losing_packets:
             for other in self._peers.values():  # whether it stands out depends on their loss
                 other.observe()
@@ -295,7 +297,7 @@ class HealthMonitor:
             state = peer.state
             peer.judge(timing, now)
             if peer.state is not state:
-                self._on_overdue(peer, now)
+                self._on_suspicion(peer, now)
             # Sending slightly early lets the pings to all peers share one wake-up.
             if self._ping_at(peer) <= now + self._pace.probe_ns // 4:
                 peer.on_pinged(now)
@@ -310,7 +312,7 @@ class HealthMonitor:
         self._outbox = []
         return outbox
 
-    def _on_overdue(self, peer: PeerHealth, now: Nanos) -> None:
+    def _on_suspicion(self, peer: PeerHealth, now: Nanos) -> None:
         """Check all peers if we are the first to miss one, since the fault may be our own."""
         reports = self._gossip.reports().values()
         if not any(report.verdict_on(peer.node) in UNRESPONSIVE for report in reports):

@@ -125,6 +125,9 @@ class PeerHealth:
         if self.links.is_too_narrow:
             self.is_unseen = False
             self._set_state(Verdict.NARROW, now)
+        elif self.state not in BROKEN and self.links.is_blocked:
+            # The other nodes must measure their idle paths now, or either end might be blamed.
+            self._set_state(Verdict.SUSPECT, now)
         elif self.state not in BROKEN or (is_usable and self.links.carries_frames):
             self.is_unseen = False
             self._set_state(Verdict.HEALTHY, now)
@@ -260,6 +263,8 @@ class PeerHealth:
         self._frames = self.links.frames_sent
         self.extra_pings = max(0, self.extra_pings - 1)
         self._sampled_at = now
+        if not self.is_checked:
+            self.links.check_paths(now)
         self.quality.on_ping(now)
         self.on_link_heartbeat(now)
 

@@ -21,7 +21,7 @@ class Verdict(IntEnum):
     HEALTHY = 0
     """The peer answers. This is reported only to contradict another node's complaint."""
     SUSPECT = 1
-    """A pong is overdue."""
+    """A pong is overdue, or frames have stopped getting through."""
     SILENT = 2
     ONE_WAY = 3
     """The peer's packets arrive, but it does not answer ours."""

@@ -179,6 +179,11 @@ class Links:
         return not self.any_up and any(link.is_too_narrow for link in self._links.values())
 
     @property
+    def is_blocked(self) -> bool:
+        """Whether the links that are up have stopped carrying frames, and may be too narrow."""
+        return {link.path.is_blocked for link in self._links.values() if link.is_up} == {True}
+
+    @property
     def answered_at(self) -> Nanos:
         """When a ping was last answered on any link."""
         return max((link.answered_at for link in self._links.values()), default=Nanos(0))
@@ -300,6 +305,11 @@ class Links:
         for link in self._links.values():
             self._probe_path(link, now, with_heartbeat=True)
             self._probes.append(self._heartbeat(link, now, is_scheduled=False))
+
+    def check_paths(self, now: Nanos) -> None:
+        """Check each link's packet size with the next heartbeat, even if the link is idle."""
+        for link in self._links.values():
+            link.path.check(now)
 
     def restart_mtu_discovery(self, now: Nanos) -> None:
         """Restart path MTU discovery on all links that are up."""

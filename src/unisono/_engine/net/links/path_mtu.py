@@ -145,6 +145,11 @@ class PathMtu:
         return self._confirmed > 0
 
     @property
+    def is_blocked(self) -> bool:
+        """Whether the size in use has failed its check, and no other has got through since."""
+        return self.has_shrunk and not self.is_open
+
+    @property
     def is_unconfirmed(self) -> bool:
         """Whether the size in use has succeeded less than twice, or is being checked."""
         return not self._confirmed or self._is_unverified or self._check is not None
@@ -231,8 +236,12 @@ class PathMtu:
         is_busy = sent * CHECK_NS > 2 * IDLE_FRAMES_MAX * elapsed
         interval_ns = stretch(BUSY_CHECK_NS if is_busy else IDLE_POLL_NS, self.node_count)
         self._check_at = Nanos(now + interval_ns) if self._confirmed else None
-        is_needed = sent > IDLE_FRAMES_MAX or self._is_unverified
-        if is_needed and self._confirmed and self._check is None:
+        if sent > IDLE_FRAMES_MAX or self._is_unverified:
+            self.check(now)
+
+    def check(self, now: Nanos) -> None:
+        """Check the size in use, unless there is none or a check is running."""
+        if self._confirmed and self._check is None:
             self._check = _Trial(self._confirmed, now)
 
     def _due_check(self, now: Nanos) -> list[int]:
