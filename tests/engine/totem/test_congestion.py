@@ -87,12 +87,16 @@ def test_unused_window_expires() -> None:
     assert port.dropped < port.passed / 2
 
 
-def test_recovery_does_not_flood_the_port() -> None:
+@pytest.mark.parametrize("restarts", [False, True])
+def test_recovery_does_not_flood_the_port(restarts: bool) -> None:
     cluster, port = warm_cluster(), Port(queue_bytes=32_000)
     cluster.cut_one_way(NodeId(1), NodeId(3))
     cluster.offer(1, 1)
     cluster.run_until(cluster.now + MS)
     cluster.kill(NodeId(1))
+    if restarts:
+        cluster.heal()
+        cluster.start(NodeId(1))
     cluster.network.port = port
     assert cluster.run_until_settled(cluster.now + 12 * SECOND)
     assert port.passed > 500

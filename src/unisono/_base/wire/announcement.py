@@ -16,7 +16,7 @@ RING_LEVELS: Final = Levels(1, 2)
 COROSYNC_LEVEL: Final = 0
 """The level of a ring whose members have only Corosync's protocol in common."""
 CARGO_LEVEL: Final = 2
-"""The level from which the token may carry messages, and retransmissions may be sliced."""
+"""The level from which the token may carry messages."""
 RING_PROTOCOL: Final = "ring protocol"
 _LAYOUT: Final = Struct("BB30s")
 ANNOUNCEMENT_BYTES: Final = 32

@@ -149,8 +149,9 @@ class Leases:
 
     def on_commit(self, commit: CommitToken) -> None:
         """Add our offer to a commit token. The most tolerant one wins, and 0 beats all others."""
-        offers = commit.failover_ms, self.offer_ms
-        commit.failover_ms = max(offers) if all(offers) else 0
+        if commit.failover_ms is not None:
+            offers = commit.failover_ms, self.offer_ms
+            commit.failover_ms = max(offers) if all(offers) else 0
         self._offered_ms = self.offer_ms
         if self.may_be_quorate(commit.addr):
             self._latest = commit.ring.seq, commit.addr
@@ -158,7 +159,7 @@ class Leases:
     def on_recovery(self, commit: CommitToken, now: Nanos) -> None:
         """Make the first promise to the members of a new ring."""
         self._members, self._visited_at = commit.addr, now
-        tick_ns = self._token_tick_ns = commit.failover_ms * MS // TICKS_PER_TIMEOUT
+        tick_ns = self._token_tick_ns = (commit.failover_ms or 0) * MS // TICKS_PER_TIMEOUT
         self._renews = self.may_be_quorate(commit.addr)
         is_limited = tick_ns and len(commit.addr) > 1
         self._context.hold_ns_max = HOLD_TICKS * tick_ns if is_limited else NEVER

@@ -111,7 +111,6 @@ class Ordering:
 
     def begin(self, members: tuple[NodeId, ...], recovery: Recovery, now: Nanos) -> None:
         """Reset for a new ring, whose first rotations recover the old ring's messages."""
-        has_newcomers = len(recovery.trans) < len(members)
         self.members = members
         self.successor = members[(members.index(self._context.me) + 1) % len(members)]
         self.recovery = recovery
@@ -121,7 +120,7 @@ class Ordering:
         self.last_origin = NO_NODE
         self.may_carry = self.was_loaded = False
         self.congestion.begin(now)
-        self.retransmission.begin(now, has_newcomers=has_newcomers)
+        self.retransmission.begin(now, may_slice=recovery.may_slice)
         self.flow.my_trc = self.flow.my_pbl = 0
         self._set_all_unisono(all_unisono=False)
 
@@ -137,7 +136,7 @@ class Ordering:
         # Ordinary messages submitted during sync go after those that were queued before it.
         self.queue.append_from(self.sync_queue)
         self._set_all_unisono(all_unisono=result.all_unisono)
-        self.may_carry = self.retransmission.may_slice = result.level >= CARGO_LEVEL
+        self.may_carry = result.level >= CARGO_LEVEL
         if result.all_unisono:
             # New members missed the first fragments, so resend the whole message. Corosync members
             # expect the remaining fragments instead, which new members drop.

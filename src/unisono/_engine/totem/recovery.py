@@ -38,7 +38,7 @@ class Recovery:
     __slots__ = (
         "_commit_seq", "_context", "_fail_count", "_fail_since", "_install_seq", "_is_originated",
         "_old", "_progress", "_retrans_flg_count", "_rotation_counter", "_set_retrans_flg",
-        "old_messages", "store", "trans",
+        "may_slice", "old_messages", "store", "trans",
     )  # fmt: skip
 
     def __init__(
@@ -57,6 +57,8 @@ class Recovery:
         self._commit_seq = commit.token_seq
         self._old = old
         self.store = SortQueue(commit.ring)
+        self.may_slice = commit.failover_ms is not None
+        """Whether all members of the new ring accept slices."""
         entries = dict(zip(commit.addr, commit.entries, strict=True))
         self.trans = tuple(
             node for node in members if node in entries and entries[node].ring == old.ring

@@ -32,7 +32,7 @@ class Retransmission:
 
     __slots__ = (
         "_congestion", "_context", "_fail_count", "_fail_since", "_last_requests", "_miss_counts",
-        "may_slice", "slices",
+        "_may_slice", "slices",
     )  # fmt: skip
 
     def __init__(self, context: Context, congestion: Congestion) -> None:
@@ -44,13 +44,12 @@ class Retransmission:
         self._fail_count = 0
         self._fail_since = 0
         self.slices = Slices()
-        self.may_slice = False
-        """Whether all members accept slices."""
+        self._may_slice = False
 
-    def begin(self, now: Nanos, *, has_newcomers: bool) -> None:
-        """Reset the state for a new ring, which has the old level or more if no node has joined."""
+    def begin(self, now: Nanos, *, may_slice: bool) -> None:
+        """Reset the state for a new ring. `may_slice` means that all members accept slices."""
         self.slices = Slices()
-        self.may_slice = self.may_slice and not has_newcomers
+        self._may_slice = may_slice
         self._miss_counts = {}
         self._last_requests = {}
         self._fail_count = 0
@@ -99,7 +98,7 @@ class Retransmission:
 
     def _needs_slices(self, message: Mcast) -> bool:
         is_too_large = len(message.datagram) > self._congestion.window_bytes
-        return self.may_slice and (is_too_large or message.seq in self.slices.unsent)
+        return self._may_slice and (is_too_large or message.seq in self.slices.unsent)
 
     def request(self, token: Token, store: SortQueue, now: Nanos) -> None:
         """Request the messages that have been missing for miss_count_const visits.

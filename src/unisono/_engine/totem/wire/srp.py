@@ -167,10 +167,11 @@ class CommitToken:
     addr: list[NodeId]
     entries: list[CommitEntry]
     target: int = 0
-    failover_ms: int = 0
+    failover_ms: int | None = None
     """The failover timeout for which all members so far will hold leases, or 0.
 
     It follows the entries, so a member that does not know it drops it when it forwards the token.
+    It is then None, which shows before recovery that the ring's level is below 2.
     """
 
 
@@ -423,10 +424,10 @@ def _decode_commit(datagram: Buffer) -> CommitToken:
             memoryview(datagram)[start:end]
         )
     ]
-    tag, failover_ms = b"", 0
+    tag, offer_ms = b"", 0
     if len(datagram) >= end + _FAILOVER_LAYOUT.size:
-        tag, failover_ms = _FAILOVER_LAYOUT.unpack_from(datagram, end)
-    ring, failover_ms = RingId(rep, ring_seq), failover_ms if tag == _FAILOVER_TAG else 0
+        tag, offer_ms = _FAILOVER_LAYOUT.unpack_from(datagram, end)
+    ring, failover_ms = RingId(rep, ring_seq), offer_ms if tag == _FAILOVER_TAG else None
     return CommitToken(sender, token_seq, ring, retrans, index, addr, entries, target, failover_ms)
 
 
@@ -570,6 +571,6 @@ def encode_commit(commit: CommitToken) -> bytes:
         COMMIT_ENTRY_LAYOUT.pack(e.ring.rep, e.ring.seq, e.aru, e.high_delivered, e.received_flg)
         for e in commit.entries
     )
-    if commit.failover_ms:
+    if commit.failover_ms is not None:
         entries += _FAILOVER_LAYOUT.pack(_FAILOVER_TAG, commit.failover_ms)
     return head + Struct(f"<{count}I").pack(*commit.addr) + entries
