@@ -14,6 +14,7 @@ from unisono._base.ipc_interface import KeysChanged
 from unisono._base.ring_interface import LeaseReceived, NodeDown
 from unisono._engine.net.links.events import Reconfigure
 from unisono._engine.totem import ring
+from unisono._engine.totem.states import State
 from unisono._engine.totem.wire.lease import Kind, Lease, decode_lease, encode_lease
 from unisono._engine.totem.wire.srp import encode_commit
 from unisono.testing._simulator import trace
@@ -117,6 +118,13 @@ def test_clean_exit_is_not_awaited() -> None:
     assert_survivors(cluster, 1, 2)
 
 
+@pytest.mark.parametrize("deaf", [1, 2])
+def test_exit_is_relayed_to_a_member_that_missed_it(deaf: int) -> None:
+    cluster = watched(3, TOLERANT)
+    play(cluster, f"cut 3 out peers={deaf}", "stop 3", 0.6)
+    assert_survivors(cluster, 1, 2)
+
+
 @pytest.mark.parametrize("deployment", [FAST, TOLERANT])
 def test_frozen_node_gives_up_quorum_before_it_serves_a_request(deployment: Deployment) -> None:
     cluster = watched(3, deployment)
@@ -143,7 +151,7 @@ def test_member_without_leases_selects_corosync_timers(
         ring,
         "encode_commit",
         lambda token: encode_commit(
-            replace(token, failover_ms=0) if token.sender == old else token
+            replace(token, failover_ms=None) if token.sender == old else token
         ),
     )
     cluster = watched()
@@ -195,6 +203,30 @@ def test_exclusion_is_revoked_if_a_second_member_fails_meanwhile(
     assert cluster.scheduler.run_until(cluster.now + 20_000 * MS, lambda: bool(monitor.excluded))
     play(cluster, failure, f"-{fault}", 3)
     assert (seen(cluster, 2).members, seen(cluster, 2).quorum_losses) == ((2, 3), 0)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("transport", ["knet", "ust"])
+def test_exit_that_crosses_an_exclusion_costs_no_quorum(transport: str) -> None:
+    cluster = formed(3, Deployment(transport, failover_ms=0, token_ms=1_000))
+    cluster.stop_probes()
+    cluster.degrade("cut 3 peers=1")
+    assert cluster.scheduler.run_until(
+        cluster.now + 5_000 * MS, lambda: host(cluster, 1).totem.state is State.COMMIT
+    )
+    play(cluster, "stop 1", 1)
+    assert (seen(cluster, 2).members, seen(cluster, 2).quorum_losses) == ((2, 3), 0)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("deployment", "direction"), [(FAST, "in"), (FAST_KNET, "out")])
+def test_idle_paths_show_which_end_is_too_narrow(deployment: Deployment, direction: str) -> None:
+    cluster = watched(3, deployment)
+    play(cluster, 2, f"mtu 1 300 {direction}")
+    sender, receiver = (3, 1) if direction == "in" else (1, 2)
+    host(cluster, sender).transport._health._peers[receiver].links.frames_sent += 10
+    cluster.wait(3)
+    assert_survivors(cluster, 2, 3)
 
 
 @pytest.mark.long

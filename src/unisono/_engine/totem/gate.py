@@ -41,13 +41,16 @@ class Gate:
         for node in self._promises.keys() & nodes:
             self._promises[node].until = until
 
-    def release(self, node: NodeId, ring_seq: int) -> None:
+    def release(self, node: NodeId, ring_seq: int) -> bool:
         """End the promise to a node that claims no quorum on any ring up to `ring_seq`.
 
-        A delayed or replayed message names an older ring than the promise, and changes nothing.
+        Return False if there is none, or if the message is delayed or replayed and therefore names
+        an older ring than the promise.
         """
         if node in self._promises and self._promises[node].ring_seq <= ring_seq:
             del self._promises[node]
+            return True
+        return False
 
     def awaited(self, members: Collection[NodeId], now: int) -> dict[NodeId, int]:
         """Return the nodes that a ring of `members` must wait for, and until when."""

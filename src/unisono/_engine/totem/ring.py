@@ -70,7 +70,7 @@ class Ring:
         "_failed", "_failed_to_recv", "_interrupted_at", "_jitter", "_logged_mismatches", "_me",
         "_new_members", "_next_join_at", "_ordering", "_parked", "_proc", "_regular", "_revocable",
         "_ringless_ns", "_token_ring_seq", "_visit", "backoff", "id", "known", "leases", "members",
-        "pause", "sequence", "state", "_is_proposal_new",
+        "pause", "sequence", "state", "_is_proposal_new", "_needed",
     )  # fmt: skip
 
     def __init__(
@@ -111,7 +111,9 @@ class Ring:
         self._consensus: set[NodeId] = set()
         self._exclude = Exclude(frozenset())
         self._revocable: set[NodeId] = set()
-        """The members that the health monitor has excluded since the last recovery began."""
+        """The members that the health monitor has chosen to exclude since the last recovery."""
+        self._needed: set[NodeId] = set()
+        """The excluded nodes that have been called back for their votes since then."""
         self._failed_to_recv = False
         self.backoff = JoinBackoff()
         self._logged_mismatches: set[NodeId] = set()
@@ -333,7 +335,9 @@ class Ring:
 
     def _on_leave(self, leave: Join, now: Nanos) -> None:
         node = leave.system_from
-        self.leases.gate.release(node, leave.ring_seq)
+        if self.leases.gate.release(node, leave.ring_seq) and node in self.members:
+            # A member that has missed it would wait a whole term. The sender cannot repeat it.
+            self._effects.append(SendAll([encode_join(leave)]))
         self._review_gate(now)
         if self._exclude.standby and node in self.members and leave.ring_seq >= self.id.seq:
             self._effects.append(NodeDown(node))  # the monitor may have to readmit another node
@@ -467,6 +471,8 @@ class Ring:
             return self._count_agreement(join, now)
         if (proc <= our_proc and failed <= our_failed) or sender in our_failed:
             return False  # the join adds nothing; its sender will catch up from ours
+        if self._me in failed and sender in self._needed:
+            return False  # it is answering its exclusion, and will join from a ring of its own
         known = len(self._proc) + len(self._failed)
         for node in join.proc:
             self._add_to_proc(node)
@@ -600,7 +606,9 @@ class Ring:
     def exclude(self, request: Exclude, now: Nanos) -> None:
         """Apply the health monitor's decision on which nodes to keep out."""
         readmitted = self._exclude.nodes - request.nodes
-        self._revocable |= (request.nodes - self._exclude.nodes).intersection(self.members)
+        doomed = (request.pending & request.standby.keys()) - self._exclude.pending
+        self._revocable -= self._exclude.pending.difference(request.pending, self._failed)
+        self._revocable |= ((request.nodes - self._exclude.nodes) | doomed) & {*self.members}
         self._exclude = request
         self.leases.offer_ms = request.failover_ns // MS
         self._schedule_new_terms(now)
@@ -624,7 +632,7 @@ class Ring:
         request = self._exclude
         if request.electorate is None:
             return frozenset()
-        present = [node for node in self._candidates() if node not in request.nodes]
+        present = {*self._candidates()} - request.nodes - request.pending
         if request.electorate.is_majority(present):
             return frozenset()
         return frozenset(
@@ -641,10 +649,12 @@ class Ring:
             present = {*self._candidates()} - excluded
             if may_be_quorate(present | revoked) and not may_be_quorate(present):
                 self._revocable -= revoked
+                self._needed |= revoked
                 self._failed = [node for node in self._failed if node not in revoked]
 
     def _propose_standby(self) -> None:
         """Add standby nodes to the proposal, excluded ones only if the others are not enough."""
+        self._needed |= self._needed_standby()
         for node in sorted(self._needed_standby() - self._exclude.nodes):
             self._add_to_proc(node)
         for node in sorted(self._needed_standby()):
@@ -850,6 +860,7 @@ class Ring:
         self._proc = list(commit.addr)
         self._failed = []
         self._revocable.clear()
+        self._needed.clear()
         recovery = Recovery(self._context, commit, self._regular, self.members, now)
         self.leases.on_recovery(commit, now)
         self._visit.begin(self._new_members, recovery, now)

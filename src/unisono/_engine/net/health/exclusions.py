@@ -90,7 +90,7 @@ class Exclusions:
         pending = frozenset(() if timing.is_fast else selection.live - selection.group - failed)
         spare = set(selection.sick)
         if selection.electorate.is_majority(self.members):
-            spare |= selection.live - (self.members - failed)
+            spare |= selection.live - (self.members - failed - pending)
         if not spare or self._me not in selection.best:
             return Exclude(failed, pending=pending, failover_ns=failover_ns)
         standby = {node: frozenset(selection.broken[node]) for node in spare}
