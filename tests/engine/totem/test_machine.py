@@ -1185,6 +1185,34 @@ def test_source_address_mismatch_is_logged() -> None:
         assert len(ring.logged(2, LogEvent.SOURCE_DIFFERS)) == count
 
 
+def leave_of_node_3(ring_seq: int) -> bytes:
+    one, two, three = map(NodeId, (1, 2, 3))
+    return srp.encode_join(Join(three, [one, two], [three], RingSeq(ring_seq), leave=True))
+
+
+@pytest.mark.parametrize("node", [1, 3])
+def test_relayed_leave_of_an_earlier_incarnation_is_ignored(node: int) -> None:
+    ring = Ring(3)
+    ring.form()
+    machine = ring.machines[node]
+    machine.receive(leave_of_node_3(machine.ring.seq - 1), NodeId(2), ring.now)
+    ring.run_effects(node)
+    assert machine.state is State.OPERATIONAL
+    assert not ring.logged(node, LogEvent.NODE_ID_DUPLICATE)
+    assert not ring.logged(node, LogEvent.SOURCE_DIFFERS)
+
+
+@pytest.mark.parametrize(("level", "is_relayed"), [(0, True), (1, False), (2, True)])
+def test_leave_is_not_relayed_on_ring_level_1(level: int, is_relayed: bool) -> None:
+    ring = Ring(3, all_unisono=level > 0)
+    ring.level = level
+    ring.form()
+    machine = ring.machines[1]
+    leave = leave_of_node_3(machine.ring.seq)
+    machine.receive(leave, NodeId(3), ring.now)
+    assert (SendAll([leave]) in ring.drain(machine)) == is_relayed
+
+
 def test_implausible_ring_seq_is_approached_in_steps() -> None:
     ring = Ring(2)
     ring.form()

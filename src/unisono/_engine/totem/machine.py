@@ -153,7 +153,11 @@ class Totem:
             log = Log(LogEvent.DATAGRAM_MALFORMED, source or 0, len(datagram), str(error))
             self._context.effects.append(log)
             return
-        if type(message) is Join and source not in (None, message.system_from):
+        if (
+            type(message) is Join
+            and not message.leave  # other members relay it
+            and source not in (None, message.system_from)
+        ):
             log = Log(LogEvent.SOURCE_DIFFERS, message.system_from, source or 0)
             self._context.effects.append(log)
         self._dispatch(message, now)

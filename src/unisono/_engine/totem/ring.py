@@ -335,7 +335,10 @@ class Ring:
 
     def _on_leave(self, leave: Join, now: Nanos) -> None:
         node = leave.system_from
-        if self.leases.gate.release(node, leave.ring_seq) and node in self.members:
+        is_new = self.leases.gate.release(node, leave.ring_seq) and node in self.members
+        # Release 0.2.0 would report that the node sends from the wrong address.
+        is_level_1 = self._ordering.all_unisono and not self._ordering.may_carry
+        if is_new and not is_level_1:
             # A member that has missed it would wait a whole term. The sender cannot repeat it.
             self._effects.append(SendAll([encode_join(leave)]))
         self._review_gate(now)
@@ -344,7 +347,8 @@ class Ring:
 
     def _is_known_sender(self, join: Join) -> bool:
         if join.system_from == self._me:
-            self._log(LogEvent.NODE_ID_DUPLICATE, self._me)
+            if not join.leave:  # a relay may outlive the incarnation that left
+                self._log(LogEvent.NODE_ID_DUPLICATE, self._me)
             return False
         sender = join.system_from
         if not self._may_join(sender):
@@ -442,8 +446,8 @@ class Ring:
             case State.GATHER:
                 return True
             case State.OPERATIONAL:
-                if join.leave:  # the duplicate arrives after the sender has been removed
-                    return sender in self.members
+                if join.leave:  # a copy may arrive after the sender has left, or even rejoined
+                    return sender in self.members and join.ring_seq >= self.id.seq
                 stale = sender in self.members and join.ring_seq < self.id.seq
                 return self._me not in join.failed and not stale
             case State.COMMIT | State.RECOVERY:
