@@ -130,6 +130,19 @@ def test_crash_needs_a_second_refusal_and_is_withdrawn_if_the_process_answers():
     assert verdicts(twice) == [("silent", (3,))]
 
 
+def test_crash_before_a_rejoin_does_not_explain_a_later_stop():
+    earlier = [
+        *(incident("exited", 3, "", -90, end=START - 90, reporter=n) for n in (1, 2)),
+        ring(-60, [1, 2, 3], joined=[3]),
+        incident("stopped", 3, "", -20, end=START - 20),
+    ]
+    status = cluster(3, (3,), earlier)
+    for outage in status["diagnosis"]["incidents"][:2]:  # repetitions share one incident
+        outage.update(start=START - 90, count=2)
+    findings = examine(status, SYSTEMD).findings
+    assert [item.cause for item in findings if item.end is None] == ["stopped"]
+
+
 @in_one_test(
     ("rules", "policy", "extent"),
     [

@@ -280,7 +280,8 @@ def _check_crashes(evidence: Evidence, node: int, stops: list[Episode]) -> Itera
 
 def _stays_closed(evidence: Evidence, node: int, at: float) -> bool:
     """Return True if no node reaches `node`, and its port has been found closed at least twice."""
-    if evidence.reached_by(node) or evidence.is_back(node, at):
+    has_rejoined = any(moment > at and node in ring["joined"] for moment, ring in evidence.rings)
+    if has_rejoined or evidence.reached_by(node) or evidence.is_back(node, at):
         return False
     reports = [item for item in evidence.episodes(Kind.EXITED, node=node) if item.last >= at]
     return sum(item.occurrences for item in reports) + (node in evidence.closed_ports) > 1
