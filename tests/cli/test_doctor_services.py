@@ -159,6 +159,20 @@ def test_unknown_status_format_is_a_finding(
     assert check_daemon(daemon, tmp_path).state is State.UNKNOWN
 
 
+def test_file_of_fence_virtd_counts_only_once_our_daemon_has_run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (config := tmp_path / "fence_virt.conf").touch()
+    (tmp_path / "fence_virtd").touch(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(daemons, "FENCING_STATE_DIR", tmp_path / "state")
+    monkeypatch.setattr(daemons, "check_file", lambda *_: [])
+    daemon = FENCING._replace(config_file=lambda: config, pid_files=())
+    assert daemons._check_absent(daemon, FENCED, None).state is State.NOT_CONFIGURED
+    (tmp_path / "state").mkdir()
+    assert daemons._check_absent(daemon, FENCED, None).state is State.NOT_RUNNING
+
+
 @pytest.mark.long
 def test_host_with_only_the_fencing_daemon(
     tmp_path: Path, stack: ExitStack, capsys: pytest.CaptureFixture[str]

@@ -18,6 +18,7 @@ from unisono._cli.doctor.report import Cause, Commands, Finding, Report, State
 from unisono._cli.doctor.ring_rules import RECENT_MINUTES, examine
 from unisono._cli.doctor.ring_status import await_reports, read_ring_status
 from unisono._cli.doctor.service_rules import examine_ais, examine_fencing
+from unisono._cli.doctor.tools import find_tool
 from unisono._cli.doctor.unit_rules import check_units, read_units, ring_unit, uses_sbd
 from unisono._cli.local_config import configuration_file
 from unisono._cli.main import find_program
@@ -43,6 +44,8 @@ CHECK_TIMEOUT_SECONDS: Final = 60
 """Time limit for checking a configuration file, which may block on name resolution."""
 NON_ERROR_SUFFIXES: Final = (" (warning)", ": the daemon would wait for this to be resolved")
 """Suffixes of the lines that a daemon's `-t` option prints and that are not errors."""
+FENCING_STATE_DIR: Final = Path("/var/lib/unisono-fenced")
+"""Exists once the unit has been started, even if that failed."""
 _NEEDS_PRIVILEGES: Final = "Run `unisono doctor` as root, or as the user that started the daemon"
 
 
@@ -225,6 +228,9 @@ def _explain_failure(commands: Commands, error: Exception) -> Report:
 def _check_absent(daemon: Daemon, commands: Commands, config: Path | None) -> Report:
     """Examine a daemon whose socket accepts no connections."""
     instance = commands.instance
+    is_shared = daemon.name == FENCING.name and not (instance or config)
+    if is_shared and find_tool("fence_virtd") and not FENCING_STATE_DIR.exists():
+        return Report(State.NOT_CONFIGURED)  # the file came with the package of fence_virtd
     if finding := _find_other_program(daemon, instance):
         return Report(State.UNKNOWN, [finding])
     pid_files = [str(instance / f"{daemon.name}.pid")] if instance else daemon.pid_files
