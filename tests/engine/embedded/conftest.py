@@ -35,3 +35,9 @@ def ring_timing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(membership, "COMPLETE_REFRESH_SECONDS", 0.02)
     monkeypatch.setattr(peer, "HELLO_RETRY_NS_MIN", 10 * MS)
     monkeypatch.setattr(link, "FAST_PING_NS", 5 * MS)
+
+
+@pytest.fixture
+def fast_failover(ring_timing: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Exclude a killed member soon, but still tolerate a busy host."""
+    monkeypatch.setattr(embedded_settings, "default_timeout_ns", lambda _count: SECOND)

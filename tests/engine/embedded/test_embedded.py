@@ -118,6 +118,7 @@ async def test_stopped_member_is_seen_leaving(tmp_path: Path) -> None:
             await last.send(b"too late")
 
 
+@pytest.mark.usefixtures("fast_failover")
 async def test_killed_member_is_seen_as_node_down(tmp_path: Path) -> None:
     peers = unique_addresses(2)
     node = unisono.embedded("test", listen=peers[0], peers=peers, key_file=tmp_path / "key")
