@@ -1202,8 +1202,8 @@ def test_relayed_leave_of_an_earlier_incarnation_is_ignored(node: int) -> None:
     assert not ring.logged(node, LogEvent.SOURCE_DIFFERS)
 
 
-@pytest.mark.parametrize(("level", "is_relayed"), [(0, True), (1, False), (2, True)])
-def test_leave_is_not_relayed_on_ring_level_1(level: int, is_relayed: bool) -> None:
+@pytest.mark.parametrize(("level", "is_relayed"), [(0, False), (1, False), (2, True)])
+def test_leave_is_relayed_from_ring_level_2(level: int, is_relayed: bool) -> None:
     ring = Ring(3, all_unisono=level > 0)
     ring.level = level
     ring.form()

@@ -83,7 +83,7 @@ def draw_plan(seed: int) -> Plan:
     files = [_draw_file(random, theme)]
     for _ in range(random.choice((1, 1, 2)) if theme == "reloads" else 0):
         files.append(_edit(random, files[-1]))
-    draw = _Steps(random, files[-1])
+    draw = _Steps(random, files[-1], is_severe=Random(f"{seed}/loss").random() > 0.75)
     steps = tuple(getattr(draw, theme)())
     writers = tuple(random.sample(files[0].nodes, random.choice((0, 0, 1, 2))))
     line = draw.between_sites("delay")._replace(values=(random.choice((1, 10)),), direction="")
@@ -133,8 +133,9 @@ def _edit(random: Random, file: File) -> File:
 class _Steps:
     """The steps of each theme, for the cluster that one file describes."""
 
-    def __init__(self, random: Random, file: File) -> None:
+    def __init__(self, random: Random, file: File, *, is_severe: bool) -> None:
         self._random = random
+        self._losses = (0.6, 0.7, 0.8, 0.9) if is_severe else (0.15, 0.3, 0.3, 0.5)
         self._file = file
         self._token_ms = file.deployment.settings(file.nodes).ring.token_timeout_ns // MS
         fast_ms = file.deployment.failover_ms or 400
@@ -219,7 +220,7 @@ class _Steps:
         outage_ms = round(random.uniform(0.3, 1.5) * self._timeout_ms)
         periodic = outage_ms, round(outage_ms * random.uniform(1.2, 2.5))
         values: dict[str, tuple[float, ...]] = {
-            "loss": (random.choice((0.15, 0.3, 0.3, 0.5)),),
+            "loss": (random.choice(self._losses),),
             "delay": (outage_ms // 2,),
             "mtu": (random.choice((300, 1_000)),),
             "flap": periodic,

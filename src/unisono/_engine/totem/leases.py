@@ -6,7 +6,8 @@ the term from before the promise was made, so the clocks need only run at about 
 
 A token that returns has visited every member since it left, and so renews the lease for free. A
 node sends requests only while the token is late. On a ring without fast failover, the promise is
-Corosync's token plus consensus timeout, after which Totem itself has made a node give up quorum.
+Corosync's token plus consensus timeout, after which Totem itself has made a node give up quorum. If
+the next ring takes longer than that, a node needs a lease there too: this is called overtime.
 """
 
 from collections.abc import Collection
@@ -35,6 +36,10 @@ RETRY_TICKS_MAX: Final = 3
 """The interval between requests on a large ring, where a lost grant rarely matters."""
 ROUND_TRIP_TICKS_MAX: Final = 32
 """The longest round trip for which a node requests a longer term."""
+OVERTIME_TERMS_PER_TOKEN: Final = 2
+"""Terms are short in overtime, since the node that prevents a ring may obtain one too."""
+OVERTIME_TIMERS: Final = 2
+"""The limit on overtime, in token plus consensus timeouts. Longer stalls must not look healthy."""
 MARGIN_DIVISOR: Final = 16
 """The holder gives up this part of each term, to allow for clock drift and a late timer."""
 
@@ -53,7 +58,7 @@ class Leases:
         "_is_refused", "_latest", "_members", "_offered_ms", "_renew_at", "_renews",
         "_resigned_at", "_resigned_seq", "_round_trip_ns", "_started_at", "_tick_ns",
         "_token_tick_ns", "_valid_until", "_visited_at", "expires_at", "gate", "offer_ms",
-        "_was_quorate",
+        "_overtime_until", "_was_quorate",
     )  # fmt: skip
 
     def __init__(self, context: Context, ring_seq: int, *, is_dynamic: bool) -> None:
@@ -84,6 +89,8 @@ class Leases:
         """The installed ring if clients know that it has no quorum, or 0; and since when."""
         self._grants: dict[NodeId, int] = {}
         self._valid_until = self._renew_at = self._round_trip_ns = 0
+        self._overtime_until = 0
+        """When overtime ends, if a ring without fast failover has broken since the last sync."""
 
     # -- votes -------------------------------------------------------------------------------------
 
@@ -132,6 +139,16 @@ class Leases:
     @property
     def _term_ns(self) -> int:
         return TERM_TICKS * self._token_tick_ns or self._timers_ns
+
+    @property
+    def _request_tick_ns(self) -> int:
+        token_ns = self._context.settings.token_timeout_ns
+        return self._tick_ns or token_ns // (OVERTIME_TERMS_PER_TOKEN * TERM_TICKS)
+
+    @property
+    def overtime_granted_until(self) -> int:
+        """Until when this node may keep its quorum although the next ring is overdue."""
+        return min(self._valid_until, self._overtime_until)
 
     @property
     def is_outdated(self) -> bool:
@@ -192,7 +209,7 @@ class Leases:
 
     def on_synced(self, now: Nanos) -> None:
         """Release the other nodes if clients have just learnt that the ring has no quorum."""
-        self._was_quorate = self._renews
+        self._was_quorate, self._overtime_until = self._renews, 0
         self._schedule()
         if self._renews and not self._tick_ns:  # Totem's timers apply, which a reload may shorten
             self.gate.shorten(self._members, now)
@@ -210,6 +227,13 @@ class Leases:
         """Record the promises that the token's last visit implies."""
         if not self._resigned_seq or self._renews:
             self.gate.extend(self._members, max(self._visited_at, forwarded_at) + self._term_ns)
+
+    def prepare_overtime(self, ring_due: int) -> None:
+        """Ask for a lease in time, in case no ring has synchronised by `ring_due`."""
+        if self._was_quorate and not (self._tick_ns or self._overtime_until):
+            self._overtime_until = ring_due + OVERTIME_TIMERS * self._timers_ns
+            self._renew_at = ring_due - TICKS_PER_TIMEOUT * self._request_tick_ns
+            self._schedule()
 
     def on_shortcut(self, node: NodeId, interrupted_at: int) -> None:
         """Allow for a node without a lease whose timers may have started only with our gather."""
@@ -286,7 +310,7 @@ class Leases:
                 self._renew(until, now - grant.requested_at)
 
     def _renew(self, until: int, round_trip_ns: int) -> None:
-        tick_ns = self._tick_ns
+        tick_ns = self._request_tick_ns
         self._valid_until = until
         self._round_trip_ns = min(round_trip_ns, ROUND_TRIP_TICKS_MAX * tick_ns)
         began = until - _usable_ns(TERM_TICKS * tick_ns) - self._round_trip_ns
@@ -295,10 +319,10 @@ class Leases:
 
     def expire(self, now: Nanos) -> None:
         """Ask all nodes for a lease, and wake up again no later than the current one ends."""
-        term_ns = TERM_TICKS * self._tick_ns + self._round_trip_ns
+        term_ns = TERM_TICKS * self._request_tick_ns + self._round_trip_ns
         self._send(NO_NODE, Lease(Kind.REQUEST, self._installed[0], now, term_ns))
         ticks = min(stretch(1, len(self._installed[1])), RETRY_TICKS_MAX)
-        self._renew_at = now + ticks * self._tick_ns
+        self._renew_at = now + ticks * self._request_tick_ns
         if now < self._valid_until:
             self._renew_at = min(self._renew_at, self._valid_until)
         self._schedule()
@@ -310,6 +334,8 @@ class Leases:
             # Requests would slow a large ring's first synchronisation, with no quorum to keep.
             is_starting = not self._was_quorate and extra_nodes(len(self._installed[1]))
             due = NEVER if self._resigned_seq or is_starting else self._renew_at
+        elif self._is_needed and self._renew_at < self._overtime_until:
+            due = self._renew_at
         self._context.timers.deadlines[Timer.LEASE] = due
 
     def _send(self, node: NodeId, message: Lease) -> None:

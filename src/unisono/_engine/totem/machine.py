@@ -454,7 +454,7 @@ class Totem:
                 self._context.effects.append(Log(LogEvent.SYNC_OVERDUE, *ring.id))
                 ring.step(Input.SYNC_OVERDUE, now)
             case Timer.NO_RING:
-                ring.report_ring_lost()
+                ring.report_ring_lost(now)
             case Timer.LEASE:
                 ring.leases.expire(now)
             case Timer.GATE:

@@ -151,6 +151,7 @@ class Ring:
             if self.state is State.OPERATIONAL:
                 self._interrupted_at = now
                 self._deadlines[Timer.NO_RING] = now + self._ringless_ns
+                self.leases.prepare_overtime(now + self._ringless_ns)
             elif state is State.OPERATIONAL:
                 self._suspend_ring_loss_timer(now)
         self.state = state
@@ -191,8 +192,11 @@ class Ring:
         # The others may have formed their new ring up to one network delay before ours ended.
         return allowed - settings.token_timeout_ns // DELAYS_PER_TOKEN
 
-    def report_ring_lost(self) -> None:
+    def report_ring_lost(self, now: Nanos) -> None:
         """Report that no ring has formed within the time that forming one should take."""
+        if now < self.leases.overtime_granted_until:
+            self._deadlines[Timer.NO_RING] = self.leases.overtime_granted_until
+            return
         self._ringless_ns = 0
         self._effects.append(RingLost())
 
@@ -336,10 +340,9 @@ class Ring:
     def _on_leave(self, leave: Join, now: Nanos) -> None:
         node = leave.system_from
         is_new = self.leases.gate.release(node, leave.ring_seq) and node in self.members
-        # Release 0.2.0 would report that the node sends from the wrong address.
-        is_level_1 = self._ordering.all_unisono and not self._ordering.may_carry
-        if is_new and not is_level_1:
-            # A member that has missed it would wait a whole term. The sender cannot repeat it.
+        if is_new and self._ordering.may_carry:
+            # A member that has missed it would wait a whole term. Below ring level 2, a member
+            # might take the copy for a new event, or for a misconfigured address.
             self._effects.append(SendAll([encode_join(leave)]))
         self._review_gate(now)
         if self._exclude.standby and node in self.members and leave.ring_seq >= self.id.seq:

@@ -167,11 +167,14 @@ def test_degraded_node_is_quarantined_until_it_recovers(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("loss", [0.8, 0.9])
-def test_almost_silent_node_does_not_cost_quorum_with_corosync_timers(loss: float) -> None:
-    cluster = formed(5, Deployment("ust", token_ms=1_000))
-    cluster.degrade(f"loss 3 {loss}")
-    cluster.wait(4)
+@pytest.mark.parametrize(("loss", "seed"), [(0.8, 1), (0.8, 2), (0.8, 3), (0.9, 1)])
+def test_almost_silent_node_does_not_cost_quorum_with_corosync_timers(
+    loss: float, seed: int
+) -> None:
+    cluster = gray_cluster(5, Deployment("ust", token_ms=1_000), seed=seed, checkers=[Liveness()])
+    cluster.form()
+    cluster.stop_probes()
+    play(cluster, f"loss 3 {loss}", 8)
     assert (seen(cluster).members, seen(cluster).quorum_losses) == ((1, 2, 4, 5), 0)
 
 
