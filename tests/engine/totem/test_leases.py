@@ -88,9 +88,12 @@ def test_lossy_node_is_awaited_until_it_acknowledges(dies: bool) -> None:
     cluster = watched(3, TOLERANT)
     cluster.degrade("loss 3 0.25")
     monitors = [host(cluster, node).transport._health for node in (1, 2)]
-    assert cluster.scheduler.run_until(
-        cluster.now + 20_000 * MS, lambda: any(each.excluded for each in monitors)
-    )
+
+    def is_due() -> bool:
+        """Let the card die before the report of the exclusion can be in flight."""
+        return any(each._exclude.pending if dies else each.excluded for each in monitors)
+
+    assert cluster.scheduler.run_until(cluster.now + 20_000 * MS, is_due)
     play(cluster, *(("cut 3", 2.5) if dies else ("-loss 3 0.25", 0.5)))
     assert_survivors(cluster, 1, 2)
 
