@@ -43,7 +43,9 @@ class Run:
         self._sides = TwoQuorateSides()
         checkers = [Liveness(), self._sides, EntitledQuorum(), BriefFaults()]
         has_device = DEVICE in plan.files[0].deployment.quorum
-        if not (has_device and plan.without_arbiter):  # each node counts only its own device
+        restarts = any(step.begin and step.begin.kind in ("stop", "crash") for step in plan.steps)
+        # Each node counts only its own device, which cannot register before the node's first ring.
+        if not (has_device and (plan.without_arbiter or restarts)):
             checkers.append(QuorumAgreement())
         cluster = self.cluster = create_testbed(plan, checkers)
         self._arbiter = Arbiter(cluster) if has_device else None
