@@ -20,7 +20,7 @@ from tests.campaigns.table import CAMPAIGNS
 MINUTES_MAX: Final = 90
 CLEANUP_MINUTES: Final = 1
 GUEST_MINUTES: Final = 18
-"""The time after which no more guests are booted. One test takes up to ten minutes."""
+"""The time after which no more guests are booted. One test takes up to 15 minutes."""
 WORKERS_PER_CORE: Final = 2
 """Tests with real daemons spend about half of their time waiting for timeouts."""
 PYTEST: Final = ("pytest", "-v", "--durations=10", "-pno:randomly", "-ptests.acceptance.plugin")

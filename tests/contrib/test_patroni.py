@@ -20,6 +20,8 @@ from urllib.request import urlopen
 
 import pytest
 
+from tests.servers.guests.marks import ROTATION
+
 pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(1800)]
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -71,8 +73,13 @@ def directory() -> Iterator[Path]:
         yield path
 
 
-@pytest.mark.parametrize("feature", SCENARIOS)
-@pytest.mark.rotate(3)
+def marked(feature: str):
+    if feature == "patroni_api":  # patronictl must start within the ten seconds before a switchover
+        return pytest.param(feature, marks=[pytest.mark.alone, ROTATION])
+    return pytest.param(feature, marks=pytest.mark.rotate(3))
+
+
+@pytest.mark.parametrize("feature", [marked(feature) for feature in SCENARIOS])
 def test_behave_feature(directory: Path, feature: str) -> None:
     tree = directory / feature
     shutil.copytree(directory / "patroni-4.0.7", tree)
