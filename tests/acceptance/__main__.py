@@ -20,7 +20,8 @@ from tests.campaigns.table import CAMPAIGNS
 MINUTES_MAX: Final = 90
 CLEANUP_MINUTES: Final = 1
 GUEST_MINUTES: Final = 18
-"""The time after which no more guests are booted. One test takes up to 15 minutes."""
+"""The time after which no more guests are booted."""
+GUEST_TEST_MINUTES_MAX: Final = 15
 WORKERS_PER_CORE: Final = 2
 """Tests with real daemons spend about half of their time waiting for timeouts."""
 PYTEST: Final = ("pytest", "-v", "--durations=10", "-pno:randomly", "-ptests.acceptance.plugin")
@@ -48,7 +49,8 @@ def list_stages(
     budget = sum(each.minutes for each in campaigns) / jobs
     # On a slow machine, the guests give way first, and then up to half of the campaigns' budget.
     if not is_soak:
-        tests.append(f"--rotate-minutes={min(GUEST_MINUTES, minutes_left() - budget):.1f}")
+        reserved = max(budget, GUEST_TEST_MINUTES_MAX + budget / 2 + CLEANUP_MINUTES)
+        tests.append(f"--rotate-minutes={min(GUEST_MINUTES, minutes_left() - reserved):.1f}")
     yield Stage("serial tests", [*tests, "-m", f"{marks} and alone"])
 
     while campaigns:
