@@ -120,6 +120,9 @@ class Exclusions:
         if node not in selection.sick:
             wait_ns += timing.repair_ns
         peers = [peer for peer in self._peers.values() if peer.state not in BROKEN]
+        remaining = (peer.quality for peer in peers if peer.node in selection.best)
+        if node in selection.blamed and any(each.is_losing_packets for each in remaining):
+            wait_ns += 2 * timing.sustain_ns  # our own complaint may yet point to the other end
         if round_trips := sorted(peer.quality.round_trip_ns for peer in peers):
             wait_ns += GRACE_ROUND_TRIPS * round_trips[(len(round_trips) - 1) // 2]
         informed_at = min(

@@ -41,6 +41,7 @@ class Selection:
         broken: For each live node, the live nodes that it cannot communicate with.
         degraded: The nodes that most of the others find degraded, and one end of each path that
             both its ends find degraded, with the verdict.
+        blamed: The nodes that count as degraded only because they are one end of such a path.
         sick: The live nodes that are degraded or in quarantine.
         best: The nodes that should form the cluster's main ring.
         group: The nodes with which this node should form a ring.
@@ -66,6 +67,7 @@ class Selection:
         self.authorities = self._find_authorities()
         self.broken = self._pairs(BROKEN)
         self.degraded = self._find_degraded()
+        self.blamed: set[NodeId] = set()
         self._blame_degraded_paths()
         self.sick = self._find_sick()
         self.best = self._keep_unless_cured(self._keep_needed_members(self._choose()))
@@ -158,6 +160,7 @@ class Selection:
         while paths := {p: v for p, v in paths.items() if self.degraded.keys().isdisjoint(p)}:
             outsiders, ends = self._outsiders(), Counter(author for author, _ in paths)
             *_, blamed = max((n in outsiders, count, complaints[n], n) for n, count in ends.items())
+            self.blamed.add(blamed)
             self.degraded[blamed] = min(v for (author, _), v in paths.items() if author == blamed)
 
     def _degraded_paths(self) -> dict[tuple[NodeId, NodeId], Verdict]:
