@@ -38,6 +38,19 @@ def test_seed_fails_only_with_the_mutant(mutant: Mutant, seed: int, checker: str
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [0, 37, 51, 70, 72, 117, 147, 188, 195, 236, 276, 286])
+@pytest.mark.parametrize("seed", [0, 37, 51, 70, 72, 117, 147, 188, 195, 236, 276, 286, 223139875])
 def test_seed_that_once_failed(seed: int) -> None:
+    splits(seed)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(541813928, id="device-refuses-a-ring-that-never-synchronises"),
+        pytest.param(20018, id="losing-half-loses-its-commit-token"),
+        pytest.param(10005, id="lossy-node-complains-about-a-healthy-one"),
+    ],
+)
+def test_directed_seed(seed: int) -> None:
     splits(seed)

@@ -532,7 +532,7 @@ class Ring:
 
     def _try_commit(self, now: Nanos) -> bool:
         """Create the commit token if all candidates agree and this node has the lowest ID."""
-        self._postpone_ring_loss()
+        self._postpone_ring_loss(now)
         if not self._has_consensus():
             return False
         if self._failed_to_recv:
@@ -570,7 +570,7 @@ class Ring:
         elif self.state is State.GATHER:
             self._try_commit(now)
 
-    def _postpone_ring_loss(self) -> None:
+    def _postpone_ring_loss(self, now: Nanos) -> None:
         """Keep the quorum of a majority that has agreed to drop a member.
 
         It may have to wait for the gate, or for the consensus timeout to remove a second member.
@@ -579,6 +579,9 @@ class Ring:
         is_shrinking = not candidates.issuperset(self.members)
         if is_shrinking and self.leases.may_be_quorate(candidates & self._consensus):
             due = self._interrupted_at + settings.token_timeout_ns * 3 // 2 + settings.consensus_ns
+            if self._has_consensus():  # a half may yet lose the device's vote to the other half
+                opens_at = self.leases.opens_at(candidates, now)
+                due = min(due, opens_at + settings.token_timeout_ns // 2) if opens_at > now else now
             self._deadlines[Timer.NO_RING] = max(self._deadlines[Timer.NO_RING], due)
 
     def on_lease(self, node: NodeId, message: Lease, now: Nanos) -> None:

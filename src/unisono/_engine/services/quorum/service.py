@@ -68,7 +68,7 @@ class Quorum(Service):
             Request.GETTYPE: Handler(self._on_gettype),
             Request.MODEL_GETTYPE: Handler(self._on_model_gettype),
         }
-        self.reports = {RingLost: self._on_ring_lost, LeaseChanged: self._on_lease}
+        self.reports = {RingLost: lambda _: self.resign(), LeaseChanged: self._on_lease}
 
     @property
     def type(self) -> int:
@@ -115,7 +115,7 @@ class Quorum(Service):
             for service in context.services:
                 service.quorum_known()
 
-    def _on_ring_lost(self, _report: RingLost) -> None:
+    def resign(self) -> None:
         """Give up quorum until the next synchronisation; another partition may have it by now."""
         self.is_withheld = self._has_votes = False
         if self.has_provider and self.context.is_quorate:

@@ -28,7 +28,7 @@ from unisono._engine.services.access import Role
 from unisono._engine.services.quorum import Quorum
 from unisono._engine.services.service import Connection, Handler, Service, ServiceContext
 from unisono._engine.services.votequorum.commands import Commands
-from unisono._engine.services.votequorum.device import MASTER_WINS, REGISTERED
+from unisono._engine.services.votequorum.device import CASTS_VOTE, MASTER_WINS, REGISTERED
 from unisono._engine.services.votequorum.state import QuorumState
 from unisono._engine.services.votequorum.trackers import Trackers, VotequorumClient
 
@@ -287,6 +287,16 @@ class Votequorum(Service):
         if self.holds_phase and not self.state.device.is_poll_awaited:
             self.holds_phase = False
             self.context.end_phase()
+        if not self.context.is_synced and self._is_refused_by_device():
+            # The arbiter now votes for the other side, even if our synchronisation never ends.
+            self.context.find(Quorum).resign()
+
+    def _is_refused_by_device(self) -> bool:
+        device = self.state.device
+        if device.is_poll_awaited or device.flags & (CASTS_VOTE | MASTER_WINS):
+            return False
+        electorate = self.state.electorate  # without a nodelist, it knows no votes
+        return bool(electorate.votes) and not electorate.is_quorate(self.context.members)
 
     def announce_device(self) -> None:
         """Multicast the quorum device's votes."""
