@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono.testing._simulator.checkers.checker import Checker
-from unisono.testing._simulator.trace import Crashed, Process, TokenPassed, Trace
+from unisono.testing._simulator.trace import Crashed, Installed, Process, TokenPassed, Trace
 
 
 class QuorumNotified(NamedTuple):
@@ -144,6 +144,13 @@ class TwoQuorateSides(_SplitChecker):
             self._tokens[node] = fact
             if fact.time - last.time >= self._conditions.consensus_ns:
                 self._stalled_at[node] = fact.time
+
+    def on_installed(self, record: Installed) -> None:
+        """End the wait of a node that is now alone, since its token never reaches the network."""
+        if record.regular and len(record.members) == 1:
+            last = self._tokens.pop(record.process.node, None)
+            if last and record.time - last.time >= self._conditions.consensus_ns:
+                self._stalled_at[record.process.node] = record.time
 
     def on_conditions(self, fact: Conditions) -> None:
         self._advance(fact.time)

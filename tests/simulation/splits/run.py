@@ -57,6 +57,8 @@ class Run:
         self._committed: set[NodeId] = set()
         self._views: dict[NodeId, QuorumNotified] = {}
         self._notified_at = 0
+        self._promised_until = 0
+        """When the promises end that the nodes made under the timeouts of an earlier file."""
         self._healthy: frozenset[NodeId] = frozenset()
         self._events = Counter[str]()
         self._conditions = Conditions(0)
@@ -101,6 +103,7 @@ class Run:
             cluster.write(before)
         else:
             self._events["reloads"] += 1
+            self._promised_until = max(self._promised_until, cluster.now + self._detection_ns)
         self._adopt_file()
         self._form()
 
@@ -175,6 +178,7 @@ class Run:
 
     def _require_service(self, nodes: Collection[NodeId], limit_ns: int = 0) -> None:
         limit_ns = limit_ns or self._bounds.outage_ns
+        limit_ns = max(limit_ns, self._promised_until - self.cluster.now)
         self._committed.clear()
         self._writers = set(nodes)
         if not self._run_until(lambda: self._committed >= self._writers, limit_ns):
