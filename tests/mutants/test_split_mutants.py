@@ -50,6 +50,8 @@ def test_seed_that_once_failed(seed: int) -> None:
         pytest.param(541813928, id="device-refuses-a-ring-that-never-synchronises"),
         pytest.param(20018, id="losing-half-loses-its-commit-token"),
         pytest.param(10005, id="lossy-node-complains-about-a-healthy-one"),
+        pytest.param(679749760, id="narrow-sender-starves-a-healthy-receiver"),
+        pytest.param(679749870, id="heavy-loss-looks-like-a-broken-pair"),
     ],
 )
 def test_directed_seed(seed: int) -> None:

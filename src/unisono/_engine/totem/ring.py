@@ -616,7 +616,7 @@ class Ring:
     def exclude(self, request: Exclude, now: Nanos) -> None:
         """Apply the health monitor's decision on which nodes to keep out."""
         readmitted = self._exclude.nodes - request.nodes
-        doomed = (request.pending & request.standby.keys()) - self._exclude.pending
+        doomed = request.doomed - self._exclude.pending
         self._revocable -= self._exclude.pending.difference(request.pending, self._failed)
         self._revocable |= ((request.nodes - self._exclude.nodes) | doomed) & {*self.members}
         self._exclude = request
@@ -926,9 +926,12 @@ class Ring:
         delivery.deliver(self._regular)
 
     def _gather_on_receive_failure(self, now: Nanos, _subject: object) -> None:
-        """Declare this node failed because it cannot receive, so that the others exclude it."""
-        self._failed_to_recv = True
-        self._failed.append(self._me)
+        """Declare this node failed because it cannot receive, unless a sender is to blame."""
+        if doomed := [node for node in self.members if node in self._exclude.doomed]:
+            self._fail_early(doomed, now)
+        else:
+            self._failed_to_recv = True
+            self._failed.append(self._me)
         self._enter_gather(now, None)
 
     # -- leaving ----------------------------------------------------------------------------------

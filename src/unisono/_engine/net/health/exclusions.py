@@ -88,6 +88,8 @@ class Exclusions:
             # A Corosync member may reach a starting node before we do, and insist on it.
             failed &= selection.live | self.members
         pending = frozenset(() if timing.is_fast else selection.live - selection.group - failed)
+        if (lossy := self._lossy()) & selection.group:  # loss can make any pair look broken
+            pending &= lossy
         spare = set(selection.sick)
         if selection.electorate.is_majority(self.members):
             spare |= selection.live - (self.members - failed - pending)
@@ -99,6 +101,10 @@ class Exclusions:
     def postpone(self, until: Nanos) -> None:
         """Remove no member on the strength of the reports before `until`, as they may be stale."""
         self._settled_at = max(self._settled_at, until)
+
+    def _lossy(self) -> set[NodeId]:
+        """Return the peers that lose packets, even if that is no complaint yet."""
+        return {node for node, peer in self._peers.items() if peer.quality.is_losing_packets}
 
     def _is_inside(self, node: NodeId) -> bool:
         return node in self.members and node not in self.effective
@@ -120,8 +126,7 @@ class Exclusions:
         if node not in selection.sick:
             wait_ns += timing.repair_ns
         peers = [peer for peer in self._peers.values() if peer.state not in BROKEN]
-        remaining = (peer.quality for peer in peers if peer.node in selection.best)
-        if node in selection.blamed and any(each.is_losing_packets for each in remaining):
+        if node in selection.blamed and self._lossy() & selection.best:
             wait_ns += 2 * timing.sustain_ns  # our own complaint may yet point to the other end
         if round_trips := sorted(peer.quality.round_trip_ns for peer in peers):
             wait_ns += GRACE_ROUND_TRIPS * round_trips[(len(round_trips) - 1) // 2]
