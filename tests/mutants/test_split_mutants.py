@@ -52,6 +52,7 @@ def test_seed_that_once_failed(seed: int) -> None:
         pytest.param(10005, id="lossy-node-complains-about-a-healthy-one"),
         pytest.param(679749760, id="narrow-sender-starves-a-healthy-receiver"),
         pytest.param(679749870, id="heavy-loss-looks-like-a-broken-pair"),
+        pytest.param(30131, id="deaf-end-of-a-pair-outlives-the-other"),
     ],
 )
 def test_directed_seed(seed: int) -> None:

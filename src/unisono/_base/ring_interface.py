@@ -108,11 +108,6 @@ class Exclude:
     failover_ns: int = 0
     """The failover timeout to propose for new rings, or 0 for Corosync's timers."""
 
-    @property
-    def doomed(self) -> frozenset[NodeId]:
-        """The `pending` nodes, if this node is one of the majority that stays."""
-        return self.pending.intersection(self.standby)
-
 
 @event
 class LeaseReceived:

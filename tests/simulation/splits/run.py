@@ -178,6 +178,9 @@ class Run:
 
     def _require_service(self, nodes: Collection[NodeId], limit_ns: int = 0) -> None:
         limit_ns = limit_ns or self._bounds.outage_ns
+        # A member whose latency is below the timeout may stay, and then slows every rotation.
+        delay_ms = sum(fault.values[0] for fault in self._injector.active if fault.kind == "delay")
+        limit_ns += int(FORMATION_ROTATIONS * 2 * delay_ms * MS)
         limit_ns = max(limit_ns, self._promised_until - self.cluster.now)
         self._committed.clear()
         self._writers = set(nodes)

@@ -616,7 +616,7 @@ class Ring:
     def exclude(self, request: Exclude, now: Nanos) -> None:
         """Apply the health monitor's decision on which nodes to keep out."""
         readmitted = self._exclude.nodes - request.nodes
-        doomed = request.doomed - self._exclude.pending
+        doomed = (request.pending & request.standby.keys()) - self._exclude.pending
         self._revocable -= self._exclude.pending.difference(request.pending, self._failed)
         self._revocable |= ((request.nodes - self._exclude.nodes) | doomed) & {*self.members}
         self._exclude = request
@@ -926,8 +926,8 @@ class Ring:
         delivery.deliver(self._regular)
 
     def _gather_on_receive_failure(self, now: Nanos, _subject: object) -> None:
-        """Declare this node failed because it cannot receive, unless a sender is to blame."""
-        if doomed := [node for node in self.members if node in self._exclude.doomed]:
+        """Declare this node failed because it cannot receive, unless the monitor knows why."""
+        if doomed := [node for node in self.members if node in self._exclude.pending]:
             self._fail_early(doomed, now)
         else:
             self._failed_to_recv = True
