@@ -83,7 +83,7 @@ def _run(nodes: int, mode: str, seed: int) -> tuple[float, ...]:
     idle = _heartbeat_rate(cluster, packets, max(2, period))
     cluster.probes, cluster.poll_ns = {WRITER: writer}, WRITE_INTERVAL_NS
     cluster.wait(1 + Random(seed).random() / 2)
-    busy = _heartbeat_rate(cluster, packets, max(1, period / 4))
+    busy = _heartbeat_rate(cluster, packets, max(1, period))
     cluster.meter.reset()
     before = packets.total
     cluster.degrade(f"cut {nodes}")
