@@ -5,7 +5,7 @@ from itertools import combinations
 import pytest
 
 from tests.engine.services.bus import Bus, Client, Node, cluster, settings
-from tests.engine.services.libvotequorum import VotequorumClient
+from tests.engine.services.libvotequorum import DeviceProgram, VotequorumClient
 from tests.support.cases import in_one_test
 from unisono._base.config.settings import QuorumSettings
 from unisono._base.errors import CsError
@@ -496,6 +496,28 @@ def test_quorum_loss_does_not_wait_for_a_stalled_sync(loss: RingLost | LeaseChan
     assert not client.quorum_states[-1]
     bus.settle()
     assert client.quorum_states[-1]
+
+
+@pytest.mark.parametrize(
+    ("members", "casts_vote", "keeps_quorum"),
+    [
+        pytest.param([1, 2], False, False, id="refused-half"),
+        pytest.param([1, 2], True, True, id="chosen-half"),
+        pytest.param([1, 2, 3], False, True, id="refused-majority"),
+    ],
+)
+def test_device_refusal_does_not_wait_for_a_stalled_sync(
+    members: list[int], casts_vote: bool, keeps_quorum: bool
+) -> None:
+    options = QuorumSettings(votequorum=True, expected_votes=5, device_model="net", device_votes=1)
+    bus = cluster(4, quorum=options)
+    device, client = DeviceProgram(bus, 1), QuorumClient(bus, 1)
+    bus.form(members)  # the new ring delivers no message
+    assert quorate(bus)[0]
+    device.casts_vote = casts_vote
+    assert device.poll() == CsError.OK
+    assert quorate(bus)[0] == keeps_quorum
+    assert len(client.notifications) == (0 if keeps_quorum else 1)
 
 
 def test_lost_ring_has_no_effect_without_provider() -> None:
