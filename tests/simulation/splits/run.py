@@ -41,12 +41,12 @@ class Run:
     def __init__(self, plan: Plan) -> None:
         self._plan = plan
         self._sides = TwoQuorateSides()
-        checkers = [Liveness(), self._sides, EntitledQuorum(), BriefFaults()]
         has_device = DEVICE in plan.files[0].deployment.quorum
-        restarts = any(step.begin and step.begin.kind in ("stop", "crash") for step in plan.steps)
-        # Each node counts only its own device, which cannot register before the node's first ring.
-        if not (has_device and (plan.without_arbiter or restarts)):
-            checkers.append(QuorumAgreement())
+        faults = [step.begin for step in plan.steps if step.begin]
+        # A device cannot register before its node's first ring.
+        restarted = [n for fault in faults if fault.kind in ("stop", "crash") for n in fault.nodes]
+        agreement = QuorumAgreement(may_lack_device={*restarted, *plan.without_arbiter})
+        checkers = [Liveness(), self._sides, EntitledQuorum(), BriefFaults(), agreement]
         cluster = self.cluster = create_testbed(plan, checkers)
         self._arbiter = Arbiter(cluster) if has_device else None
         self._injector = Injector(cluster, lambda *_: None)

@@ -95,6 +95,10 @@ def verdict(
     return QuorumEvaluated(0, p(node), quorate, total, expected, quorum)
 
 
+def with_device(node: int) -> QuorumEvaluated:
+    return verdict(node, True, 3, expected=5, quorum=3)._replace(device_votes=1)
+
+
 def idled(datagrams: int, log_events: int = 0) -> IdleMeasured:
     return IdleMeasured(1_010 * MS, 10 * MS, 2, datagrams, log_events, 100 * MS, 50 * MS, 200 * MS)
 
@@ -258,6 +262,11 @@ VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
         QuorumAgreement(),
         [*BOTH_IN_R1, verdict(1, True, 2), verdict(2, True, 2), *SPLIT],
     ),
+    (
+        "exempt node lacks the device's vote",
+        QuorumAgreement(may_lack_device=[NodeId(2)]),
+        [*BOTH_IN_R1, with_device(1), verdict(2, False, 2, expected=5, quorum=3)],
+    ),
     ("overlapping quorums", QuorumOverlap(TIE), [*BOTH_IN_R1, verdict(1, True, 2), *SPLIT]),
     (
         "two_node relies on fencing",
@@ -415,6 +424,21 @@ INVALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
         "different expected votes on one ring",
         QuorumAgreement(),
         [*BOTH_IN_R1, verdict(1, True, 2), verdict(2, True, 2, expected=2)],
+    ),
+    (
+        "another node lacks the device's vote",
+        QuorumAgreement(may_lack_device=[NodeId(1)]),
+        [*BOTH_IN_R1, with_device(1), verdict(2, False, 2, expected=5, quorum=3)],
+    ),
+    (
+        "exempt node lacks a member's vote",
+        QuorumAgreement(may_lack_device=[NodeId(2)]),
+        [*BOTH_IN_R1, with_device(1), verdict(2, False, 1, expected=5, quorum=3)],
+    ),
+    (
+        "exempt node is quorate without the deciding vote",
+        QuorumAgreement(may_lack_device=[NodeId(2)]),
+        [*BOTH_IN_R1, with_device(1), verdict(2, True, 2, expected=5, quorum=3)],
     ),
     ("both halves quorate with a tie breaker", QuorumOverlap(TIE), [*SPLIT, verdict(2, True, 1)]),
 ]

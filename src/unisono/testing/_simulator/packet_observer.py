@@ -204,7 +204,8 @@ class PacketObserver:
         if votes is not None and not _has_leaving_member(group):
             total, expected, quorum = votes["total"], votes["expected"], votes["quorum"]
             now, quorate = self._scheduler.now, group.quorate or group.is_quorum_withheld
-            fact = trace.QuorumEvaluated(now, self.process, quorate, total, expected, quorum)
+            cast = group.votequorum.state.device.votes_cast
+            fact = trace.QuorumEvaluated(now, self.process, quorate, total, expected, quorum, cast)
             for listener in self._quorum_listeners:
                 listener(fact)
 

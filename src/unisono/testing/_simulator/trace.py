@@ -413,6 +413,8 @@ class QuorumEvaluated(NamedTuple):
     total: int
     expected: int
     quorum: int
+    device_votes: int = 0
+    """The part of `total` that the process's own quorum device casts."""
 
 
 class QuorumReported(NamedTuple):

@@ -4,6 +4,7 @@ Each process's decision is sampled at the end of every sync, in time order. The 
 Corosync's exec/votequorum.c, and the approach resembles vqsim.
 """
 
+from collections.abc import Collection
 from typing import Final
 
 from unisono._base.config.settings import QuorumSettings
@@ -122,25 +123,39 @@ class QuorumAgreement(Checker):
 
     In Corosync, with last_man_standing and wait_for_all, members of one ring can have different
     expected votes after a second restart.
+
+    Each node counts only its own quorum device. The nodes in `may_lack_device` may therefore miss
+    the device's votes, and the quorum that depends on them, but must agree on everything else.
     """
 
     name = "one verdict"
     properties = (("one verdict", "the members of a ring agree on expected votes and quorum"),)
 
-    def __init__(self) -> None:
+    def __init__(self, may_lack_device: Collection[NodeId] = ()) -> None:
+        self._may_lack_device = may_lack_device
         self._rings: dict[Process, Ring] = {}
-        self._verdicts: dict[Ring, QuorumEvaluated] = {}
+        self._verdicts: dict[Ring, list[QuorumEvaluated]] = {}
 
     def on_installed(self, record: Installed) -> None:
         if record.regular:
             self._rings[record.process] = record.ring
 
     def on_quorum_evaluated(self, fact: QuorumEvaluated) -> None:
-        """Compare the decision with the first one made on the same ring."""
+        """Compare the decision with the earlier ones made on the same ring."""
         ring = self._rings[fact.process]
-        first = self._verdicts.setdefault(ring, fact)
-        if fact[2:] != first[2:]:
-            raise self.fail(fact.time, f"members of {ring} disagree: {first} versus {fact}")
+        verdicts = self._verdicts.setdefault(ring, [])
+        for other in verdicts:
+            if fact[2:] != other[2:] and not self._differ_only_by_device(fact, other):
+                raise self.fail(fact.time, f"members of {ring} disagree: {other} versus {fact}")
+        verdicts.append(fact)
+
+    def _differ_only_by_device(self, *facts: QuorumEvaluated) -> bool:
+        lacking, full = sorted(facts, key=lambda fact: fact.device_votes)
+        total = full.total - full.device_votes
+        quorate = full.quorate and total >= full.quorum
+        reduced = full._replace(quorate=quorate, total=total, device_votes=0)
+        is_exempt = full.device_votes > 0 and lacking.process.node in self._may_lack_device
+        return is_exempt and lacking[2:] == reduced[2:]
 
 
 class QuorumOverlap(Checker):
