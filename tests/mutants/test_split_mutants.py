@@ -53,6 +53,7 @@ def test_seed_that_once_failed(seed: int) -> None:
         pytest.param(679749760, id="narrow-sender-starves-a-healthy-receiver"),
         pytest.param(679749870, id="heavy-loss-looks-like-a-broken-pair"),
         pytest.param(30131, id="deaf-end-of-a-pair-outlives-the-other"),
+        pytest.param(40310, id="lossy-node-times-out-on-a-healthy-one"),
     ],
 )
 def test_directed_seed(seed: int) -> None:

@@ -107,6 +107,8 @@ class Exclude:
     """The nodes to fail if the consensus timeout expires, instead of all that have not agreed."""
     failover_ns: int = 0
     """The failover timeout to propose for new rings, or 0 for Corosync's timers."""
+    distrusted: frozenset[NodeId] = frozenset()
+    """The nodes whose failed lists must not be adopted, because the fault is probably their own."""
 
 
 @event

@@ -488,11 +488,11 @@ class Ring:
         if self._me in failed:
             # The sender considers us failed, so we cannot share a ring with it.
             self._add_failed([sender])
-        elif sender in self.members and sender not in self._exclude.pending:
-            # Trust the failed list of a member of our previous ring, unless it is about to be
-            # excluded. It then fails the first nodes that drop it, which would split the majority.
+        elif sender in self.members and sender not in self._exclude.distrusted:
+            # Trust the failed list of a member of our previous ring, unless it is lossy or about to
+            # be excluded. It then fails healthy nodes, which would split the majority.
             self._add_failed(join.failed)
-        elif join.leave:
+        elif join.leave or (sender in failed and sender in self.members):
             self._add_failed([sender])
         elif failed.isdisjoint(self.members):
             # Corosync distrusts every non-member, and waits for the consensus timeout even if none

@@ -90,13 +90,16 @@ class Exclusions:
         pending = frozenset(() if timing.is_fast else selection.live - selection.group - failed)
         if (lossy := self._lossy()) & selection.group:  # loss can make any pair look broken
             pending &= lossy
+        distrusted = pending
+        if not timing.is_fast and selection.electorate.is_majority(selection.group - lossy):
+            distrusted |= lossy  # their consensus timeout can expire before the loss is sustained
         spare = set(selection.sick)
         if selection.electorate.is_majority(self.members):
             spare |= selection.live - (self.members - failed - pending)
         if not spare or self._me not in selection.best:
-            return Exclude(failed, pending=pending, failover_ns=failover_ns)
+            return Exclude(failed, pending=pending, failover_ns=failover_ns, distrusted=distrusted)
         standby = {node: frozenset(selection.broken[node]) for node in spare}
-        return Exclude(failed, standby, selection.electorate, pending, failover_ns)
+        return Exclude(failed, standby, selection.electorate, pending, failover_ns, distrusted)
 
     def postpone(self, until: Nanos) -> None:
         """Remove no member on the strength of the reports before `until`, as they may be stale."""

@@ -252,6 +252,7 @@ class HealthMonitor:
     def _on_pong(self, peer: PeerHealth, _link: int, sent: Nanos, now: Nanos) -> None:
         self._notice_pause(now)
         state, degradation, was_checked = peer.state, peer.quality.degradation, peer.is_checked
+        was_losing = peer.quality.is_losing_packets
         peer.on_pong(sent, self._timing, now)
         if state in BROKEN and peer.state is Verdict.HEALTHY:
             self._outbox += self._gossip.greet(peer.node, self._timing, now)
@@ -267,7 +268,8 @@ class HealthMonitor:
                 self._schedule(other, now)
         if peer.quarantine.is_active and self._is_jittery_outlier(peer, now):
             peer.quarantine.restart(now)
-        if peer.quarantine.try_end(now):
+        is_trust_changed = was_losing != peer.quality.is_losing_packets and not self._timing.is_fast
+        if peer.quarantine.try_end(now) or is_trust_changed:
             self._request_evaluation(now)
         # Degradation is relative to the other peers, so it can change with any measurement.
         if state is not peer.state or degradation or peer.quality.degradation or not was_checked:
