@@ -54,6 +54,8 @@ def test_seed_that_once_failed(seed: int) -> None:
         pytest.param(679749870, id="heavy-loss-looks-like-a-broken-pair"),
         pytest.param(30131, id="deaf-end-of-a-pair-outlives-the-other"),
         pytest.param(40310, id="lossy-node-times-out-on-a-healthy-one"),
+        pytest.param(61365, id="onset-of-loss-looks-like-a-broken-pair"),
+        pytest.param(70920, id="onset-of-loss-looks-like-a-lossy-path"),
     ],
 )
 def test_directed_seed(seed: int) -> None:

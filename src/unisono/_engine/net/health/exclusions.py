@@ -129,7 +129,7 @@ class Exclusions:
         if node not in selection.sick:
             wait_ns += timing.repair_ns
         peers = [peer for peer in self._peers.values() if peer.state not in BROKEN]
-        if node in selection.blamed and self._lossy() & selection.best:
+        if self._may_be_wrong_end(node, selection, timing):
             wait_ns += 2 * timing.sustain_ns  # our own complaint may yet point to the other end
         if round_trips := sorted(peer.quality.round_trip_ns for peer in peers):
             wait_ns += GRACE_ROUND_TRIPS * round_trips[(len(round_trips) - 1) // 2]
@@ -138,6 +138,17 @@ class Exclusions:
             max((peer.current_at for peer in peers), default=0),
         )
         return Nanos(max(self._wanted_since[node] + wait_ns, informed_at, self._settled_at))
+
+    def _may_be_wrong_end(self, node: NodeId, selection: Selection, timing: Timing) -> bool:
+        """Return True if another node's loss may explain the bad path that leaves `node` out."""
+        unsteady, since = self._lossy(), self._wanted_since[node]
+        if timing.is_fast:  # heavy loss begins as a stall, which the loss window does not count
+            peers = (peer for peer in self._peers.values() if peer.state not in BROKEN)
+            unsteady.update(peer.node for peer in peers if peer.current_at > since)
+        if node in selection.blamed:
+            return bool(unsteady & selection.best)
+        is_sound = node not in unsteady and node not in selection.sick
+        return timing.is_fast and is_sound and bool(unsteady & selection.conflicts(node))
 
     def _failure_times(
         self, nodes: Collection[NodeId], selection: Selection, timing: Timing
