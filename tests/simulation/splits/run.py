@@ -104,7 +104,11 @@ class Run:
         else:
             self._events["reloads"] += 1
             self._promised_until = max(self._promised_until, cluster.now + self._detection_ns)
+        was_fast = bool(self._bounds.failover_ns)
         self._adopt_file()
+        if self._bounds.failover_ns and not was_fast:
+            # Until it re-formed, the ring made its promises with the new file's token timeout.
+            self._promised_until = max(self._promised_until, cluster.now + self._detection_ns)
         self._form()
 
     def _adopt_file(self) -> None:
