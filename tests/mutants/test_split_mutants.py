@@ -56,6 +56,7 @@ def test_seed_that_once_failed(seed: int) -> None:
         pytest.param(40310, id="lossy-node-times-out-on-a-healthy-one"),
         pytest.param(61365, id="onset-of-loss-looks-like-a-broken-pair"),
         pytest.param(70920, id="onset-of-loss-looks-like-a-lossy-path"),
+        pytest.param(76470, id="healthy-end-is-left-out-just-before-its-timeout"),
         pytest.param(61287, id="reload-raises-the-token-and-enables-fast-failover"),
     ],
 )

@@ -27,7 +27,7 @@ class Exclusions:
 
     __slots__ = (
         "_me", "_peers", "_returns_at", "_settled_at", "_wanted_since", "decided", "due_at",
-        "effective", "expelled_by", "members",
+        "effective", "expelled_by", "members", "_concedes_at",
     )  # fmt: skip
 
     def __init__(self, me: NodeId, peers: Mapping[NodeId, PeerHealth]) -> None:
@@ -37,6 +37,8 @@ class Exclusions:
         """Since when the selection has left out each live member."""
         self._returns_at = Nanos(0)
         """When this node lifts its own exclusions, after the main ring has readmitted it."""
+        self._concedes_at = NEVER
+        """When the selection will have left this node out for a grace period."""
         self.members: frozenset[NodeId] = frozenset()
         """The members of the current ring."""
         self.decided: frozenset[NodeId] = frozenset()
@@ -66,6 +68,7 @@ class Exclusions:
         times |= self._failure_times(missing, selection, timing)
         self.decided = frozenset(node for node, time in times.items() if time <= now)
         self.due_at = min((time for time in times.values() if time > now), default=NEVER)
+        self._update_concession(selection, timing, now)
         was_expelled = self.expelled_by is not None
         adopted = self._adopt(selection, reports) | self._find_unwelcome(selection, reports)
         if was_expelled and self.expelled_by is None:
@@ -77,17 +80,29 @@ class Exclusions:
         self.effective = self.decided.union(adopted & self._peers.keys())
         self._update_quarantines(selection, reports[self._me], timing, now)
 
+    def _update_concession(self, selection: Selection, timing: Timing, now: Nanos) -> None:
+        if timing.is_fast or self._me in selection.best or self._me in selection.sick:
+            self._concedes_at = NEVER
+        else:
+            self._concedes_at = Nanos(min(self._concedes_at, now + timing.grace_ns))
+        if now < self._concedes_at:
+            self.due_at = min(self.due_at, self._concedes_at)
+
     def has_quorum(self, electorate: Electorate) -> bool:
         """Return True if the current ring has a quorum without its excluded members."""
         return electorate.is_majority(self.members - self.effective)
 
-    def make_request(self, selection: Selection, timing: Timing, failover_ns: int) -> Exclude:
+    def make_request(
+        self, selection: Selection, timing: Timing, failover_ns: int, now: Nanos
+    ) -> Exclude:
         """Return the request that tells the ring about the current exclusions."""
         failed = self.effective
         if selection.group & selection.corosync:
             # A Corosync member may reach a starting node before we do, and insist on it.
             failed &= selection.live | self.members
         pending = frozenset(() if timing.is_fast else selection.live - selection.group - failed)
+        if now < self._concedes_at < NEVER:  # the choice may yet fall on the pair's other end
+            pending &= selection.broken[self._me]
         if (lossy := self._lossy()) & selection.group:  # loss can make any pair look broken
             pending &= lossy
         distrusted = pending

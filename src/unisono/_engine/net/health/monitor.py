@@ -411,7 +411,7 @@ class HealthMonitor:
         exclusions, timing = self._exclusions, self._timing
         exclusions.update(selection, reports, timing, now)
         self.excluded = exclusions.effective
-        request = exclusions.make_request(selection, timing, self._config.failover_ns)
+        request = exclusions.make_request(selection, timing, self._config.failover_ns, now)
         if request != self._exclude:
             self._exclude = request
             self._outbox.append(request)
