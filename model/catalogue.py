@@ -19,6 +19,15 @@ class Bounds(NamedTuple):
     empty: bool = False
 
 
+class SessionBounds(NamedTuple):
+    """The size of a search of sessions.pml, which describes the fields."""
+
+    calls: int
+    reconnections: int = 0
+    expiries: int = 0
+    locking: bool = False
+
+
 Verdict = Literal["safe", "violated", "reached"]
 
 
@@ -26,20 +35,25 @@ class Check(NamedTuple):
     """One run of the verifier."""
 
     name: str
-    bounds: Bounds
+    bounds: Bounds | SessionBounds
     expected: Verdict = "safe"
     removed: tuple[str, ...] = ()
-    """The rules that are switched off, as named in parameters.pml."""
+    """The rules that are switched off, as the model names them."""
     goal: str = ""
     """For a reachability check, the event after which an operation must be able to commit."""
     is_large: bool = False
 
+    @property
+    def model(self) -> str:
+        """The name of the model that the check searches."""
+        return "sessions" if isinstance(self.bounds, SessionBounds) else "replication"
 
-def _without(*rules: str, bounds: Bounds, expected: Verdict = "violated") -> Check:
+
+def _without(*rules: str, bounds: Bounds | SessionBounds, expected: Verdict = "violated") -> Check:
     return Check("without-" + "+".join(map(_dashed, rules)), bounds, expected, removed=rules)
 
 
-def _reach(goal: str, bounds: Bounds) -> Check:
+def _reach(goal: str, bounds: Bounds | SessionBounds) -> Check:
     return Check("commit-" + _dashed(goal), bounds, "reached", goal=goal)
 
 
@@ -168,6 +182,28 @@ LARGE: Final = (
     _large("large-stalls-bootstrap", Bounds(3, 2, views=4, stalls=2, empty=True)),
 )
 
+CALLS: Final = SessionBounds(calls=4, reconnections=2, expiries=2)
+LOCKS: Final = SessionBounds(calls=3, reconnections=1, expiries=1, locking=True)
+
+SESSIONS: Final = (
+    Check("sessions", CALLS),
+    Check("sessions-with-locks", LOCKS),
+    Check("large-sessions-with-locks", LOCKS._replace(calls=4), is_large=True),
+    _without("NEXT_NUMBER_ONLY", bounds=CALLS),
+    _without("UNIQUE_LEASE_IDS", bounds=CALLS),
+    _without("DROP_UNSENT", bounds=CALLS),
+    _without("DOUBT_STAYS_IN_SESSION", bounds=CALLS),
+    _without("READ_AFTER_DOUBT", bounds=CALLS),
+    _without("READ_BARRIER", bounds=CALLS),
+    _without("FENCED_WRITES", bounds=LOCKS),
+    _without("COUNT_FROM_SENDING", bounds=LOCKS),
+    _without("RENEWAL_VOIDS_EXPIRY", bounds=LOCKS),
+    _reach("AFTER_RESENDING", CALLS),
+    _reach("AFTER_SESSION_EXPIRY", CALLS),
+    _reach("AFTER_DOUBT", CALLS),
+    _reach("AFTER_HANDOVER", LOCKS._replace(calls=4)),
+)
+
 CHECKS: Final = {
-    check.name: check for check in (*SAFETY, *REMOVALS, *REACHABILITY, *LIMITS, *LARGE)
+    check.name: check for check in (*SAFETY, *REMOVALS, *REACHABILITY, *LIMITS, *SESSIONS, *LARGE)
 }

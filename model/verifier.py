@@ -33,41 +33,46 @@ def find_missing_tools() -> list[str]:
 
 
 def read_constants() -> dict[str, int]:
-    """Return the numbers of the rules and events that parameters.pml defines."""
-    text = (SOURCE / "parameters.pml").read_text()
+    """Return the numbers of the rules and events that the models define."""
+    text = "".join((SOURCE / name).read_text() for name in ("parameters.pml", "sessions.pml"))
     return {name: int(value) for name, value in re.findall(r"(?m)^#define (\w+) +(\d+)$", text)}
 
 
 class Verifier:
-    """The compiled model. It stores every state in full, so a complete search is exhaustive."""
+    """The compiled models. They store every state in full, so a complete search is exhaustive."""
 
     def __init__(self, directory: Path) -> None:
-        """Build the verifier in `directory`. Raises VerifierError if that fails."""
+        """Prepare to build in `directory`. Raises VerifierError if a tool is missing."""
         if missing := find_missing_tools():
             raise VerifierError(f"{' and '.join(missing)} not found: run `make spin` as root")
         self._directory = directory
         self._constants = read_constants()
         for source in SOURCE.glob("*.pml"):
             shutil.copy(source, directory)
-        self._execute(["spin", "-a", "replication.pml"])
+
+    def _build(self, model: str) -> None:
+        self._execute(["spin", "-a", f"{model}.pml"])
         options = ["-DSAFETY", "-DNOREDUCE", "-DNOBOUNDCHECK", f"-DMEMLIM={MEMORY_MEGABYTES_MAX}"]
-        self._execute(["gcc", "-O2", *options, "-o", "pan", "pan.c"])
+        self._execute(["gcc", "-O2", *options, "-o", model, "pan.c"])
 
     def run(self, check: Check) -> Result:
         """Search until an assertion fails or no state is left.
 
         Raises:
-            VerifierError: If the search is cut short, for example by the memory limit.
+            VerifierError: If the build fails, or a limit such as memory cuts the search short.
         """
+        program = self._directory / check.model
+        if not program.exists():
+            self._build(check.model)
         parameters = check.bounds._asdict() | {
             "removed": sum(1 << self._constants[rule] for rule in check.removed),
             "goal": self._constants[check.goal] if check.goal else 0,
         }
         environment = {name: str(int(value)) for name, value in parameters.items()}
-        output = self._execute(["./pan", "-n", "-w24" if check.is_large else "-w20"], environment)
+        output = self._execute([program, "-n", "-w24" if check.is_large else "-w20"], environment)
         verdict, trace = read_verdict(output), ""
         if verdict != "safe":
-            replay = self._execute(["./pan", "-r", "-S"], environment)
+            replay = self._execute([program, "-r", "-S"], environment)
             trace = replay.partition("spin: trail ends")[0]
         return Result(
             verdict,
@@ -77,7 +82,7 @@ class Verifier:
             trace,
         )
 
-    def _execute(self, command: list[str], environment: dict[str, str] | None = None) -> str:
+    def _execute(self, command: list[str | Path], environment: dict[str, str] | None = None) -> str:
         process = subprocess.run(
             command,
             cwd=self._directory,

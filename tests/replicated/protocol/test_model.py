@@ -41,7 +41,9 @@ def test_goal_is_unreachable_without_its_event(verifier: Verifier, goal: str) ->
 
 def test_every_rule_is_removed_alone_and_every_event_is_reached() -> None:
     rules = {check.removed[0] for check in CHECKS.values() if len(check.removed) == 1}
-    assert rules | {check.goal for check in REACHABILITY} == read_constants().keys()
+    assert (
+        rules | {check.goal for check in CHECKS.values() if check.goal} == read_constants().keys()
+    )
 
 
 @pytest.mark.parametrize(
