@@ -54,41 +54,27 @@ html_theme = "furo"
 html_title = "Unisono"
 html_static_path = ["_static"]
 
-# These classes are imported lazily, so autodoc sees only their short names, which are ambiguous.
-_RETURN_TYPES = {
-    "unisono": {"Lock": "~unisono.replicated.Lock", "Barrier": "~unisono.replicated.Barrier"},
-    "unisono.blocking": {
-        "Lock": "~unisono._client.sync.locks.Lock",
-        "Barrier": "~unisono._client.sync.locks.Barrier",
-    },
-}
-_SERVE_RETURN_TYPES = {
-    "unisono.Node.serve": "~contextlib.AbstractAsyncContextManager",  # the gateway is private
-    "unisono.blocking.Node.serve": "~contextlib.AbstractContextManager",
+# Autodoc sees only short names in a signature whose types are not all imported at run time.
+_FULL_NAMES = {
+    "AbstractAsyncContextManager": "contextlib.AbstractAsyncContextManager",
+    "AbstractContextManager": "contextlib.AbstractContextManager",
+    "Cluster": "unisono._client.{api}.cluster.Cluster",
+    "DictMirror": "unisono.replicated._client.{api}.key_mirror.DictMirror",
+    "SSLContext": "ssl.SSLContext",
+    "type": "type",  # the builtin, not the attribute of AIS messages
 }
 
 
-def _qualify_types(_app: Any, _what: str, name: str, *details: Any) -> tuple[str, str]:
-    _object, _options, parameters, return_type = details
-    if parameters:
-        # Sphinx would otherwise resolve the builtin `type` to the AIS message attributes.
-        parameters = parameters.replace(": type[", ": ~typing.Type[")
-        parameters = parameters.replace(": SSLContext", ": ~ssl.SSLContext")
-    module = name.rsplit(".", 2)[0]
-    return_type = _RETURN_TYPES.get(module, {}).get(return_type, return_type)
-    return parameters, _SERVE_RETURN_TYPES.get(name, return_type)
-
-
-def _qualify_store_type(_app: Any, doctree: Any) -> None:
-    """Resolve the type of `Node.store`, because properties bypass `_qualify_types`."""
-    for reference in doctree.findall(lambda node: node.tagname == "pending_xref"):
-        if reference["reftarget"] == "StoreAdmin":
-            is_blocking = reference.get("py:module") == "unisono.blocking"
-            package = "blocking" if is_blocking else "replicated"
-            reference["reftarget"] = f"unisono.{package}.StoreAdmin"
+def _qualify_types(_app: Any, doctree: Any) -> None:
+    for signature in doctree.findall(lambda node: node.tagname == "desc_signature"):
+        packages = set((signature.get("module") or "").split("."))
+        api = "sync" if packages & {"blocking", "sync"} else "aio"
+        for reference in signature.findall(lambda node: node.tagname == "pending_xref"):
+            if name := _FULL_NAMES.get(reference["reftarget"]):
+                reference["reftarget"] = name.format(api=api)
+                reference.attributes.pop("refspecific", None)  # do not match by suffix
 
 
 def setup(app: Any) -> None:
-    """Register the hooks above with Sphinx."""
-    app.connect("doctree-read", _qualify_store_type)
-    app.connect("autodoc-process-signature", _qualify_types)
+    """Register the hook above with Sphinx."""
+    app.connect("doctree-read", _qualify_types)

@@ -35,7 +35,7 @@ def listen(group: blocking.Group, name: str) -> None:
 
 
 def main(name: str, instance: str | None = None) -> None:
-    with blocking.connect(instance) as node, node.group("chat") as group:
+    with blocking.connect(instance) as cluster, cluster.group("chat") as group:
         listener = threading.Thread(target=listen, args=[group, name])
         listener.start()
         try:

@@ -15,7 +15,6 @@ import sys
 import time
 
 import unisono
-from unisono.replicated import Dict, LockLost
 
 PEERS = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"]
 KILL_SECONDS = 1
@@ -32,29 +31,34 @@ async def run(command: list[str]) -> int:
         raise
 
 
-async def schedule(node: unisono.Node, command: list[str], period: float) -> None:
+async def schedule(cluster: unisono.Cluster, command: list[str], period: float) -> None:
     """Run the command once per interval, unless another scheduler has already run it."""
     job = " ".join(command)
-    done = await node.replicated("done", Dict)  # last completed interval of each job
+    done = await cluster.open("done", unisono.Dict[str, int])  # last completed interval of each job
+    await cluster.ready()
     print("ready", flush=True)
     while True:
         interval = int(time.time() / period)
         try:
-            async with node.lock(job, grace=KILL_SECONDS):
-                if (await done.latest()).get(job, 0) < interval:
+            async with cluster.lock(job, grace=KILL_SECONDS):
+                if await done.get(job, 0) < interval:
                     status = await run(command)
                     await done.set(job, interval)
                     print(f"interval {interval}: exit status {status}", flush=True)
-        except LockLost as error:  # cancellation has already killed the command
-            print(error, flush=True)
+        except (unisono.LeaseLost, unisono.Unavailable, unisono.CommitUnknown) as error:
+            print(error, flush=True)  # the command has finished, or cancellation has killed it
         await asyncio.sleep(max(0, (interval + 1) * period - time.time()))
 
 
 async def main(arguments: argparse.Namespace) -> None:
     async with unisono.embedded(
-        "jobs", listen=arguments.listen, peers=arguments.peers, key_file=arguments.key_file
-    ) as node:
-        await schedule(node, arguments.command, arguments.every)
+        "jobs",
+        listen=arguments.listen,
+        peers=arguments.peers,
+        key_file=arguments.key_file,
+        in_memory=True,
+    ) as cluster:
+        await schedule(cluster, arguments.command, arguments.every)
 
 
 if __name__ == "__main__":

@@ -14,6 +14,7 @@ import sys
 from collections.abc import Iterator
 
 import unisono
+from unisono import replicated
 
 
 def report(*words: object) -> None:
@@ -40,7 +41,7 @@ class Store:
         self.data = dict(map(json.loads, records))
 
 
-async def read_commands(store: Store, replica: unisono.Replica) -> None:
+async def read_commands(store: Store, replica: replicated.Replica) -> None:
     reader = asyncio.StreamReader()
     protocol = asyncio.StreamReaderProtocol(reader)
     await asyncio.get_running_loop().connect_read_pipe(lambda: protocol, sys.stdin)
@@ -69,13 +70,13 @@ async def main(instance: str | None = None) -> None:
         match event:
             case unisono.View(members):
                 report("members:", *members)
-            case unisono.Waiting(reason=reason):
+            case replicated.Waiting(reason=reason):
                 report("waiting:", reason)
-            case unisono.Synced():
+            case replicated.Synced():
                 report(f"ready, {len(store.data)} keys")
 
-    async with unisono.connect(instance, reconnect=True) as node:
-        async with unisono.replicate(node, "kv-store", store, watch=watch) as replica:
+    async with unisono.connect(instance, reconnect=True) as cluster:
+        async with replicated.replicate(cluster, "kv-store", store, watch=watch) as replica:
             await read_commands(store, replica)
 
 

@@ -36,7 +36,7 @@ async def main(instance: str | None = None) -> None:
     # The SIGINT handler of `asyncio.run` can miss a signal that arrives as the loop goes to sleep.
     if task := asyncio.current_task():
         asyncio.get_running_loop().add_signal_handler(signal.SIGINT, task.cancel)
-    async with unisono.connect(instance) as node, node.group("election") as group:
+    async with unisono.connect(instance) as cluster, cluster.group("election") as group:
         candidate, leader = Candidate(group.me), None
         async for event in group:
             match event:

@@ -37,7 +37,7 @@ async def main(instance: str | None) -> None:
             async with ais.connect(instance) as session:
                 print("waiting", flush=True)
                 await serve_with_lock(session)
-        except (ClusterError, ais.LockLost) as error:
+        except (ClusterError, ais.LeaseLost) as error:
             print(error, flush=True)
             await asyncio.sleep(1)
 

@@ -20,7 +20,7 @@ import sys
 from aiohttp import web
 
 import unisono
-from unisono.replicated import Dict
+from unisono import Dict
 
 PEERS = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"]
 COOKIE = "session"
@@ -47,13 +47,11 @@ class Service:
 
     async def show(self, request: web.Request) -> web.Response:
         sessions, token = self.sessions, request.cookies.get(COOKIE, "")[:TOKEN_CHARS_MAX]
-        # Prolong the session. Like any command, this also brings the local replica up to date, so
-        # the read notices a logout through another process.
-        await sessions.expire(token, self.idle_seconds)
-        name = sessions.get(token)
+        await sessions.expire(token, self.idle_seconds)  # prolong the session
+        name = await sessions.get(token)
         if name is None:
             raise web.HTTPUnauthorized(text="log in first\n")
-        return web.Response(text=f"you are {name}, one of {len(sessions)}\n")
+        return web.Response(text=f"you are {name}, one of {await sessions.count()}\n")
 
     async def logout(self, request: web.Request) -> web.Response:
         await self.sessions.delete(request.cookies.get(COOKIE, "")[:TOKEN_CHARS_MAX])
@@ -61,8 +59,11 @@ class Service:
 
 
 async def serve(listen: str, peers: list[str], key_file: str, port: int, idle: float) -> None:
-    async with unisono.embedded("web", listen=listen, peers=peers, key_file=key_file) as node:
-        service = Service(await node.replicated("sessions", Dict[str, str]), idle)
+    async with unisono.embedded(
+        "web", listen=listen, peers=peers, key_file=key_file, in_memory=True
+    ) as cluster:
+        await cluster.ready()
+        service = Service(await cluster.open("sessions", Dict[str, str]), idle)
         app = web.Application()
         app.add_routes(
             [

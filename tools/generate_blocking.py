@@ -23,7 +23,15 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 FILES = {
-    "src/unisono/_client": ("retry.py", "session.py", "group.py", "node.py"),
+    "src/unisono/_client": (
+        "retry.py",
+        "session.py",
+        "group.py",
+        "node.py",
+        "admin.py",
+        "cluster.py",
+        "connect.py",
+    ),
     "src/unisono/ais/_client": (
         "session.py",
         "link.py",
@@ -37,6 +45,8 @@ FILES = {
     ),
 }
 """The modules that are generated from `aio/` into `sync/`, by package."""
+STORE = "src/unisono/replicated/_client"
+"""All modules of this package are generated, except for those with a hand-written counterpart."""
 HEADER = "# Generated from {source} by tools/generate_blocking.py.\n"
 NAMES = {
     "__aenter__": "__enter__",
@@ -46,13 +56,22 @@ NAMES = {
     "AsyncGenerator": "Generator",
     "AsyncIterator": "Iterator",
     "StopAsyncIteration": "StopIteration",
+    "AbstractAsyncContextManager": "AbstractContextManager",
+    "AsyncExitStack": "ExitStack",
+    "aclose": "close",
+    "aclosing": "closing",
+    "asynccontextmanager": "contextmanager",
+    "enter_async_context": "enter_context",
+    "push_async_callback": "callback",
     "aio": "sync",
 }
 PHRASES = {
     r"\basync (with|for|def)\b": r"\1",
-    r"(?<=[`( ])await (?=\w+[.(\[])": "",
+    r"(?<=[`(\[ ])await (?=\w+[.(\[])": "",
     r"\ba(next|iter)\(": r"\1(",
-    r"\bunisono\.connect\(": "blocking.connect(",
+    r"\bunisono\.(connect|embedded|shared)\(": r"blocking.\1(",
+    r"\bunisono\.(Dict|Set|Counter|Queue)\b": r"blocking.\1",
+    r"\basyncio\.sleep\(": "time.sleep(",
     r"\bais\.(connect|Timer)\(": r"ais.blocking.\1(",
 }
 """Patterns to replace in the code that docstrings and error messages quote."""
@@ -88,13 +107,6 @@ class KeywordFinder(ast.NodeVisitor):
         self.positions.append((node.lineno, node.col_offset, "await"))
         self.generic_visit(node)
 
-    def visit_comprehension(self, node: ast.comprehension) -> None:
-        if node.is_async:
-            raise SystemExit(
-                f"line {node.target.lineno}: asynchronous comprehensions are not supported"
-            )
-        self.generic_visit(node)
-
 
 def strip_keywords(source: str) -> str:
     """Remove the keywords `async` and `await`."""
@@ -111,7 +123,6 @@ def strip_keywords(source: str) -> str:
 
 def strip_async_only(source: str) -> str:
     """Remove the lines and sections that are marked "only with an event loop"."""
-    source = source.replace("(ObjectApi):", ":")  # the blocking one is written by hand
     source = re.sub(r"(?m)^.*  # only with an event loop\n", "", source)
     return re.sub(r"(?ms)^( *)# -- only with an event loop -+\n.*?(?=^\1# -- )", "", source)
 
@@ -125,6 +136,17 @@ def rename_identifiers(source: str) -> str:
             row, start, end = token.start[0] - 1, token.start[1], token.end[1]
             lines[row] = lines[row][:start] + NAMES[token.string] + lines[row][end:]
     return "".join(lines)
+
+
+def unwrap_awaitables(source: str) -> str:
+    """Replace `Call[X]` and `Awaitable[X]` with `X`."""
+    while match := re.search(r"\b(Call|Awaitable)\[", source):
+        end, depth = match.end(), 1
+        while depth:
+            depth += {"[": 1, "]": -1}.get(source[end], 0)
+            end += 1
+        source = source[: match.start()] + source[match.end() : end - 1] + source[end:]
+    return source
 
 
 def adapt_paragraph(paragraph: str) -> str:
@@ -168,11 +190,23 @@ def generate(package: str, name: str) -> str:
     """Return the blocking version of a module in the package's `aio` directory."""
     path = f"{package}/aio/{name}"
     source = rename_identifiers(strip_keywords(strip_async_only((ROOT / path).read_text())))
-    source = re.sub(r"\bAwaitable\[(\w+)\]", r"\1", source)
+    source = unwrap_awaitables(source)
     for pattern, replacement in PHRASES.items():
         source = re.sub(pattern, replacement, source)
     source = re.sub(r'(?s)"""(.*?)"""', adapt_docstring, source)
-    return format_source(HEADER.format(source=path) + source, ROOT / package / "sync" / name)
+    return format_source(
+        HEADER.format(source=f"../aio/{name}") + source, ROOT / package / "sync" / name
+    )
+
+
+def list_modules() -> list[tuple[str, str]]:
+    """Return the package and the name of each module to generate."""
+    modules = [(package, name) for package, names in FILES.items() for name in names]
+    for source in sorted((ROOT / STORE / "aio").glob("*.py")):
+        target = ROOT / STORE / "sync" / source.name
+        if not target.exists() or target.read_text().startswith("# Generated"):
+            modules.append((STORE, source.name))
+    return modules
 
 
 def main() -> int:
@@ -180,9 +214,12 @@ def main() -> int:
     parser.add_argument(
         "--check", action="store_true", help="report stale files instead of writing them"
     )
-    check = parser.parse_args().check
-    stale = []
-    for package, name in [(package, name) for package, names in FILES.items() for name in names]:
+    parser.add_argument("names", nargs="*", help="file names, such as group.py (default: all)")
+    options = parser.parse_args()
+    check, stale = options.check, []
+    for package, name in list_modules():
+        if options.names and name not in options.names:
+            continue
         target, expected = ROOT / package / "sync" / name, generate(package, name)
         if not target.exists() or target.read_text() != expected:
             stale.append(str(target.relative_to(ROOT)))

@@ -36,7 +36,7 @@ the same code as the daemon. [Sans-I/O](explanation/machines.md) describes their
 * `_engine/totem/states.py` has the states of a ring member and the transitions between them.
 * `_engine/totem/ordering.py` is the ordering protocol; `token_visit.py` adds our optimisations.
 * `_engine/services/cpg/` implements process groups on top of the ring.
-* `_client/aio/node.py` is the entry point of the Python API.
+* `_client/aio/cluster.py` is the entry point of the Python API.
 * `tests/scenarios/` shows, as plain text, how a cluster reacts when nodes and links fail.
 """
 

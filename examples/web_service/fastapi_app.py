@@ -8,13 +8,13 @@ from fastapi import FastAPI, Request
 from state import CLUSTER, visit
 
 import unisono
-from unisono.replicated import Counter
+from unisono import Counter
 
 
 @asynccontextmanager
 async def lifespan(_app: FastAPI) -> AsyncIterator[dict[str, Counter]]:
-    async with unisono.shared("shop", **CLUSTER) as node:
-        yield {"visits": await node.replicated("visits", Counter)}
+    async with unisono.shared("shop", **CLUSTER) as cluster:
+        yield {"visits": await cluster.open("visits", Counter)}
 
 
 app = FastAPI(lifespan=lifespan)

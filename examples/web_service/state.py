@@ -9,16 +9,17 @@ import time
 from typing import Any
 
 from unisono import blocking
-from unisono.replicated import Counter
+from unisono.blocking import Counter
 
 CLUSTER: dict[str, Any] = {
     "peers": os.environ.get("SHOP_PEERS", "").split(),
     "listen": os.environ.get("SHOP_LISTEN"),
     "key_file": os.environ.get("SHOP_KEY_FILE"),
+    "data_dir": os.environ.get("SHOP_DATA_DIR"),
 }
 
-node = blocking.shared("shop", **CLUSTER)
-visits = node.replicated("visits", Counter)
+cluster = blocking.shared("shop", **CLUSTER)
+visits = cluster.open("visits", Counter)
 
 
 def visit(seconds: float = 0) -> dict[str, int]:

@@ -1,21 +1,21 @@
-"""Unisono, a high-availability cluster engine with totally ordered group messaging.
+"""Unisono: replicated data, locks and totally ordered messages for a cluster.
 
-All members of a process group receive the same messages in the same order::
+Reads are current, and a lock protects the writes under it::
 
-    async with unisono.connect() as node, node.group("orders") as group:
-        await group.send(b"hello")
-        async for event in group:
-            ...
+    async with unisono.connect() as cluster:
+        numbers = await cluster.open("numbers", unisono.Dict[str, int])
+        async with cluster.lock("invoice"):
+            await numbers.set("invoice", await numbers.get("invoice", 0) + 1)
 
-`unisono.embedded` provides the same API without a daemon, and `unisono.blocking` provides it
-without asyncio. The exported names are imported on first use.
+`connect` creates a client, `embedded` runs a member in this process, and `shared` starts one for
+the host. `unisono.blocking` has the same API without asyncio. The names are imported on first use.
 """
 
 from unisono._base.lazy import lazy_exports
 
 TYPE_CHECKING = False  # importing typing would slow down the fence agent
 if TYPE_CHECKING:
-    from unisono import ais, blocking, replicated, sam
+    from unisono import admin, ais, blocking, replicated, sam
     from unisono._base.errors import (
         ClusterError,
         ClusterTimeout,
@@ -25,105 +25,119 @@ if TYPE_CHECKING:
         ConnectionLost,
         CsError,
         Diverged,
-        LeaseExpired,
-        LockLost,
+        LeaseLost,
+        PermissionDenied,
         QuotaExceeded,
         StorageError,
+        Unavailable,
         UnisonoError,
         UsageError,
-        WireError,
     )
     from unisono._base.values import Batch, Gap, Member, Message, Reason, Ring, View
     from unisono._base.version import __version__
+    from unisono._client.aio.cluster import Cluster
+    from unisono._client.aio.connect import connect, shared
     from unisono._client.aio.group import Group
-    from unisono._client.aio.node import Node, connect
-    from unisono._engine.embedded.node import embedded
-    from unisono.replicated._client.remote.client import Client, client
-    from unisono.replicated._client.shared.client import shared
-    from unisono.replicated._log.events import Synced, Waiting
-    from unisono.replicated._log.replica import Replica, replicate
+    from unisono._engine.embedded.api import embedded
+    from unisono.replicated._client.aio.collection_types import Counter, Set
+    from unisono.replicated._client.aio.dictionary import Dict
+    from unisono.replicated._client.aio.job_queue import Queue
+    from unisono.replicated._client.aio.lease import Lease
+    from unisono.replicated._client.aio.locks import Lock
+    from unisono.replicated._client.deadlines import timeout
+    from unisono.replicated._client.job import Job
+    from unisono.replicated._state.keys.results import Entry, KeyEvent, Put
+    from unisono.replicated._state.replicated_object import Replicated, command, query
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
         {
-            "unisono._base.version": ("__version__",),
-            "unisono._client.aio.group": ("Group",),
-            "unisono._client.aio.node": ("Node", "connect"),
-            "unisono.replicated._log.replica": ("Replica", "replicate"),
-            "unisono.ais": (),
             "unisono._base.errors": (
-                "Compacted",
-                "ConfigError",
-                "Diverged",
-                "LeaseExpired",
-                "LockLost",
-                "QuotaExceeded",
-                "StorageError",
                 "ClusterError",
                 "ClusterTimeout",
                 "CommitUnknown",
+                "Compacted",
+                "ConfigError",
                 "ConnectionLost",
                 "CsError",
+                "Diverged",
+                "LeaseLost",
+                "PermissionDenied",
+                "QuotaExceeded",
+                "StorageError",
+                "Unavailable",
                 "UnisonoError",
                 "UsageError",
-                "WireError",
             ),
+            "unisono._base.values": ("Batch", "Gap", "Member", "Message", "Reason", "Ring", "View"),
+            "unisono._base.version": ("__version__",),
+            "unisono._client.aio.cluster": ("Cluster",),
+            "unisono._client.aio.connect": ("connect", "shared"),
+            "unisono._client.aio.group": ("Group",),
+            "unisono._engine.embedded.api": ("embedded",),
+            "unisono.admin": (),
+            "unisono.ais": (),
             "unisono.blocking": (),
-            "unisono._base.values": (
-                "Batch",
-                "Gap",
-                "Member",
-                "Message",
-                "Reason",
-                "Ring",
-                "View",
-            ),
-            "unisono.replicated._client.remote.client": ("Client", "client"),
-            "unisono.replicated._client.shared.client": ("shared",),
-            "unisono._engine.embedded.node": ("embedded",),
             "unisono.replicated": (),
-            "unisono.replicated._log.events": ("Synced", "Waiting"),
+            "unisono.replicated._client.aio.collection_types": ("Counter", "Set"),
+            "unisono.replicated._client.aio.dictionary": ("Dict",),
+            "unisono.replicated._client.aio.lease": ("Lease",),
+            "unisono.replicated._client.aio.locks": ("Lock",),
+            "unisono.replicated._client.aio.job_queue": ("Queue",),
+            "unisono.replicated._client.deadlines": ("timeout",),
+            "unisono.replicated._client.job": ("Job",),
+            "unisono.replicated._state.keys.results": ("Entry", "KeyEvent", "Put"),
+            "unisono.replicated._state.replicated_object": ("Replicated", "command", "query"),
             "unisono.sam": (),
         },
     )
 
 __all__ = [
     "Batch",
-    "Client",
+    "Cluster",
     "ClusterError",
     "ClusterTimeout",
     "CommitUnknown",
     "Compacted",
     "ConfigError",
     "ConnectionLost",
+    "Counter",
     "CsError",
+    "Dict",
     "Diverged",
+    "Entry",
     "Gap",
     "Group",
-    "LeaseExpired",
-    "LockLost",
+    "Job",
+    "KeyEvent",
+    "Lease",
+    "LeaseLost",
+    "Lock",
     "Member",
     "Message",
-    "Node",
+    "PermissionDenied",
+    "Put",
+    "Queue",
     "QuotaExceeded",
     "Reason",
-    "Replica",
+    "Replicated",
     "Ring",
+    "Set",
     "StorageError",
-    "Synced",
+    "Unavailable",
     "UnisonoError",
     "UsageError",
     "View",
-    "Waiting",
-    "WireError",
     "__version__",
+    "admin",
     "ais",
     "blocking",
-    "client",
+    "command",
     "connect",
     "embedded",
-    "replicate",
+    "query",
     "replicated",
     "sam",
     "shared",
+    "timeout",
 ]

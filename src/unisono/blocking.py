@@ -1,12 +1,11 @@
 """The blocking API, for programs that do not use asyncio.
 
-It has the same names as the asyncio API and may be used from several threads. `connect` uses the
-local daemon, and `embedded` runs a cluster member inside the process. A message has been written to
-the daemon by the time `send` returns, and iterating over a group blocks like Corosync's
-`cpg_dispatch(CS_DISPATCH_BLOCKING)`.
+It has the same names as the asyncio API, and may be used from several threads, under gevent and
+across `fork`. A call does its own I/O in the calling thread. A background thread runs only for a
+lease that has to be renewed, a mirror or an embedded member.
 
-Process groups need no background thread. A thread with an event loop is started only for replicated
-objects, locks and embedded members.
+A message has been written to the daemon by the time `Group.send` returns, and iterating over a
+group blocks like Corosync's `cpg_dispatch(CS_DISPATCH_BLOCKING)`.
 """
 
 from typing import TYPE_CHECKING
@@ -21,69 +20,73 @@ if TYPE_CHECKING:
         Compacted,
         ConfigError,
         ConnectionLost,
+        CsError,
         Diverged,
-        LeaseExpired,
-        LockLost,
+        LeaseLost,
+        PermissionDenied,
         QuotaExceeded,
         StorageError,
+        Unavailable,
         UnisonoError,
         UsageError,
     )
     from unisono._base.values import Batch, Gap, Member, Message, Reason, Ring, View
-    from unisono._client.sync.deadline import timeout
+    from unisono._client.sync.cluster import Cluster
+    from unisono._client.sync.connect import connect, shared
     from unisono._client.sync.group import Group
-    from unisono._client.sync.object_node import Node, connect
-    from unisono._client.sync.object_types import Counter, Dict, Queue, Set
-    from unisono._client.sync.objects import ObjectProxy, call, read
-    from unisono._client.sync.remote import Client, client
-    from unisono._client.sync.shared import shared
-    from unisono._client.sync.store import StoreAdmin
-    from unisono._client.sync.user_classes import Replicated
-    from unisono._engine.embedded.blocking_node import embedded
+    from unisono._engine.embedded.blocking_api import embedded
+    from unisono.replicated._client.deadlines import timeout
+    from unisono.replicated._client.job import Job
+    from unisono.replicated._client.sync.classes import Replicated
+    from unisono.replicated._client.sync.collection_types import Counter, Set
+    from unisono.replicated._client.sync.dictionary import Dict
+    from unisono.replicated._client.sync.job_queue import Queue
+    from unisono.replicated._client.sync.lease import Lease
+    from unisono.replicated._client.sync.locks import Lock
+    from unisono.replicated._state.keys.results import Entry, KeyEvent, Put
+    from unisono.replicated._state.replicated_object import command, query
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
         {
-            "unisono._client.sync.object_types": ("Counter", "Dict", "Queue", "Set"),
-            "unisono._client.sync.objects": ("ObjectProxy", "call", "read"),
             "unisono._base.errors": (
-                "Compacted",
-                "ConfigError",
-                "Diverged",
-                "LeaseExpired",
-                "LockLost",
-                "QuotaExceeded",
-                "StorageError",
                 "ClusterError",
                 "ClusterTimeout",
                 "CommitUnknown",
+                "Compacted",
+                "ConfigError",
                 "ConnectionLost",
+                "CsError",
+                "Diverged",
+                "LeaseLost",
+                "PermissionDenied",
+                "QuotaExceeded",
+                "StorageError",
+                "Unavailable",
                 "UnisonoError",
                 "UsageError",
             ),
-            "unisono._client.sync.deadline": ("timeout",),
-            "unisono._client.sync.user_classes": ("Replicated",),
-            "unisono._client.sync.store": ("StoreAdmin",),
+            "unisono._base.values": ("Batch", "Gap", "Member", "Message", "Reason", "Ring", "View"),
+            "unisono._client.sync.cluster": ("Cluster",),
+            "unisono._client.sync.connect": ("connect", "shared"),
             "unisono._client.sync.group": ("Group",),
-            "unisono._client.sync.object_node": ("Node", "connect"),
-            "unisono._base.values": (
-                "Batch",
-                "Gap",
-                "Member",
-                "Message",
-                "Reason",
-                "Ring",
-                "View",
-            ),
-            "unisono._client.sync.remote": ("Client", "client"),
-            "unisono._client.sync.shared": ("shared",),
-            "unisono._engine.embedded.blocking_node": ("embedded",),
+            "unisono._engine.embedded.blocking_api": ("embedded",),
+            "unisono.replicated._client.deadlines": ("timeout",),
+            "unisono.replicated._client.job": ("Job",),
+            "unisono.replicated._client.sync.classes": ("Replicated",),
+            "unisono.replicated._client.sync.collection_types": ("Counter", "Set"),
+            "unisono.replicated._client.sync.dictionary": ("Dict",),
+            "unisono.replicated._client.sync.lease": ("Lease",),
+            "unisono.replicated._client.sync.locks": ("Lock",),
+            "unisono.replicated._client.sync.job_queue": ("Queue",),
+            "unisono.replicated._state.keys.results": ("Entry", "KeyEvent", "Put"),
+            "unisono.replicated._state.replicated_object": ("command", "query"),
         },
     )
 
 __all__ = [
     "Batch",
-    "Client",
+    "Cluster",
     "ClusterError",
     "ClusterTimeout",
     "CommitUnknown",
@@ -91,16 +94,21 @@ __all__ = [
     "ConfigError",
     "ConnectionLost",
     "Counter",
+    "CsError",
     "Dict",
     "Diverged",
+    "Entry",
     "Gap",
     "Group",
-    "LeaseExpired",
-    "LockLost",
+    "Job",
+    "KeyEvent",
+    "Lease",
+    "LeaseLost",
+    "Lock",
     "Member",
     "Message",
-    "Node",
-    "ObjectProxy",
+    "PermissionDenied",
+    "Put",
     "Queue",
     "QuotaExceeded",
     "Reason",
@@ -108,15 +116,14 @@ __all__ = [
     "Ring",
     "Set",
     "StorageError",
-    "StoreAdmin",
+    "Unavailable",
     "UnisonoError",
     "UsageError",
     "View",
-    "call",
-    "client",
+    "command",
     "connect",
     "embedded",
-    "read",
+    "query",
     "shared",
     "timeout",
 ]

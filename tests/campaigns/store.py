@@ -3,9 +3,9 @@
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partialmethod
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any
 
 import pytest
 
@@ -13,16 +13,17 @@ from tests.client.remote import test_faults, test_fuzzing, test_locks
 from tests.replicated.aio import test_leases, test_linearizability, test_survival
 from tests.replicated.aio.conftest import shrink_chunks
 from tests.replicated.aio.workload import disable_safe_delivery
-from tests.replicated.keys import test_key_faults, test_model
+from tests.replicated.keys import test_batching, test_key_faults, test_model
+from tests.replicated.recipes import simulated
 from tests.simulation.replication.generator import generate_plan
 from tests.simulation.replication.run import run_seed
 from tests.testing import test_kv_store
 from tests.testing.simulator.full_stack import run_on_full_stack
-from unisono import Node
-from unisono._cli.member.sealed import SealedHost
-from unisono.replicated._client.remote.session import RemoteSession
+from unisono.replicated._client.aio.session import Session
+from unisono.testing import Process
 
 replication = run_seed
+recipes = simulated.check
 kv_example = test_kv_store.test_replicas_converge_on_all_committed_writes_after_faults
 keys = test_model.compare
 key_expiry = test_key_faults.check_expiry_under_faults
@@ -36,6 +37,11 @@ def _small_chunks() -> Iterator[pytest.MonkeyPatch]:
         yield patch
 
 
+def batching(seed: int) -> None:
+    for kind in ("Dict", "Set", "Counter"):
+        test_batching.compare(seed, kind)
+
+
 def full_stack(seed: int) -> Counter[str]:
     with TemporaryDirectory() as directory:
         return run_on_full_stack(generate_plan(seed), Path(directory))
@@ -43,14 +49,8 @@ def full_stack(seed: int) -> Counter[str]:
 
 def sealed_objects(seed: int) -> Counter[str]:
     """Run `objects` on members that have a key."""
-    create = Node.__init__
-
-    def create_sealed(node: Node, *arguments: Any, **options: Any) -> None:
-        create(node, *arguments, **options)
-        node._member_host = SealedHost(node, b"key")
-
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Node, "__init__", create_sealed)
+        patch.setattr(Process, "member", partialmethod(Process.member, key=b"k" * 128))
         return objects(seed)
 
 
@@ -93,7 +93,7 @@ def leases(seed: int) -> Counter[str]:
 
 def remote_locks(seed: int) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(RemoteSession, "may_outlive_locks", False)  # the members have no disks
+        patch.setattr(Session, "may_outlive_locks", False)  # the members have no disks
         test_locks.test_readers_and_writers_never_conflict_under_random_faults(seed)
 
 

@@ -13,6 +13,7 @@ DATA_PATHS: Final = ("TOKEN_LOADED", "WINDOW_REDUCED")
 RELOADS: Final = ("RELOAD_ORDERED", "RELOAD_DROPPED", "Reconfigured")
 SPLITS: Final = ("removals", "reloads", "device votes", "accused", "gather")
 RARE_PATHS: Final = ("received_snapshots", "refusals", "new_clusters", "unsurvivable")
+PROMISES: Final = ("logouts", "refusals", "numbers", "jobs", "ticks")
 ENCOUNTERS: Final = ("crossings", "ACCESS", "survived")
 
 CAMPAIGNS: Final = (
@@ -30,17 +31,19 @@ CAMPAIGNS: Final = (
     Campaign("gray-matrix", "ring", 2.5, ring.gray_cell),
     Campaign("cuts", "ring", 1.5, ring.cuts),
     Campaign("splits", "ring", 3, ring.splits, SPLITS, 300),
-    Campaign("replication", "store", 6, store.replication, RARE_PATHS, 500),
+    Campaign("replication", "store", 5, store.replication, RARE_PATHS, 500),
     Campaign("replication-ring", "store", 1.5, store.full_stack, ("responses",)),
-    Campaign("objects", "store", 2.75, store.objects, ("calls", "committed", "aborted"), 50),
+    Campaign("objects", "store", 2.5, store.objects, ("calls", "committed", "aborted"), 50),
     Campaign("sealed-objects", "store", 0.75, store.sealed_objects, ("calls",), 6, rate=30),
     Campaign("survival", "store", 0.75, store.survival, ("writes",), 6, rate=100),
     Campaign("kv-example", "store", 0.25, store.kv_example),
     Campaign("leases", "store", 0.25, store.leases, ("grants",)),
     Campaign("keys", "store", 0.25, store.keys),
+    Campaign("batching", "store", 0.25, store.batching),
     Campaign("key-expiry", "store", 0.75, store.key_expiry),
     Campaign("remote", "store", 1.75, store.remote, ("calls",), 5),
     Campaign("remote-locks", "store", 0.5, store.remote_locks),
+    Campaign("recipes", "store", 1, store.recipes, PROMISES, 1, rate=3),
     Campaign("remote-fuzz", "store", 0.5, store.remote_fuzz),
     Campaign("ais-faults", "ais", 2, partial(ais.faults, ModelCluster), ("count",), 10),
     Campaign("ais-faults-ring", "ais", 1, partial(ais.faults, Cluster), ("count",), 10),

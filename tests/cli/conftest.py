@@ -41,7 +41,7 @@ def _await_start(directory: Path, daemon: "subprocess.Popen[bytes]", log: Path) 
     for _ in range(int(START_SECONDS_MAX / POLL_INTERVAL_SECONDS)):
         try:
             with blocking.connect(directory, timeout=START_SECONDS_MAX) as node:
-                node.status()
+                node.admin.status()
         except ClusterError:
             try:
                 daemon.wait(POLL_INTERVAL_SECONDS)

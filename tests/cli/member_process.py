@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 import unisono._cli.member.service
 import unisono._engine.driver.secure_network
-import unisono._engine.embedded.node  # noqa: F401  # saves each forked process the imports
+import unisono._engine.embedded.api  # noqa: F401  # saves each forked process the imports
 from tests.support import forked
 
 SECONDS_MAX = 60

@@ -12,13 +12,13 @@ from typing import TextIO
 from uuid import uuid4
 
 import unisono
-from unisono.replicated import Dict
+from unisono import Dict
 
 
-async def write(node: unisono.Node, acknowledged: TextIO) -> None:
+async def write(node: unisono.Cluster, acknowledged: TextIO) -> None:
     if not acknowledged.tell():
-        await (await node.replicated("orders", Dict)).set("1001", "one coffee")
-    load = await node.replicated("load", Dict)
+        await (await node.open("orders", Dict)).set("1001", "one coffee")
+    load = await node.open("load", Dict)
     while True:
         await load.set(key := uuid4().hex, True)
         print(key, file=acknowledged, flush=True)
@@ -28,7 +28,12 @@ async def write(node: unisono.Node, acknowledged: TextIO) -> None:
 async def serve(listen: str, peers: list[str], acknowledged: TextIO) -> None:
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)
     node = unisono.embedded(
-        "shop", listen=listen, peers=peers, key_file="../shop.key", data_dir="var/lib/shop"
+        "shop",
+        listen=listen,
+        peers=peers,
+        key_file="../shop.key",
+        data_dir="var/lib/shop",
+        timeout=None,
     )
     with suppress(asyncio.CancelledError):
         async with node:

@@ -12,7 +12,7 @@ import pytest
 
 from tests.support import forked
 from tests.support.loopback import LOOP
-from unisono import replicated
+from unisono import admin
 
 PAGE = Path(__file__).parents[2] / "docs" / "how-to" / "disaster-recovery.md"
 SERVICE = Path(__file__).with_name("shop_service.py")
@@ -77,7 +77,7 @@ class Machines:
         data_dir, file = self.directory / f"m{machine}/var/lib/shop", self.directory / "check"
         result = forked.run("-m", "unisono._cli.main", "store", "backup", data_dir, file)
         assert result.returncode == 0, result.stderr
-        return {*replicated.read_object(file, "load")}
+        return {*admin.read_object(file, "load")}
 
     @staticmethod
     def _localize(text: str) -> str:

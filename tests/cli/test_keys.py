@@ -11,12 +11,13 @@ from typing import TypeAlias
 
 import pytest
 
+import unisono
 from tests.cli.member_process import Member, member
 from unisono import blocking
 from unisono._cli.keys import delete, get, watch
 from unisono._cli.keys import set as set_key
 from unisono._cli.member import ready
-from unisono.replicated import Dict
+from unisono.blocking import Dict
 
 Run: TypeAlias = Callable[[str], tuple[int, str]]
 COMMANDS = {"get": get, "set": set_key, "delete": delete, "watch": watch, "ready": ready}
@@ -34,7 +35,7 @@ def run(
     running: Member, capsysbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> Run:
     """Return a function that runs a command line, and returns its exit status and output."""
-    monkeypatch.setenv("UNISONO_MEMBERS", running.address)
+    monkeypatch.setenv("UNISONO_URL", running.address)
 
     def run(line: str) -> tuple[int, str]:
         name, *arguments = shlex.split(line)
@@ -82,10 +83,8 @@ def test_watch_reports_an_expiry(run: Run) -> None:
 
 
 def test_values_that_json_lacks_are_tagged(run: Run) -> None:
-    with blocking.client() as client:
-        client.replicated("typed", Dict).set(
-            "a", [datetime(2030, 1, 2, tzinfo=UTC), Decimal("1.10")]
-        )
+    with blocking.connect() as client:
+        client.open("typed", Dict).set("a", [datetime(2030, 1, 2, tzinfo=UTC), Decimal("1.10")])
     expected = [{"$datetime": "2030-01-02T00:00:00+00:00"}, {"$decimal": "1.10"}]
     assert json.loads(run("get typed a")[1]) == expected
 
@@ -99,25 +98,30 @@ def test_bytes_pass_through_unchanged(run: Run, monkeypatch: pytest.MonkeyPatch)
 
 
 def test_reading_creates_no_dict(run: Run) -> None:
-    for line in ("get absent", "delete absent a", "get absent"):
-        assert run(line) == (1, "")
+    assert [*map(run, ("get absent", "get absent a", "delete absent a"))] == [
+        (0, ""),
+        (1, ""),
+        (1, ""),
+    ]
+    with blocking.connect() as cluster:
+        assert cluster.open("absent", blocking.Counter).add() == 1
+
+
+def test_watch_finishes_the_last_revision(run: Run) -> None:
+    with blocking.connect() as cluster:
+        cluster.open("pair", Dict).update({"host": "db2", "port": 5433})
+    run("set pair end 0")
+    lines = run("watch pair --after 0 --count 1")[1].splitlines()
+    assert [line.split()[2] for line in lines] == ["host", "port"]
 
 
 def test_timeout_tells_whether_the_change_was_sent(
     run: Run, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    assert run(f"set frozen a 1 --members unix:{tmp_path}/absent --timeout 0.1") == (69, "")
-    send = set_key._set
+    assert run(f"set frozen a 1 --url unix:{tmp_path}/absent --timeout 0.1") == (69, "")
 
-    async def time_out_while_sending(options, value, call):
-        call.limit.reschedule(None)
-        table = await call.client.replicated(options.dict, Dict)
-        monkeypatch.setattr(type(call.client), "replicated", lambda *_: opened(table))
-        call.limit.reschedule(0)
-        return await send(options, value, call)
+    async def time_out(*_arguments: object, **_options: object) -> None:
+        raise unisono.CommitUnknown("timed out")
 
-    async def opened(table):
-        return table
-
-    monkeypatch.setattr(set_key, "_set", time_out_while_sending)
+    monkeypatch.setattr(unisono.Dict, "set", time_out)
     assert run("set frozen a 1") == (75, "")

@@ -10,17 +10,22 @@ import termios
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from contextvars import copy_context
 from pathlib import Path
 from typing import Any, TypeAlias
 
 import pytest
 
 import unisono._cli.lock.holder
-import unisono._engine.embedded.node  # saves each forked process the import
+from tests.cli.member_process import member
 from tests.sam.trees import TIMEOUT_SECONDS, Run, Tree, lines, wait_until
 from tests.support import forked
-from unisono._cli.local_cluster import Daemon, await_members, free_network, make_daemons
+from unisono._cli.local_cluster import Daemon, await_members, make_daemons
 from unisono._cli.main import main
+from unisono._client.daemon_member import DaemonMember
+from unisono._client.url import Url
+from unisono.replicated._client.shared.launcher import Launcher
+from unisono.replicated._limits import CLOCK_RATE_RATIO_MAX
 from unisono.sam.locked_command import KILL_MARGIN_SECONDS
 
 Start: TypeAlias = Callable[..., "subprocess.Popen[str]"]
@@ -54,14 +59,26 @@ def daemons(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Daemon]]:
 
 
 @pytest.fixture
-def nodes(daemons: list[Daemon], tmp_path: Path) -> list[tuple[str | Path, ...]]:
-    """Return the options for each of three nodes, with a namespace for this test."""
+def nodes(
+    daemons: list[Daemon], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[list[tuple[str, ...]]]:
+    """Return the options for each of three nodes, on which the commands start the members."""
     await_members(daemons)
-    return [("--instance", each.directory, "--namespace", tmp_path.name) for each in daemons]
+    monkeypatch.setenv("UNISONO_RUNTIME_DIR", str(tmp_path))
+    yield [("--instance", str(each.directory), "--namespace", tmp_path.name) for each in daemons]
+    for each in daemons:
+        url = Url(instance=str(each.directory), namespace=tmp_path.name)
+        launcher = Launcher(DaemonMember(url)._describe(), each.directory)
+        if launcher.is_listening() and (pid := launcher._ask_for_pid()):
+            os.kill(pid, signal.SIGKILL)
 
 
-def alone() -> tuple[str, str]:
-    return "--listen", f"{free_network(1)}1:7001"
+@pytest.fixture
+def url(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
+    """Run one member, and name it in the environment."""
+    with member("--serve", f"unix:{tmp_path}/member.sock") as running:
+        monkeypatch.setenv("UNISONO_URL", running.address)
+        yield running.address
 
 
 def finish(process: "subprocess.Popen[str]") -> int:
@@ -73,8 +90,7 @@ def finish(process: "subprocess.Popen[str]") -> int:
     [
         (["job", "true"], "then -- and the command"),
         (["job", "--"], "then -- and the command"),
-        (["job", "--peers", "a:1", "b:1", "--", "true"], "needs --key-file"),
-        (["job", "--key-file", "key", "--", "true"], "need --peers"),
+        (["job", "--url", "unix:", "--instance", "a", "--", "true"], "either --url or"),
     ],
 )
 def test_invalid_arguments_are_explained(
@@ -91,10 +107,11 @@ def test_missing_command_or_daemon_has_its_own_status(start: Start, tmp_path: Pa
     assert finish(start("--instance", tmp_path, "--", "true")) == 69
 
 
+@pytest.mark.usefixtures("url")
 def test_command_gets_stdin_arguments_and_token(start: Start) -> None:
     script = 'read line; echo "$line $1 $UNISONO_LOCK_NAME $UNISONO_LOCK_TOKEN"; exit 7'
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
-    process = start(*alone(), "--json", "--", "sh", "-c", script, "sh", "--", **pipes)
+    process = start("--json", "--", "sh", "-c", script, "sh", "--", **pipes)
     output, errors = process.communicate("hello\n", TIMEOUT_SECONDS)
     events = {event["event"]: event for event in map(json.loads, errors.splitlines())}
     assert output == f"hello -- job {events['acquired']['token']}\n"
@@ -102,11 +119,12 @@ def test_command_gets_stdin_arguments_and_token(start: Start) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("url")
 def test_signals_are_forwarded(start: Start, tmp_path: Path) -> None:
     log = tmp_path / "log"
     traps = f"trap 'echo usr1 >>{log}' USR1; trap 'exit 9' HUP"
     script = f"{traps}; echo ready >{log}; while :; do sleep 100 & wait; done"
-    process = start(*alone(), "--restart", "always", "--", "sh", "-c", script)
+    process = start("--restart", "always", "--", "sh", "-c", script)
     wait_until(lambda: lines(log))
     process.send_signal(signal.SIGUSR1)
     wait_until(lambda: lines(log) == ["ready", "usr1"])
@@ -115,37 +133,41 @@ def test_signals_are_forwarded(start: Start, tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("url")
 def test_terminated_holder_dies_from_the_signal(start: Start, tmp_path: Path) -> None:
     """For systemd, death by SIGTERM is a clean stop, whereas exit status 143 is a failure."""
     log = tmp_path / "log"
-    process = start(*alone(), "--", "sh", "-c", f"echo ready >{log}; exec sleep 100")
+    process = start("--", "sh", "-c", f"echo ready >{log}; exec sleep 100")
     wait_until(lambda: lines(log))
     process.terminate()
     assert finish(process) == -signal.SIGTERM
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("url")
 def test_missed_heartbeat_stops_the_command(start: Start) -> None:
     script = "echo >&$UNISONO_SAM_FD; sleep 100"
-    assert finish(start(*alone(), "--heartbeat", "0.05", "--", "sh", "-c", script)) == 124
+    assert finish(start("--heartbeat", "0.05", "--", "sh", "-c", script)) == 124
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("url")
 def test_failed_command_queues_again_with_a_new_token(start: Start, tmp_path: Path) -> None:
     tree = Tree(tmp_path)
     command = tree.command("[ $(wc -l <runs) = 2 ]")
-    assert finish(start(*alone(), "--grace", "0", "--restart", "on-failure", "--", *command)) == 0
+    assert finish(start("--grace", "0", "--restart", "on-failure", "--", *command)) == 0
     first, second = tree.runs()
     assert first.token < second.token
     assert (tree.overlaps(), tree.processes()) == ([], [])
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("url")
 def test_command_reads_the_terminal_and_handles_ctrl_c_itself(tmp_path: Path) -> None:
     log = tmp_path / "log"
     script = f"""exec >{log}; trap 'echo interrupted' INT; echo ready
         until read line; do :; done; echo $line; trap - INT; echo waiting; read line"""
-    command = ["-m", "unisono._cli.main", "lock", "job", *alone(), "--grace", "0"]
+    command = ["-m", "unisono._cli.main", "lock", "job", "--grace", "0"]
     command += ["--restart", "always", "--", "sh", "-c", script]
 
     def take_terminal() -> None:
@@ -189,12 +211,11 @@ FAULTS: dict[str, Callable[[Run], None]] = {
 
 @pytest.mark.long
 @pytest.mark.parametrize("fault", FAULTS)
-def test_tree_ends_before_the_lock_moves(
-    start: Start, nodes: list[tuple[str, ...]], tmp_path: Path, fault: str
-) -> None:
+@pytest.mark.usefixtures("url")
+def test_tree_ends_before_the_lock_moves(start: Start, tmp_path: Path, fault: str) -> None:
     tree = Tree(tmp_path)
-    for node in nodes:
-        start(*node, *QUICK, "--", *tree.command())
+    for _ in range(2):
+        start(*QUICK, "--", *tree.command())
     first = tree.wait_for_runs(1)
     assert tree.processes()
     FAULTS[fault](first)
@@ -203,13 +224,12 @@ def test_tree_ends_before_the_lock_moves(
 
 
 @pytest.mark.long
-def test_death_of_the_holder_does_not_shorten_its_lease(
-    start: Start, nodes: list[tuple[str, ...]], tmp_path: Path
-) -> None:
+@pytest.mark.usefixtures("url")
+def test_death_of_the_holder_does_not_shorten_its_lease(start: Start, tmp_path: Path) -> None:
     """A member on the same host can see that the holder has exited, but not that its tree has."""
     tree = Tree(tmp_path)
-    for node in nodes:
-        start(*node, *QUICK, "--", *tree.command())
+    for _ in range(2):
+        start(*QUICK, "--", *tree.command())
     holder = tree.wait_for_runs(1).supervisor
     killed_at = time.monotonic()
     os.kill(holder, signal.SIGKILL)
@@ -219,12 +239,12 @@ def test_death_of_the_holder_does_not_shorten_its_lease(
 
 
 @pytest.mark.long
-def test_job_started_once_on_each_node_runs_three_times(start: Start, tmp_path: Path) -> None:
-    """The last holder needs the vote of a process whose own command has finished."""
-    network, tree = free_network(1), Tree(tmp_path)
-    peers = [f"{network}1:{port}" for port in (7001, 7002, 7003)]
-    common = ("--peers", *peers, "--key-file", tmp_path / "key", "--grace", "0")
-    processes = [start(*common, "--listen", each, "--", *tree.command("true")) for each in peers]
+def test_job_started_once_on_each_node_runs_three_times(
+    start: Start, nodes: list[tuple[str, ...]], tmp_path: Path
+) -> None:
+    """The last holder needs the vote of a member whose own job has finished."""
+    tree = Tree(tmp_path)
+    processes = [start(*node, "--grace", "0", "--", *tree.command("true")) for node in nodes]
     assert [finish(each) for each in processes] == [0, 0, 0]
     assert (len(tree.runs()), tree.overlaps()) == (3, [])
 
@@ -241,19 +261,20 @@ def test_conflict_and_missing_majority_have_different_statuses(
         start(*node, "--", *tree.command())
     tree.wait_for_runs(1)
     assert finish(start(*nodes[0], "--no-wait", "-E", "42", "--", "true")) == 42
+    assert finish(start(*nodes[0], "--timeout", "2", "-E", "43", "--", "true")) == 43
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("url")
 def test_refusal_is_a_conflict_even_if_the_view_then_changes(
-    start: Start, nodes: list[tuple[str, ...]], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Jobs that start at the same time join and leave while the refusal is being reported."""
-    monkeypatch.setattr(unisono._cli.lock.holder._Holder, "_explain", lambda *_: "a view change")
+    """Members may join and leave while the refusal is being reported."""
+    monkeypatch.setattr(unisono._cli.lock.holder, "_explain", lambda *_: "a view change")
     tree = Tree(tmp_path)
-    for node in nodes:
-        start(*node, "--", *tree.command())
+    start("--", *tree.command())
     tree.wait_for_runs(1)
-    assert finish(start(*nodes[0], "--no-wait", "--", "true")) == 1
+    assert finish(start("--no-wait", "--", "true")) == 1
 
 
 @pytest.mark.long
@@ -281,3 +302,22 @@ def test_holder_with_frozen_daemon_stops_before_the_lock_moves(
     finally:
         daemons[index].send_signal(signal.SIGCONT)
     assert not tree.overlaps()
+
+
+@pytest.mark.usefixtures("url")
+def test_default_lease_lets_a_killed_holders_lock_move_in_ten_seconds(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    holder, leases = unisono._cli.lock.holder, []
+    connect = holder.connect
+
+    def record(*arguments: Any, **options: Any) -> Any:
+        if lease := options.get("lease"):
+            leases.append(lease)
+            raise unisono.Unavailable("the lease has been chosen")
+        return connect(*arguments, **options)
+
+    monkeypatch.setattr(holder, "connect", record)
+    monkeypatch.setattr(holder, "watch_signals", lambda *_: None)
+    copy_context().run(main, ["lock", "job", "--", "true"])
+    assert 9 < leases[0] * holder.LEASE_SHARE * CLOCK_RATE_RATIO_MAX < 10

@@ -2,6 +2,7 @@
 
 import json
 import os
+from contextvars import Context
 from pathlib import Path
 
 import pytest
@@ -13,23 +14,27 @@ from unisono._cli.lock import listing
 
 def test_locks_are_listed_and_broken(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     def run(*arguments: str) -> tuple[int, str]:
-        status = listing.run(["--members", running.address, "--timeout", "60", *arguments])
+        status = listing.run(["--url", running.address, "--timeout", "60", *arguments])
         return status, capsys.readouterr().out
 
     with (
         member("--serve", f"unix:{tmp_path}/member.sock") as running,
-        blocking.client(running.address) as client,
+        blocking.connect(running.address, lease=200) as client,
     ):
-        lock, permit = client.lock("job\x1b", grace=100), client.semaphore("gpu", 2)
-        lock.acquire()
-        permit.acquire()
+        lock, permit = (
+            client.lock("job\x1b", grace=100, value=b"\xff"),
+            client.lock("gpu", permits=2),
+        )
+        for each in (lock, permit):
+            Context().run(each.acquire)  # the command must not run under their fences
         (record,) = json.loads(run("job", "--json")[1])["locks"]
         (holder,) = record["holders"]
-        assert (holder["token"], holder["member"]["pid"]) == (lock.token, os.getpid())
+        assert (holder["token"], holder["pid"]) == (lock.token, os.getpid())
         assert run("--break", "job") == (listing.EXIT_NOT_HELD, "")
         assert run("--break", "job\x1b") == (0, "")
-        assert "broken" in lock.lost()
-        me = f"{holder['member']['node_id']}:{os.getpid()}"
+        with pytest.raises(blocking.LeaseLost, match="broken"):
+            lock.check()
+        me = f"{holder['node_id']}:{os.getpid()}"
         assert run() == (0, f"gpu\tsemaphore(2)\t{me}\t0\njob\\x1b\texclusive\t{me}(broken)\t0\n")
         assert run("--break", "gpu", "--force") == (0, "")
         assert run("gpu") == (0, "")

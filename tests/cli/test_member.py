@@ -21,13 +21,11 @@ from tests.engine.embedded.cluster import unique_addresses
 from tests.replicated.storage.model import create
 from tests.sam.trees import wait_until
 from tests.support.cases import in_one_test
-from unisono import blocking
+from unisono import Counter, Dict, LeaseLost, blocking
 from unisono._cli.member.command import parse
 from unisono._cli.member.health import Health
-from unisono._cli.member.sealed import SealedHost
 from unisono._cli.member.service import import_classes
 from unisono._runtime.cli_arguments import EXIT_REFUSED
-from unisono.replicated import Counter, Dict, LockLost
 from unisono.replicated._log.driver import ReplicaDriver
 from unisono.replicated._log.storage import records
 from unisono.testing import Cluster
@@ -35,7 +33,7 @@ from unisono.testing import Cluster
 KEY = "0123456789abcdef" * 4
 DOCS = Path(__file__).resolve().parents[2] / "docs" / "how-to"
 STOCK = """
-from unisono.replicated import Replicated, command
+from unisono import Replicated, command
 
 class Stock(Replicated):
     def __init__(self):
@@ -50,7 +48,7 @@ class Stock(Replicated):
 @pytest.fixture(autouse=True)
 def _private_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
-    for name in ("UNISONO_MEMBERS", "UNISONO_INSTANCE", "UNISONO_KEY"):
+    for name in ("UNISONO_URL", "UNISONO_INSTANCE", "UNISONO_KEY"):
         monkeypatch.delenv(name, raising=False)
 
 
@@ -61,6 +59,7 @@ def test_command_line_overrides_the_environment() -> None:
     environment = {
         "UNISONO_KEY": KEY,
         "UNISONO_MEMBER_NAME": "shop",
+        "UNISONO_MEMBER_IN_MEMORY": "1",
         "UNISONO_MEMBER_PEERS": "a:1,b:1 c:1",
         "UNISONO_MEMBER_SERVE": "unix:old",
         "UNISONO_MEMBER_CLASS": "stock=shop:Stock",
@@ -79,7 +78,10 @@ def test_command_line_overrides_the_environment() -> None:
         ("--daemon --peers a:1", {}),
         ("--daemon --allow-user root", {}),
         ("--instance here", {}),
-        ("--peers a:1 b:1", {}),
+        ("--peers a:1 b:1 --in-memory", {}),
+        ("--peers a:1 b:1", {"UNISONO_KEY": KEY}),
+        ("--in-memory --data-dir d", {}),
+        ("--private", {}),
         ("--class Stock", {}),
         ("", {"UNISONO_MEMBER_SIZE": "many"}),
         ("", {"UNISONO_MEMBER_DAEMON": "perhaps"}),
@@ -103,7 +105,8 @@ def test_documented_variables_are_valid(page: str) -> None:
     for block in re.findall(r"```(?:yaml|sh)\n(.*?)```", (DOCS / page).read_text(), re.DOTALL):
         pattern = r'(UNISONO_MEMBER_\w+)(?:=|: |, value: )"?([^"}\n]+)'
         environment = dict(re.findall(pattern, block))
-        options = parse([], environment | {"UNISONO_KEY": KEY})
+        unit = {"UNISONO_MEMBER_DATA_DIR": "data"} if page == "run-a-member.md" else {}
+        options = parse([], unit | environment | {"UNISONO_KEY": KEY})
         for name in environment:
             assert getattr(options, name.removeprefix("UNISONO_MEMBER_").lower()), name
 
@@ -115,8 +118,8 @@ def test_development_member_is_found_without_an_address(tmp_path: Path) -> None:
     directory = tmp_path / "unisono-member"
     with member() as running:
         assert stat.S_IMODE(directory.stat().st_mode) == 0o700
-        with blocking.client() as client, client.lock("job"):
-            client.replicated("config", Dict).set("a", 1)
+        with blocking.connect("unix:") as client, client.lock("job"):
+            client.open("config", Dict).set("a", 1)
         assert "config" in command("store", "objects", running.info["store"]).stdout
         assert "another server is listening" in command("member").stderr
         soft, hard = resource.prlimit(running.process.pid, resource.RLIMIT_NOFILE)
@@ -138,8 +141,8 @@ def test_socket_directory_that_others_can_write_is_refused(tmp_path: Path) -> No
 def test_development_member_of_another_user_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     with member():
         monkeypatch.setattr(os, "geteuid", lambda: 54_321)
-        with pytest.raises(unisono.ClusterError, match="the socket belongs to user"):
-            blocking.client().open()
+        with pytest.raises(unisono.PermissionDenied, match="the socket belongs to user"):
+            blocking.connect("unix:").__enter__()
 
 
 def test_service_manager_is_notified(tmp_path: Path) -> None:
@@ -208,8 +211,8 @@ def test_rejection_by_the_cluster_is_a_permanent_failure(tmp_path: Path) -> None
         return stack.enter_context(member(*ring, *serve, *arguments, env=environment))
 
     with ExitStack() as stack:
-        first, _ = start(0), start(1)
-        assert command("ready", "--members", first.address, "--timeout", "60").returncode == 0
+        first, _ = start(0, "--in-memory"), start(1, "--in-memory")
+        assert command("ready", "--url", first.address, "--timeout", "60").returncode == 0
         status, log = start(2, "--data-dir", tmp_path / "data").wait()
     assert status == EXIT_REFUSED
     assert "the cluster keeps its data in memory" in log
@@ -234,8 +237,8 @@ def test_hosted_class_is_stored_and_a_different_one_is_refused(tmp_path: Path) -
     with member(*arguments, "stock=shop:Stock", cwd=tmp_path) as running:
         wait_until(lambda: running.probe("/readyz")[0] == 200)
         assert "Stock" in command("store", "objects", tmp_path / "data").stdout
-        with blocking.client() as client:
-            client.replicated("visits", Counter).add()
+        with blocking.connect("unix:") as client:
+            client.open("visits", Counter).add()
         assert running.stop()[0] == 0
     result = command("member", *arguments, "visits=shop:Stock", cwd=tmp_path)
     assert result.returncode == 1
@@ -251,11 +254,11 @@ def test_member_is_not_ready_as_soon_as_it_cannot_commit() -> None:
 
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            nodes = [unisono.connect(cluster.process(each), voters=3) for each in cluster.nodes]
+            nodes = [cluster.member(each) for each in cluster.nodes]
             for node in nodes:
                 await stack.enter_async_context(node)
-            await nodes[0].replicated("visits", Counter)
-            health = Health(await nodes[0]._shared_session())
+            await nodes[0].ready()
+            health = Health(nodes[0]._member.session)
             stack.callback(asyncio.create_task(health.run()).cancel)
             assert await asyncio.gather(health.find_problem(), health.find_problem()) == ["", ""]
             cluster.partition([1], [2, 3])
@@ -274,12 +277,20 @@ def test_member_without_a_majority_is_live_but_not_ready(tmp_path: Path) -> None
     with ExitStack() as stack:
         members = []
         for index, peer in enumerate(peers):
-            arguments = ("--listen", peer, "--peers", *peers, "--probe", "127.0.0.1:0")
+            arguments = (
+                "--in-memory",
+                "--listen",
+                peer,
+                "--peers",
+                *peers,
+                "--probe",
+                "127.0.0.1:0",
+            )
             serve = ("--serve", f"unix:{tmp_path}/{index}.sock")
             environment = os.environ | {"UNISONO_KEY": KEY}
             members.append(stack.enter_context(member(*arguments, *serve, env=environment)))
         first, second = members
-        target = ("--members", first.address)
+        target = ("--url", first.address)
         assert command("ready", *target, "--timeout", "60").stdout == "ready\n"
         second.process.kill()
         second.process.wait()
@@ -298,8 +309,10 @@ def test_programs_become_clients_of_the_member_on_their_daemon(instance: Path) -
     selection = ("--instance", instance, "--namespace", "shop")
     with member("--daemon", *selection) as running:
         with blocking.connect(instance, namespace="shop") as node, node.lock("job"):
-            node.replicated("config", Dict).set("a", "1")
-            assert [each.pid for each in node.members("unisono/shop")] == [running.process.pid]
+            node.open("config", Dict).set("a", "1")
+            assert [each.pid for each in node.admin.group_members("unisono/shop")] == [
+                running.process.pid
+            ]
             assert command("lock", "job", "-n", *selection, "--", "true").returncode == 1
         assert command("lock", "job", "-w", "60", *selection, "--", "true").returncode == 0
         assert command("get", "config", "a", *selection).stdout == "1\n"
@@ -316,9 +329,9 @@ def test_key_keeps_the_daemons_users_out_of_the_log(
     variable = {"UNISONO_MEMBER_KEY_FILE": str(key)} if is_file else {"UNISONO_KEY": KEY}
     with member("--daemon", "--instance", instance, "--allow-user=root", env=os.environ | variable):
         with blocking.connect(instance) as node:
-            node.replicated("config", Dict).set("a", "secret")
+            node.open("config", Dict).set("a", "secret")
         with blocking.connect(instance) as node, node.group("unisono/default") as group:
-            node.replicated("config", Dict).set("b", "secret")
+            node.open("config", Dict).set("b", "secret")
             group.send(b"end")
             messages = (bytes(each.data) for each in group if isinstance(each, unisono.Message))
             overheard = b"".join(iter(messages.__next__, b"end"))
@@ -330,53 +343,42 @@ def test_key_keeps_the_daemons_users_out_of_the_log(
 def test_replica_without_the_key_cannot_write(key: bytes | None) -> None:
     cluster = Cluster(3)
 
-    def connect(number: int, key: bytes | None) -> unisono.Node:
-        node = cluster.connect(number)
-        node._member_host = SealedHost(node, key) if key else None
-        return node
+    def connect(number: int, key: bytes | None) -> unisono.Cluster:
+        return cluster.member(number, key=key and key * 64)
 
     async def main() -> None:
         async with connect(1, b"key") as one, connect(2, b"key") as two:
             async with connect(3, b"key") as three:
-                opening = (node.replicated("config", Dict) for node in (one, two, three))
+                opening = (node.open("config", Dict) for node in (one, two, three))
                 config, *_ = await asyncio.gather(*opening)
+                await asyncio.gather(one.ready(), two.ready(), three.ready())
             async with connect(3, key) as intruder:
-                with pytest.raises(TimeoutError if key else unisono.ClusterError):
+                with pytest.raises(TimeoutError if key else unisono.PermissionDenied):
                     async with asyncio.timeout(8):
-                        await (await intruder.replicated("config", Dict)).set("forged", 1)
+                        await (await intruder.open("config", Dict)).set("forged", 1)
                 await config.set("genuine", 1)
-                assert [*config] == ["genuine"]
+                assert [key async for key, _ in config.items()] == ["genuine"]
 
     cluster.run(main())
 
 
-def test_lock_without_the_key_is_lost_before_members_with_one_grant_it() -> None:
+@pytest.mark.parametrize("role", ["member", "connect"])
+def test_lock_without_the_key_is_lost_before_members_with_one_grant_it(role: str) -> None:
     cluster = Cluster(1)
 
     async def main() -> None:
-        async with cluster.connect(1) as early:
+        async with getattr(cluster, role)(1) as early:
             lock = early.lock("job")
             assert await lock.acquire()
-            keyed = cluster.connect(1)
-            keyed._member_host = SealedHost(keyed, b"key")
+            keyed = cluster.member(1, key=KEY)
             async with keyed, keyed.lock("job"):
-                with pytest.raises(LockLost):
+                assert not lock.is_held
+                with pytest.raises(LeaseLost):
                     await lock.check()
-                with pytest.raises(unisono.ClusterError, match="--key-file"):
-                    await early.replicated("config", Dict)
+                with pytest.raises(unisono.PermissionDenied, match="--key-file"):
+                    await early.ready()
 
     cluster.run(main())
-
-
-def test_blocking_connections_share_a_replica_across_threads(instance: Path) -> None:
-    with blocking.connect(instance) as second:
-        with blocking.connect(instance) as first, first.lock("refresh"):
-            first.replicated("config", Dict).set("a", 1)
-            config, lock = second.replicated("config", Dict), second.lock("report")
-            assert lock.acquire()
-        config.set("b", 2)
-        lock.check()
-        assert (config["a"], config["b"]) == (1, 2)
 
 
 @pytest.mark.long

@@ -10,11 +10,10 @@ from typing import NamedTuple
 import pytest
 
 from tests.support.loopback import LOOP
-from unisono import blocking, replicated
+from unisono import Dict, admin, blocking
 from unisono._base.levels import Levels
 from unisono._base.version import VERSION
 from unisono._cli.store import command
-from unisono.replicated import Dict
 from unisono.replicated._levels import LEVELS
 from unisono.replicated._log.storage import records
 from unisono.replicated._server import member
@@ -54,9 +53,9 @@ def data_dir(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def node(data_dir: Path) -> Iterator[blocking.Node]:
+def node(data_dir: Path) -> Iterator[blocking.Cluster]:
     with blocking.embedded("shop", listen=LISTEN, data_dir=data_dir) as node:
-        node.replicated("orders", Dict).set("x", VALUE)
+        node.open("orders", Dict).set("x", VALUE)
         yield node
 
 
@@ -64,18 +63,18 @@ def read_files(directory: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in directory.iterdir()}
 
 
-def test_quota_is_shown_and_changed(store: Store, node: blocking.Node, data_dir: Path) -> None:
+def test_quota_is_shown_and_changed(store: Store, node: blocking.Cluster, data_dir: Path) -> None:
     assert "of 1,024.0 MiB" in store("quota", data_dir).out
     changed = json.loads(store("quota", data_dir, "--set", 2, "--json").out)
-    assert changed == node.store.quota()._asdict()
+    assert changed == node.admin.quota()._asdict()
     assert changed["bytes_max"] == 2 * 2**20
     with pytest.raises(blocking.UsageError, match="the quota must be from"):
-        node.store.set_quota(5)
+        node.admin.set_quota(5)
     assert "no member is running" in store("quota", data_dir.parent).err
 
 
 def test_live_and_offline_inspection_agree(
-    store: Store, node: blocking.Node, data_dir: Path, tmp_path: Path
+    store: Store, node: blocking.Cluster, data_dir: Path, tmp_path: Path
 ) -> None:
     def inspect(path: Path, state: str) -> None:
         status = json.loads(store("status", path, "--json").out)
@@ -100,7 +99,7 @@ def test_live_and_offline_inspection_agree(
 
 
 def test_errors_are_one_line(
-    store: Store, node: blocking.Node, data_dir: Path, tmp_path: Path
+    store: Store, node: blocking.Cluster, data_dir: Path, tmp_path: Path
 ) -> None:
     backup, torn, empty = tmp_path / "backup", tmp_path / "torn", tmp_path / "empty"
     store("backup", data_dir, backup)
@@ -127,12 +126,12 @@ def test_errors_are_one_line(
 @pytest.mark.long
 def test_destructive_commands_need_confirmation(
     store: Store,
-    node: blocking.Node,
+    node: blocking.Cluster,
     data_dir: Path,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    node.store.backup(tmp_path / "backup")
+    node.admin.backup(tmp_path / "backup")
     node.close()
     files = read_files(data_dir)
     commands = [("force-new-cluster", data_dir), ("restore", tmp_path / "backup", tmp_path / "new")]
@@ -145,10 +144,10 @@ def test_destructive_commands_need_confirmation(
     for words in commands:
         monkeypatch.setattr(sys, "stdin", Terminal("yes\n"))
         assert store(*words).status == 0
-        assert replicated.inspect_store(words[-1]).status.cluster == ""
+        assert admin.inspect_store(words[-1]).status.cluster == ""
 
 
-def test_damage_fails_verification(store: Store, node: blocking.Node, data_dir: Path) -> None:
+def test_damage_fails_verification(store: Store, node: blocking.Cluster, data_dir: Path) -> None:
     node.close()
     database = data_dir / "main.db"
     database.write_bytes(database.read_bytes().replace(b"orders", b"orderz"))
@@ -161,7 +160,7 @@ def test_damage_fails_verification(store: Store, node: blocking.Node, data_dir: 
 
 @pytest.mark.long
 def test_progress_is_shown_only_on_a_terminal(
-    store: Store, node: blocking.Node, data_dir: Path, monkeypatch: pytest.MonkeyPatch
+    store: Store, node: blocking.Cluster, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert store("verify", data_dir).err == ""
     monkeypatch.setenv("TERM", "xterm")
@@ -171,21 +170,21 @@ def test_progress_is_shown_only_on_a_terminal(
 
 
 def test_level_is_shown_and_raised_after_confirmation(
-    store: Store, node: blocking.Node, data_dir: Path, monkeypatch: pytest.MonkeyPatch
+    store: Store, node: blocking.Cluster, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     level = LEVELS.high
     assert json.loads(store("raise-level", data_dir, "--json").out)["level"] == level
     node.close()
     assert "no member is running" in store("raise-level", data_dir, "--yes").err
     monkeypatch.setattr(member, "LEVELS", Levels(level, level + 1))
-    monkeypatch.setattr(records, "LEVELS", member.LEVELS)
+    monkeypatch.setattr(records, "READABLE_LEVELS", member.LEVELS)
     with blocking.embedded("shop", listen=LISTEN, data_dir=data_dir) as upgraded:
-        upgraded.replicated("orders", Dict)
+        upgraded.ready()
         status = store("status", data_dir).out
         assert f"{level} (all members support {level + 1}: see" in status
         assert f"{VERSION} {member.LEVELS}" in " ".join(status.split())
         assert "--yes" in store("raise-level", data_dir).err
-        assert upgraded.store.status().level == level
+        assert upgraded.admin.store_status().level == level
         raised = json.loads(store("raise-level", data_dir, "--yes", "--json").out)
         assert raised == {"previous_level": level, "level": level + 1}
-        assert upgraded.store.raise_level().level == level + 1
+        assert upgraded.admin.raise_level().level == level + 1

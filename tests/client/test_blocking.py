@@ -42,7 +42,7 @@ def messages(group: blocking.Group, count: int) -> list[bytes]:
 
 def test_blocking_group_sends_and_receives(daemon: ThreadedDaemon, tmp_path: Path) -> None:
     with blocking.connect(tmp_path) as node, node.group("g") as group:
-        assert node.node_id == 1
+        assert node.admin.node_id == 1
         assert group.members == (group.me,)
         assert group.next(timeout=60) == View((group.me,), {group.me: Reason.JOIN}, {})
         group.send(b"hello")
@@ -53,8 +53,8 @@ def test_blocking_group_sends_and_receives(daemon: ThreadedDaemon, tmp_path: Pat
             if len(seen) == 2:
                 break
         assert seen == [Message(group.me, b"hello"), Message(group.me, b"ledger")]
-        assert node.members("g") == (group.me,)
-        assert node.status()["node_id"] == 1
+        assert node.admin.group_members("g") == (group.me,)
+        assert node.admin.status()["node_id"] == 1
 
 
 def test_send_writes_to_the_socket_before_returning(daemon: ThreadedDaemon, tmp_path: Path) -> None:
@@ -193,7 +193,7 @@ def test_leave_times_out_while_another_thread_is_blocked(
         messages(group, 1)
         waiting = threads.submit(work, group)
         block_until(lambda: is_blocked(group))
-        node._timeout = 0.01
+        node._node._timeout = 0.01
         with pytest.raises(ClusterTimeout) as caught:
             group.leave()
         assert caught.value.code is CsError.TIMEOUT
@@ -239,7 +239,7 @@ def test_daemon_crash_raises_connection_lost(daemon: ThreadedDaemon, tmp_path: P
         with pytest.raises(ConnectionLost):
             group.send(b"late")
         with pytest.raises(ConnectionLost):
-            node.status()
+            node.admin.status()
 
 
 def test_reconnect_delivers_gap_then_view(
@@ -257,7 +257,7 @@ def test_reconnect_delivers_gap_then_view(
         assert isinstance(group.next(timeout=60), View)
         group.send(b"again")
         assert messages(group, 1) == [b"again"]
-        assert node.status()["node_id"] == 1
+        assert node.admin.status()["node_id"] == 1
 
 
 def test_connect_without_daemon_raises_connection_lost(tmp_path: Path) -> None:
@@ -280,7 +280,7 @@ def test_join_retries_busy_daemon_and_times_out_on_silent_one(
             fake._announce_join = lambda client: None  # type: ignore[method-assign]  # suppress the view
 
         daemon.run(silent)
-        node._timeout = 0.01
+        node._node._timeout = 0.01
         with pytest.raises(ClusterError) as caught:
             node.group("g").join()
         assert caught.value.code is CsError.TIMEOUT

@@ -23,7 +23,7 @@ async def daemon(tmp_path: Path) -> AsyncIterator[FakeDaemon]:
         yield daemon
 
 
-def connect(daemon: FakeDaemon, *, reconnect: bool = False) -> unisono.Node:
+def connect(daemon: FakeDaemon, *, reconnect: bool = False) -> unisono.Cluster:
     return unisono.connect(daemon.path.parent, reconnect=reconnect)
 
 

@@ -43,7 +43,7 @@ def in_threads():
         def act():
             refused(lambda: group.send(b"child"))
             refused(group.next)
-            refused(lambda: node.members("g"))
+            refused(lambda: node.admin.group_members("g"))
             with unisono.blocking.connect(sys.argv[1]) as own, own.group("own") as other:
                 other.send(b"own")
 
@@ -106,7 +106,7 @@ def test_failing_disown_does_not_skip_other_connections() -> None:
 
 
 async def test_leaked_group_warns_and_leaves(tmp_path: Path) -> None:
-    async def leak_group(node: unisono.Node) -> None:
+    async def leak_group(node: unisono.Cluster) -> None:
         group = node.group("g")
         await group.join()
         assert daemon.members(b"g")

@@ -14,9 +14,9 @@ import pytest
 
 import unisono
 from unisono import blocking
+from unisono._client.aio.node import Node as AsyncNode
 from unisono._client.sync.group import Group
 from unisono._client.sync.node import Node
-from unisono.replicated._client.object_api import ObjectApi
 
 ROOT = Path(__file__).parents[2]
 GENERATOR = ROOT / "tools/generate_blocking.py"
@@ -45,24 +45,21 @@ def test_generator_detects_and_repairs_edited_file(tmp_path: Path) -> None:
     assert "EXTRA" not in edited.read_text()
 
 
-LOOP_THREAD_METHODS = {"serve", "store", *(name for name in dir(ObjectApi) if name[0] != "_")}
-"""The methods that the hand-written subclass adds to the generated Node."""
-
-
 def public_names(cls: type[object]) -> set[str]:
     return {attribute for attribute in dir(cls) if not attribute.startswith("_")}
 
 
-def test_blocking_node_has_the_same_public_names() -> None:
-    assert public_names(blocking.Node) == public_names(unisono.Node)
+@pytest.mark.parametrize("name", ["Cluster", "Dict", "Set", "Counter", "Queue", "Lock", "Lease"])
+def test_blocking_class_has_the_same_public_names(name: str) -> None:
+    assert public_names(getattr(blocking, name)) == public_names(getattr(unisono, name))
 
 
-@pytest.mark.parametrize(("generated", "original"), [(Node, unisono.Node), (Group, unisono.Group)])
+@pytest.mark.parametrize(("generated", "original"), [(Node, AsyncNode), (Group, unisono.Group)])
 def test_generated_class_mirrors_asyncio_class(
     generated: type[object],
     original: type[object],
 ) -> None:
-    assert public_names(original) - LOOP_THREAD_METHODS == public_names(generated)
+    assert public_names(original) == public_names(generated)
     for attribute in vars(generated).values():
         assert not inspect.iscoroutinefunction(attribute)
         assert not inspect.isasyncgenfunction(attribute)

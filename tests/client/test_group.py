@@ -26,7 +26,7 @@ async def daemon(tmp_path: Path) -> AsyncIterator[FakeDaemon]:
         yield daemon
 
 
-def connect(daemon: FakeDaemon, *, reconnect: bool = False, timeout: float = 60) -> unisono.Node:
+def connect(daemon: FakeDaemon, *, reconnect: bool = False, timeout: float = 60) -> unisono.Cluster:
     return unisono.connect(daemon.path.parent, reconnect=reconnect, timeout=timeout)
 
 
@@ -56,7 +56,7 @@ async def test_first_event_is_the_join_view(daemon: FakeDaemon) -> None:
         assert group.members == (group.me,)
         event = await group.next(timeout=60)
         assert event == View((group.me,), {group.me: Reason.JOIN}, {})
-        assert group.me.node_id == node.node_id == 1
+        assert group.me.node_id == node.admin.node_id == 1
 
 
 async def test_sender_receives_its_own_message(daemon: FakeDaemon) -> None:
@@ -348,7 +348,7 @@ async def test_daemon_crash_fails_every_waiter(
             async for _ in group:
                 pass
         with pytest.raises(ConnectionLost):
-            await node.status()
+            await node.admin.status()
 
 
 async def test_earlier_events_precede_connection_lost(
@@ -410,7 +410,7 @@ async def test_reconnect_delivers_gap_then_view(
         assert view == View((group.me,), {group.me: Reason.JOIN}, {})
         await group.send(b"again")
         assert await messages(group, 1) == [b"again"]
-        assert (await node.status())["node_id"] == 1
+        assert (await node.admin.status())["node_id"] == 1
 
 
 async def test_send_waits_for_daemon_restart(
@@ -474,7 +474,7 @@ async def test_join_gives_up_on_persistently_busy_daemon(
 async def test_join_times_out_on_silent_daemon(daemon: FakeDaemon) -> None:
     daemon._announce_join = lambda client: None  # type: ignore[method-assign]  # suppress the view
     async with connect(daemon) as node:
-        node._timeout = 0.01
+        node._node._timeout = 0.01
         with pytest.raises(ClusterTimeout) as caught:
             await node.group("g").join()
         assert caught.value.code is CsError.TIMEOUT and not caught.value.definite
@@ -488,7 +488,7 @@ async def test_cancelled_join_leaves_no_member(daemon: FakeDaemon) -> None:
         assert stream_protocol.Join(b"g", False) in daemon.frames
         daemon._announce_join = announce  # type: ignore[method-assign]  # restore the method
         async with node.group("g") as group:
-            while await node.members("g") != (group.me,):
+            while await node.admin.group_members("g") != (group.me,):
                 await asyncio.sleep(0)
 
 
@@ -553,7 +553,7 @@ async def test_exception_in_block_still_leaves_group(
         with pytest.raises(ZeroDivisionError):
             async with node.group("g"):
                 raise ZeroDivisionError
-        assert await node.members("g") == ()
+        assert await node.admin.group_members("g") == ()
         assert stream_protocol.Leave() in daemon.frames
 
 

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-import unisono
 from tests.client.fake_daemon import FakeDaemon
 from unisono import blocking
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
@@ -19,25 +18,26 @@ from unisono._base.version import VERSION
 from unisono._base.wire import stream_protocol
 from unisono._base.wire.announcement import Announcement
 from unisono._cli.reload import request_reload
+from unisono._client.aio.node import connect
 from unisono._client.discovery import cpg_endpoint, find_instance, stream_endpoint
 
 
 async def test_open_node_reports_id_protocol_and_status(tmp_path: Path) -> None:
-    async with FakeDaemon(tmp_path, node_id=7), unisono.connect(str(tmp_path)) as node:
+    async with FakeDaemon(tmp_path, node_id=7), connect(str(tmp_path)) as node:
         assert node.node_id == 7
         assert node.protocol == "stream"
         assert await node.status() == {"node_id": 7, "clients": 1, "nodes": [7]}
 
 
 async def test_members_works_for_any_group(tmp_path: Path) -> None:
-    async with FakeDaemon(tmp_path), unisono.connect(tmp_path) as node:
+    async with FakeDaemon(tmp_path), connect(tmp_path) as node:
         assert await node.members("g") == ()
         async with node.group(b"g") as group:
             assert await node.members(b"g") == (group.me,)
 
 
 async def test_concurrent_queries_get_their_own_responses(tmp_path: Path) -> None:
-    async with FakeDaemon(tmp_path) as daemon, unisono.connect(tmp_path) as node:
+    async with FakeDaemon(tmp_path) as daemon, connect(tmp_path) as node:
         async with node.group("g") as group:
             answers = await asyncio.gather(*[node.members(name) for name in ["g", "h"] * 20])
         assert answers == [(group.me,), ()] * 20
@@ -48,7 +48,7 @@ async def test_concurrent_queries_get_their_own_responses(tmp_path: Path) -> Non
 async def test_concurrent_queries_share_one_reconnect(
     tmp_path: Path,
 ) -> None:
-    async with FakeDaemon(tmp_path) as daemon, unisono.connect(tmp_path, reconnect=True) as node:
+    async with FakeDaemon(tmp_path) as daemon, connect(tmp_path, reconnect=True) as node:
         await daemon.die()
         await daemon.start()
         await asyncio.gather(*[node.status() for _ in range(5)])
@@ -56,7 +56,7 @@ async def test_concurrent_queries_share_one_reconnect(
 
 
 async def test_unsupported_query_raises_daemon_error(tmp_path: Path) -> None:
-    async with FakeDaemon(tmp_path) as daemon, unisono.connect(tmp_path) as node:
+    async with FakeDaemon(tmp_path) as daemon, connect(tmp_path) as node:
         on_frame = daemon._on_frame
 
         def refuse(client: object, frame: stream_protocol.ToDaemon) -> None:
@@ -74,7 +74,7 @@ async def test_unsupported_query_raises_daemon_error(tmp_path: Path) -> None:
 async def test_connect_without_daemon_suggests_cause(tmp_path: Path, protocol: str) -> None:
     text = f"Cannot connect to unisonod: is it running? (instance: {tmp_path})"
     with pytest.raises(ConnectionLost) as caught:
-        async with unisono.connect(tmp_path, protocol=protocol):
+        async with connect(tmp_path, protocol=protocol):
             pass
     assert str(caught.value) == text
     assert caught.value.code is CsError.LIBRARY
@@ -84,7 +84,7 @@ async def test_stale_socket_raises_connection_lost(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(tmp_path / "unisono.sock"))
     with pytest.raises(ConnectionLost):
-        async with unisono.connect(tmp_path):
+        async with connect(tmp_path):
             pass
 
 
@@ -92,7 +92,7 @@ async def test_instance_defaults_to_environment_variable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("UNISONO_INSTANCE", str(tmp_path))
-    async with FakeDaemon(tmp_path, node_id=9), unisono.connect() as node:
+    async with FakeDaemon(tmp_path, node_id=9), connect() as node:
         assert node.node_id == 9
     assert find_instance("/elsewhere") == Path("/elsewhere")
 
@@ -109,7 +109,7 @@ def test_default_endpoint_is_abstract(
 async def test_connect_retries_busy_daemon(tmp_path: Path) -> None:
     async with FakeDaemon(tmp_path) as daemon:
         daemon.busy_hellos = 3
-        async with unisono.connect(tmp_path):
+        async with connect(tmp_path):
             pass
         assert daemon.frames.count(stream_protocol.Hello(stream_protocol.THIS_PROCESS)) == 4
 
@@ -118,7 +118,7 @@ async def test_rejected_handshake_reports_reason(tmp_path: Path) -> None:
     async with FakeDaemon(tmp_path) as daemon:
         daemon.refuse_hello = CsError.ACCESS
         with pytest.raises(ClusterError) as caught:
-            async with unisono.connect(tmp_path):
+            async with connect(tmp_path):
                 pass
     assert caught.value.code is CsError.ACCESS
     text = "Permission denied: connect as root, or add this user to a uidgid section"
@@ -129,8 +129,8 @@ async def test_every_client_names_both_releases_of_a_mismatch(tmp_path: Path) ->
     async with FakeDaemon(tmp_path) as daemon:
         daemon.announcement = Announcement(Levels(7, 8), "9.0.0")
         for attempt in (
-            lambda: unisono.connect(tmp_path, reconnect=True).open(),
-            lambda: asyncio.to_thread(blocking.connect(tmp_path).open),
+            lambda: connect(tmp_path, reconnect=True).open(),
+            lambda: asyncio.to_thread(blocking.connect(tmp_path).__enter__),
             lambda: asyncio.to_thread(request_reload, tmp_path),
         ):
             with pytest.raises(ClusterError, match=f"9.0.0.*7 to 8.*release {VERSION}") as caught:
@@ -143,7 +143,7 @@ async def test_connect_times_out_on_silent_daemon(tmp_path: Path) -> None:
         listener.bind(str(tmp_path / "unisono.sock"))
         listener.listen()
         with pytest.raises(ClusterError) as caught:
-            async with unisono.connect(tmp_path, timeout=0.01):
+            async with connect(tmp_path, timeout=0.01):
                 pass
     assert caught.value.code is CsError.TIMEOUT
 
@@ -167,18 +167,18 @@ def impostor(tmp_path: Path) -> Iterator[Path]:
 @pytest.mark.root
 async def test_daemon_of_untrusted_user_is_rejected(impostor: Path) -> None:
     with pytest.raises(ClusterError, match="uid 65534") as caught:
-        async with unisono.connect(impostor):
+        async with connect(impostor):
             pass
     assert caught.value.code is CsError.SECURITY
 
 
 def test_unknown_protocol_raises_usage_error() -> None:
     with pytest.raises(UsageError, match="'auto', 'stream' or 'qb'"):
-        unisono.connect(protocol="tcp")
+        connect(protocol="tcp")
 
 
 async def test_unopened_node_raises_usage_error(tmp_path: Path) -> None:
-    node = unisono.connect(tmp_path)
+    node = connect(tmp_path)
     with pytest.raises(UsageError):
         _ = node.node_id
     with pytest.raises(UsageError):

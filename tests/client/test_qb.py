@@ -43,19 +43,19 @@ async def messages(group: unisono.Group, count: int) -> list[bytes]:
 
 async def test_group_works_over_libqb(server: LocalCpg, tmp_path: Path) -> None:
     async with unisono.connect(tmp_path) as node:
-        assert (node.protocol, node.node_id) == ("qb", 7)
+        assert (node.admin.protocol, node.admin.node_id) == ("qb", 7)
         async with node.group("g", rings=True) as group:
             assert await group.next(timeout=60) == View(
                 (group.me,), {group.me: Reason.JOIN}, {}, None
             )
             assert isinstance(await group.next(timeout=60), Ring)
-            assert await node.members("g") == (group.me,)
+            assert await node.admin.group_members("g") == (group.me,)
             await group.send(b"hello")
             await group.send(b"safe", safe=True)
             assert await messages(group, 2) == [b"hello", b"safe"]
-        assert await node.members("g") == ()
+        assert await node.admin.group_members("g") == ()
         with pytest.raises(ClusterError) as caught:
-            await node.status()
+            await node.admin.status()
         assert caught.value.code is CsError.NOT_SUPPORTED
 
 
@@ -157,7 +157,7 @@ async def test_blocking_group_works_over_libqb(server: LocalCpg, tmp_path: Path)
             group.send_many([b"%d" % number for number in range(300)])
             group.send(bytes(MESSAGE_BYTES_MAX))
             group.send(b"end")
-            assert node.members("g") == (group.me,)
+            assert node.admin.group_members("g") == (group.me,)
             for event in group:
                 if isinstance(event, Message):
                     seen.append(event.data)
@@ -182,7 +182,7 @@ async def test_leaked_blocking_client_warns_and_closes_descriptors(
 
     def leave_open() -> None:
         node = unisono.blocking.connect(tmp_path, protocol="qb")
-        node.open()
+        node._node.open()
         node.group("g").join()
 
     def descriptors() -> int:

@@ -112,7 +112,7 @@ def wait_for_gaps(pairs: list[Pair], gaps: int) -> None:
 def test_threads_survive_repeated_disconnects(tmp_path: Path, protocol: str, gaps: int) -> None:
     with run_dropping_daemon(tmp_path, protocol, seed=gaps) as daemon:
         node = blocking.connect(tmp_path, protocol=protocol, reconnect=True, timeout=60)
-        node.open()
+        node._node.open()
         pairs = [Pair(node.group(f"{number}")) for number in range(min(12, gaps // 5))]
         for pair in pairs:
             pair.group.join()
@@ -127,4 +127,4 @@ def test_threads_survive_repeated_disconnects(tmp_path: Path, protocol: str, gap
             for thread in pair.threads:
                 thread.join(60)
                 assert not thread.is_alive(), f"{thread.name} hangs after the drops"
-        node.close()
+        node._node.close()

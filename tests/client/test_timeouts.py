@@ -1,13 +1,9 @@
-"""Tests that every API reports timeouts with `ClusterTimeout`."""
-
-import asyncio
-from contextlib import closing
+"""Tests that every API reports timeouts with a `TimeoutError`."""
 
 import pytest
 
 from unisono import ClusterError, ClusterTimeout, CsError, ais, blocking
 from unisono._base.errors import error_from_code
-from unisono._client.sync.loop_thread import LoopThread
 from unisono.ais._client.core import decode_response
 from unisono.ais._wire.objects import Response
 
@@ -25,6 +21,11 @@ def test_ais_timeout_refusal_is_cluster_timeout() -> None:
     assert (error.code, error.part, str(error)) == (CsError.TIMEOUT, 3, "no message")
 
 
-def test_blocking_timeout_raises_cluster_timeout() -> None:
-    with closing(LoopThread()) as loop, pytest.raises(ClusterTimeout), blocking.timeout(0):
-        loop.run(asyncio.Event().wait)
+def test_blocking_timeout_also_ends_a_wait_on_the_background_loop() -> None:
+    class Empty(blocking.Replicated):
+        pass
+
+    with blocking.embedded("dev", timeout=60) as cluster:
+        mirror = cluster.mirror("empty", Empty)
+        with pytest.raises(blocking.Unavailable), blocking.timeout(0.01):
+            mirror.until(lambda: False)

@@ -10,7 +10,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from tests.support.loopback import LOOP
-from unisono import blocking, replicated
+from unisono import blocking
 
 _ports = count(17_800, 2)
 _UNISONO = (sys.executable, "-m", "unisono")
@@ -34,9 +34,11 @@ class Cluster:
         command = [*_UNISONO, "member", "--listen", self.peers[number], "--peers", *self.peers]
         command += ["--key-file", str(self.key_file), "--failover-timeout", "3"]
         command += ["--serve", self.sockets[number], self.tls[number]]
-        command += ["--data-dir", f"{self.directory}/{number}"] if self.is_durable else []
+        command += (
+            ["--data-dir", f"{self.directory}/{number}"] if self.is_durable else ["--in-memory"]
+        )
         self.processes[number] = subprocess.Popen(command)
-        with blocking.client(self.sockets[number], timeout=90):
+        with blocking.connect(self.sockets[number], timeout=90):
             pass
 
     def kill(self, *numbers: int) -> None:
@@ -56,8 +58,8 @@ def members(size: int, *, is_durable: bool = False) -> Iterator[Cluster]:
             issue = ["credentials", "test", "--key-file", cluster.key_file]
             subprocess.run([*_UNISONO, *issue, "--output", cluster.credentials], check=True)
             for address in cluster.sockets:
-                with blocking.client(address) as client, blocking.timeout(90):
-                    client.replicated("ready", replicated.Counter).add()
+                with blocking.connect(address) as client, blocking.timeout(90):
+                    client.open("ready", blocking.Counter).add()
             yield cluster
         finally:
             cluster.kill(*cluster.processes)

@@ -3,46 +3,83 @@
 from collections.abc import Iterator
 from decimal import Decimal
 from math import inf
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.support.loopback import LOOP
-from unisono import blocking, replicated
-from unisono.contrib._django.connections import Connection
-from unisono.contrib._django.store import Store, decode, encode
+from unisono import blocking, testing
+from unisono.contrib._common import read_snapshot, to_url
+from unisono.contrib._django.store import Limits, Store, decode, encode
 from unisono.contrib._tooz.names import key_of, last_id
 from unisono.contrib._tooz.watch import GroupWatch
 
 
 @pytest.fixture
-def entries(tmp_path: Path) -> Iterator[Any]:
-    address = f"unix:{tmp_path}/s"
-    node = blocking.embedded("contrib", listen=f"{LOOP}.78.8:17798", key_file=tmp_path / "key")
-    with node, node.serve(address), blocking.client(address) as client:
-        yield Connection(client).open("entries", None, 60)
+def entries() -> Iterator[Any]:
+    with testing.Store() as store, store.connect_blocking(timeout=60) as client:
+        yield client.open("entries", blocking.Dict)
 
 
-def test_cache_culls_the_oldest_writes_only_for_new_keys(entries: Any) -> None:
-    store = Store(entries, entries_max=6, cull_frequency=3)
+def overflow_history(entries: Any) -> None:
+    start = entries.revision()
+    for _ in range(8):
+        entries.set("other", bytes(800_000))
+    with pytest.raises(blocking.Compacted):
+        entries.watch(after=start).poll()
+
+
+def test_location_is_a_url_or_addresses() -> None:
+    assert to_url("") is to_url([]) is None
+    assert to_url("a:1, b:1") == to_url(["a:1", "b:1"]) == "tls://a:1,b:1"
+    for url in ("tls://a:1,b:1/shop", "unix:", "unix:/a,unix:/b", "daemon:"):
+        assert to_url(url) == url
+
+
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_snapshot_is_not_torn_between_pages(entries: Any, is_compacted: bool) -> None:
+    entries.update({"p/a": 0, "p/gone": 0, "p/large": bytes(300_000), "p/z": 0})
+    make_entry = entries._make_entry
+
+    def write_after_first_page(row: Any) -> Any:
+        if entries.contains("p/gone"):
+            entries.transaction(put={"p/a": 1, "p/b": 1, "p/z": 1}, delete=["p/gone"])
+            if is_compacted:
+                overflow_history(entries)
+        return make_entry(row)
+
+    entries._make_entry = write_after_first_page
+    snapshot = read_snapshot(entries, "p/")
+    assert snapshot == (entries.revision(), {each.key: each for each in entries.entries("p/")})
+
+
+def test_cache_evicts_only_for_new_keys(entries: Any) -> None:
+    store = Store(entries, Limits(entries_max=6))
     for key in "abcdefa":
         store.write({key: 0}, inf)
-    assert sorted(entries) == [*"abcdef"]
+    assert [*dict(entries.items())] == [*"abcdef"]
     assert store.add("g", 0, inf) and not store.add("g", 1, inf)
-    assert sorted(entries) == [*"adefg"]
+    assert [*dict(entries.items())] == [*"adefg"]
     store.write(dict.fromkeys("dhijk", 0), inf)
-    assert sorted(entries) == [*"dghijk"]
+    assert [*dict(entries.items())] == [*"dghijk"]
+
+
+def test_cache_restores_limits_that_the_cluster_has_lost(entries: Any) -> None:
+    store = Store(entries, Limits(bytes_max=300))
+    store.write({"a": 0}, inf)
+    entries.set_limits()
+    store._limited_at -= 60
+    store.write({"b": 0}, inf)
+    assert entries.count() == 1
 
 
 def test_cache_increments_any_number_and_keeps_the_expiry(entries: Any) -> None:
-    store = Store(entries, entries_max=9, cull_frequency=3)
+    store = Store(entries, Limits())
     for start, amount in [(1, 2), (1, 0.5), (Decimal(1), 2), (2**63 - 1, 2**63 - 1), (2**70, -1)]:
         store.write({"n": encode(start)}, 1000)
-        assert store.increment("n", amount) == start + amount == decode(store.read("n")["n"])
-        assert entries.ttl("n") is not None
+        assert store.increment("n", amount) == start + amount == decode(entries.get("n"))
+        assert entries.entry("n").ttl is not None
     store.write({"n": encode(None)}, inf)
-    assert entries.ttl("n") is None
+    assert entries.entry("n").ttl is None
     with pytest.raises(TypeError):
         store.increment("n", 1)
     with pytest.raises(KeyError):
@@ -52,15 +89,12 @@ def test_cache_increments_any_number_and_keeps_the_expiry(entries: Any) -> None:
 @pytest.mark.parametrize("is_compacted", [False, True])
 def test_group_watch_reports_a_restart(entries: Any, is_compacted: bool) -> None:
     entries.transaction(put=dict.fromkeys(["m/gone", "m/restarted", "m/same", "m/updated"], 0))
-    start, watch = entries.revision, GroupWatch(entries, "m/")
+    watch = GroupWatch(entries, "m/")
     entries.transaction(delete=["m/gone", "m/restarted"])
     for key in ("m/new", "m/restarted", "m/updated", "other"):
         entries.set(key, 1)
     if is_compacted:
-        for _ in range(8):
-            entries.set("other", bytes(800_000))
-        with pytest.raises(replicated.Compacted):
-            entries.history(after=start)
+        overflow_history(entries)
     assert [(change.kind, change.key[2:]) for change in watch.poll()] == [
         ("leave", "gone"),
         ("leave", "restarted"),
@@ -69,6 +103,7 @@ def test_group_watch_reports_a_restart(entries: Any, is_compacted: bool) -> None
         ("update", "updated"),
     ]
     assert watch.poll() == []
+    assert watch.values == dict(entries.items("m/"))
 
 
 def test_ids_map_to_keys_one_to_one() -> None:

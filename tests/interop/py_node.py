@@ -106,8 +106,13 @@ async def main(protocol: str, name: str) -> None:
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
     async with unisono.connect(protocol=protocol, timeout=60) as daemon:
         async with daemon.group(name, rings=True) as group:
-            node = Node(group, daemon.node_id)
-            node.emit("connected", node=daemon.node_id, pid=os.getpid(), protocol=daemon.protocol)
+            node = Node(group, daemon.admin.node_id)
+            node.emit(
+                "connected",
+                node=daemon.admin.node_id,
+                pid=os.getpid(),
+                protocol=daemon.admin.protocol,
+            )
             receiving = asyncio.create_task(node.receive())
             while line := await lines.readline():
                 await node.execute(line.decode().strip())

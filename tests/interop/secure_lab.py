@@ -73,7 +73,7 @@ def ring_counts(lab: Lab) -> dict[int, int]:
 def status(lab: Lab, n: int) -> dict[str, Any]:
     """Return the status report of the daemon on host `n`."""
     with inside(lab.network.host(n)), blocking.connect(protocol="stream") as node:
-        return node.status()
+        return node.admin.status()
 
 
 def drop_counts(lab: Lab, n: int) -> Counter[str]:

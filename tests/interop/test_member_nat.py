@@ -8,7 +8,6 @@ from pathlib import Path
 
 from tests.interop.netns import Namespace, Network, run
 from unisono import blocking
-from unisono.replicated import Dict
 
 PUBLISHED = [(1, 7001), (1, 7002), (2, 7001)]
 """The host and the port of each member. Inside their containers, all of them bind port 7000."""
@@ -49,7 +48,7 @@ def start_member(
     container: Namespace, index: int, directory: Path, stack: ExitStack
 ) -> "subprocess.Popen[str]":
     command = container.command(
-        *(sys.executable, "-m", "unisono", "member", "--json", "--peers", *PEERS),
+        *(sys.executable, "-m", "unisono", "member", "--json", "--in-memory", "--peers", *PEERS),
         *("--listen", "0.0.0.0:7000", "--advertise", PEERS[index]),
         *("--key-file", f"{directory}/key", "--serve", f"unix:{directory}/{index}.sock"),
     )
@@ -77,10 +76,10 @@ def test_members_behind_nat_replicate_and_survive_a_restart(tmp_path: Path) -> N
         addresses = [*map(wait_until_serving, members)]
 
         def append(index: int) -> int:
-            with blocking.client(addresses[index]) as client, blocking.timeout(120):
-                table = client.replicated("table", Dict)
-                table.set(str(len(table)), "x" * 100_000)
-                return len(table)
+            with blocking.connect(addresses[index]) as client, blocking.timeout(120):
+                table = client.open("table", blocking.Dict)
+                table.set(str(table.count()), "x" * 100_000)
+                return table.count()
 
         assert [append(0), append(1), append(2)] == [1, 2, 3]
         members[2].kill()

@@ -11,8 +11,9 @@ from tests.interop.lab import Lab
 
 MEMBER = str(Path(__file__).with_name("object_member.py"))
 ADDITIONS = 200
-LEASE = 6.4
-"""Twice the lab's token and consensus timeouts, plus 2 seconds."""
+LEASE = 8.0
+"""The session's share of the default lease. A member that could not read the lab's short timeouts
+would assume Corosync's defaults, and choose a longer one."""
 
 
 @pytest.mark.parametrize(

@@ -185,24 +185,29 @@ def test_quorum_needs_a_provider(make_lab: Callable[..., Lab]) -> None:
     assert done.stdout == ""
 
 
-@pytest.mark.parametrize("kinds", ["ucu", "embedded"])
+@pytest.mark.parametrize("kinds", ["ucu", "members"])
 def test_partitioned_holder_stops_before_the_lock_moves(
     make_lab: Callable[..., Lab], kinds: str, tmp_path: Path
 ) -> None:
     """After the partition has healed, the old holder takes its turn again."""
-    is_embedded = kinds == "embedded"
-    lab, tree = make_lab("uuu" if is_embedded else kinds), Tree(tmp_path)
+    has_daemons = kinds != "members"
+    lab, tree = make_lab(kinds if has_daemons else "uuu"), Tree(tmp_path)
     peers = [f"{lab.network.addresses(n)[0]}:7000" for n in lab.nodes]
     command = [sys.executable, "-m", "unisono._cli.main", "lock", "job", "--restart", "always"]
     command += ["--lease", "4", "--grace", "0.1"]
-    if is_embedded:
-        command += ["--peers", *peers, "--key-file", str(tmp_path / "key")]
-    else:
+    member = [sys.executable, "-m", "unisono", "member", "--in-memory"]
+    member += ["--daemon"] if has_daemons else ["--peers", *peers, "--key-file", f"{tmp_path}/key"]
+    if has_daemons:
         lab.form()
     with ExitStack() as stack:
         hosts = {}
         for n in lab.nodes:
-            process = subprocess.Popen(lab.network.host(n).command(*command, "--", *tree.command()))
+            host, path = lab.network.host(n), tmp_path / f"{n}.sock"
+            server = subprocess.Popen(host.command(*member, "--serve", f"unix:{path}"))
+            stack.callback(stack.enter_context(server).kill)
+            wait_until(path.exists)
+            argv = host.command(*command, "--url", f"unix:{path}", "--", *tree.command())
+            process = subprocess.Popen(argv)
             stack.enter_context(process)
             stack.callback(process.kill)
             hosts[process.pid] = n

@@ -4,13 +4,11 @@ Each `type: ignore` marks a mistake that mypy must report, since it rejects an u
 """
 
 import asyncio
-from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, assert_type
 
 import unisono
-from unisono import blocking
-from unisono.replicated import Counter, Dict, Entry, KeyEvent, Queue, Replicated, Set, command
+from unisono import Dict, Entry, KeyEvent, Queue, Replicated, Set, blocking, command, query
 
 
 @dataclass
@@ -25,6 +23,10 @@ class Seats(Replicated):
     @command
     def book(self, session: Session, count: int = 1) -> int:
         self.free -= count
+        return self.free
+
+    @query
+    def count_free(self) -> int:
         return self.free
 
 
@@ -42,53 +44,57 @@ class Tickets(blocking.Replicated):
         self.sold += count
         return self.sold
 
+    @query
+    def count_sold(self) -> int:
+        return self.sold
 
-async def use_asyncio(node: unisono.Node | unisono.Client) -> None:
-    sessions = await node.replicated("sessions", Dict[str, Session])
+
+async def use_asyncio(cluster: unisono.Cluster) -> None:
+    sessions = await cluster.open("sessions", Dict[str, Session])
     assert_type(sessions, Dict[str, Session])
-    assert_type(sessions.get("a"), Session | None)
+    assert_type(await sessions.get("a"), Session | None)
     assert_type(await asyncio.create_task(sessions.pop("a")), Session | None)
     assert_type(await anext(sessions.watch()), KeyEvent[str, Session])
-    assert_type(await node.replicated("untyped", Dict), Dict[Any, Any])
+    assert_type((await sessions.mirror())["a"], Session)
+    assert_type(await cluster.open("untyped", Dict), Dict[Any, Any])
     await sessions.set("a", "ann")  # type: ignore[arg-type]  # not a Session
     sessions.set("a", Session("ann"))  # type: ignore[unused-coroutine]  # await is missing
 
-    jobs = await node.replicated("jobs", Queue[Session])
-    assert_type(await jobs.take(), list[Session])
-    async with jobs.reserved() as job:
-        assert_type(job, Session)
-    seen = await node.replicated("seen", Set[int])
-    assert_type(next(iter(seen)), int)
+    jobs = await cluster.open("jobs", Queue[Session])
+    async with jobs.reserve() as job:
+        assert_type(job.value, Session)
+    seen = await cluster.open("seen", Set[int])
+    async for member in seen.members():
+        assert_type(member, int)
 
-    seats = await node.replicated("seats", Seats)
+    seats = await cluster.open("seats", Seats)
     assert_type(await seats.book(Session("ann")), int)
+    assert_type(await seats.count_free(), int)
     seats.book(Session("ann"))  # type: ignore[unused-coroutine]  # await is missing
+    async with await cluster.mirror("seats", Seats) as mirror:
+        assert_type((await mirror.latest()).free, int)
 
 
-def use_blocking(node: blocking.Node | blocking.Client) -> None:
-    sessions = node.replicated("sessions", Dict[str, Session])
+def use_blocking(cluster: blocking.Cluster) -> None:
+    sessions = cluster.open("sessions", blocking.Dict[str, Session])
     assert_type(sessions, blocking.Dict[str, Session])
     sessions.set("a", Session("ann"), ttl=5)
-    assert_type(sessions.latest()["a"], Session)
+    assert_type(sessions.mirror().latest()["a"], Session)
     assert_type(sessions.pop("a", 0), Session | int)
     assert_type(sessions.entry("a"), Entry[str, Session] | None)
-    assert_type(sessions.watch(), Iterator[KeyEvent[str, Session]])
-    with sessions.keep_alive(5) as lease:
-        assert_type(lease, int)
+    assert_type(next(sessions.watch()), KeyEvent[str, Session])
+    with cluster.grant_lease(5) as lease:
+        assert_type(lease.id, int)
     sessions.set("a", "ann")  # type: ignore[arg-type]  # not a Session
     sessions.put("a")  # type: ignore[attr-defined]  # no such method
 
-    with node.replicated("jobs", Queue[Session]) as jobs, jobs.reserved() as job:
-        assert_type(job, Session)
-    assert_type(node.replicated("seen", Set[int]).add(1), bool)
-    assert_type(node.replicated("visits", Counter).add(), int)
+    with cluster.open("jobs", blocking.Queue[Session]).reserve() as job:
+        assert_type(job.value, Session)
+    assert_type(cluster.open("seen", blocking.Set[int]).add(1), bool)
+    assert_type(cluster.open("visits", blocking.Counter).add(), int)
 
-    seats = node.replicated("seats", Seats)
-    assert_type(blocking.call(seats, Seats.book, Session("ann"), count=2), int)
-    assert_type(blocking.read(seats, lambda local: local.free), int)
-    blocking.call(seats, Seats.book, "ann")  # type: ignore[arg-type]  # not a Session
-
-    with node.replicated("tickets", Tickets) as tickets:
+    assert_type(cluster.open("tickets", Tickets).count_sold(), int)
+    with cluster.mirror("tickets", Tickets) as tickets:
         assert_type(tickets.sell(4), int)
         assert_type(tickets.latest().sold, int)
         tickets.sell("4")  # type: ignore[arg-type]  # not an int
@@ -97,7 +103,7 @@ def use_blocking(node: blocking.Node | blocking.Client) -> None:
 
 def use_names() -> None:
     assert_type(unisono.__version__, str)
-    assert_type(unisono.LockLost("lost"), unisono.LockLost)
+    assert_type(unisono.LeaseLost("lost"), unisono.LeaseLost)
     assert_type(unisono.ConfigError("invalid"), unisono.ConfigError)
     unisono.dial()  # type: ignore[attr-defined]  # no such name
     blocking.dial()  # type: ignore[attr-defined]  # no such name

@@ -110,28 +110,33 @@ async def use_embedded(directory: Path, me: str, peers: list[str]) -> None:
 
     options = {"peers": peers, "listen": me, "key_file": directory / "key"}
     async with unisono.embedded("io", data_dir=directory / me, **options) as node:
-        from unisono import replicated
+        await node.ready()
 
-        class Tally(replicated.Replicated):
+        class Tally(unisono.Replicated):
             def __init__(self) -> None:
                 self.count = 0
 
-            @replicated.command
+            @unisono.command
             def add(self) -> None:
                 self.count += 1
 
-        items = await node.replicated("items", replicated.Dict)
-        tally = await node.replicated("tally", Tally)
-        await node.replicated("merged", replicated.Set, writes="always")
+        items = await node.open("items", unisono.Dict)
+        tally = await node.open("tally", Tally)
+        await node.mirror("merged", unisono.Set, writes="always")
         async with node.lock("lock"):
             await items.set(me, 1)
         await tally.add()
+        await items.mirror()
+        jobs = await node.open("jobs", unisono.Queue)
+        await jobs.put(me)
+        async with jobs.reserve():
+            pass
         async with node.group("group") as group:
             await group.send(b"message")
-        await node.status()
-        await node.metrics()
-        await node.store.status()
-        await node.store.backup(directory / f"{me}.backup")
+        await node.admin.status()
+        await node.admin.metrics()
+        await node.admin.store_status()
+        await node.admin.backup(directory / f"{me}.backup")
         await node.barrier("done", len(peers)).wait()
 
 

@@ -5,15 +5,14 @@ NORMALIZE_WHITESPACE are on, and the module of an expected exception may be omit
 directory is an empty temporary directory.
 
 The names `asyncio`, `unisono`, `ais`, `blocking`, `replicated`, `sa`, `sam` and `testing` are
-predefined, and so are `node`, an open `Node`, and `session`, an open AIS `Session`. Where the
-examples of a docstring run depends on what they contain:
+predefined, and so are `cluster`, an embedded member, and `session`, an open AIS `Session`. Where
+the examples of a docstring run depends on what they contain:
 
 * With top-level `await`: in a process on node 1 of a new simulated cluster, in virtual time.
-  The cluster has one node, or three if the examples use the name `cluster`, which refers to it.
-  `unisono.connect()` and `ais.connect()` work.
-* With top-level `await` and `embedded(`: on a real event loop, without `node` and `session`.
-* Without top-level `await`, using `node`, `session`, `blocking`, `sa` or `Supervisor`: against
-  the real daemons of a one-node cluster, which all these examples share. `node` and `session`
+  It has no other nodes. `unisono.connect()` and `ais.connect()` work.
+* With top-level `await` and `embedded(`: on a real event loop, without `cluster` and `session`.
+* Without top-level `await`, using `cluster`, `session`, `blocking`, `sa` or `Supervisor`: against
+  the real daemons of a one-node cluster, which all these examples share. `cluster` and `session`
   then belong to the blocking API.
 * Anything else, such as value types or `testing.Cluster(3).run(...)`: on its own.
 
@@ -42,12 +41,12 @@ import pytest
 
 import unisono
 from tests.ais.daemon.conftest import services_on
-from unisono import ais, blocking, replicated, sam, testing
+from unisono import admin, ais, blocking, replicated, sam, testing
 from unisono.ais import sa
 
-PUBLIC_MODULES = (unisono, blocking, ais, ais.blocking, sa, replicated, sam, testing)
+PUBLIC_MODULES = (unisono, admin, blocking, ais, ais.blocking, sa, replicated, sam, testing)
 OPTIONS = doctest.ELLIPSIS | doctest.NORMALIZE_WHITESPACE
-NEEDS_DAEMONS = {"node", "session", "blocking", "sa", "Supervisor"}
+NEEDS_DAEMONS = {"cluster", "session", "blocking", "sa", "Supervisor"}
 
 
 class Docstring:
@@ -63,13 +62,18 @@ class Docstring:
         source = "".join(example.source for example in self.examples)
         nodes = list(ast.walk(ast.parse(source)))
         self.variables = {node.id for node in nodes if isinstance(node, ast.Name)}
+        self.variables -= {
+            node.id
+            for node in nodes
+            if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)
+        } & {"cluster"}
         self.attributes = {node.attr for node in nodes if isinstance(node, ast.Attribute)}
 
     @property
     def environment(self) -> str:
         if any(map(is_async, self.code)):
             return "embedded" if "embedded" in self.variables | self.attributes else "simulated"
-        used = self.variables | (self.attributes - {"node", "session"})
+        used = self.variables | (self.attributes - {"cluster", "session"})
         return "daemons" if used & NEEDS_DAEMONS else "standalone"
 
     async def run(self, **names: object) -> None:
@@ -191,23 +195,21 @@ def test_standalone_examples() -> None:
 def test_asyncio_examples() -> None:
     def run(docstring: Docstring) -> None:
         used = docstring.variables
-        cluster = testing.Cluster(
-            3 if "cluster" in used else 1, ais=bool(used & {"ais", "session"})
-        )
+        simulation = testing.Cluster(1, ais=bool(used & {"ais", "session"}))
 
-        async def program(_instance: object) -> None:
+        async def program(instance: testing.Process) -> None:
             async with AsyncExitStack() as stack:
-                names: dict[str, object] = {"cluster": cluster}
-                if "node" in used:
-                    names["node"] = await stack.enter_async_context(unisono.connect())
+                names: dict[str, object] = {}
+                if "cluster" in used:
+                    names["cluster"] = await stack.enter_async_context(instance.member())
                 if "session" in used:
                     names["session"] = await stack.enter_async_context(ais.connect())
                 await docstring.run(**names)
 
         async def main() -> None:
-            await cluster.spawn(1, program).wait()
+            await simulation.spawn(1, program).wait()
 
-        cluster.run(main(), hours=0.1)
+        simulation.run(main(), hours=0.1)
 
     run_all("simulated", run)
 
@@ -220,8 +222,8 @@ def test_blocking_examples(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
     def run(docstring: Docstring) -> None:
         with ExitStack() as stack:
             names: dict[str, object] = {}
-            if "node" in docstring.variables:
-                names["node"] = stack.enter_context(blocking.connect())
+            if "cluster" in docstring.variables:
+                names["cluster"] = stack.enter_context(blocking.embedded("daemon:"))
             if "session" in docstring.variables:
                 names["session"] = stack.enter_context(ais.blocking.connect())
             docstring.run_blocking(**names)

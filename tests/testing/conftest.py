@@ -1,5 +1,5 @@
-"""Re-export the plugin's fixture and seed hook; only a top-level conftest may add its options."""
+"""The plugin's fixtures and seed hook; only a top-level conftest may add its options."""
 
-from unisono.testing.plugin import cluster, pytest_generate_tests
+from unisono.testing.plugin import cluster, pytest_generate_tests, unisono_store
 
-__all__ = ["cluster", "pytest_generate_tests"]
+__all__ = ["cluster", "pytest_generate_tests", "unisono_store"]

@@ -8,7 +8,7 @@ import pytest
 
 from unisono import ais
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
-from unisono.ais import LockLost
+from unisono.ais import LeaseLost
 from unisono.testing import Cluster, Process
 
 MakeCluster = Callable[..., Cluster]
@@ -25,7 +25,7 @@ class Counter:
             while True:
                 try:
                     await self.step(session)
-                except (ClusterError, LockLost):
+                except (ClusterError, LeaseLost):
                     continue  # The lock or the daemon was lost.
                 await asyncio.sleep(1)
 

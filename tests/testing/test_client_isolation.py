@@ -39,7 +39,7 @@ async def read_all(group: unisono.Group, pause: float = 0) -> None:
         await asyncio.sleep(pause)
 
 
-async def longest_round_trip(c: Cluster, node: unisono.Node, load: Awaitable[object]) -> float:
+async def longest_round_trip(c: Cluster, node: unisono.Cluster, load: Awaitable[object]) -> float:
     """Return how long a message to an unrelated group takes at most while `load` runs."""
     longest = 0.0
     async with node.group("other") as group:
@@ -83,7 +83,7 @@ def test_slow_reader_delays_no_other_group_of_its_process(cluster: MakeCluster) 
             assert await longest_round_trip(c, b, asyncio.sleep(2)) < 0.05
             c.crash(3)
             await asyncio.sleep(10)
-            status = await a.status()
+            status = await a.admin.status()
             assert (status["members"], status["groups_held"]) == ([1, 2], ["x"])
             assert not sending.done()
             await asyncio.gather(sending, reading)

@@ -12,7 +12,6 @@ from unisono import ConnectionLost, Gap, Message, Reason, UsageError, View
 from unisono._base.errors import ClusterError, CsError
 from unisono._engine.services.readers import Bounds
 from unisono._engine.services.stream import Stream
-from unisono.replicated import Dict
 from unisono.testing import Cluster, Deadlock, Process, PropertyBroken
 
 MakeCluster = Callable[..., Cluster]
@@ -92,11 +91,11 @@ def test_minority_partition_is_not_quorate(cluster: MakeCluster) -> None:
 
     async def main() -> None:
         async with c.connect(1) as a, c.connect(2) as b:
-            assert (await a.status())["quorate"]
+            assert (await a.admin.status())["quorate"]
             c.partition([1], [2, 3])
             await asyncio.sleep(10)
-            assert not (await a.status())["quorate"]
-            assert (await b.status())["quorate"]
+            assert not (await a.admin.status())["quorate"]
+            assert (await b.admin.status())["quorate"]
 
     c.run(main())
 
@@ -128,7 +127,7 @@ def test_crash_raises_connection_lost_without_reconnect(cluster: MakeCluster) ->
         with pytest.raises(ConnectionLost):
             await process.wait()
         with pytest.raises(ConnectionLost, match="is it running"):
-            await c.connect(2).open()
+            await c.connect(2).__aenter__()
 
     c.run(main())
     assert views(seen) == [(2,)]
@@ -208,7 +207,7 @@ def test_killed_process_is_reported_as_procdown(cluster: MakeCluster) -> None:
         bystander = c.process(1)
         bystander.kill()
         with pytest.raises(UsageError, match="was killed"):
-            await bystander.connect().open()
+            await bystander.connect().__aenter__()
 
     c.run(main())
 
@@ -250,7 +249,7 @@ def test_process_can_join_a_group_only_once_at_a_time(
                 assert (await again.next(timeout=1)) == View(
                     (again.me,), {again.me: Reason.JOIN}, {}
                 )
-                assert await node.members("x") == (again.me,)
+                assert await node.admin.group_members("x") == (again.me,)
 
     c.run(main())
 
@@ -263,13 +262,13 @@ def test_spawned_program_connects_to_its_own_node_by_default(
 
     async def program(_: object) -> None:
         async with unisono.connect() as node:
-            found.append(node.node_id)
+            found.append(node.admin.node_id)
 
     async def main() -> None:
         for node in (3, 1, 2):
             await c.spawn(node, program).wait()
         with pytest.raises(UsageError, match="which node"):
-            await unisono.connect().open()
+            await unisono.connect().__aenter__()
 
     c.run(main())
     assert found == [3, 1, 2]
@@ -306,7 +305,7 @@ def test_client_timeouts_use_virtual_time(cluster: MakeCluster) -> None:
         c.pause(1)
         start = c.now
         with pytest.raises(ClusterError) as caught:
-            await c.connect(1, timeout=20).open()
+            await c.connect(1, timeout=20).__aenter__()
         assert caught.value.code is CsError.TIMEOUT
         assert c.now - start == pytest.approx(20)
         c.resume(1)
@@ -424,7 +423,7 @@ def test_hung_test_raises_deadlock_with_source_location(cluster: MakeCluster) ->
 
     async def main() -> None:
         async with c.connect(1) as node:
-            await node.replicated("never", Dict)  # Hangs: the other node runs no replica.
+            await node.ready()  # Hangs: the other node runs no replica.
 
     with pytest.raises(Deadlock, match="36 virtual seconds") as caught:
         c.run(main(), hours=0.01)

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 import unisono
+from unisono import Dict, Unavailable
 from unisono._base.ids import NodeId
-from unisono.replicated import Dict, StorageError
 from unisono.testing import Cluster, Process
 
 
@@ -18,14 +18,15 @@ class Members:
 
     def __init__(self, nodes: int, directory: Path) -> None:
         self.cluster = Cluster(nodes)
-        self.nodes: dict[int, unisono.Node] = {}
+        self.nodes: dict[int, unisono.Cluster] = {}
         self.dicts: dict[int, Dict] = {}
         self._directory = directory
 
     async def _serve(self, process: Process) -> None:
-        async with unisono.connect(process, data_dir=self._directory / str(process.node)) as node:
+        async with process.member(data_dir=self._directory / str(process.node)) as node:
+            await node.ready()
             self.nodes[process.node] = node
-            self.dicts[process.node] = await node.replicated("d", Dict)
+            self.dicts[process.node] = await node.open("d", Dict)
             await asyncio.Event().wait()
 
     async def start(self, *nodes: int) -> None:
@@ -56,7 +57,7 @@ def test_power_off_loses_only_the_unsynced_write(tmp_path: Path) -> None:
         pending.cancel()
         members.cluster.power_off(1)
         await members.start(1)
-        assert members.dicts[1]["key"] == "old"
+        assert await members.dicts[1].get("key") == "old"
 
     members.run(test)
 
@@ -82,7 +83,7 @@ def test_wipe_disk_deletes_only_the_store(tmp_path: Path) -> None:
         (tmp_path / "1" / "notes").touch()
         members.cluster.wipe_disk(1)
         await members.start(1)
-        assert "key" not in members.dicts[1]
+        assert not await members.dicts[1].contains("key")
 
     members.run(test)
     assert (tmp_path / "1" / "notes").exists()
@@ -94,7 +95,7 @@ def test_damaged_disk_is_repaired(tmp_path: Path, caplog: pytest.LogCaptureFixtu
     async def test() -> None:
         members.cluster.damage_disk(3)
         await members.start(3)
-        assert members.dicts[3]["key"] == "old"
+        assert await members.dicts[3].get("key") == "old"
 
     members.run(test)
     assert "is damaged" in caplog.text
@@ -109,11 +110,11 @@ def test_member_that_took_a_lock_recovers_from_a_full_disk(tmp_path: Path) -> No
         members.cluster.fill_disk(3)
         await members.dicts[1].set("key", "new")
         await asyncio.sleep(1)
-        with pytest.raises(StorageError, match="No space"):
-            members.dicts[3].get("key")
+        with pytest.raises(Unavailable, match="No space"):
+            await members.dicts[3].get("key")
         members.cluster.fill_disk(3, full=False)
         await asyncio.sleep(5)
         async with members.nodes[3].lock("job"):
-            assert members.dicts[3]["key"] == "new"
+            assert await members.dicts[3].get("key") == "new"
 
     members.run(test)

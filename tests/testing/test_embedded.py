@@ -25,11 +25,11 @@ class Shop:
         number = instance.node
         async with (
             unisono.embedded(
-                "shop", listen=PEERS[number - 1], peers=PEERS, key_file="shop.key"
+                "shop", listen=PEERS[number - 1], peers=PEERS, in_memory=True, key_file="shop.key"
             ) as node,
             node.group("orders") as group,
         ):
-            assert node.node_id == number
+            assert node.admin.node_id == number
             await group.send(b"%d" % number)
             async for event in group:
                 if isinstance(event, View):
@@ -74,7 +74,11 @@ def test_commit_succeeds_only_in_majority_partition(
 
     async def write(instance: Process) -> None:
         node = unisono.embedded(
-            "shop", listen=PEERS[instance.node - 1], peers=PEERS, key_file="shop.key"
+            "shop",
+            listen=PEERS[instance.node - 1],
+            peers=PEERS,
+            in_memory=True,
+            key_file="shop.key",
         )
         async with node, node.group("orders") as group:
             await asyncio.sleep(20)
@@ -99,7 +103,9 @@ def test_commit_succeeds_only_in_majority_partition(
 
 def test_mismatched_embedded_member_raises_usage_error(cluster: MakeCluster) -> None:
     async def start(_instance: Process, *peers: str) -> None:
-        async with unisono.embedded("shop", listen=peers[0], peers=peers, key_file="shop.key"):
+        async with unisono.embedded(
+            "shop", listen=peers[0], peers=peers, in_memory=True, key_file="shop.key"
+        ):
             pass
 
     async def main(simulated: unisono.testing.Cluster, words: str, peers: list[str]) -> None:

@@ -1,4 +1,4 @@
-"""Tests of `unisono.replicate` on a simulated cluster: commits, recovery and application errors."""
+"""Tests of `replicate` on a simulated cluster: commits, recovery and application errors."""
 
 import asyncio
 from collections.abc import Callable, Iterator
@@ -37,16 +37,16 @@ class Words:
 def test_large_state_transfer_completes_during_writes() -> None:
     c = Cluster(2, seed=1)
     states = {1: Words(), 2: Words()}
-    synced: list[unisono.Synced] = []
+    synced: list[unisono.replicated.Synced] = []
 
     async def run(instance: Process) -> None:
         def watch(event: object) -> None:
-            if isinstance(event, unisono.Synced):
+            if isinstance(event, unisono.replicated.Synced):
                 synced.append(event)
 
         async with (
             unisono.connect(instance) as node,
-            unisono.replicate(
+            unisono.replicated.replicate(
                 node, "words", states[instance.node], voters=1, watch=watch
             ) as replica,
         ):
@@ -74,10 +74,10 @@ def test_large_state_transfer_completes_during_writes() -> None:
 
 def test_exception_in_apply_propagates_to_caller() -> None:
     c = Cluster(1, seed=1)
-    replicas: list[unisono.Replica] = []
+    replicas: list[unisono.replicated.Replica] = []
 
-    async def run(node: unisono.Node, *words: bytes) -> None:
-        async with unisono.replicate(node, "words", Words()) as replica:
+    async def run(node: unisono.Cluster, *words: bytes) -> None:
+        async with unisono.replicated.replicate(node, "words", Words()) as replica:
             replicas.append(replica)
             for word in words:
                 await replica.commit(word)
@@ -101,13 +101,15 @@ class Application(Words):
     def __init__(self, cluster: Cluster, node: int, *, merges: bool = False) -> None:
         super().__init__()
         self.events: list[object] = []
-        self.replica: unisono.Replica
+        self.replica: unisono.replicated.Replica
         self.process = cluster.spawn(node, self._run, self._merge if merges else None)
 
     async def _run(self, instance: Process, merge: Callable[[Iterator[bytes]], None]) -> None:
         async with (
             unisono.connect(instance, reconnect=True) as node,
-            unisono.replicate(node, "w", self, merge=merge, watch=self.events.append) as replica,
+            unisono.replicated.replicate(
+                node, "w", self, merge=merge, watch=self.events.append
+            ) as replica,
         ):
             self.replica = replica
             await asyncio.Event().wait()
@@ -175,7 +177,7 @@ def test_restarted_replica_does_not_form_a_majority_with_one_survivor() -> None:
         three.process.kill()
         two = Application(cluster, 2)
         await asyncio.sleep(1)
-        assert isinstance(two.events[-1], unisono.Waiting)
+        assert isinstance(two.events[-1], unisono.replicated.Waiting)
         assert not one.replica.is_synced
         Application(cluster, 3)
         await two.replica.commit()

@@ -155,8 +155,9 @@ def test_every_blackbox_requirement_has_a_test() -> None:
 @pytest.mark.parametrize(
     ("module", "page", "submodules"),
     [
-        (unisono, "python", {"ais", "blocking", "replicated", "sam"}),
+        (unisono, "python", {"admin", "ais", "blocking", "replicated", "sam"}),
         (unisono.ais, "python-ais", {"blocking", "sa"}),
+        (unisono.admin, "python-replicated", set()),
         (unisono.replicated, "python-replicated", set()),
     ],
 )

@@ -29,8 +29,15 @@ AIS_INSTANCE = "/run/ais"
 PAUSE_SECONDS = 0.1
 HOLD_SECONDS = 0.02
 TIMEOUT_SECONDS = 120
-"""Also the lease of the locks, so that a slow machine loses none."""
+LEASE_SECONDS = 60
+"""Long enough that a slow machine loses no lock. The upgrade from 0.2 suspends grants as long."""
 LIFETIME_SECONDS_MAX = 1800
+
+HAS_OLD_API = not hasattr(unisono, "Cluster")
+"""Whether this is release 0.2, whose clients mirror the objects and give each lock a lease."""
+CONNECTION_OPTIONS = {} if HAS_OLD_API else {"lease": LEASE_SECONDS}
+LOCK_OPTIONS = {"lease": LEASE_SECONDS} if HAS_OLD_API else {}
+LeaseLost = unisono.LockLost if HAS_OLD_API else unisono.LeaseLost
 
 
 class Client:
@@ -111,16 +118,20 @@ class Client:
                 self.record({0: "on", 2: "off"}.get(status, "interrupted"), value=machine)
                 time.sleep(4 * PAUSE_SECONDS)
 
-    def use_group(self, node: blocking.Node) -> None:
+    def use_group(self, node: Any) -> None:
         group = node.group("load")
         group.join()
         self.repeat(self.receive, group)
         self.repeat(self.commit, group)
 
-    def use_objects(self, node: blocking.Node | blocking.Client) -> None:
-        table = node.replicated("counters", replicated.Dict)
-        self.repeat(self.read_and_write, lambda: dict(table.latest().items()), table.set)
-        self.repeat(lambda: self.take_lock(node.lock("turns", lease=TIMEOUT_SECONDS)))
+    def use_objects(self, node: Any) -> None:
+        if HAS_OLD_API:
+            table = node.replicated("counters", replicated.Dict)
+            self.repeat(self.read_and_write, lambda: dict(table.latest().items()), table.set)
+        else:
+            table = node.open("counters", blocking.Dict)  # one page, so a scan is atomic
+            self.repeat(self.read_and_write, lambda: dict(table.items()), table.set)
+        self.repeat(lambda: self.take_lock(node.lock("turns", **LOCK_OPTIONS)))
 
     def use_ais(self) -> None:
         """Work until the session fails."""
@@ -135,7 +146,7 @@ class Client:
                         lambda key, number: table.set(key, b"%d" % number),
                     )
                     self.take_lock(session.lock("turns"))
-        except (unisono.ClusterError, unisono.LockLost) as error:
+        except (unisono.ClusterError, LeaseLost) as error:
             if isinstance(error, unisono.ClusterError) and error.code is unisono.CsError.VERSION:
                 raise
             self.record("interrupted", value=repr(error))
@@ -163,6 +174,13 @@ def _connect(stack: ExitStack, connect: Callable[..., Any], *arguments: str, **o
             time.sleep(4 * PAUSE_SECONDS)
 
 
+def _connect_remotely(stack: ExitStack, addresses: tuple[str, ...]) -> Any:
+    if HAS_OLD_API:
+        return _connect(stack, blocking.client, *addresses, credentials=CREDENTIALS)
+    url = f"tls://{','.join(addresses)}"
+    return _connect(stack, blocking.connect, url, credentials=CREDENTIALS, **CONNECTION_OPTIONS)
+
+
 def _start(client: Client, stack: ExitStack, kind: str, arguments: tuple[str, ...]) -> None:
     match kind:
         case "ring":
@@ -173,16 +191,16 @@ def _start(client: Client, stack: ExitStack, kind: str, arguments: tuple[str, ..
             client.repeat(client.ask_status, *arguments)
         case "embedded":
             options = {"key_file": KEY_FILE, "data_dir": DATA_DIR, "failover_timeout": 0}
-            node = _connect(stack, blocking.embedded, "load", peers=arguments, **options)
+            node = _connect(
+                stack, blocking.embedded, "load", peers=arguments, **options, **CONNECTION_OPTIONS
+            )
             client.use_group(node)
             client.use_objects(node)
         case "remote":
-            client.use_objects(
-                _connect(stack, blocking.client, *arguments, credentials=CREDENTIALS)
-            )
+            client.use_objects(_connect_remotely(stack, arguments))
         case "holder":
-            remote = _connect(stack, blocking.client, *arguments, credentials=CREDENTIALS)
-            lock = remote.lock("kept", lease=TIMEOUT_SECONDS)
+            remote = _connect_remotely(stack, arguments)
+            lock = remote.lock("kept", **LOCK_OPTIONS)
             lock.acquire()
             client.repeat(client.keep_lock, lock)
 

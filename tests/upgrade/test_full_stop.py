@@ -34,8 +34,8 @@ def old_clients_are_refused(deployment: Deployment) -> None:
 
 
 EXPECTED: dict[type[Deployment], list[Callable[[Deployment], None]]] = {
-    EmbeddedMembers: [old_peer_works],
-    StandaloneMembers: [old_clients_work, old_peer_works],
+    EmbeddedMembers: [old_peer_is_refused],
+    StandaloneMembers: [old_clients_are_refused, old_peer_is_refused],
     Ais: [old_clients_work, old_peer_works],
     Fencing: [old_clients_work, old_peer_is_refused],
 }

@@ -105,7 +105,7 @@ class UnisonoError(Exception):
 
     Example:
         >>> try:
-        ...     await node.group("orders").send(b"too early")
+        ...     await cluster.group("orders").send(b"too early")
         ... except unisono.UnisonoError as error:
         ...     print(type(error).__name__)
         UsageError
@@ -113,14 +113,7 @@ class UnisonoError(Exception):
 
 
 class WireError(UnisonoError):
-    """Data received from a peer or a daemon is malformed.
-
-    Example:
-        >>> try:
-        ...     status = await node.status()
-        ... except unisono.WireError as error:
-        ...     print("invalid response:", error)
-    """
+    """Data received from a peer or a daemon is malformed."""
 
 
 class UsageError(UnisonoError):
@@ -162,7 +155,7 @@ class ClusterError(UnisonoError):
 
     Example:
         >>> try:
-        ...     await node.group("x" * 200).join()
+        ...     await cluster.group("x" * 200).join()
         ... except unisono.ClusterError as error:
         ...     print(error.code.name, error.definite)
         NAME_TOO_LONG True
@@ -175,16 +168,45 @@ class ClusterError(UnisonoError):
         self.definite = info.definite
 
 
-class CommitUnknown(UnisonoError):
-    """The outcome of a `commit` is unknown.
+class Unavailable(UnisonoError, TimeoutError):
+    """A call could not be completed in time, and has certainly had no effect.
 
-    This is raised if the membership changes, the daemon is lost or the partition has no quorum. The
+    The message says what is wrong with each member. It is safe to try again. This is also a
+    built-in `TimeoutError`, which `CommitUnknown` is not.
+
+    Example:
+        >>> try:
+        ...     await cluster.ready(timeout=5)
+        ... except unisono.Unavailable as error:
+        ...     print("no majority:", error)
+    """
+
+
+class PermissionDenied(UnisonoError):
+    """The client and the members do not accept each other's credentials, or a call is not allowed.
+
+    Example:
+        >>> try:
+        ...     await cluster.ready()
+        ... except unisono.PermissionDenied as error:
+        ...     print("check the credentials:", error)
+    """
+
+
+class CommitUnknown(UnisonoError):
+    """A write, or a group's `commit`, may or may not have taken effect.
+
+    A write to the store raises this if it was sent but not answered in time. It takes effect at
+    most once, and not after a later call on the same connection has returned, so a read shows what
+    has happened.
+
+    A group raises this if the membership changes, the daemon is lost or there is no quorum. The
     message may have reached all members, some or none, and it may still arrive. Wait for a quorate
     `View`, and commit the message again if it has not been delivered. Because that can produce a
     duplicate, give messages sequence numbers or make them idempotent.
 
     Example:
-        >>> async with node.group("orders") as group:
+        >>> async with cluster.group("orders") as group:
         ...     try:
         ...         await group.commit(b"order 17")
         ...     except unisono.CommitUnknown:
@@ -192,14 +214,16 @@ class CommitUnknown(UnisonoError):
     """
 
 
-class LockLost(UnisonoError):
-    """A cluster-wide lock was lost while it was held. Another process may hold it now.
+class LeaseLost(UnisonoError):
+    """A lease has ended, or a lock or reservation was lost. Another process may hold it now.
+
+    A write that raises this has changed nothing.
 
     Example:
         >>> try:
-        ...     async with node.lock("report", ttl=1):
+        ...     async with cluster.lock("report", ttl=1):
         ...         await asyncio.sleep(5)
-        ... except replicated.LockLost:
+        ... except unisono.LeaseLost:
         ...     print("lost")
         lost
     """
@@ -211,29 +235,13 @@ class QuotaExceeded(UnisonoError):
     Nothing has changed. Deleting data still works.
 
     Example:
-        >>> carts = await node.replicated("carts", replicated.Dict)
+        >>> carts = await cluster.open("carts", unisono.Dict)
         >>> await carts.set_limits(keys_max=0)
         >>> try:
         ...     await carts.set("42", ["tea"])
-        ... except replicated.QuotaExceeded:
+        ... except unisono.QuotaExceeded:
         ...     print("full")
         full
-    """
-
-
-class LeaseExpired(UnisonoError):
-    """A write named a lease that has expired or been revoked. Nothing has changed.
-
-    Example:
-        >>> workers = await node.replicated("workers", replicated.Dict)
-        >>> lease = await workers.grant_lease(10)
-        >>> await workers.revoke_lease(lease)
-        True
-        >>> try:
-        ...     await workers.set("a", "ready", lease=lease)
-        ... except replicated.LeaseExpired:
-        ...     print("too late")
-        too late
     """
 
 
@@ -243,12 +251,12 @@ class Compacted(UnisonoError):
     Read the keys again, and start a new watch.
 
     Example:
-        >>> carts = await node.replicated("carts", replicated.Dict)
-        >>> await carts.set("42", ["tea"])
+        >>> carts = await cluster.open("carts", unisono.Dict)
+        >>> revision = await carts.set("42", ["tea"])
         >>> try:
         ...     await anext(carts.watch(after=2))
-        ... except replicated.Compacted:
-        ...     print(len(carts.prefix("")), "cart")
+        ... except unisono.Compacted:
+        ...     print(await carts.count(), "cart")
         1 cart
     """
 
@@ -260,10 +268,10 @@ class Diverged(UnisonoError):
     whose effect differed. The other replicas keep running.
 
     Example:
-        >>> carts = await node.replicated("carts", replicated.Dict)
+        >>> carts = await cluster.open("carts", unisono.Dict)
         >>> try:
-        ...     await carts.set("alice", ["tea"])
-        ... except replicated.Diverged as error:
+        ...     revision = await carts.set("alice", ["tea"])
+        ... except unisono.Diverged as error:
         ...     print("replica stopped:", error)
     """
 
@@ -276,8 +284,8 @@ class StorageError(UnisonoError):
 
     Example:
         >>> try:
-        ...     carts = await node.replicated("carts", replicated.Dict)
-        ... except replicated.StorageError as error:
+        ...     carts = await cluster.open("carts", unisono.Dict)
+        ... except unisono.StorageError as error:
         ...     print("cannot use the data directory:", error)
     """
 
@@ -306,7 +314,7 @@ class ConnectionLost(ClusterError):
 
     Example:
         >>> try:
-        ...     status = await node.status()
+        ...     status = await cluster.admin.status()
         ... except unisono.ConnectionLost:
         ...     print("unisonod is not running")
     """
@@ -318,7 +326,7 @@ class ConnectionLost(ClusterError):
 class ClusterTimeout(ClusterError, TimeoutError):
     """An operation did not complete in time.
 
-    Groups, AIS services and replicated objects all report timeouts with this exception. It is both
+    Groups and AIS services report timeouts with this exception. It is both
     a `ClusterError` with code `CsError.TIMEOUT` and a built-in `TimeoutError` (and therefore an
     `OSError`). A request that timed out may still take effect.
 
@@ -326,7 +334,7 @@ class ClusterTimeout(ClusterError, TimeoutError):
         text: The error message. Defaults to a generic description.
 
     Example:
-        >>> async with node.group("orders") as group:
+        >>> async with cluster.group("orders") as group:
         ...     view = await group.next()
         ...     try:
         ...         await group.next(timeout=0.01)

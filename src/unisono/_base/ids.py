@@ -44,7 +44,7 @@ class RingId(NamedTuple):
         seq: The ring sequence number, which increases with each new ring.
 
     Example:
-        >>> async with node.group("orders", rings=True) as group:
+        >>> async with cluster.group("orders", rings=True) as group:
         ...     async for event in group:
         ...         if isinstance(event, unisono.Ring):
         ...             break

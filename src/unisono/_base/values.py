@@ -37,7 +37,7 @@ class Reason(IntEnum):
     joined or left the ring. `PROCDOWN` means that the process exited or disconnected.
 
     Example:
-        >>> async with node.group("orders") as group:
+        >>> async with cluster.group("orders") as group:
         ...     view = await group.next()
         >>> view.joined[group.me]
         <Reason.JOIN: 1>
@@ -63,7 +63,7 @@ class Message:
         data: The payload.
 
     Example:
-        >>> async with node.group("orders") as group:
+        >>> async with cluster.group("orders") as group:
         ...     view = await group.next()
         ...     await group.send(b"hello")
         ...     message = await group.next()
@@ -101,7 +101,7 @@ class Batch:
         transitional: Whether the messages were delivered during a membership change.
 
     Example:
-        >>> async with node.group("orders") as group:
+        >>> async with cluster.group("orders") as group:
         ...     await group.send_many([b"a", b"b"])
         ...     async for event in group.batches():
         ...         if isinstance(event, unisono.Batch):
@@ -134,7 +134,7 @@ class View:
         quorate: Whether the local partition has quorum, or None if that is unknown.
 
     Example:
-        >>> async with node.group("orders") as group:
+        >>> async with cluster.group("orders") as group:
         ...     view = await group.next()
         >>> view.members == (group.me,), view.quorate
         (True, True)
@@ -162,7 +162,7 @@ class Ring:
         members: The IDs of the nodes on the ring.
 
     Example:
-        >>> async with node.group("orders", rings=True) as group:
+        >>> async with cluster.group("orders", rings=True) as group:
         ...     async for event in group:
         ...         if isinstance(event, unisono.Ring):
         ...             break

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from unisono import blocking
 from unisono._base.errors import UnisonoError
+from unisono._client.sync.node import connect
 from unisono._linux.command import between
 from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser, add_instance, as_bytes
 from unisono._runtime.printable import printable
@@ -50,7 +51,7 @@ def run(arguments: Sequence[str]) -> int:
     remaining = options.count
     try:
         with (
-            blocking.connect(options.instance) as node,
+            connect(options.instance) as node,
             node.group(as_bytes(options.group)) as group,
         ):
             for event in group:

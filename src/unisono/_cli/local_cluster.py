@@ -13,11 +13,11 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
-from unisono import blocking
 from unisono._base.errors import ClusterError, CsError, UnisonoError
 from unisono._cli.child_process import ChildProcess, stop_all
 from unisono._client.daemon_status import read_status
 from unisono._client.discovery import ais_status_endpoint, member_socket
+from unisono._client.sync.node import connect
 from unisono._linux.listen_socket import UNIX, Listener
 from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
 
@@ -138,7 +138,14 @@ class MembersOnDemand:
         if select.select(sockets, [], [], seconds)[0]:
             self._close_placeholders()
             for node in self._nodes:
-                command = ["unisono", "member", "--daemon", "--instance", str(node.directory)]
+                command = [
+                    "unisono",
+                    "member",
+                    "--daemon",
+                    "--in-memory",
+                    "--instance",
+                    str(node.directory),
+                ]
                 log = node.directory / "member.log"
                 self.started.append(ChildProcess(f"the member of {node.name}", command, log))
                 self.started[-1].start()
@@ -173,9 +180,7 @@ def member_status(daemon: Daemon) -> "Status | None":
         UnisonoError: If the daemon denies access to the current user.
     """
     try:
-        with blocking.connect(
-            daemon.directory, protocol="stream", timeout=STATUS_TIMEOUT_SECONDS
-        ) as node:
+        with connect(daemon.directory, protocol="stream", timeout=STATUS_TIMEOUT_SECONDS) as node:
             return cast("Status", node.status())
     except ClusterError as error:
         if error.code in (CsError.ACCESS, CsError.SECURITY):

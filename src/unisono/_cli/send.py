@@ -13,6 +13,7 @@ from typing import Final
 from unisono import blocking
 from unisono._base.errors import UnisonoError, UsageError
 from unisono._base.limits import MIB
+from unisono._client.sync.node import connect
 from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser, add_instance, as_bytes
 
 READ_BYTES: Final = 64 * 1024
@@ -48,7 +49,7 @@ def run(arguments: Sequence[str]) -> int:
     lines = iter([[as_bytes(" ".join(options.text))]]) if options.text else read_lines()
     try:
         with (
-            blocking.connect(options.instance) as node,
+            connect(options.instance) as node,
             node.group(as_bytes(options.group)) as group,
         ):
             _send(group, lines)

@@ -9,13 +9,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
-from unisono import blocking
 from unisono._base.errors import ConnectionLost, UnisonoError
 from unisono._cli.events import format_event, read_events, without_short_pauses
 from unisono._cli.health import UNHEALTHY_STATES, Names, describe_health, describe_own_exclusion
 from unisono._cli.peers import count_key_faults, describe_peers, describe_transport
 from unisono._cli.rates import rates
 from unisono._cli.releases import describe_level, describe_releases
+from unisono._client.sync.node import connect
 from unisono._linux.command import EXIT_INTERRUPTED, between
 from unisono._runtime.cli_arguments import CommandParser, add_instance, report_error
 from unisono._runtime.printable import printable
@@ -66,7 +66,7 @@ def sample(instance: Path | None, seconds: float) -> Status:
     Raises:
         UnisonoError: If the daemon is unreachable or does not respond.
     """
-    with blocking.connect(instance, protocol="stream") as node:
+    with connect(instance, protocol="stream") as node:
         first = cast("Status", node.status(diagnosis=True))
         if seconds <= 0:
             return first

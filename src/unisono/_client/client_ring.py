@@ -71,7 +71,7 @@ class RequestRing(Producer):
 class EventRing(Consumer):
     """The ring through which the client receives events."""
 
-    __slots__ = ("_index", "_has_wrapped", "_semaphore", "announced")
+    __slots__ = ("_has_wrapped", "_index", "_semaphore", "announced")
 
     def __init__(self, ring: Ring) -> None:
         super().__init__(ring)

@@ -19,7 +19,9 @@ def count_configured_nodes(instance: Path | None) -> int:
         entries = {found[1] for key in cmap.keys("nodelist.") if (found := _NODE_KEY.match(key))}
         count = len(entries) or cmap.number("quorum.expected_votes")
     if not count:
-        raise UsageError("the daemon has no node list: pass `voters` to connect()")
+        raise UsageError(
+            "the daemon has no node list: pass the number of members as `voters` or --size"
+        )
     return count
 
 

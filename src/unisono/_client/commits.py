@@ -12,7 +12,7 @@ from collections.abc import Callable
 class Commit:
     """A pending commit, identified by the message's sequence number on its connection."""
 
-    __slots__ = ("uncertainty", "is_settled", "number", "on_settled")
+    __slots__ = ("is_settled", "number", "on_settled", "uncertainty")
 
     def __init__(self, number: int) -> None:
         self.number = number

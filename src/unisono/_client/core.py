@@ -108,14 +108,14 @@ class Core(ABC):
     Without both, receiving one's own safe message does not prove that it is committed.
     """
     __slots__ = (
-        "_responses",
         "_consumed_bytes",
         "_handled",
         "_is_quorate",
         "_last_request_id",
+        "_received_bytes",
+        "_responses",
         "_rings",
         "_senders",
-        "_received_bytes",
         "commits",
         "dropped_batches",
         "inbox",

@@ -24,7 +24,7 @@ _SHRINK_AFTER_READS: Final = 64
 class ReceiveBuffer:
     """A receive buffer that grows and shrinks with the size of the frames."""
 
-    __slots__ = ("_small_reads", "_end", "_start", "_view", "frames")
+    __slots__ = ("_end", "_small_reads", "_start", "_view", "frames")
 
     def __init__(self) -> None:
         self._view = memoryview(bytearray(SMALL_BYTES))

@@ -40,11 +40,11 @@ class StreamCore(Core):
 
     __slots__ = (
         "_append",
-        "_sent_bytes",
         "_input",
         "_output",
         "_pending",
         "_safe",
+        "_sent_bytes",
         "_space",
         "_start",
         "received_counts",

@@ -19,16 +19,20 @@ class Connection(Protocol):
 
 
 _connections: Final[WeakSet[Connection]] = WeakSet()
+_lasting: Final[WeakSet[Connection]] = WeakSet()
 
 
-def watch(connection: Connection) -> None:
-    """Register `connection` to be disowned in any child that is forked later."""
-    _connections.add(connection)
+def watch(connection: Connection, *, is_lasting: bool = False) -> None:
+    """Register `connection` to be disowned in any child that is forked later.
+
+    A lasting one reconnects in the child, and so is disowned in that process's children too.
+    """
+    (_lasting if is_lasting else _connections).add(connection)
 
 
 def _disown_all() -> None:
     with ExitStack() as stack:
-        for connection in list(_connections):
+        for connection in [*_connections, *_lasting]:
             stack.callback(connection.disown)
         _connections.clear()
 

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable
 
-from unisono._base.errors import LockLost
+from unisono._base.errors import LeaseLost
 
 
 class LossGuard:
@@ -42,7 +42,7 @@ class LossGuard:
             self._watch.cancel()
 
     def close(self, description: str, error: BaseException | None) -> None:
-        """Stop watching, and raise LockLost if the lock was lost.
+        """Stop watching, and raise LeaseLost if the lock was lost.
 
         `error` is the exception that ended the block, if any. An unrelated exception or an outside
         cancellation takes precedence.
@@ -50,4 +50,4 @@ class LossGuard:
         self.stop()
         if self._reason and self._task.uncancel() <= self._cancelling:
             if error is None or isinstance(error, asyncio.CancelledError):
-                raise LockLost(f"lost {description}: {self._reason}") from error
+                raise LeaseLost(f"lost {description}: {self._reason}") from error

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from unisono._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
-    from unisono._base.errors import LockLost
+    from unisono._base.errors import LeaseLost
     from unisono.ais import blocking, sa
     from unisono.ais._client.aio.checkpoints import Checkpoint
     from unisono.ais._client.aio.events import Channel, Subscription
@@ -51,7 +51,7 @@ else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
         {
-            "unisono._base.errors": ("LockLost",),
+            "unisono._base.errors": ("LeaseLost",),
             "unisono.ais._client.aio.checkpoints": ("Checkpoint",),
             "unisono.ais._client.aio.events": ("Channel", "Subscription"),
             "unisono.ais._client.aio.locks": ("Lock", "LockRefused", "Resource"),
@@ -111,8 +111,8 @@ __all__ = [
     "GroupMembers",
     "GroupPolicy",
     "Kind",
+    "LeaseLost",
     "Lock",
-    "LockLost",
     "LockRefused",
     "LockStatus",
     "LockWanted",

@@ -13,8 +13,9 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
 from unisono import blocking
-from unisono.contrib._django.connections import close_connections, use_connection
-from unisono.contrib._django.store import Store, decode, encode
+from unisono.contrib._common import to_url
+from unisono.contrib._django.connections import close_connections, find_store
+from unisono.contrib._django.store import Limits, Store, decode, encode
 
 __all__ = ["UnisonoCache", "close_connections"]
 
@@ -24,27 +25,27 @@ _DEFAULT_OPTIONS: Final[Mapping[str, Any]] = {
     "CREDENTIALS": None,
     "CULL_FREQUENCY": None,  # read by BaseCache
     "MAX_BYTES": 64 * 1024 * 1024,
-    "MAX_ENTRIES": None,  # read by BaseCache
+    "MAX_ENTRIES": None,
     "NAME": "django-cache",
     "REQUEST_TIMEOUT": 5.0,
     "SHARED": None,
-    "STALE_READS": False,
 }
 
 
 class UnisonoCache(BaseCache):
     """A Django cache that is stored in a replicated `Dict`.
 
-    The methods are those of Django's cache API. Each one raises `ClusterTimeout` if the cluster
-    does not answer within `OPTIONS["REQUEST_TIMEOUT"]` seconds; a write may take effect even so.
+    The methods are those of Django's cache API. If the cluster does not answer within
+    `OPTIONS["REQUEST_TIMEOUT"]` seconds, they raise `Unavailable`, or `CommitUnknown` for a write
+    that may have taken effect. Inside a lock on the same cluster, writes are fenced like any other.
     All threads of a process share one client, and a forked child opens its own.
 
     Values are pickled, so every client that can write to the cluster can run code in the
     processes that read the cache. Members never unpickle them.
 
     Args:
-        location: The `LOCATION` setting: the addresses of the members, as a list or separated by
-            commas. If it is empty, the default of `unisono.client` applies.
+        location: The `LOCATION` setting: a URL as for `unisono.connect`, or the addresses of the
+            members. If it is empty, the default of `unisono.connect` applies.
         params: The other settings of the cache.
 
     Raises:
@@ -61,24 +62,28 @@ class UnisonoCache(BaseCache):
         super().__init__(params)
         self._options = options = _read_options(params.get("OPTIONS", {}))
         self._create_client = _client_factory(location, options)
+        self._limits = Limits(options["MAX_ENTRIES"], options["MAX_BYTES"], self._cull_frequency)
         self._connection_key = repr((location, options["CREDENTIALS"], options["SHARED"]))
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
         """Return the value of `key`, or `default` if it is absent."""
-        return self.get_many([key], version).get(key, default)
+        name = self.make_and_validate_key(key, version)
+        with self._store() as store:
+            stored = store.entries.get(name)
+        return default if stored is None else decode(stored)
 
     def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
-        """Return the keys that are present and their values, all as of the same moment."""
+        """Return the keys that are present and their values. Up to 256 KiB are read atomically."""
         names = {self.make_and_validate_key(key, version): key for key in keys}
         with self._store() as store:
-            found = store.read(names)
+            found = store.entries.get_many(names)
         return {names[name]: decode(stored) for name, stored in found.items()}
 
     def has_key(self, key: str, version: int | None = None) -> bool:
         """Return whether `key` is present."""
         name = self.make_and_validate_key(key, version)
         with self._store() as store:
-            return bool(store.read([name]))
+            return store.entries.contains(name)
 
     def set(
         self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
@@ -136,7 +141,7 @@ class UnisonoCache(BaseCache):
     def clear(self) -> None:
         """Delete all keys, including those of other aliases with the same `OPTIONS["NAME"]`."""
         with self._store() as store:
-            store.entries.delete_prefix("")
+            store.entries.clear()
 
     # BaseCache builds the following from single reads and writes, which would not be atomic.
 
@@ -160,13 +165,9 @@ class UnisonoCache(BaseCache):
 
     @contextmanager
     def _store(self) -> Iterator[Store]:
-        options, seconds = self._options, self._options["REQUEST_TIMEOUT"]
-        with (
-            blocking.timeout(seconds),
-            use_connection(self._connection_key, self._create_client) as connection,
-        ):
-            entries = connection.open(options["NAME"], options["MAX_BYTES"], seconds)
-            yield Store(entries, self._max_entries, self._cull_frequency, options["STALE_READS"])
+        name = self._options["NAME"]
+        with blocking.timeout(self._options["REQUEST_TIMEOUT"]):
+            yield find_store(self._connection_key, self._create_client, name, self._limits)
 
     def _ttl(self, timeout: Any) -> float:
         seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
@@ -184,16 +185,21 @@ def _read_options(given: Mapping[str, Any]) -> dict[str, Any]:
         raise ImproperlyConfigured(
             f"REQUEST_TIMEOUT must be a positive number of seconds, got {seconds!r}"
         )
+    for name in ("MAX_ENTRIES", "MAX_BYTES"):
+        if (limit := options[name]) is not None:
+            if not (str(limit).isdecimal() and int(limit)):  # Django accepts "1000" as well
+                raise ImproperlyConfigured(
+                    f"{name} must be a positive integer or None, got {limit!r}"
+                )
+            options[name] = int(limit)
     return options
 
 
 def _client_factory(
     location: str | Sequence[str], options: Mapping[str, Any]
-) -> Callable[[], blocking.Client]:
+) -> Callable[[], blocking.Cluster]:
     if options["SHARED"] is not None:
         if location or options["CREDENTIALS"]:
             raise ImproperlyConfigured("SHARED cannot be combined with LOCATION or CREDENTIALS")
         return partial(blocking.shared, **options["SHARED"])
-    listed = location.split(",") if isinstance(location, str) else location
-    members = [address.strip() for address in listed if address.strip()]
-    return partial(blocking.client, *members, credentials=options["CREDENTIALS"])
+    return partial(blocking.connect, to_url(location), credentials=options["CREDENTIALS"])

@@ -10,6 +10,7 @@ import json
 import logging
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import wraps
@@ -19,12 +20,15 @@ from typing import Any, Final, ParamSpec, TypeVar
 from patroni import dcs
 from patroni.exceptions import DCSError, PatroniFatalException
 
-from unisono import UnisonoError, blocking
-from unisono.replicated import Dict, Entry, Put
+from unisono import Entry, UnisonoError, blocking
+from unisono.contrib._common import read_snapshot, to_url
 
 LOG: Final = logging.getLogger(__name__)
 DEFAULT_TTL_SECONDS: Final = 30
 DEFAULT_RETRY_SECONDS: Final = 10
+TTL_FACTOR: Final = 1.1
+"""A primary may use all of `ttl` on its own clock before it stops. As with Unisono's locks, the key
+must outlast that even if a member's clock runs 10% faster, which a plain TTL does not allow for."""
 REGISTRATION: Final = f"from {__spec__.name} import Unisono\n"
 
 P = ParamSpec("P")
@@ -53,7 +57,7 @@ class Unisono(dcs.AbstractDCS):  # type: ignore[misc]  # Patroni is not installe
     """Keeps Patroni's keys in a replicated `Dict`, through a client that does not vote.
 
     Args:
-        config: The `unisono` section of Patroni's configuration. `members` lists the members'
+        config: The `unisono` section of Patroni's configuration. `members` is a URL or a list of
             addresses, `credentials` names the file for TCP, and `object` names the `Dict`.
         mpp: Patroni's description of a multi-group cluster, such as Citus.
     """
@@ -61,17 +65,16 @@ class Unisono(dcs.AbstractDCS):  # type: ignore[misc]  # Patroni is not installe
     def __init__(self, config: dict[str, Any], mpp: Any) -> None:
         super().__init__(config, mpp)
         members = config.get("members") or ()
-        self._members = members.replace(",", " ").split() if isinstance(members, str) else members
-        self._credentials = config.get("credentials")
-        self._object_name = config.get("object", "patroni")
+        url = to_url(members.replace(",", " ").split() if isinstance(members, str) else members)
         self._ttl = int(config.get("ttl") or DEFAULT_TTL_SECONDS)
         self._retry_seconds = config.get("retry_timeout") or DEFAULT_RETRY_SECONDS
-        self._connecting = threading.Lock()
-        self._connection: tuple[blocking.Client, blocking.Dict[str, str]] | None = None
         try:
-            self._create_client()
+            client = blocking.connect(url, credentials=config.get("credentials"))
+            self._keys = client.open(config.get("object", "patroni"), blocking.Dict[str, str])
         except UnisonoError as error:
             raise PatroniFatalException(f"invalid `unisono` section: {error}") from error
+        if not self._ctl:
+            threading.Thread(target=self._follow, name="unisono-patroni", daemon=True).start()
 
     # -- settings ----------------------------------------------------------------------------------
 
@@ -90,69 +93,34 @@ class Unisono(dcs.AbstractDCS):  # type: ignore[misc]  # Patroni is not installe
 
     # -- the connection ----------------------------------------------------------------------------
 
-    def _create_client(self) -> blocking.Client:
-        return blocking.client(
-            *self._members, credentials=self._credentials, timeout=self._retry_seconds
-        )
-
     @contextmanager
     def _store(self) -> Iterator[blocking.Dict[str, str]]:
-        """Yield the keys as of now, and limit the block to the retry timeout."""
-        connection = None
+        """Yield the keys, and limit the block to the retry timeout."""
         try:
             with blocking.timeout(self._retry_seconds):
-                connection = self._connect()
-                yield connection[1].latest()
+                yield self._keys
         except UnisonoError as error:
-            reason = str(error)
-            if connection is not None:
-                self._abandon(connection)
-            raise UnisonoDcsError(f"Unisono is unavailable: {reason}") from error
+            raise UnisonoDcsError(f"Unisono is unavailable: {error}") from error
 
-    def _connect(self) -> tuple[blocking.Client, blocking.Dict[str, str]]:
-        if not self._connecting.acquire(timeout=self._retry_seconds):
-            raise UnisonoDcsError("Unisono is unavailable: still connecting")
-        try:
-            if self._connection is None:
-                client = self._create_client()
-                try:
-                    client.open()
-                    keys = client.replicated(self._object_name, Dict[str, str])
-                except BaseException:
-                    _in_background(client.close)
-                    raise
-                self._connection = client, keys
-                if not self._ctl:
-                    _in_background(lambda: self._wake_on_changes(keys))
-            return self._connection
-        finally:
-            self._connecting.release()
+    def _follow(self) -> None:
+        while True:
+            with suppress(UnisonoError):  # a gap in the events, or an outage that reads report
+                self._wake_on_changes()
+            time.sleep(1)
 
-    def _abandon(self, connection: tuple[blocking.Client, blocking.Dict[str, str]]) -> None:
-        """Discard a client after a timeout, since it would keep retrying its commands.
-
-        A bid for the leader key must not succeed minutes later, when the bidder may be far behind.
-        """
-        if self._connection is connection:
-            self._connection = None
-            _in_background(connection[0].close)
-
-    def _wake_on_changes(self, keys: blocking.Dict[str, str]) -> None:
-        leader = None
-        while self._connection is not None and self._connection[1] is keys:
-            with suppress(UnisonoError):  # a gap in the events, or the client was abandoned
-                for event in keys.watch(self.client_path("")):
-                    if event.key == self.leader_path:
-                        previous, leader = leader, event.value
-                        is_news = leader is None or leader not in (previous, self._name)
-                    elif event.key == self.status_path:
-                        is_news = leader != self._name  # replicas advance their slots
-                    else:
-                        is_news = event.key in (self.config_path, self.sync_path)
-                    if is_news:
-                        self.event.set()
-            self.event.set()
-            threading.Event().wait(1)
+    def _wake_on_changes(self) -> None:
+        leader, events = None, self._keys.watch(self.client_path(""))
+        self.event.set()  # for the changes before the watch began
+        for event in events:
+            if event.key == self.leader_path:
+                previous, leader = leader, event.value
+                is_news = leader is None or leader not in (previous, self._name)
+            elif event.key == self.status_path:
+                is_news = leader != self._name  # replicas advance their slots
+            else:
+                is_news = event.key in (self.config_path, self.sync_path)
+            if is_news:
+                self.event.set()
 
     def watch(self, leader_version: int | None, timeout: float) -> bool:
         """Wait up to `timeout` seconds for a change, and return True if there was one."""
@@ -167,7 +135,8 @@ class Unisono(dcs.AbstractDCS):  # type: ignore[misc]  # Patroni is not installe
 
     def _read(self, path: str) -> dict[str, Entry[str, str]]:
         with self._store() as keys:
-            return {entry.key.removeprefix(path): entry for entry in keys.prefix(path)}
+            _, entries = read_snapshot(keys, path)
+        return {key.removeprefix(path): entry for key, entry in entries.items()}
 
     def _postgresql_cluster_loader(self, path: str) -> Any:
         return _build_cluster(self._read(path))
@@ -185,7 +154,8 @@ class Unisono(dcs.AbstractDCS):  # type: ignore[misc]  # Patroni is not installe
     def attempt_to_acquire_leader(self) -> bool:
         """Create the leader key, and return False if it exists. Raises `UnisonoDcsError`."""
         with self._store() as keys:
-            return self._write_leader(keys, 0)
+            # The read keeps the bid away from a stalled member, which could commit it much later.
+            return not keys.contains(self.leader_path) and self._write_leader(keys, 0)
 
     def _update_leader(self, leader: Any) -> bool:
         with self._store() as keys:
@@ -196,11 +166,16 @@ class Unisono(dcs.AbstractDCS):  # type: ignore[misc]  # Patroni is not installe
 
     def _write_leader(self, keys: blocking.Dict[str, str], revision: int) -> bool:
         path, name = self.leader_path, self._name
-        return keys.compare_and_set(path, name, revision=revision, ttl=self._ttl) is not None
+        return keys.set(path, name, if_revision=revision, ttl=self._ttl * TTL_FACTOR) is not None
 
+    @_false_on_error
     def take_leader(self) -> bool:
         """Set the leader key unconditionally, as Patroni does after bootstrapping."""
-        return bool(self._put(self.leader_path, self._name, ttl=self._ttl))
+        with self._store() as keys:
+            while True:  # an unconditional write that arrived late would depose a later leader
+                entry = keys.entry(self.leader_path)
+                if self._write_leader(keys, entry.revision if entry else 0):
+                    return True
 
     @_false_on_error
     def _delete_leader(self, leader: Any) -> bool:
@@ -208,28 +183,27 @@ class Unisono(dcs.AbstractDCS):  # type: ignore[misc]  # Patroni is not installe
             entry = keys.entry(self.leader_path)
             if entry is None or entry.value != self._name:
                 return False
-            return keys.delete(self.leader_path, revision=entry.revision)
+            return keys.delete(self.leader_path, if_revision=entry.revision)
 
     # -- the other keys ----------------------------------------------------------------------------
 
     @_false_on_error
     def _put(
-        self, key: str, value: str, version: int | None = None, *, ttl: int | None = None
+        self, key: str, value: str, version: int | None = None, *, ttl: float | None = None
     ) -> int | bool:
         """Write a key if it has revision `version`, if given. Return the new revision or False."""
         with self._store() as keys:
-            require = {} if version is None else {key: version}
-            return keys.transaction(require=require, put={key: Put(value, ttl=ttl)}) or False
+            return keys.set(key, value, if_revision=version, ttl=ttl) or False
 
     @_false_on_error
     def _delete(self, key: str, version: int | None = None) -> bool:
         with self._store() as keys:
-            return keys.delete(key, revision=version)
+            return keys.delete(key, if_revision=version)
 
     def touch_member(self, data: dict[str, Any]) -> bool:
         """Publish this node's state for another `ttl` seconds."""
         value = json.dumps(data, separators=(",", ":"))
-        return bool(self._put(self.member_path, value, ttl=self._ttl))
+        return bool(self._put(self.member_path, value, ttl=self._ttl * TTL_FACTOR))
 
     @_false_on_error
     def initialize(self, create_new: bool = True, sysid: str = "") -> bool:
@@ -239,7 +213,7 @@ class Unisono(dcs.AbstractDCS):  # type: ignore[misc]  # Patroni is not installe
             if create_new != (entry is None):
                 return False
             revision = entry.revision if entry else 0
-            return keys.compare_and_set(self.initialize_path, sysid, revision=revision) is not None
+            return keys.set(self.initialize_path, sysid, if_revision=revision) is not None
 
     def cancel_initialization(self) -> bool:
         """Delete the `initialize` key."""
@@ -312,10 +286,6 @@ def _build_cluster(entries: Mapping[str, Entry[str, str]]) -> Any:
         history=parse(dcs.TimelineHistory, "history"),
         failsafe=failsafe,
     )
-
-
-def _in_background(work: Callable[[], object]) -> None:
-    threading.Thread(target=work, name="unisono-patroni", daemon=True).start()
 
 
 def _register() -> int:

@@ -14,9 +14,9 @@ from urllib.parse import SplitResult
 from tooz import coordination, utils
 from tooz.coordination import Characteristics, CoordAsyncResult
 
-from unisono import blocking, replicated
+from unisono import blocking
 from unisono.contrib._tooz.errors import translated
-from unisono.contrib._tooz.groups import Groups, capabilities_of
+from unisono.contrib._tooz.groups import Groups, capabilities_of, members_of
 from unisono.contrib._tooz.lock import Lock
 from unisono.contrib._tooz.names import key_of, last_id, to_bytes
 from unisono.contrib._tooz.partitioner import Partitioner
@@ -29,7 +29,7 @@ T = TypeVar("T")
 
 
 class _Running(NamedTuple):
-    client: blocking.Client
+    client: blocking.Cluster
     groups: Groups
     executor: ThreadPoolExecutor
     """A single thread, which executes the group operations in the order of their calls."""
@@ -83,14 +83,15 @@ class UnisonoDriver(coordination.CoordinationDriver):
         settings, self._is_stopping = self._settings, False
         try:
             with ExitStack() as stack, blocking.timeout(settings.request_seconds):
-                client = blocking.client(*settings.members, credentials=settings.credentials)
+                client = blocking.connect(settings.url, credentials=settings.credentials)
                 stack.enter_context(client)
-                entries = client.replicated(settings.name, replicated.Dict)
+                client.ready()
                 stack.pop_all()
         except blocking.UnisonoError as error:
             message = f"cannot connect to Unisono: {error}"
             raise coordination.ToozConnectionError(message, cause=error) from error
-        groups = Groups(entries, to_bytes(self._member_id), settings.membership_seconds)
+        member = to_bytes(self._member_id)
+        groups = Groups(client, settings.name, member, settings.membership_seconds)
         self._running = _Running(client, groups, ThreadPoolExecutor(1, "unisono-tooz"))
 
     def stop(self) -> None:
@@ -177,7 +178,8 @@ class UnisonoDriver(coordination.CoordinationDriver):
     ) -> Partitioner:
         """Join a group and return a partitioner, which `run_watchers` keeps up to date."""
         self.join_group_create(group_id, capabilities={"weight": weight})
-        read_members = lambda: self._submit(Groups.local_members, to_bytes(group_id)).get()
+        # A callback that asked the cluster could fail, and leave the ring out of date.
+        read_members = lambda: self._submit(self._list_watched, group_id).get()
         return Partitioner(self, group_id, partitions, read_members, self._update_hooks)
 
     # -- watches -----------------------------------------------------------------------------------
@@ -210,20 +212,20 @@ class UnisonoDriver(coordination.CoordinationDriver):
 
     def _watch(self, groups: Groups, group_id: bytes, hooks: Any, callback: Any) -> None:
         groups.find(to_bytes(group_id))
-        self._update_watches(groups)  # an unwatched group must not keep its old position
+        self._drop_unused_watches()  # an unwatched group must not keep its old position
+        if group_id not in self._watches:
+            self._watches[group_id] = GroupWatch(groups.entries, key_of("member", group_id, ""))
         hooks[group_id].append(callback)
-        self._update_watches(groups)
 
-    def _update_watches(self, groups: Groups) -> None:
-        self._watches = {
-            group_id: self._watches.get(group_id)
-            or GroupWatch(groups.entries, key_of("member", group_id, ""))
-            for group_id in {*self._hooks_join_group, *self._hooks_leave_group}
-        }
+    def _drop_unused_watches(self) -> None:
+        for group_id in self._watches.keys() - {*self._hooks_join_group, *self._hooks_leave_group}:
+            del self._watches[group_id]
 
-    def _poll(self, groups: Groups) -> None:
-        self._update_watches(groups)
-        groups.entries.latest()
+    def _list_watched(self, _groups: Groups, group_id: bytes) -> dict[bytes, Any]:
+        return members_of(self._watches[group_id].values)
+
+    def _poll(self, _groups: Groups) -> None:
+        self._drop_unused_watches()
         for group_id, watch in self._watches.items():
             self._undelivered += [(group_id, change) for change in watch.poll()]
 
@@ -253,7 +255,6 @@ class UnisonoDriver(coordination.CoordinationDriver):
 
     def run_elect_coordinator(self) -> None:
         """Become the leader of each group in which this is a candidate and that has no leader."""
-        self._submit(lambda groups: groups.entries.latest()).get()
         self._run_elections(None)
 
     def stand_down_group_leader(self, group_id: bytes) -> bool:
@@ -291,7 +292,11 @@ class UnisonoDriver(coordination.CoordinationDriver):
         deadline = time.monotonic() + self._settings.request_seconds
 
         def run() -> T:
-            with translated(), blocking.timeout(deadline - time.monotonic()):
+            with (
+                translated(),
+                running.client.unfenced(),
+                blocking.timeout(deadline - time.monotonic()),
+            ):
                 return work(running.groups, *arguments)
 
         return coordination.CoordinatorResult(running.executor.submit(run))

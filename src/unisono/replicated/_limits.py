@@ -50,26 +50,21 @@ SESSIONS_MAX: Final = 1_024
 """Number of clients whose last request is remembered. The longest absent is discarded."""
 
 # -- locks -----------------------------------------------------------------------------------------
-LOCK_REQUESTS_MAX: Final = 50_000
-"""Maximum number of locks that one process holds or awaits. Further requests are rejected."""
-LOCK_NAME_CHARS_MAX: Final = 1_024
-LEADER_VALUE_BYTES_MAX: Final = 2 * KIB
-LOCK_COMMANDS_PER_BATCH_MAX: Final = 128
-"""Even with the longest names and values, so many commands fit into one operation."""
+LOCK_VALUE_BYTES_MAX: Final = 2 * KIB
 PERMITS_MAX: Final = 2**31
 LEASE_SECONDS_MAX: Final = 1e15
 """A bound that only keeps the sums of durations finite."""
 LOCK_PAGE_ROWS: Final = 256
-"""Number of locks that one query returns. A lock with a long name or many holders counts more."""
+"""Number of locks that one query returns."""
+LOCK_PAGE_BYTES: Final = 256 * KIB
+"""Size of their holders' tickets at which the page ends early."""
 HOLDERS_LISTED_MAX: Final = 4_096
-TICKETS_PER_STEP_MAX: Final = 1_000
-"""Number of tickets that one expiry removes, in about 10 ms. Members repeat it for the rest."""
 PARTIES_REMEMBERED_MAX: Final = 50_000
 """Number of parties that have passed a barrier without confirming it. The oldest is discarded."""
 REMOTE_LEASE_SECONDS_MAX: Final = 300.0
 """Maximum lease plus grace period of a remote client, since the longest sets the lock delay."""
 REMOTE_LOCK_BYTES_MAX: Final = 8 * MIB
-"""Maximum size of one remote client's tickets: about 20,000, which still fit into one frame."""
+"""Maximum size of one client's tickets: about 20,000."""
 REMOTE_LOCK_BYTES_TOTAL_MAX: Final = 64 * MIB
 """It also bounds the work of a command that grants or breaks many shared tickets at once."""
 REMOTE_LOCK_BYTES_MODEST: Final = 8 * KIB
@@ -87,9 +82,15 @@ ADDED_BYTES_PER_TURN: Final = 384 * KIB
 """The same for memory that it adds, which is more than a batch of single writes does."""
 RESULT_BYTES_MAX: Final = 32 * MIB
 """Size of the uncollected results that an object keeps. The oldest are discarded."""
+VALUES_IN_FLIGHT_MAX: Final = RESULT_BYTES_MAX // MIB
+"""Number of a client's unanswered commands that return a stored value, so that all results fit."""
+VALUES_PER_BATCH_MAX: Final = VALUES_IN_FLIGHT_MAX // BATCHES_IN_FLIGHT_MAX
 
 # -- Dict ------------------------------------------------------------------------------------------
 KEY_BYTES_MAX: Final = 4 * KIB
+KEYS_PER_PAGE_MAX: Final = 1_000
+KEY_PAGE_BYTES: Final = 256 * KIB
+"""Size at which a page of a scan or a watch ends. The item that reaches it is included."""
 KEYS_PER_COMMAND_MAX: Final = 10_000
 """Maximum number of keys in an update or a transaction, which then takes about 50 ms."""
 KEYS_PER_STEP_MAX: Final = 2_000
@@ -98,7 +99,6 @@ KEYS_PER_BATCH_MAX: Final = (
     KEYS_PER_COMMAND_MAX + 2 * KEYS_PER_STEP_MAX + 3 * BATCH_BYTES // (2 * DICT_ENTRY_BYTES)
 )
 """More than a well-formed batch can name. A key with an expiry takes two entries, and counts 3."""
-LEASES_MAX: Final = 20_000
 TTL_SECONDS_MAX: Final = 100 * 365 * 24 * 3600
 WATCH_HISTORY_BYTES_MAX: Final = 4 * MIB
 """Size of the latest changes that a Dict keeps for watches."""
@@ -109,8 +109,33 @@ CLOCK_CHECKPOINT_SECONDS: Final = 300.0
 
 # -- remote clients --------------------------------------------------------------------------------
 REMOTE_SESSIONS_MAX: Final = 16_384
-"""Number of remote clients whose last request is remembered. An absent one makes room for more."""
+"""Maximum number of clients with a session. One that only reads needs none."""
+WRITES_UNACKNOWLEDGED_MAX: Final = 1_024
+"""Number of writes whose results a session keeps. The oldest are discarded."""
+SESSION_RESULT_BYTES_MAX: Final = 128 * MIB
+"""Size of the results that all sessions keep. Large ones are discarded first."""
+SESSIONS_GUARANTEED: Final = 4_096
+"""The sessions that one identity may have once half of the session table is in use."""
+CLOCK_RATE_RATIO_MAX: Final = 1.1
+"""How much faster one process's clock may run than another's. Mutual exclusion depends on this."""
+LEASES_PER_ENTRY_MAX: Final = 1_000
+"""Number of leases that one log entry renews or ends."""
+GRANTED_LEASES_MAX: Final = 100_000
+"""Maximum number of leases that are not sessions."""
+NOTICES_MAX: Final = 65_536
+"""Number of lost holdings that all leases report. A lease with many then drops its oldest."""
+HOLDINGS_PER_STEP_MAX: Final = 1_000
+"""Number of keys, tickets and reservations of ended leases that one log entry removes."""
 RELEASES_BYTES_MAX: Final = 256 * KIB
 """Size up to which remote clients may add commands, or different fingerprints, to one object."""
-REMOTE_GRACE_SECONDS: Final = 10.0
-"""How long a disconnected client keeps its open objects and reservations."""
+
+# -- Queue -----------------------------------------------------------------------------------------
+JOB_ATTEMPTS_MAX: Final = 1_000_000
+JOB_BACKOFF_SECONDS_MAX: Final = 3_600
+"""The pause between two attempts at which the doubling stops."""
+JOB_ERROR_BYTES_MAX: Final = 500
+RESERVATIONS_PER_LEASE_MAX: Final = 10_000
+"""Maximum number of jobs of one queue that a connection has reserved at a time."""
+JOB_PAGE_ROWS: Final = 256
+JOB_PAGE_BYTES: Final = 256 * KIB
+"""Size of the values at which a page of jobs ends."""

@@ -4,9 +4,9 @@ The command's process tree ends before the lock moves, for these reasons:
 
 * The lock is released only after the guardians have reported that the tree is empty.
 * The guardians know when the lease ends and kill the tree a grace period later, even if this
-  process is stopped. The other members wait for `KILL_MARGIN_SECONDS` more than that.
+  process is stopped. The members wait for `KILL_MARGIN_SECONDS` more than that.
 * If this process dies, the guardians kill the tree immediately. Its exit proves nothing about the
-  tree, so it does not tell the other members its identity, and they wait for the lease.
+  tree, so it does not tell the members its identity, and they wait for the lease.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from typing import Final
 from unisono._base.ids import SECOND
 from unisono._linux import guardian
 from unisono._os.lease_host import LeaseHost, ProcessIdentity
-from unisono.replicated._client.locks import Lock
+from unisono.replicated._client.aio.locks import Lock
 from unisono.sam.driver import Driver
 from unisono.sam.lease import Lease
 from unisono.sam.machine import Outcome, Reason
@@ -65,7 +65,7 @@ async def _follow_lock(lock: Lock, lease: Lease) -> None:
     """Copy each renewal of the lock to the lease, and revoke the lease when the lock is lost."""
     try:
         while lock.is_held:
-            end = int(lock._lease_end * SECOND)
+            end = int(lock._acquired.hold.deadline * SECOND)
             lease.extend(end)
             remaining = (end - guardian.now()) / SECOND
             with suppress(TimeoutError):

@@ -25,10 +25,10 @@ from unisono._client.discovery import find_instance
 from unisono._client.quorum_watch import QuorumWatch
 from unisono._client.service import Service
 from unisono._linux.guardian import now
-from unisono.replicated._client.leases import RENEWALS_PER_LEASE
 from unisono.sam.cluster import is_unresponsive
 from unisono.sam.lease import Lease
 
+RENEWALS_PER_LEASE: Final = 10
 _RETRY_NS: Final = SECOND // 2
 """The interval between attempts to connect, and between copies of an undelivered message."""
 _RENEWAL_INTERVAL_NS_MAX: Final = SECOND

@@ -7,6 +7,8 @@ run. The simulator's checkers verify Unisono's guarantees during every run.
 
 The simulation opens no network sockets, starts no threads and never sleeps in real time. Its clock
 works like the autojump clock of `trio.testing`, and its faults resemble those of Jepsen.
+
+Tests that need no faults, and those of blocking programs, use `Store` instead.
 """
 
 from typing import TYPE_CHECKING
@@ -17,6 +19,7 @@ if TYPE_CHECKING:
     from unisono.testing.cluster import Cluster, PropertyBroken
     from unisono.testing.loop import Deadlock
     from unisono.testing.process import Process
+    from unisono.testing.store import Store
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
@@ -24,7 +27,8 @@ else:
             "unisono.testing.cluster": ("Cluster", "PropertyBroken"),
             "unisono.testing.loop": ("Deadlock",),
             "unisono.testing.process": ("Process",),
+            "unisono.testing.store": ("Store",),
         },
     )
 
-__all__ = ["Cluster", "Deadlock", "Process", "PropertyBroken"]
+__all__ = ["Cluster", "Deadlock", "Process", "PropertyBroken", "Store"]

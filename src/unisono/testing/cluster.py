@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import closing, nullcontext
-from contextvars import Context, copy_context
+from contextvars import Context
 from dataclasses import replace
 from functools import partial
 from itertools import count
@@ -24,7 +24,8 @@ from unisono._base.errors import UsageError
 from unisono._base.ids import MS, SECOND, NodeId, Pid
 from unisono._base.inline_calls import run_inline
 from unisono._client.aio.backend import Connection, opener
-from unisono._client.aio.node import TIMEOUT_SECONDS
+from unisono._client.daemon_member import daemon_dialer
+from unisono._client.url import Url
 from unisono._engine.embedded.running_member import MemberSpec, starter
 from unisono._engine.embedded.settings import parse_failover
 from unisono._engine.services import ServiceManager
@@ -33,7 +34,10 @@ from unisono._linux.qb.endpoint import Endpoint
 from unisono._os.entropy import source as entropy
 from unisono._os.lease_host import ProcessIdentity, lease_host
 from unisono._os.wall_clock import clock as wall_clock
+from unisono._os.watched_socket import Socket
 from unisono.ais._client.aio.backend import opener as ais_opener
+from unisono.replicated._client import fences
+from unisono.replicated._client.deadlines import context_without_deadline
 from unisono.replicated._client.remote.dial import dialer
 from unisono.replicated._log.store import store_factory
 from unisono.replicated._server.gateway.listeners import listener
@@ -52,6 +56,7 @@ from unisono.testing.simulated_disk import SimulatedDisk
 from unisono.testing.simulated_host import SimulatedHost
 from unisono.testing.simulated_member import SimulatedMember, start_simulated
 from unisono.testing.simulated_socket import Direction
+from unisono.testing.store_members import PORT, StoreMembers
 
 if TYPE_CHECKING:
     from unisono.testing.ais_daemons import AisDaemons
@@ -117,7 +122,7 @@ class Cluster:
     cluster can be run only once. It is not thread-safe: while it runs, use it only from that
     coroutine and the tasks it starts.
 
-    `Node.serve` and `unisono.client` work too, without credentials. A member that serves
+    Clients need no credentials. `start_members` runs members for them, and any member that serves
     `"0.0.0.0:7000"` on node 2 is reached at `"node2:7000"`. Partitions apply to spawned clients,
     but not to those that the test's own coroutine opens.
 
@@ -149,7 +154,7 @@ class Cluster:
         ...     async with cluster.connect(1) as minority:
         ...         cluster.partition([1], [2, 3])
         ...         await asyncio.sleep(30)  # virtual seconds
-        ...         return (await minority.status())["quorate"]
+        ...         return (await minority.admin.status())["quorate"]
         >>> cluster.run(main())
         False
     """
@@ -192,9 +197,10 @@ class Cluster:
         self._processes: dict[str, ProcessState] = {}
         self._clients = ClientNetwork(
             self._create_direction,
-            lambda source, target: self._world.network.is_open((NodeId(source), NodeId(target))),
+            self._is_reachable,
             Random(f"{seed}/clients"),
         )
+        self._members = StoreMembers(self.spawn)
         self._loop: VirtualLoop | None = None
         self._clocks = dict.fromkeys(node_ids, EPOCH_NS)
         """The offset of each node's wall clock from virtual time, in nanoseconds."""
@@ -216,7 +222,7 @@ class Cluster:
     def process(self, node: int, *, uid: int = DEFAULT_UID, gid: int = DEFAULT_UID) -> Process:
         """Create a process on a node without running anything in it.
 
-        Pass the result as the `instance` argument of `unisono.connect` or `unisono.ais.connect` to
+        Pass the result as the first argument of `unisono.connect` or `unisono.ais.connect` to
         connect as that process.
 
         Args:
@@ -232,23 +238,78 @@ class Cluster:
         """
         return self._create_process(node, uid, gid).handle
 
-    def connect(
-        self, node: int, *, reconnect: bool = False, timeout: float = TIMEOUT_SECONDS
-    ) -> unisono.Node:
-        """Create a process on a node and return an unopened connection from it.
+    def connect(self, node: int, **options: Any) -> unisono.Cluster:
+        """Create a process on a node, and return its connection to the daemon and the member there.
+
+        As on a real host, the first use of an object or a lock starts the member if there is none.
 
         Args:
             node: The ID of the node.
-            reconnect: Whether to reconnect after the daemon restarts, as in `unisono.connect`.
-            timeout: Maximum time to wait for the daemon to respond, in virtual seconds.
+            **options: Keyword arguments of `unisono.connect`. Times are in virtual seconds.
 
         Returns:
-            A `unisono.Node`, to be used with `async with`.
+            A `unisono.Cluster`, to be used with `async with`.
 
         Raises:
             UsageError: If there is no such node.
         """
-        return self.process(node).connect(reconnect=reconnect, timeout=timeout)
+        return self.process(node).connect(**options)
+
+    def member(self, node: int, **options: Any) -> unisono.Cluster:
+        """Create a process on a node, and return a member that is embedded in it.
+
+        Args:
+            node: The ID of the node.
+            **options: Keyword arguments, as for `Process.member`.
+
+        Returns:
+            A `unisono.Cluster`, to be used with `async with`.
+
+        Raises:
+            UsageError: If there is no such node.
+        """
+        return self.process(node).member(**options)
+
+    @property
+    def url(self) -> str:
+        """The URL at which clients reach the members that `start_members` runs."""
+        return "tls://" + ",".join(f"node{node}:{PORT}" for node in self.nodes)
+
+    def start_members(
+        self, *nodes: int, data_dir: str | PathLike[str] | None = None, **options: Any
+    ) -> dict[int, Process]:
+        """Run the equivalent of `unisono member --daemon` on some nodes, unless it already runs.
+
+        A member that is started again keeps its earlier settings.
+
+        Args:
+            *nodes: The IDs of the nodes. The default is all of them.
+            data_dir: The directory under which each member gets its own, such as `node1`. Without
+                one, the members keep their data in memory.
+            **options: `classes` and `voters`, as for `unisono.embedded`.
+
+        Returns:
+            The process of each member, by node ID. `Process.kill` crashes it.
+
+        Raises:
+            UsageError: If there is no such node.
+        """
+        processes: dict[int, Process] = {}
+        for node in map(self._validate_node, nodes or self.nodes):
+            own = {} if data_dir is None else {"data_dir": Path(data_dir, f"node{node}")}
+            processes[node] = self._members.start(node, options | own)
+        return processes
+
+    async def stop_member(self, node: int) -> None:
+        """Stop a member from `start_members` as with SIGTERM, and wait until it has left.
+
+        Args:
+            node: The ID of the node.
+
+        Raises:
+            UsageError: If there is no such node.
+        """
+        await self._members.stop(self._validate_node(node))
 
     def spawn(
         self,
@@ -654,6 +715,11 @@ class Cluster:
             owner.track(stream)
             return stream
 
+        async def dial_member(url: Url) -> Socket:
+            owner = find(url.instance or "")
+            await owner.block_if_killed()
+            return await self._clients.dial(owner, self._members.find(owner.node, url))
+
         def wall_time() -> int:
             return self._world.now + (self._clocks[process.node] if process else EPOCH_NS)
 
@@ -665,11 +731,13 @@ class Cluster:
                 )
             return start_simulated(process, plan, len(self.nodes))
 
-        context = copy_context()
+        context = context_without_deadline()
         context.run(opener.set, connect)
         context.run(starter.set, start)
         context.run(ais_opener.set, connect_ais)
         context.run(dialer.set, partial(self._clients.dial, process))
+        context.run(daemon_dialer.set, dial_member)
+        context.run(fences._fences.set, ())
         context.run(listener.set, partial(self._clients.listen, process))
         context.run(wall_clock.set, wall_time)
         context.run(lease_host.set, host := self._create_host(process))
@@ -686,6 +754,11 @@ class Cluster:
             return SimulatedHost(lambda: self.now, ProcessIdentity("", 0, 0), {}, 0)
         identity = ProcessIdentity(f"{process.node}/{self._boots[process.node]}", process.pid, 0)
         return SimulatedHost(lambda: self.now, identity, self._processes, process.node)
+
+    def _is_reachable(self, source: int, target: int) -> bool:
+        network: Any = self._world.network
+        planes = getattr(network, "planes", [network])  # a ring with fast failover has links
+        return bool(planes[0].is_open((NodeId(source), NodeId(target))))
 
     def _create_direction(self) -> Direction:
         return Direction(self._world.scheduler.at, self._draw_arrival_ns)

@@ -1,26 +1,37 @@
-"""A pytest plugin that provides the `cluster` fixture.
+"""A pytest plugin that provides the `unisono_store` and `cluster` fixtures.
 
 Enable it with `pytest_plugins = ["unisono.testing.plugin"]` in the top-level conftest.py. Each test
-that uses the fixture runs once per seed; select the seeds with `--cluster-seed N` and
+that uses `cluster` runs once per seed; select the seeds with `--cluster-seed N` and
 `--cluster-seeds COUNT`.
 """
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Final, TypeAlias
 
 import pytest
 
+from unisono._client.url import URL_VARIABLE, format_url
 from unisono.testing.cluster import Cluster
+from unisono.testing.store import Store
 
 MakeCluster: TypeAlias = Callable[..., Cluster]
 _SEED: Final = "cluster_seed"
 _SEEDS: Final = "cluster_seeds"
+_AT_IMPORT: Final = "unisono_url_at_import"
+_SOCKET: Final = pytest.StashKey[Path]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Register the `--cluster-seed` and `--cluster-seeds` options."""
+    """Register the plugin's options."""
+    parser.addini(
+        _AT_IMPORT,
+        f"set {URL_VARIABLE} before collection, for modules that connect at import",
+        type="bool",
+    )
     group = parser.getgroup("unisono", "simulated clusters")
     group.addoption(
         "--cluster-seed",
@@ -34,6 +45,24 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         default=1,
         help="number of seeds with which to run each test that uses `cluster` (default 1)",
     )
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Choose one URL for the stores of all tests, if `unisono_url_at_import` is set."""
+    if config.getini(_AT_IMPORT):
+        directory, patch = TemporaryDirectory(), pytest.MonkeyPatch()
+        config.add_cleanup(directory.cleanup)
+        config.add_cleanup(patch.undo)
+        path = config.stash[_SOCKET] = Path(directory.name, "store")
+        patch.setenv(URL_VARIABLE, format_url([f"unix:{path}"]))
+
+
+@pytest.fixture
+def unisono_store(pytestconfig: pytest.Config, monkeypatch: pytest.MonkeyPatch) -> Iterator[Store]:
+    """Provide an empty `Store`, and set `UNISONO_URL` so that a plain `connect()` uses it."""
+    with Store(pytestconfig.stash.get(_SOCKET, None)) as store:
+        monkeypatch.setenv(URL_VARIABLE, store.url)
+        yield store
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

@@ -14,7 +14,7 @@ import unisono
 from unisono._base.errors import UsageError
 from unisono._base.ids import Pid
 from unisono._client.aio.backend import Connection
-from unisono._client.aio.node import TIMEOUT_SECONDS
+from unisono._client.aio.node import Node, connect
 from unisono._client.aio.stream import StreamConnection
 from unisono._linux.qb.endpoint import Endpoint
 from unisono.testing.ipc_server import SimulatedIpcServer
@@ -25,7 +25,7 @@ from unisono.testing.simulated_socket import SimulatedSocket
 class Process:
     """A process on a simulated node, returned by `Cluster.spawn` and `Cluster.process`.
 
-    Pass it as the `instance` argument of `unisono.connect` to connect as this process. A spawned
+    Pass it as the `url` argument of `unisono.connect` to connect as this process. A spawned
     program may also omit the argument, in which case it connects to the daemon on its own node.
     Like `Cluster`, this class is not thread-safe.
 
@@ -34,7 +34,7 @@ class Process:
         >>> cluster = Cluster(2)
         >>> async def program(instance):
         ...     async with unisono.connect(instance) as local:
-        ...         return local.node_id
+        ...         return local.admin.node_id
         >>> async def main():
         ...     process = cluster.spawn(2, program)
         ...     return await process.wait()
@@ -84,17 +84,32 @@ class Process:
         """
         return self._state.task
 
-    def connect(self, *, reconnect: bool = False, timeout: float = TIMEOUT_SECONDS) -> unisono.Node:
-        """Return an unopened connection from this process to the daemon on its node.
+    def connect(self, **options: Any) -> "unisono.Cluster":
+        """Return a connection from this process to the daemon on its node, and to its member.
 
         Args:
-            reconnect: Whether to reconnect after the daemon restarts, as in `unisono.connect`.
-            timeout: Maximum time to wait for the daemon to respond, in virtual seconds.
+            **options: Keyword arguments of `unisono.connect`. Times are in virtual seconds.
 
         Returns:
-            A `unisono.Node`, to be used with `async with`.
+            A `unisono.Cluster`, to be used with `async with`.
         """
-        return unisono.connect(self, reconnect=reconnect, timeout=timeout)
+        return unisono.connect(self, **options)
+
+    def member(self, **options: Any) -> "unisono.Cluster":
+        """Return a member in this process, on the ring of its node's daemon.
+
+        Args:
+            **options: Keyword arguments of `unisono.embedded`. Without `data_dir`, the member keeps
+                its data in memory.
+
+        Returns:
+            A `unisono.Cluster`, to be used with `async with`.
+        """
+        options.setdefault("in_memory", options.get("data_dir") is None)
+        return unisono.embedded(self, **options)
+
+    def _node(self, **options: Any) -> Node:
+        return connect(self, **options)
 
     def kill(self) -> None:
         """Kill the process, as with SIGKILL.

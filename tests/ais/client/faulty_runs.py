@@ -67,7 +67,7 @@ class Client:
                     while not self.ledger.is_finished:
                         await self.random.choice(steps)(session)
                         await asyncio.sleep(self.random.uniform(*PAUSE_SECONDS))
-            except (ClusterError, ais.LockLost):
+            except (ClusterError, ais.LeaseLost):
                 await asyncio.sleep(0.1)
 
     def data(self) -> bytes:

@@ -8,7 +8,7 @@ import pytest
 
 from tests.ais.client.simulated import AisCluster, holding, simulated
 from unisono import ais
-from unisono._base.errors import ClusterError, ConnectionLost, CsError, LockLost
+from unisono._base.errors import ClusterError, ConnectionLost, CsError, LeaseLost
 
 ALICE = (ais.Entry(0, uid=1001),)
 SOON = 0.05
@@ -388,7 +388,7 @@ async def test_partition_cancels_the_holders_block(cluster: AisCluster) -> None:
             await asyncio.Event().wait()
 
     async with ais.connect(cluster.user("alice")) as session:
-        with pytest.raises(LockLost, match="lost lock 'master'"):
+        with pytest.raises(LeaseLost, match="lost lock 'master'"):
             await work(session)
 
 
@@ -397,7 +397,7 @@ async def test_check_detects_partition_before_it_is_reported(cluster: AisCluster
     async with ais.connect(cluster.user("alice")) as session, holding(session.lock("a")) as lock:
         cluster.partition()
         assert lock.is_held
-        with pytest.raises(LockLost):
+        with pytest.raises(LeaseLost):
             await lock.check()
         assert "quorum" in await lock.lost()
 
@@ -413,7 +413,7 @@ async def test_task_is_not_cancelled_after_leaving_a_lost_lock(cluster: AisClust
             await session.wait_lost()
 
     async with ais.connect(cluster.user("alice")) as session:
-        with pytest.raises(LockLost):
+        with pytest.raises(LeaseLost):
             await work(session)
         await asyncio.sleep(1)
 

@@ -83,7 +83,7 @@ async def test_lock_on_a_shared_resource_can_be_checked_until_root_deletes_it(
     ):
         await lock.check()
         await root.unlink(ais.Kind.RESOURCE, "x", as_admin=True)
-        with pytest.raises(ais.LockLost, match="root has deleted"):
+        with pytest.raises(ais.LeaseLost, match="root has deleted"):
             await lock.check()
 
 

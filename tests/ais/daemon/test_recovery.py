@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-import unisono
 from tests.ais.services.cluster import restored
 from tests.ais.services.test_random import RequestGenerator, check_limits, check_locks
 from tests.support.hanging import HungNodes
@@ -43,7 +42,7 @@ class Daemon:
         self.process = cluster.spawn(node, self._serve)
 
     async def _serve(self, instance: Process) -> None:
-        async with unisono.connect(instance, reconnect=True) as node:
+        async with instance._node(reconnect=True) as node:
             self.shared = SharedState(
                 node.node_id, self.incarnation, Settings(), self._deliver, lambda *_: None
             )

@@ -4,6 +4,7 @@ import asyncio
 import itertools
 from collections.abc import Callable, Iterator
 from random import Random
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -18,6 +19,7 @@ from unisono.ais._wire.identity import ConnectionId, Principal
 from unisono.ais._wire.lck import Lock, LockMode, OpenResource, Unlock
 from unisono.ais._wire.messages import decode_message, encode_message
 from unisono.ais._wire.objects import END, Closed, Notification, Output, Reply, Settings
+from unisono.replicated import replicate
 from unisono.testing import Cluster, Process
 
 ATTRIBUTES = CheckpointAttributes(1, 9, END, 1, 9, 0)
@@ -62,7 +64,7 @@ class Counter:
         return decode_message(response.body)
 
     async def serve(self, instance: Process) -> None:
-        async with unisono.connect(instance, reconnect=True) as node:
+        async with instance._node(reconnect=True) as node:
             self.shared = SharedState(
                 node.node_id, 1, Settings(version=1), self.deliver, lambda _, text: self.log(text)
             )
@@ -172,10 +174,10 @@ class Words:
             self.views.append(event.members)
 
     async def replicate(self, instance: Process, word: bytes) -> None:
-        async with unisono.connect(instance, reconnect=True) as node:
+        async with instance._node(reconnect=True) as node:
             sealed = AisNode(node, [b"key"], 0, lambda *_: None, lambda _: None, "/nowhere")
-            ring = cast("unisono.Node", sealed)
-            async with unisono.replicate(ring, "ais", self, watch=self.watch) as replica:
+            ring = cast("unisono.Cluster", SimpleNamespace(_node=sealed))
+            async with replicate(ring, "ais", self, watch=self.watch) as replica:
                 await replica.commit(word)
                 await asyncio.Event().wait()
 
@@ -186,13 +188,13 @@ def test_attacker_with_reused_pid_cannot_replay_authentication() -> None:
     recorded: list[bytes] = []
 
     async def listen(instance: Process) -> None:
-        async with unisono.connect(instance) as node, node.group("ais") as group:
+        async with instance._node() as node, node.group("ais") as group:
             async for event in group:
                 if isinstance(event, unisono.Message) and event.sender == victim:
                     recorded.append(event.data)
 
     async def impersonate(instance: Process) -> None:
-        async with unisono.connect(instance) as node, node.group("ais") as group:
+        async with instance._node() as node, node.group("ais") as group:
             assert group.me == victim
             async for event in group:
                 if isinstance(event, unisono.View) and event.joined:
@@ -237,7 +239,7 @@ def test_rejoining_attackers_do_not_block_new_daemons() -> None:
     states = {node: Words() for node in cluster.nodes}
 
     async def rejoin_forever(instance: Process) -> None:
-        async with unisono.connect(instance) as node:
+        async with instance._node() as node:
             while True:
                 async with node.group("ais"):
                     await asyncio.sleep(0.3)
@@ -268,7 +270,7 @@ def test_only_an_authenticated_exit_ends_the_lock_delay() -> None:
     cluster, nodes = Cluster(3), {}
 
     async def serve(instance: Process, key: bytes) -> None:
-        async with unisono.connect(instance) as node:
+        async with instance._node() as node:
             sealed = nodes[node.node_id] = AisNode(node, [key], 0, print, print, "/nowhere")
             async with sealed.group("ais", rings=True) as group:
                 async for _ in group.batches():

@@ -18,7 +18,8 @@ class Members:
         port = next(_ports)
         self.peers = [f"{LOOP}.72.{number + 1}:{port}" for number in range(size)]
         self.addresses = [f"unix:{directory}/{number}.sock" for number in range(size)]
-        self.nodes: dict[int, unisono.Node] = {}
+        self.url = ",".join(self.addresses)
+        self.nodes: dict[int, unisono.Cluster] = {}
         self.gateways: dict[int, Gateway] = {}
         self._key_file = directory / "shop.key"
         self._stacks: dict[int, AsyncExitStack] = {}
@@ -26,10 +27,16 @@ class Members:
     async def start(self, number: int) -> None:
         stack = self._stacks[number] = AsyncExitStack()
         node = unisono.embedded(
-            "shop", listen=self.peers[number], peers=self.peers, key_file=self._key_file
+            "shop",
+            listen=self.peers[number],
+            peers=self.peers,
+            key_file=self._key_file,
+            in_memory=True,
         )
         self.nodes[number] = await stack.enter_async_context(node)
-        self.gateways[number] = await stack.enter_async_context(node.serve(self.addresses[number]))
+        self.gateways[number] = await stack.enter_async_context(
+            node.admin.serve(self.addresses[number])
+        )
 
     async def stop(self, *numbers: int) -> None:
         for number in numbers or [*self._stacks]:

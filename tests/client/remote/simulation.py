@@ -6,8 +6,9 @@ from pathlib import Path
 import pytest
 
 import unisono
-from unisono.replicated import Replicated
-from unisono.replicated._client.remote.session import RemoteSession
+from unisono import Replicated
+from unisono.replicated._client.aio.session import Session
+from unisono.replicated._client.remote import channel
 from unisono.replicated._server.gateway.server import Gateway
 from unisono.testing import Cluster, Process
 
@@ -23,8 +24,9 @@ class Members:
     ) -> None:
         self.cluster = cluster
         self.addresses = [f"node{node}:7000" for node in cluster.nodes]
+        self.url = "tls://" + ",".join(self.addresses)
         self.processes: dict[int, Process] = {}
-        self.nodes: dict[int, unisono.Node] = {}
+        self.nodes: dict[int, unisono.Cluster] = {}
         self.gateways: dict[int, Gateway] = {}
         self._hosted = hosted or {}
         self._directory = directory
@@ -46,15 +48,21 @@ class Members:
 
     async def _run(self, process: Process) -> None:
         data_dir = self._directory and self._directory / str(process.node)
-        node = unisono.connect(reconnect=True, voters=len(self.cluster.nodes), data_dir=data_dir)
-        async with node, node.serve("0.0.0.0:7000") as gateway:
+        node = process.member(reconnect=True, voters=len(self.cluster.nodes), data_dir=data_dir)
+        async with node, node.admin.serve("0.0.0.0:7000") as gateway:
             for name, cls in self._hosted.items():
-                await node.replicated(name, cls)
+                await node.open(name, cls)
             self.nodes[process.node], self.gateways[process.node] = node, gateway
             await asyncio.Event().wait()
 
 
 @pytest.fixture
+def in_listed_order(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make clients try their addresses in the order of the URL."""
+    monkeypatch.setattr(channel, "random_bytes", bytes)
+
+
+@pytest.fixture
 def locks_in_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let the simulated clients, which only have TCP, take locks without data directories."""
-    monkeypatch.setattr(RemoteSession, "may_outlive_locks", False)
+    monkeypatch.setattr(Session, "may_outlive_locks", False)

@@ -19,13 +19,12 @@ import pytest
 
 import unisono
 from tests.support.loopback import LOOP
-from unisono import ClusterError, CsError, UsageError, blocking
+from unisono import Counter, Dict, PermissionDenied, UsageError, blocking
 from unisono._base.crypto.certificates import NEVER, Authority
 from unisono._base.errors import ConfigError
 from unisono._base.ids import Pid
 from unisono._base.ipc_interface import Credentials
 from unisono._cli import credentials as command
-from unisono.replicated import Counter, Dict
 from unisono.replicated._client.remote import dial, tls
 from unisono.replicated._server.gateway import access, limits, listeners, server
 from unisono.replicated._server.gateway.server import Gateway
@@ -52,13 +51,13 @@ class Site:
         async with (
             asyncio.timeout(60),
             unisono.embedded("shop", key_file=self.key_file, data_dir=data_dir) as node,
-            node.serve(self.address, self.local, **options) as gateway,
+            node.admin.serve(self.address, self.local, **options) as gateway,
         ):
             self.node = node
             yield gateway
 
-    def client(self, **options: Any) -> unisono.Client:
-        return unisono.client(self.address, **{"credentials": self.pem} | options)
+    def client(self, **options: Any) -> unisono.Cluster:
+        return unisono.connect(f"tls://{self.address}", **{"credentials": self.pem} | options)
 
     def run(self, *arguments: str) -> int:
         return command.run([*arguments, "--key-file", str(self.key_file), "--json"])
@@ -74,38 +73,36 @@ async def until(condition: Callable[[], object]) -> None:
         await asyncio.sleep(0.002)
 
 
-async def assert_refused(client: unisono.Client, code: CsError, text: str) -> None:
-    with pytest.raises(ClusterError, match=text) as caught:
-        await client.open()
-    assert caught.value.code is code
+async def visit(client: unisono.Cluster) -> None:
+    await (await client.open("visits", Counter)).add()
+
+
+async def assert_refused(client: unisono.Cluster, text: str) -> None:
+    with pytest.raises(PermissionDenied, match=text):
+        await client.__aenter__()
 
 
 async def test_large_values_cross_tls(site: Site) -> None:
     value = os.urandom(500_000)
     async with site.serve(), site.client() as client:
-        files = await client.replicated("files", Dict)
+        files = await client.open("files", Dict)
         await asyncio.gather(*(files.set(str(number), value) for number in range(12)))
         async with site.client() as other:
-            assert (await other.replicated("files", Dict))["11"] == value
-            assert (await site.node.store.status()).clients["connected"] == 2
+            assert await (await other.open("files", Dict)).get("11") == value
+            assert (await site.node.admin.store_status()).clients["connected"] == 2
 
 
 async def test_locks_over_tcp_require_a_data_directory(site: Site, tmp_path: Path) -> None:
     """Otherwise a cluster that restarts empty would grant the lock while its holder runs."""
-    both = unisono.client(site.local, site.address, credentials=site.pem)
-    async with site.serve(), site.client() as remote, both, unisono.client(site.local) as local:
+    both = unisono.connect(f"{site.local},tls://{site.address}", credentials=site.pem)
+    async with site.serve(), site.client() as remote, both, unisono.connect(site.local) as local:
         for client in (remote, both):
-            election = aiter(client.leader("c"))
-            for request in (
-                client.lock("a").acquire,
-                client.semaphore("b", 2).acquire,
-                election.__anext__,
-            ):
+            for request in client.lock("a").acquire, client.lock("b", permits=2).acquire:
                 with pytest.raises(UsageError, match="require members with a data directory"):
                     await request()
         async with local.lock("a"):
-            assert not (await remote.current_leader("c")).token
-            assert [each.name for each in await remote.locks()] == ["a"]
+            assert not await remote.lock("c").holders()
+            assert [each.name for each in await remote.admin.locks()] == ["a"]
     async with site.serve(tmp_path / "data"), site.client() as remote, remote.lock("a") as lock:
         await lock.check()
 
@@ -121,11 +118,11 @@ async def test_credentials_must_be_current_and_of_this_cluster(site: Site) -> No
     async with site.serve() as gateway:
         for pem, text in cases:
             site.pem.write_bytes(pem)
-            await assert_refused(site.client(), CsError.SECURITY, text)
+            await assert_refused(site.client(), text)
         anonymous = tls.create_context(is_server=False)
         anonymous.load_verify_locations(cadata=ours.certificate.decode())
-        await assert_refused(site.client(credentials=anonymous), CsError.SECURITY, "required")
-        assert not gateway.member.catalog.remote_clients.rows
+        await assert_refused(site.client(credentials=anonymous), "required")
+        assert not gateway.connections
 
 
 async def test_client_cannot_pose_as_a_member(site: Site) -> None:
@@ -133,16 +130,16 @@ async def test_client_cannot_pose_as_a_member(site: Site) -> None:
     impostor.load_verify_locations(site.pem)
     impostor.load_cert_chain(site.pem)
     async with site.serve(tls=impostor):
-        await assert_refused(site.client(), CsError.SECURITY, "cannot verify the member")
+        await assert_refused(site.client(), "cannot verify the member")
 
 
 async def test_own_context_checks_the_host_name(site: Site) -> None:
     context = tls.load_credentials(site.pem)
     async with site.serve(tls=access.create_member_context(KEY)):
         async with site.client(credentials=context) as client:
-            await client.replicated("visits", Counter)
+            await visit(client)
         context.check_hostname = True
-        await assert_refused(site.client(credentials=context), CsError.SECURITY, "mismatch")
+        await assert_refused(site.client(credentials=context), "mismatch")
     with pytest.raises(UsageError, match="CERT_REQUIRED"):
         async with site.serve(tls=ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)):
             pass
@@ -153,10 +150,12 @@ async def test_revocation_disconnects_and_refuses(
 ) -> None:
     monkeypatch.setattr(limits, "REVOCATION_POLL_SECONDS", 0.01)
     async with site.serve() as gateway, site.client() as client:
-        await client.replicated("visits", Counter)
+        await visit(client)
         assert await asyncio.to_thread(site.run, "web", "--revoke") == 0
-        await until(lambda: not client.is_synced)
-        await assert_refused(site.client(), CsError.ACCESS, "'web' have been revoked")
+        await until(lambda: not client._session.is_synced)
+        with pytest.raises(PermissionDenied, match="revoked"):
+            await visit(client)
+        await assert_refused(site.client(), "'web' have been revoked")
         assert not gateway.connections
 
 
@@ -165,11 +164,11 @@ async def test_revocation_list_is_still_followed_after_a_lack_of_threads(
 ) -> None:
     monkeypatch.setattr(limits, "REVOCATION_POLL_SECONDS", 0.01)
     async with site.serve(), site.client() as client:
-        await client.replicated("visits", Counter)
+        await visit(client)
         with patch("asyncio.to_thread", side_effect=RuntimeError("can't start new thread")) as call:
             await until(lambda: call.called)
         assert await asyncio.to_thread(site.run, "web", "--revoke") == 0
-        await until(lambda: not client.is_synced)
+        await until(lambda: not client._session.is_synced)
 
 
 async def test_expiry_ends_a_connection_and_renewal_resumes_it(
@@ -179,7 +178,7 @@ async def test_expiry_ends_a_connection_and_renewal_resumes_it(
     site.pem.write_bytes(Authority(KEY).issue_client("web", expires))
     monkeypatch.setattr(server, "LIVENESS_INTERVAL_SECONDS", 0.01)
     async with site.serve() as gateway, site.client() as client:
-        visits = await client.replicated("visits", Counter)
+        visits = await client.open("visits", Counter)
         await asyncio.to_thread(site.pem.write_bytes, Authority(KEY).issue_client("web", NEVER))
         assert not gateway.counters["rejected_clients"]
         monkeypatch.setattr(server, "wall_time", lambda: int(expires.timestamp() + 1) * 10**9)
@@ -219,7 +218,7 @@ async def test_strangers_do_not_lock_out_a_client(
             await until(lambda: gateway.counters["failed_handshakes"])
             await asyncio.to_thread(lambda: [connect(f"{LOOP}.73.3") for _ in range(20)])
             async with site.client() as client:
-                await client.replicated("visits", Counter)
+                await visit(client)
             assert gateway.counters["dropped_handshakes"] >= 18
             with pytest.raises(BlockingIOError):
                 quiet.recv(1)
@@ -235,14 +234,14 @@ async def test_name_is_resolved_for_each_attempt(
     resolve, answers = socket.getaddrinfo, iter([(), (f"{LOOP}.73.0", HOST)])
 
     def fake(host: str, *rest: Any, **options: Any) -> list[Any]:
-        if hosts := next(answers) if host == "shop.test" else (host,):
+        if hosts := next(answers, (HOST,)) if host == "shop.test" else (host,):
             return [found for each in hosts for found in resolve(each, *rest, **options)]
         raise socket.gaierror(socket.EAI_NONAME, "unknown")
 
     monkeypatch.setattr(socket, "getaddrinfo", fake)
     async with site.serve():
-        async with unisono.client(f"shop.test:{site.port}", credentials=site.pem) as client:
-            await client.replicated("visits", Counter)
+        async with unisono.connect(f"tls://shop.test:{site.port}", credentials=site.pem) as client:
+            await visit(client)
 
 
 @pytest.mark.parametrize(
@@ -257,10 +256,10 @@ async def test_other_users_need_to_be_listed(
         mode = site.pem.with_name("m.sock").stat().st_mode & 0o777
         assert mode == (0o666 if options else 0o600)
         if is_admitted:
-            async with unisono.client(site.local):
+            async with unisono.connect(site.local):
                 pass
         else:
-            await assert_refused(unisono.client(site.local), CsError.ACCESS, "user 4242 may not")
+            await assert_refused(unisono.connect(site.local), "user 4242 may not")
 
 
 @pytest.mark.root
@@ -280,30 +279,30 @@ async def test_kernel_reports_supplementary_groups(site: Site) -> None:
 async def test_client_checks_the_member(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     async with site.serve():
         with pytest.raises(ConfigError, match="namespace 'default', not 'billing'"):
-            await unisono.client(site.local, namespace="billing").open()
-        stranger = unisono.client(site.local, member_uid=4242)
-        await assert_refused(stranger, CsError.SECURITY, f"belongs to user {os.geteuid()}")
+            await unisono.connect(site.local, namespace="billing").__aenter__()
+        stranger = unisono.connect(site.local, member_uid=4242)
+        await assert_refused(stranger, f"belongs to user {os.geteuid()}")
         monkeypatch.setattr(dial, "_find_owner", lambda *_: 4242)
         site.pem.parent.chmod(0o777)
-        await assert_refused(unisono.client(site.local), CsError.SECURITY, "member_uid=4242")
+        await assert_refused(unisono.connect(site.local), "member_uid=4242")
 
 
 async def test_mistakes_are_explained(site: Site) -> None:
-    for address in ("unix:", "shop", "shop:0", "::1:7000", "http://shop:7000"):
-        with pytest.raises(UsageError, match="invalid address"):
-            unisono.client(address, credentials=site.pem)
+    for address in ("tls://shop", "tls://shop:0", "tls://::1:7000", "http://shop:7000"):
+        with pytest.raises(UsageError, match=r"invalid (address|URL)"):
+            unisono.connect(address, credentials=site.pem)
     with pytest.raises(UsageError, match="unisono credentials"):
-        unisono.client("[::1]:7000")
+        unisono.connect("tls://[::1]:7000")
     with pytest.raises(ConfigError, match="not a credentials file"):
-        await site.client(credentials=site.key_file).open()
+        await site.client(credentials=site.key_file).__aenter__()
     async with unisono.embedded("shop") as node:
         with pytest.raises(UsageError, match="requires a key"):
-            await node.serve(site.address).__aenter__()
+            await node.admin.serve(site.address).__aenter__()
 
 
 def test_blocking_node_serves_clients(site: Site) -> None:
-    with blocking.embedded("shop", key=KEY) as node, node.serve(site.address):
-        with blocking.client(site.address, credentials=site.pem) as client:
-            assert client.replicated("visits", Counter).add(2) == 2
+    with blocking.embedded("shop", key=KEY) as node, node.admin.serve(site.address):
+        with blocking.connect(f"tls://{site.address}", credentials=site.pem) as client:
+            assert client.open("visits", Counter).add(2) == 2
     with suppress(ConnectionRefusedError), socket.create_connection((HOST, site.port)):
         pytest.fail("the port is still open")

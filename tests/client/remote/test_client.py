@@ -7,8 +7,7 @@ import pytest
 
 import unisono
 from tests.client.remote.lab import members
-from unisono import blocking
-from unisono.replicated import Counter, Dict, Queue, Replicated, command
+from unisono import Counter, Dict, Replicated, blocking, command
 
 
 class Seats(Replicated):
@@ -24,38 +23,39 @@ class Seats(Replicated):
 
 
 async def test_clients_and_members_share_objects(tmp_path: Path) -> None:
-    async with members(tmp_path) as cluster, unisono.client(*cluster.addresses) as client:
-        own = await cluster.nodes[0].replicated("stock", Dict)
+    async with members(tmp_path) as cluster, unisono.connect(cluster.url) as client:
+        own = await cluster.nodes[0].open("stock", Dict)
         await own.set("apples", 3)
-        stock = await client.replicated("stock", Dict)
-        assert stock["apples"] == 3
-        assert await stock.replace("apples", 3, 2)
-        assert own["apples"] == 2
+        stock = await client.open("stock", Dict)
+        entry = await stock.entry("apples")
+        assert entry.value == 3
+        assert await stock.set("apples", 2, if_revision=entry.revision)
+        assert await own.get("apples") == 2
         await own.set("pears", 1)
-        await stock.until(lambda: "pears" in stock)
+        assert await stock.get("pears") == 1
 
 
 @pytest.mark.parametrize("is_hosted", [False, True])
 async def test_clients_share_a_user_class(tmp_path: Path, is_hosted: bool) -> None:
     async with members(tmp_path) as cluster:
         if is_hosted:
-            await cluster.nodes[0].replicated("seats", Seats)
-        async with unisono.client(*cluster.addresses) as first:
-            seats = await first.replicated("seats", Seats)
+            await cluster.nodes[0].open("seats", Seats)
+        async with unisono.connect(cluster.url) as first:
+            seats = await first.mirror("seats", Seats)
             assert await seats.book(4) == 6
-            async with unisono.client(*cluster.addresses) as second:
-                other = await second.replicated("seats", Seats)
+            async with unisono.connect(cluster.url) as second:
+                other = await second.mirror("seats", Seats)
                 with pytest.raises(ValueError, match="sold out"):
                     await other.book(7)
                 await other.book(1)
             assert (await seats.latest()).free == 5
-        async with unisono.client(*cluster.addresses) as third:
-            assert (await third.replicated("seats", Seats)).free == 5
+        async with unisono.connect(cluster.url) as third:
+            assert (await third.mirror("seats", Seats)).free == 5
 
 
 async def test_commands_take_effect_once_across_reconnections(tmp_path: Path) -> None:
-    async with members(tmp_path) as cluster, unisono.client(*cluster.addresses) as client:
-        visits = await client.replicated("visits", Counter)
+    async with members(tmp_path) as cluster, unisono.connect(cluster.url) as client:
+        visits = await client.open("visits", Counter)
         for number in range(12):
             result = visits.add()
             for _ in range(number):  # cut the connection at each stage of the request
@@ -66,8 +66,8 @@ async def test_commands_take_effect_once_across_reconnections(tmp_path: Path) ->
 
 @pytest.mark.long
 async def test_client_moves_to_another_member(tmp_path: Path) -> None:
-    async with members(tmp_path, 3) as cluster, unisono.client(*cluster.addresses) as client:
-        visits = await client.replicated("visits", Counter)
+    async with members(tmp_path, 3) as cluster, unisono.connect(cluster.url) as client:
+        visits = await client.open("visits", Counter)
         async with client.lock("report") as lock:
             stopping = asyncio.create_task(cluster.stop(0))
             assert [await visits.add() for _ in range(200)] == [*range(1, 201)]
@@ -76,25 +76,15 @@ async def test_client_moves_to_another_member(tmp_path: Path) -> None:
             assert not await cluster.nodes[1].lock("report").acquire(wait=False)
 
 
-async def test_reservation_ends_with_its_client(tmp_path: Path) -> None:
-    async with members(tmp_path) as cluster:
-        own = await cluster.nodes[0].replicated("jobs", Queue)
-        await own.put("resize")
-        async with unisono.client(*cluster.addresses) as client:
-            await (await client.replicated("jobs", Queue)).reserve()
-            assert not len(own)
-        assert await own.get() == "resize"
-
-
 async def test_blocking_client(tmp_path: Path) -> None:
     def use(address: str) -> int:
-        with blocking.client(address) as client, client.lock("report"):
-            return int(client.replicated("visits", Counter).add(2))
+        with blocking.connect(address) as client, client.lock("report"):
+            return int(client.open("visits", blocking.Counter).add(2))
 
     async with members(tmp_path) as cluster:
         assert await asyncio.to_thread(use, cluster.addresses[0]) == 2
 
 
 async def test_opening_names_the_address_that_does_not_answer(tmp_path: Path) -> None:
-    with pytest.raises(unisono.ConnectionLost, match=r"missing\.sock: No such file"):
-        await unisono.client(f"unix:{tmp_path}/missing.sock", timeout=0.05).open()
+    with pytest.raises(unisono.Unavailable, match=r"missing\.sock: No such file"):
+        await unisono.connect(f"unix:{tmp_path}/missing.sock", timeout=0.05).__aenter__()

@@ -14,13 +14,9 @@ from tests.replicated.aio.conftest import small_chunks as small_chunks  # noqa: 
 from tests.replicated.aio.linearizability import History, is_linearizable
 from tests.replicated.aio.models import step_counter, step_register
 from tests.replicated.aio.workload import KEYS, Sum, call_counter, call_register
-from unisono import ConnectionLost
-from unisono.replicated import Counter, Dict
-from unisono.replicated._client.remote.mirror import Mirror
-from unisono.replicated._client.remote.session import RemoteSession
-from unisono.replicated._server import orphans
-from unisono.replicated._server.gateway.server import Gateway
-from unisono.replicated._state.remote_clients import RemoteClients
+from unisono import CommitUnknown, Counter, Dict, Unavailable
+from unisono.replicated._client.remote import core
+from unisono.replicated._client.remote.writer import Writer
 from unisono.testing import Cluster, Deadlock
 
 pytestmark = pytest.mark.usefixtures("small_chunks")
@@ -29,7 +25,10 @@ OBJECTS: dict[str, Any] = {"carts": Dict, "visits": Counter, "hosted": Sum, "own
 
 
 class Run:
-    """One client on each node and one outside. No call may fail, or be left without a result."""
+    """One client on each node and one outside, whose calls must all return.
+
+    Each has an impatient companion, whose calls time out and whose sessions expire.
+    """
 
     def __init__(self, seed: int) -> None:
         self.cluster = Cluster(3, seed=seed)
@@ -50,22 +49,35 @@ class Run:
     async def run_client(self, process: object = None) -> None:
         """Use the objects. The outside client stays with its member even if that falls behind."""
         addresses = self.random.sample(self.members.addresses, 3) if process else ["node1:7000"]
-        while True:
-            try:
-                await (client := unisono.client(*addresses)).open()
-                break
-            except ConnectionLost:
-                continue
-        try:
-            opened = {name: await client.replicated(name, cls) for name, cls in OBJECTS.items()}
-            self.copies.append(opened)
-            await asyncio.gather(*(self.work(*each) for each in [*opened.items()]))
+        url = "tls://" + ",".join(addresses)
+        async with unisono.connect(url, timeout=None, lease=120) as client:
+            opened = {name: await client.open(name, OBJECTS[name]) for name in ("carts", "visits")}
+            opened |= {name: await client.mirror(name, Sum) for name in ("hosted", "own")}
+            await asyncio.gather(self.hurry(url), *(self.work(*each) for each in opened.items()))
             self.finished += 1
             while self.finished < 4:
                 await asyncio.sleep(0.1)
-            await asyncio.gather(*(each.latest() for each in opened.values()))
-        finally:
-            await client.close()
+            self.copies.append(await opened["carts"].get_many([*KEYS]))
+            assert await opened["visits"].get() == self.total("visits")
+            for name in ("hosted", "own"):
+                assert (await opened[name].latest()).value == self.total(name)
+
+    async def hurry(self, url: str) -> None:
+        """Check what each error promises, on a counter that no other client writes."""
+        async with unisono.connect(url, timeout=None, lease=1) as client:
+            counter, possible = await client.open(f"own {next(self.values)}", Counter), {0}
+            while not self.is_over:
+                amount = self.random.choice((0, 1, 1000))
+                try:
+                    with unisono.timeout(self.random.choice((0.0005, 0.002, 0.3, 20))):
+                        value = await (counter.add(amount) if amount else counter.get())
+                    assert value - amount in possible
+                    possible = {value}
+                except CommitUnknown:
+                    possible |= {each + amount for each in possible}
+                except Unavailable:
+                    pass
+                await asyncio.sleep(self.random.choice((0, 0, 0.02, 0.9)))
 
     async def inject(self, fault: str, node: int) -> None:
         cluster, seconds = self.cluster, self.random.choice((0.1, 1.5, 12))
@@ -103,15 +115,11 @@ class Run:
         for node in self.members.nodes.values():
             await self.compare(node)
 
-    async def compare(self, node: unisono.Node) -> None:
-        carts = await (await node.replicated("carts", Dict)).latest()
-        visits = await (await node.replicated("visits", Counter)).latest()
-        catalog = self.members.gateways[node.node_id].member.catalog
-        for copy in self.copies:
-            assert [*map(copy["carts"].get, KEYS)] == [*map(carts.get, KEYS)]
-            assert copy["visits"].value == visits.value == self.total("visits")
-            assert copy["hosted"].value == catalog.export("hosted")["value"] == self.total("hosted")
-            assert copy["own"].value == self.total("own")
+    async def compare(self, node: unisono.Cluster) -> None:
+        with unisono.timeout(None):
+            assert self.copies == [await (await node.open("carts", Dict)).get_many([*KEYS])] * 4
+            assert await (await node.open("visits", Counter)).get() == self.total("visits")
+        assert node._member.catalog.export("hosted")["value"] == self.total("hosted")
 
     def total(self, name: str) -> int:
         return sum(each.arguments[0] for each in self.histories[name].calls if each.name == "add")
@@ -120,10 +128,7 @@ class Run:
 def check(seed: int, faults: int = 4) -> int:
     """Run one seed, and return the number of calls."""
     run = Run(seed)
-    with pytest.MonkeyPatch.context() as patch:
-        if seed % 2:  # let sessions expire during ordinary faults
-            patch.setattr(orphans, "REMOTE_GRACE_SECONDS", 0.7)
-        run.cluster.run(run.main(faults), hours=0.1)
+    run.cluster.run(run.main(faults), hours=0.1)
     for name, history in run.histories.items():
         model, initial = (step_register, None) if name == "carts" else (step_counter, 0)
         for calls in history.by_key().values():
@@ -137,51 +142,31 @@ def test_clients_are_linearizable_under_faults(seed: int) -> None:
     assert check(seed) > 50
 
 
-def forget_executed_requests(patch: pytest.MonkeyPatch) -> None:
-    """The client resends what an earlier connection has already committed."""
-    attach = RemoteClients.attach
+def renumber_unanswered_writes(patch: pytest.MonkeyPatch) -> None:
+    """The client resends what an earlier connection has already committed, as new writes."""
+    resend = Writer._resend
 
-    def forgetful(self: RemoteClients, entry: Any, operation: Any) -> bool:
-        is_attached = attach(self, entry, operation)
-        session = sessions.get(operation.client)
-        if is_attached and session is not None:
-            self.rows[operation.client].number = numbers.setdefault(
-                entry.index, session._requests._session.number
-            )
-        return is_attached
+    def renumber(self: Writer, executed: int) -> None:
+        for number, batch in enumerate(self.sent.values(), executed + 1):
+            batch.number = number
+        resend(self, executed)
 
-    sessions: dict[bytes, RemoteSession] = {}
-    numbers: dict[int, int] = {}
-    start = RemoteSession.start
-    patch.setattr(RemoteClients, "attach", forgetful)
-    patch.setattr(
-        RemoteSession, "start", lambda self, t: start(sessions.setdefault(self.client, self), t)
-    )
+    patch.setattr(Writer, "_resend", renumber)
 
 
-def keep_old_mirror(patch: pytest.MonkeyPatch) -> None:
-    """The client resumes before its snapshots have arrived."""
-    patch.setattr(Mirror, "restart", lambda self: setattr(self, "_incoming", None))
+def deny_doubt(patch: pytest.MonkeyPatch) -> None:
+    """A write that times out in flight is reported as not applied."""
+    patch.setattr(core, "describe_doubt", Unavailable)
 
 
-def ignore_state_transfer(patch: pytest.MonkeyPatch) -> None:
-    """The member continues a feed that has a gap."""
-    patch.setattr(Gateway, "on_replaced", lambda _: None)
-
-
-def drop_some_entries(patch: pytest.MonkeyPatch) -> None:
-    """The member leaves an entry out of the feed."""
-    send = Gateway.on_operation
-    patch.setattr(
-        Gateway, "on_operation", lambda self, n, e: None if e.index == 90 else send(self, n, e)
-    )
+def forget_reads(patch: pytest.MonkeyPatch) -> None:
+    """The reads of a broken connection are not sent again."""
+    patch.setattr(core.ClientCore, "_repeat", lambda self, queries: None)
 
 
 @pytest.mark.mutant
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "plant", [forget_executed_requests, keep_old_mirror, ignore_state_transfer, drop_some_entries]
-)
+@pytest.mark.parametrize("plant", [renumber_unanswered_writes, deny_doubt, forget_reads])
 def test_planted_bug_is_caught(
     plant: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -6,6 +6,7 @@ from decimal import Decimal
 from enum import EnumType
 from itertools import chain, count
 from random import Random
+from types import SimpleNamespace
 from typing import Annotated, Any, get_args, get_origin, get_type_hints
 from uuid import UUID
 
@@ -13,16 +14,21 @@ import pytest
 from msgspec import msgpack, structs
 
 from tests.replicated.aio.workload import Sum
-from unisono._base.errors import WireError
+from unisono._base.errors import UnisonoError, WireError
+from unisono.replicated._client.remote.wire import Write
+from unisono.replicated._levels import LEVELS
 from unisono.replicated._log.protocol.configuration import Configuration
 from unisono.replicated._log.protocol.log import Entry, Participant, ViewRecord
-from unisono.replicated._server.gateway.vetting import vet
+from unisono.replicated._server.queries.classes import check_write
 from unisono.replicated._state import operations
 from unisono.replicated._state.builtin_types import BUILTIN_TYPES
 from unisono.replicated._state.catalog import Catalog
+from unisono.replicated._state.catalog_snapshot import snapshot_object
 from unisono.replicated._state.command_machine import CommandMachine
-from unisono.replicated._state.lock_messages import Commands
-from unisono.replicated._state.operations import Attach, Batch, Detach, Forward, Locking, Open
+from unisono.replicated._state.decoding_cost import check_client_batch
+from unisono.replicated._state.leases import LeaseRecord
+from unisono.replicated._state.lock_table import SIGNATURES
+from unisono.replicated._state.operations import Connect, Expire, Open, Request
 from unisono.replicated._state.plain_values import encode, pack
 from unisono.replicated._state.program import Parameter, Program, describe_program, find_commands
 
@@ -45,6 +51,7 @@ EXTREME: dict[type, list[Any]] = {
     bytes: [b"", b"\xc1", b"\x91" * 99],
 }
 KEYS = ["a", "a", "a", "b", "b", 1, None, 2**70, "\ud800", (1, ("a",)), UUID(int=1), Decimal("NaN")]
+_QUERY: Any = SimpleNamespace(name=b"", catalog=Catalog(), is_privileged=False)
 UNPRINTABLE = 10**5_000
 ATOMS = [*KEYS * 3, *[UNPRINTABLE] * 3, *chain(*TYPICAL.values(), *EXTREME.values())]
 
@@ -65,15 +72,15 @@ class Fuzzer:
         self.replicas = [Catalog()]
         self.indexes = count(1)
         self.start_view()
-        for name, cls in CLASSES.items():
-            if name != b"own":
-                self.apply(self.open(name, cls))
+        self.apply(self.open(b"hosted"))
+        for kind in BUILTIN_TYPES:  # or a client could take these names for its own class
+            self.apply(Open(kind.encode(), describe_program(BUILTIN_TYPES[kind]), True, ()))
         [*self.replicas[0].objects[b"hosted"].attach(Sum, Host())]
 
     @staticmethod
-    def open(name: bytes, cls: Any) -> Open:
-        image = tuple(CommandMachine(Sum, is_verified=False).snapshot()) if cls is Sum else ()
-        return Open(name, describe_program(cls), cls is not Sum, image)
+    def open(name: bytes) -> Open:
+        image = tuple(CommandMachine(Sum, is_verified=False).snapshot())
+        return Open(name, describe_program(Sum), False, image)
 
     def apply(self, operation: Any) -> None:
         data = operations.encode_operation(operation)
@@ -82,7 +89,10 @@ class Fuzzer:
             replica.apply(entry)
 
     def start_view(self) -> None:
-        index, configuration = next(self.indexes), Configuration(b"c", (), 1, 1, False, 0)
+        index, configuration = (
+            next(self.indexes),
+            Configuration(b"c", (), 1, 1, False, 0, level=LEVELS.high),
+        )
         participant = Participant((1, 1), MEMBER, MEMBER, "member", was_behind=False)
         for replica in self.replicas:
             replica.start_view(index, ViewRecord(index, configuration, (participant,), (), False))
@@ -115,6 +125,8 @@ class Fuzzer:
         size = range(random.choice((0, 1, 1, 2, 2, 3)))
         if annotation is Any:
             found = self.value()
+        elif annotation is int and random.random() < 0.15:
+            found = random.choice([0, *self.replicas[0].leases.live])
         elif annotation in TYPICAL:
             found = random.choice(TYPICAL[annotation] * 4 + EXTREME[annotation])
         elif hasattr(annotation, "__struct_fields__"):
@@ -133,42 +145,75 @@ class Fuzzer:
             found = self.field(random.choice(parts)) if parts else None
         return found
 
-    def operation(self) -> Any:
+    def control(self, name: bytes) -> Any:
+        """Return an operation that a mirror might send."""
+        random = self.random
+        match random.randrange(5):
+            case 0:
+                return self.open(name)
+            case 1:
+                commands = {random.choice(("add", "x")): (Parameter("a", self.field(bytes)),)}
+                program = Program("Sum", self.field(int | None), False, commands)
+                return Open(name, msgpack.encode(program), self.field(bool), (self.field(bytes),))
+        return structs.replace(self.field(random.choice(get_args(operations.Operation))), name=name)
+
+    def commands(self) -> tuple[str, bytes, list[Any]]:
+        """Return the kind, the name and the runs of a write."""
         random = self.random
         name, cls = random.choice([*CLASSES.items()])
         match random.randrange(12):
-            case 0:
-                return self.open(name, cls)
-            case 1:
-                commands = {random.choice(("add", "x")): (Parameter("a", self.field(bytes)),)}
-                program = Program(cls.__name__, self.field(int | None), False, commands)
-                return Open(name, msgpack.encode(program), self.field(bool), (self.field(bytes),))
-            case 2 | 3:
-                return Locking(b"", self.field(Commands))
-            case 4 | 5 | 6:
-                kind = random.choice(get_args(operations.Operation))
-                forged = self.field(kind)
-                return structs.replace(forged, name=name) if hasattr(forged, "name") else forged
-        runs = encode([self.run_of(cls) for _ in range(random.randint(1, 4))])
-        return Batch(name, cls._version, self.field(int), self.field(int), 0, self.field(int), runs)
+            case 0 | 1:
+                kind, (command, types) = "locks", random.choice([*SIGNATURES.items()])
+                arguments = [self.field(each if random.random() < 0.95 else Any) for each in types]
+            case 2:
+                kind, command = "leases", random.choice(("grant", "renew", "revoke"))
+                arguments = [self.field(random.choice((int, int, float, Any)))]
+            case number if number == 3 or (number < 8 and cls is Sum):
+                kind, command = "class", "control"
+                arguments = [self.field(bytes), operations.encode_operation(self.control(name))]
+            case 8 if name == b"Queue":  # random arguments rarely make a job that is ready
+                runs = [["_put", 4, [b"\x01", 0, 2, 0]], ["_reserve", 2, [self.field(int), None]]]
+                return "Queue", name, runs
+            case _ if cls is Sum:
+                kind, command = "class", "call"
+                arguments = ["Sum", Sum._version, self.field(int), "add", self.field(int | Any)]
+            case _:
+                return name.decode(), name, [self.run_of(cls) for _ in range(random.randint(1, 4))]
+        return kind, name, [[command, len(arguments), pack(arguments, 41)]]
+
+    def write(self, row: LeaseRecord, kind: str, name: bytes, runs: bytes) -> None:
+        with suppress(UnisonoError, WireError):
+            check_client_batch(runs)
+            if kind == "class":
+                check_write(_QUERY, Write(0, 0, 0, runs=runs))
+            fences = (self.replicas[0].locks.counters.token,) * (self.random.random() < 0.05)
+            head = row.id, row.attempt, row.number + 1, row.number - self.random.randrange(3)
+            self.apply(Request(*head, fences, kind, name, runs=runs))
 
     def step(self) -> None:
-        client = self.random.choice(CLIENTS)
-        row = self.replicas[0].remote_clients.rows.get(client)
-        if row is None or not row.gateway:
-            self.apply(Attach(client, row.attempt + 1 if row else 1, 1))
-        elif self.random.random() < 0.02:
-            self.apply(Detach(client, row.attempt, self.field(bool)))
-        elif self.random.random() < 0.01:
+        random, catalog = self.random, self.replicas[0]
+        row = catalog.leases.sessions.get(client := random.choice(CLIENTS))
+        if row is None:
+            self.apply(Connect(client, 0, 0, 8.0))
+        elif random.random() < 0.02:
+            lease = random.choice([*catalog.leases.live.values()])
+            self.apply(Expire(catalog.view_index, ((lease.id, lease.renewed_at),)))
+        elif random.random() < 0.01:
             self.start_view()
         else:
-            data = bytearray(operations.encode_operation(self.operation()))
-            if self.random.random() < 0.1:
-                data[self.random.randrange(len(data))] = self.random.randrange(256)
-            vetted = b""
-            with suppress(WireError):
-                vetted = operations.encode_operation(vet(bytes(data)))
-            self.apply(Forward(client, row.attempt, row.number + 1, vetted))
+            kind, name, runs = self.commands()
+            data = bytearray(encode(runs))
+            if random.random() < 0.1:
+                data[random.randrange(len(data))] = random.randrange(256)
+            self.write(row, kind, name, bytes(data))
+
+    def check_holdings(self) -> None:
+        """Check that the lease table knows exactly which objects hold something for a lease."""
+        catalog = self.replicas[0]
+        for lease in catalog.leases.live.values():
+            for kind in BUILTIN_TYPES:
+                if (target := catalog.objects.get(name := kind.encode())) and target.machine:
+                    assert target.machine.object._has_lease(lease.id) == (name in lease.holdings)
 
     def transfer_state(self) -> None:
         """Compare the replica that was last copied, and copy it again."""
@@ -187,20 +232,25 @@ def fuzz(seed: int) -> Catalog:
     for _ in range(6):
         for _ in range(50):
             fuzzer.step()
+        fuzzer.check_holdings()
         fuzzer.transfer_state()
     return fuzzer.replicas[0]
 
 
-@pytest.mark.parametrize("seed", [0])
+@pytest.mark.parametrize("seed", [3])
 def test_members_survive_arbitrary_operations(seed: int) -> None:
-    objects = fuzz(seed).objects
-    assert all(objects[name.encode()].state.written for name in BUILTIN_TYPES)
+    catalog, unused = fuzz(seed), Fuzzer(seed).replicas[0]
+    for name in unused.objects:
+        assert [*snapshot_object(catalog.objects[name])] != [*snapshot_object(unused.objects[name])]
+    assert catalog.locks.counters.token
 
 
 def test_members_survive_a_default_that_cannot_be_printed() -> None:
     fuzzer, commands = Fuzzer(0), {"add": (Parameter("a", encode(pack(UNPRINTABLE))),)}
     program = msgpack.encode(Program("Sum", Sum._version, False, commands))
     request = operations.encode_operation(Open(b"hosted", program, False, ()))
-    fuzzer.apply(Attach(CLIENTS[0], 1, 1))
-    fuzzer.apply(Forward(CLIENTS[0], 1, 1, operations.encode_operation(vet(request))))
+    fuzzer.apply(Connect(CLIENTS[0], 0, 0, 8.0))
+    row = fuzzer.replicas[0].leases.sessions[CLIENTS[0]]
+    fuzzer.write(row, "class", b"hosted", encode([["control", 2, [b"", request]]]))
+    assert b"takes" in row.outcomes[1][1]
     assert [*fuzzer.replicas[0].objects[b"hosted"].state.holders] == [MEMBER]

@@ -2,29 +2,27 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from itertools import count
 from typing import Any, NamedTuple
 
 import pytest
 from msgspec import msgpack
 
 import unisono
+from tests.client.remote.by_hand import HELLO, RawClient, until
 from tests.client.remote.simulation import Members
-from unisono import ClusterError, CsError, UsageError
-from unisono.replicated import Counter, Dict, Put, Replicated, command
+from unisono import Counter, CsError, Dict, Put, Replicated, UsageError, command
+from unisono.replicated import _limits
 from unisono.replicated._client.remote import wire
-from unisono.replicated._client.remote.dial import dialer
-from unisono.replicated._client.remote.link import Link
-from unisono.replicated._levels import LEVELS
 from unisono.replicated._limits import CLIENT_COMMANDS_PER_BATCH_MAX
-from unisono.replicated._server.gateway import connection, limits
+from unisono.replicated._server import queries
+from unisono.replicated._server.gateway import limits
+from unisono.replicated._server.gateway.budget import LONE_RATE
 from unisono.replicated._server.gateway.server import Gateway
 from unisono.replicated._state import object_state
 from unisono.replicated._state.history import DIGEST_BYTES, Verdict
 from unisono.replicated._state.operations import (
-    Attach,
-    Batch,
-    Detach,
+    Connect,
+    Evict,
     ImageChunk,
     Open,
     Override,
@@ -36,8 +34,7 @@ from unisono.replicated._state.plain_values import encode
 from unisono.replicated._state.program import Program, describe_program
 from unisono.testing import Cluster
 
-ADDRESS = "node1:7000"
-_secrets = count(1)
+URL = "tls://node1:7000"
 _cpu = [0.0]
 
 
@@ -52,58 +49,21 @@ class Work(Replicated):
         return self.done
 
 
-class Rogue:
-    """Speaks the protocol by hand. The rogues of one simulated process share an identity."""
-
-    def __init__(self) -> None:
-        self.received: list[wire.FromMember] = []
-        self._numbers = count(1)
-        self.link: Link
-
-    @classmethod
-    async def connect(cls, *, says_hello: bool = True) -> "Rogue":
-        dial, self = dialer.get(), cls()
-        assert dial is not None
-        self.link = Link(await dial(ADDRESS), self._on_input, lambda _: None)
-        _rogues.append(self)
-        if says_hello:
-            secret = next(_secrets).to_bytes(wire.SECRET_BYTES)
-            self.send(wire.Hello(wire.VERSION, secret, 1, 1, "", LEVELS, ""))
-            await until(lambda: self.count(wire.Welcome) or not self.link.is_open)
-        return self
-
-    def send(self, *messages: wire.FromClient | bytes) -> None:
-        for each in messages:
-            self.link.core.queue(each if isinstance(each, bytes) else wire.encode_frame(each))
-        self.link.flush()
-
+class Rogue(RawClient):
     def submit(self, *operations: Any) -> None:
-        self.send(*(wire.Submit(next(self._numbers), encode_operation(op)) for op in operations))
+        """Send operations as a mirror does."""
+        for each in operations:
+            name = getattr(each, "name", b"work")
+            self.write("class", name, "control", self.secret, encode_operation(each))
 
-    def count(self, kind: type) -> int:
-        return sum(isinstance(each, kind) for each in self.received)
-
-    def _on_input(self) -> None:
-        while (frame := self.link.core.decoder.next()) is not None:
-            self.received.append(wire.decode_from_member(frame))
-
-
-_rogues: list[Rogue] = []
-
-
-async def until(condition: Callable[[], object]) -> None:
-    while not condition():
-        await asyncio.sleep(0.005)
-
-
-def batch(name: bytes, command: str, width: int, arguments: list[Any], number: int = 1) -> Batch:
-    return Batch(name, None, number, 0, 0, 0, encode([[command, width, arguments]]))
+    def burn(self, argument: Any, times: int = 1) -> int:
+        return self.write("class", b"work", "call", "Work", None, 0, "burn", argument, times=times)
 
 
 class Scene(NamedTuple):
     cluster: Cluster
     gateway: Gateway
-    client: unisono.Client
+    client: unisono.Cluster
     patch: pytest.MonkeyPatch
 
 
@@ -116,26 +76,25 @@ def beside_a_good_client(
         cluster = Cluster(1)
         members = Members(cluster, {"work": Work})
 
-        async def open_client(_process: object) -> unisono.Client:
-            await (client := unisono.client(ADDRESS)).open()
-            await client.replicated("canary", Counter)
+        async def open_client(_process: object) -> unisono.Cluster:
+            await (client := unisono.connect(URL)).ready()
+            await (await client.open("canary", Counter)).add()
             return client
 
         async def main() -> None:
             members.start()
             await members.wait_until_synced()
             gateway = members.gateways[1]
-            gateway.cpu_time = lambda: _cpu[0]
+            gateway.cpu_time = gateway.member.submitter.cpu_time = lambda: _cpu[0]
             client = await cluster.spawn(1, open_client).wait()
             (good,) = gateway.connections
             try:
                 await test(Scene(cluster, gateway, client, monkeypatch))
-                assert await (await client.replicated("after", Counter)).add() == 1
+                assert await (await client.open("after", Counter)).add() == 1
                 assert good in gateway.connections
             finally:
                 await client.close()
-                while _rogues:
-                    _rogues.pop().link.close("")
+                Rogue.close_all()
 
         cluster.run(main(), hours=0.1)
 
@@ -152,16 +111,19 @@ async def time_of(call: Awaitable[object]) -> float:
 @beside_a_good_client
 async def test_invalid_messages_end_the_connection(scene: Scene) -> None:
     someone = bytes(20)
-    cases: list[Callable[[Rogue], None]] = [
+    cases: list[Callable[[Rogue], object]] = [
         lambda rogue: rogue.send(b"\xff" * 8),
         lambda rogue: rogue.send(b"\x03\0\0\0abc"),
-        lambda rogue: rogue.send(wire.Subscribe(b"x" * 2_000)),
-        lambda rogue: rogue.send(wire.Hello(wire.VERSION, bytes(32), 1, 1, "", LEVELS, "")),
-        lambda rogue: rogue.submit(Attach(someone, 9, 1)),
-        lambda rogue: rogue.submit(Detach(someone, 1, is_final=True)),
+        lambda rogue: rogue.read("Dict", b"x" * 2_000, "get"),
+        lambda rogue: rogue.send(HELLO),
+        lambda rogue: rogue.send(wire.Write(1, 2, 0)),
+        lambda rogue: rogue.send(*[wire.Read(1, "leases", b"", "sync", b"\x90")] * 2),
+        lambda rogue: rogue.send(wire.Resume(1, 0, rogue.secret, 1)),
+        lambda rogue: rogue.send(wire.OpenSession(1, bytes(32), 8), wire.Write(2, 1, 0)),
+        lambda rogue: rogue.submit(Connect(someone, 0, 0, 8)),
+        lambda rogue: rogue.submit(Evict(1)),
         lambda rogue: rogue.submit(Open(b"x" * 2_000, describe_program(Work), False, ())),
-        lambda rogue: rogue.submit(Open(b"x", describe_program(Work), True, ())),
-        lambda rogue: rogue.submit(Open(b"x", bytes(100_000), False, ())),
+        lambda rogue: rogue.submit(Open(b"x", bytes(100), False, ())),
     ]
     for misbehave in cases:
         misbehave(rogue := await Rogue.connect())
@@ -173,19 +135,27 @@ async def test_invalid_messages_end_the_connection(scene: Scene) -> None:
 
 @beside_a_good_client
 async def test_silent_clients_are_disconnected(scene: Scene) -> None:
-    mute, idle = await Rogue.connect(says_hello=False), await Rogue.connect()
-    await asyncio.sleep(limits.HELLO_SECONDS_MAX + 2)
-    assert (mute.link.is_open, idle.link.is_open) == (False, True)
-    await asyncio.sleep(limits.SILENCE_SECONDS_MAX)
-    assert scene.gateway.counters["silent_clients"] == 2
+    scene.patch.setattr(limits, "IDLE_SECONDS_MAX", 40)
+    visits = await scene.client.open("visits", Counter)
+    rogues = [await Rogue.connect(says_hello=bool(number)) for number in range(3)]
+    rogues[1].send(b"\x10\0")
+    for closed, seconds in enumerate((limits.HELLO_SECONDS_MAX + 2, limits.SILENCE_SECONDS_MAX, 5)):
+        await visits.get()
+        await asyncio.sleep(seconds)
+        assert [each.link.is_open for each in rogues] == [each > closed for each in range(3)]
+    assert scene.gateway.counters["silent_clients"] == 3
 
 
 @pytest.mark.parametrize("limit", ["BACKLOG_BYTES_MAX", "BUFFER_BYTES_MAX"])
 def test_client_that_does_not_read_is_dropped(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
     @beside_a_good_client
     async def run(scene: Scene) -> None:
-        files, rogue = await scene.client.replicated("files", Dict), await Rogue.connect()
-        rogue.send(wire.Subscribe(b"files"))
+        files, rogue = await scene.client.open("files", Dict), await Rogue.connect()
+        await files.update({str(number): bytes(100_000) for number in range(8)})
+        await files.update({str(number): bytes(100_000) for number in range(8, 16)})
+        for start in range(0, 16, 8):
+            runs = encode([["_pop", 1, [str(start + each) for each in range(8)]]])
+            rogue.send(wire.Write(0, next(rogue.numbers), 0, (), "Dict", b"files", None, runs))
         rogue.link.set_reading(is_reading=False)
         for _round in range(8):
             assert await time_of(files.set("a", bytes(100_000))) < 0.1
@@ -198,12 +168,15 @@ def test_client_that_does_not_read_is_dropped(limit: str, monkeypatch: pytest.Mo
 
 @beside_a_good_client
 async def test_slow_reader_gets_everything_and_delays_nobody(scene: Scene) -> None:
-    files, slow = await scene.client.replicated("files", Dict), await Rogue.connect()
-    slow.send(wire.Subscribe(b"files"))
+    files, slow = await scene.client.open("files", Dict), await Rogue.connect()
+    await files.set("a", bytes(100_000))
+    for _ in range(10):
+        slow.read("Dict", b"files", "get", "a")
     slow.link.set_reading(is_reading=False)
     for _round in range(10):
         assert await time_of(files.set("a", bytes(100_000))) < 0.1
-    while slow.count(wire.Applied) < 10:  # this takes longer than a client may be silent
+    assert sum(each.buffered_bytes for each in scene.gateway.connections) < 200_000
+    while len(slow.answers) < 10:  # this takes longer than a client may be silent
         await asyncio.sleep(3)
         slow.link._read()
     assert len(scene.gateway.connections) == 2
@@ -211,12 +184,15 @@ async def test_slow_reader_gets_everything_and_delays_nobody(scene: Scene) -> No
 
 @pytest.mark.long
 @beside_a_good_client
-async def test_unread_pings_take_no_memory(scene: Scene) -> None:
+async def test_unread_pings_take_bounded_memory(scene: Scene) -> None:
+    scene.patch.setattr(limits, "WRITE_BYTES", 100)
     rogue = await Rogue.connect()
     rogue.link.set_reading(is_reading=False)
-    rogue.send(wire.encode_frame(wire.Ping()) * 12_000)
+    rogue.send(wire.encode_frame(wire.Ping(2**62)) * 12_000)
     await asyncio.sleep(0.3)
-    assert 0 < sum(each.own_bytes + each.stalled_bytes for each in scene.gateway.connections) < 100
+    *_, stalled = scene.gateway.connections
+    assert 0 < stalled._outbox_bytes + stalled._link.core.unsent_bytes < 120
+    assert not stalled._link.is_reading
 
 
 @pytest.mark.parametrize(("rogues", "share"), [(1, "CONNECTION_SHARE"), (8, "IDENTITY_SHARE")])
@@ -225,9 +201,10 @@ def test_costly_commands_get_a_share_of_the_loop(
 ) -> None:
     @beside_a_good_client
     async def run(scene: Scene) -> None:
-        visits, before = await scene.client.replicated("visits", Counter), _cpu[0]
+        visits, before = await scene.client.open("visits", Counter), _cpu[0]
         for rogue in [await Rogue.connect() for _ in range(rogues)]:
-            rogue.submit(*(batch(b"work", "burn", 1, [0.05], number) for number in range(200)))
+            for _ in range(200):
+                rogue.burn(0.05)
         for _round in range(20):
             await asyncio.sleep(1)
             assert await time_of(visits.add()) < 0.1
@@ -241,31 +218,32 @@ def test_costly_commands_get_a_share_of_the_loop(
 
 @beside_a_good_client
 async def test_oversized_batch_is_not_executed(scene: Scene) -> None:
-    work, rogue = await scene.client.replicated("work", Work), await Rogue.connect()
-    sizes = CLIENT_COMMANDS_PER_BATCH_MAX + 1, CLIENT_COMMANDS_PER_BATCH_MAX
-    rogue.submit(*(batch(b"work", "burn", 1, [0] * size) for size in sizes))
-    await until(lambda: rogue.count(wire.Ack) == 2)
-    assert (await work.latest()).done == CLIENT_COMMANDS_PER_BATCH_MAX
+    work, rogue = await scene.client.open("work", Work), await Rogue.connect()
+    sizes = CLIENT_COMMANDS_PER_BATCH_MAX, CLIENT_COMMANDS_PER_BATCH_MAX + 1
+    for size in sizes:
+        rogue.burn(0, size)
+    await until(lambda: not rogue.link.is_open)
+    assert await work.burn(0) == CLIENT_COMMANDS_PER_BATCH_MAX + 1
 
 
 @beside_a_good_client
 async def test_batch_with_too_many_items_does_not_reach_the_log(scene: Scene) -> None:
-    work, rogue = await scene.client.replicated("work", Work), await Rogue.connect()
+    work, rogue = await scene.client.open("work", Work), await Rogue.connect()
     for argument in ([0] * 70_000, [[0] * 100] * 700, [[]] * 40_000):
         with pytest.raises(unisono.ClusterError, match="too many items"):
             await work.burn(argument)
     await work.burn(0)
-    rogue.submit(batch(b"work", "burn", 1, [[[0] * 100] * 700]))
+    rogue.burn([[0] * 100] * 700)
     await until(lambda: not rogue.link.is_open)
-    assert not rogue.count(wire.Ack)
+    assert not rogue.answers
 
 
 @beside_a_good_client
 async def test_largest_dict_commands_fit_into_a_batch(scene: Scene) -> None:
-    keys = await scene.client.replicated("keys", Dict)
+    keys = await scene.client.open("keys", Dict)
     await keys.update({str(number): number for number in range(10_000)})
     await keys.transaction(put={str(number): Put(0, ttl=1_000 + number) for number in range(2_000)})
-    assert (len(keys), keys["1999"]) == (10_000, 0)
+    assert (await keys.count(), await keys.get("1999")) == (10_000, 0)
 
 
 @beside_a_good_client
@@ -273,25 +251,26 @@ async def test_one_identity_cannot_take_all_connections(scene: Scene) -> None:
     scene.gateway.connections_max = 6
     rogues = [await Rogue.connect() for _ in range(8)]
     assert [each.link.is_open for each in rogues] == [True] * 5 + [False] * 3
-    assert (await scene.cluster.spawn(1, lambda _: Rogue.connect()).wait()).count(wire.Welcome)
+    assert (await scene.cluster.spawn(1, lambda _: Rogue.connect()).wait()).lease
     assert [each.link.is_open for each in rogues[3:5]] == [True, False]
 
 
 @beside_a_good_client
 async def test_one_identity_cannot_fill_the_session_table(scene: Scene) -> None:
-    scene.patch.setattr(connection, "REMOTE_SESSIONS_MAX", 12)
-    scene.patch.setattr(limits, "SESSIONS_GUARANTEED", 3)
+    scene.patch.setattr(_limits, "REMOTE_SESSIONS_MAX", 12)
+    scene.patch.setattr(_limits, "SESSIONS_GUARANTEED", 3)
     for _ in range(20):
         (await Rogue.connect()).link.close("")
-    assert scene.gateway.member.catalog.remote_clients.attached == 7
+    assert len(scene.gateway.member.catalog.leases.sessions) == 6
+    assert (await scene.cluster.spawn(1, lambda _: Rogue.connect()).wait()).lease
     await asyncio.sleep(11)
-    assert (await Rogue.connect()).count(wire.Welcome)
+    assert (await Rogue.connect()).lease
 
 
 @beside_a_good_client
 async def test_client_cannot_disrupt_a_hosted_class(scene: Scene) -> None:
     """It forges verdicts, an image and a fork, and claims that the class has no commands."""
-    work, rogue = await scene.client.replicated("work", Work), await Rogue.connect()
+    work, rogue = await scene.client.mirror("work", Work), await Rogue.connect()
     target = scene.gateway.member.catalog.objects[b"work"]
     rogue.submit(Open(b"work", describe_program(type("Work", (Replicated,), {})), False, ()))
     for expected in range(1, 6):
@@ -311,7 +290,7 @@ async def test_client_cannot_disrupt_a_hosted_class(scene: Scene) -> None:
 
 @beside_a_good_client
 async def test_client_cannot_shorten_the_ballots_of_members(scene: Scene) -> None:
-    work, rogue = await scene.client.replicated("work", Work), await Rogue.connect()
+    work, rogue = await scene.client.mirror("work", Work), await Rogue.connect()
     target = scene.gateway.member.catalog.objects[b"work"]
     rogue.submit(Open(b"work", describe_program(Work), False, ()))
     await work.latest()
@@ -337,11 +316,11 @@ def test_clients_cannot_grow_a_class_without_bound(
             (await Rogue.connect() if stays else rogue).submit(Open(b"work", program, False, ()))
         await asyncio.sleep(0.5)
         assert 1_000 < state.program_bytes < 3_000
-        assert await (await scene.client.replicated("work", Work)).burn(0) == 1
+        assert await (await scene.client.open("work", Work)).burn(0) == 1
         other = type("Work", (Work,), {"c" * 500: command(lambda _self: None)})
-        async with unisono.client(ADDRESS) as client:
+        async with unisono.connect(URL) as client:
             with pytest.raises(UsageError, match="too many different releases"):
-                await client.replicated("work", other)
+                await client.mirror("work", other)
 
     monkeypatch.setattr(object_state, "RELEASES_BYTES_MAX", 2_000)
     run(monkeypatch)
@@ -353,74 +332,102 @@ async def test_requests_for_images_are_charged(scene: Scene) -> None:
     scene.patch.setattr(limits, "IMAGE_SECONDS_PER_BYTE", 0.1 / size)
     (rogue := await Rogue.connect()).submit(*[RequestImage(b"work", -1)] * 40)
     await asyncio.sleep(4)
-    assert 0 < rogue.count(wire.Ack) <= 4 * limits.CONNECTION_SHARE.rate / 0.1 + 8
+    assert 0 < len(rogue.answers) <= 4 * limits.CONNECTION_SHARE.rate / 0.1 + 8
 
 
 @beside_a_good_client
-async def test_unfinished_snapshots_are_bounded_per_identity(scene: Scene) -> None:
-    scene.patch.setattr(limits, "LARGE_OBJECT_BYTES", 500_000)
-    scene.patch.setattr(limits, "LARGE_SNAPSHOTS_MAX", 2)
-    files = await scene.client.replicated("files", Dict)
-    await files.update({str(number): bytes(40_000) for number in range(20)})
-    machine = scene.gateway.member.catalog.objects[b"files"].machine
-    assert machine is not None
-    images = machine.object._link.journal.images
-    rogues = [await Rogue.connect() for _ in range(6)]
-    for rogue in rogues:
-        rogue.send(wire.Subscribe(b"files"))
-        rogue.link.set_reading(is_reading=False)
-        await asyncio.sleep(0.05)
-    assert max(map(len, images.values())) == 2
-
-    async def load(_process: object) -> int:
-        async with unisono.client(ADDRESS) as client:
-            return len(await client.replicated("files", Dict))
-
-    assert await scene.cluster.spawn(1, load).wait() == 20
-    for rogue in rogues[:3]:  # two of them have a turn, and one is waiting for it
-        rogue.link.close("")
-    for rogue in rogues[3:]:
-        rogue.link.set_reading(is_reading=True)
-    await until(lambda: all(wire.SnapshotChunk(b"files", b"") in x.received for x in rogues[3:]))
+async def test_long_polls_are_bounded_per_identity(scene: Scene) -> None:
+    scene.patch.setattr(limits, "IDENTITY_POLL_BYTES_MAX", 11 * limits.POLL_OVERHEAD_BYTES)
+    rogues = [await Rogue.connect() for _ in range(3)]
+    for rogue in rogues * 5:
+        rogue.read("leases", b"", "ended", rogue.lease)
+    await asyncio.sleep(0.1)
+    assert sum(len(each.answers) for each in rogues) == scene.gateway.counters["refused_polls"] == 5
 
 
-@beside_a_good_client
-async def test_client_keeps_its_place_in_the_queue_for_snapshots(scene: Scene) -> None:
-    scene.patch.setattr(limits, "LARGE_OBJECT_BYTES", 0)
-    async with unisono.client(ADDRESS, "node1:7001") as client:
-        visits = await client.replicated("visits", Counter)
-        *_, first = scene.gateway.connections
-        first.identity.large_snapshots.set_held(is_held=True)
-        first._link.set_reading(is_reading=False)
-        added = visits.add()
-        await asyncio.sleep(0.1)
-        first.close("")
-        await asyncio.sleep(1)
-        *_, second = scene.gateway.connections
-        await asyncio.sleep(25)
-        assert second in scene.gateway.connections
-        second.identity.large_snapshots.set_held(is_held=False)
-        assert await added == 1
+@pytest.mark.parametrize(("method", "share"), [("burn", "CONNECTION"), ("poll", "FAN_OUT")])
+def test_costly_reads_get_a_share_of_the_loop(
+    method: str, share: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def burn(_query: queries.Query) -> None:
+        _cpu[0] += 0.01
+
+    async def poll(query: queries.Query) -> None:
+        await query.changed()
+        burn(query)
+
+    @beside_a_good_client
+    async def run(scene: Scene) -> None:
+        visits, rogue = await scene.client.open("visits", Counter), await Rogue.connect()
+        for _ in range(300):
+            rogue.read("test", b"visits", method)
+        for _round in range(8):
+            await asyncio.sleep(0.5)
+            assert await time_of(visits.add()) < 0.1
+        assert 0.7 < len(rogue.answers) * 0.01 / (4 * getattr(limits, f"{share}_SHARE").rate) < 1.3
+
+    handler = queries.Handler(burn if method == "burn" else poll, needs_majority=True)
+    monkeypatch.setitem(queries._HANDLERS, ("test", method), handler)
+    run(monkeypatch)
 
 
 @beside_a_good_client
-async def test_shared_backlog_counts_for_each_follower(scene: Scene) -> None:
-    """The frames are shared, but each connection has its own list of them."""
-    scene.patch.setattr(limits, "BUFFER_BYTES_MAX", 1_000_000)
-    for rogue in [await Rogue.connect() for _ in range(20)]:
-        rogue.link.set_reading(is_reading=False)
-    for each in [*scene.gateway.connections][1:]:
-        each._link.core.queue(b"\0")  # as if the socket were full
-        for _ in range(10_000):
-            each.send(b"")
-    await asyncio.sleep(1)
-    assert 0 < scene.gateway.counters["slow_clients"] < 20
+async def test_reads_get_more_of_the_loop_while_nobody_competes(scene: Scene) -> None:
+    def burn(_query: queries.Query) -> None:
+        _cpu[0] += 0.02
+
+    async def measure_share() -> float:
+        before = _cpu[0]
+        await asyncio.sleep(0.9)
+        return (_cpu[0] - before) / 0.9
+
+    scene.patch.setitem(queries._HANDLERS, ("test", "burn"), queries.Handler(burn, True))
+    rogue = await Rogue.connect()
+    for _ in range(200):
+        rogue.read("test", b"", "burn")
+    await asyncio.sleep(1.5)
+    assert await measure_share() == pytest.approx(LONE_RATE, abs=0.08)
+    assert await time_of(scene.client.ready()) < 0.1
+    assert await measure_share() == pytest.approx(limits.CONNECTION_SHARE.rate, abs=0.08)
+
+
+@beside_a_good_client
+async def test_lone_writer_keeps_to_its_share_of_the_other_members(scene: Scene) -> None:
+    await asyncio.sleep(2)
+    rogue = await Rogue.connect()
+    for _ in range(100):
+        rogue.burn(0.05)
+    await asyncio.sleep(4)
+    assert 0 < len(rogue.answers) <= 4 * limits.CONNECTION_SHARE.rate / 0.05 + 10
+
+
+@beside_a_good_client
+async def test_invalid_reads_fail_alone(scene: Scene) -> None:
+    rogue = await Rogue.connect()
+    for method, arguments in ("nothing", b"\x90"), ("get", b"\xc1"), ("get", b"\x01"):
+        with pytest.raises(UsageError):
+            await rogue.ask(wire.Read, "Dict", b"files", method, arguments)
+    for seconds in (0.0, 301.0, float("nan")):
+        with pytest.raises(UsageError, match="at most 300 seconds"):
+            await rogue.ask(wire.OpenSession, rogue.secret, seconds)
+    assert (rogue.link.is_open, scene.gateway.counters["malformed_messages"]) == (True, 2)
+
+
+@beside_a_good_client
+async def test_throttled_client_keeps_its_connection(scene: Scene) -> None:
+    async with unisono.connect(f"{URL},node1:7001", timeout=60) as client:
+        visits = await client.open("visits", Counter)
+        await visits.add()
+        *_, throttled = scene.gateway.connections
+        throttled.charge(2)
+        assert await time_of(visits.add()) > 7
+        assert throttled in scene.gateway.connections
 
 
 @beside_a_good_client
 async def test_refused_request_is_not_resent_forever(scene: Scene) -> None:
     scene.patch.setattr(limits, "PROGRAM_BYTES_MAX", 10)
-    async with unisono.client(ADDRESS) as client:
-        with pytest.raises(ClusterError, match="class too large"):
-            await client.replicated("large", Work)
+    async with unisono.connect(URL) as client:
+        with pytest.raises(UsageError, match="class too large"):
+            await client.mirror("large", Work)
     scene.patch.undo()

@@ -17,7 +17,7 @@ def test_request_is_refused_after_failover_to_members_in_memory(tmp_path: Path) 
 
     async def main() -> None:
         durable.start(1)
-        async with unisono.client(*durable.addresses) as client:
+        async with unisono.connect(durable.url) as client:
             acquiring = asyncio.create_task(client.lock("job").acquire())
             await asyncio.sleep(0.5)
             assert not acquiring.done()
@@ -40,7 +40,7 @@ def test_spare_in_memory_serves_the_locks_of_a_durable_cluster(tmp_path: Path) -
         durable.kill(3)
         in_memory.start(3)
         await in_memory.wait_until_synced()
-        async with unisono.client("node3:7000") as client, client.lock("job") as lock:
+        async with unisono.connect("tls://node3:7000") as client, client.lock("job") as lock:
             await lock.check()
 
     cluster.run(main(), hours=0.1)

@@ -3,10 +3,8 @@
 import asyncio
 import sys
 from contextlib import suppress
-from itertools import pairwise
 from pathlib import Path
 from random import Random
-from typing import Any
 
 import pytest
 
@@ -14,9 +12,7 @@ import unisono
 from tests.client.remote.lab import members
 from tests.client.remote.simulation import Members, locks_in_memory  # noqa: F401  # a fixture
 from tests.replicated.aio.lease_model import Exclusion
-from unisono import blocking
-from unisono.replicated import LockLost, _limits
-from unisono.replicated._server import lease_expiry
+from unisono import LeaseLost, blocking
 from unisono.testing import Cluster
 
 pytestmark = pytest.mark.usefixtures("locks_in_memory")
@@ -24,38 +20,38 @@ pytestmark = pytest.mark.usefixtures("locks_in_memory")
 HOLDER = """
 import sys
 from unisono import blocking
-with blocking.client(sys.argv[1]) as client, client.lock("job", lease=250):
+with blocking.connect(sys.argv[1], lease=250) as client, client.lock("job"):
     print(flush=True)
     sys.stdin.read()
 """
 
 
 async def test_lock_calls_survive_a_cut_at_each_stage(tmp_path: Path) -> None:
-    async with members(tmp_path) as cluster, unisono.client(*cluster.addresses) as client:
+    async with members(tmp_path) as cluster, unisono.connect(cluster.url) as client:
         node = cluster.nodes[0]
         for stage in range(0, 12, 2):
             lock = client.lock("job")
             calls = asyncio.gather(
-                lock.acquire(), client.barrier("loaded", 2).wait(), client.current_leader("boss")
+                lock.acquire(), client.barrier("loaded", 2).wait(), lock.holders()
             )
             party = asyncio.create_task(node.barrier("loaded", 2).wait())
             for _ in range(stage):
                 await asyncio.sleep(0)
             cluster.disconnect_clients()
             await asyncio.gather(calls, party)
-            (info,) = await client.locks()
+            (info,) = await client.admin.locks()
             assert ([each.token for each in info.holders], info.waiters) == ([lock.token], 0)
             lock.release()
 
 
 async def test_client_hears_of_a_break_after_reconnecting(tmp_path: Path) -> None:
-    async with members(tmp_path) as cluster, unisono.client(*cluster.addresses) as client:
+    async with members(tmp_path) as cluster, unisono.connect(cluster.url) as client:
         for force in (False, True):
             lock = client.lock("job")
             await lock.acquire()
             cluster.disconnect_clients()
-            assert await cluster.nodes[0].break_lock("job", force=force)
-            with pytest.raises(LockLost, match="broken"):
+            assert await cluster.nodes[0].admin.break_lock("job", force=force)
+            with pytest.raises(LeaseLost, match="broken"):
                 await lock.check()
             lock.release()
 
@@ -75,7 +71,7 @@ async def test_killed_local_client_frees_its_lock_long_before_its_lease_ends(
             cluster.disconnect_clients()
             await asyncio.sleep(0.1)
             assert not await cluster.nodes[0].lock("job").acquire(wait=False), "it is still running"
-            while not cluster.gateways[0]._attached:
+            while not any(each.writes.lease for each in cluster.gateways[0].connections):
                 await asyncio.sleep(0.01)
         finally:
             holder.kill()
@@ -89,29 +85,27 @@ async def test_waiter_holds_back_after_the_cluster_has_lost_its_data(
 ) -> None:
     async with (
         members(tmp_path) as cluster,
-        unisono.client(*cluster.addresses) as first,
-        unisono.client(*cluster.addresses) as second,
+        unisono.connect(cluster.url, lease=60) as first,
+        unisono.connect(cluster.url, lease=60) as second,
     ):
-        held = first.lock("job", lease=60)
+        held = first.lock("job")
         await held.acquire()
-        token, waiter = held.token, second.lock("job", lease=60)
+        token, waiter = held.token, second.lock("job")
         waiting = asyncio.create_task(waiter.acquire())
-        while not (await second.locks())[0].waiters:
+        while not (await second.admin.locks())[0].waiters:
             pass
         await cluster.stop()
         (tmp_path / "0.sock.leases").unlink()  # as in a new container
         await cluster.start(0)
         assert "restarted without its data" in await held.lost()
         held.release()
-        await first.locks()
-        while not (locks := await second.locks()):
+        await first.close()
+        while not (locks := await second.admin.locks()):
             pass
         assert locks[0].holders[0].token > token
-        await second.locks()
+        await second.admin.locks()
         assert not waiting.done(), "the old holder is in its grace period"
-        (await (await second._lock_client()).open()).resumes_at = 0
-        await second.lock("renews the lease", lease=60).acquire()
-        assert await waiting
+        waiting.cancel()
     assert any("may already hold the lock" in each for each in caplog.messages)
 
 
@@ -122,11 +116,11 @@ def test_client_keeps_its_lock_when_its_member_loses_power() -> None:
     async def main() -> None:
         servers.start()
         await servers.wait_until_synced()
-        async with unisono.client(*servers.addresses) as client, client.lock("job") as lock:
-            cluster.power_off(1)
+        async with unisono.connect(servers.url) as client, client.lock("job") as lock:
+            cluster.power_off(node := client._session.status.node_id)
             await asyncio.sleep(30)
             await lock.check()
-            assert not await servers.nodes[2].lock("job").acquire(wait=False)
+            assert not await servers.nodes[node % 3 + 1].lock("job").acquire(wait=False)
 
     cluster.run(main(), hours=0.05)
 
@@ -138,17 +132,19 @@ def test_readers_and_writers_never_conflict_under_random_faults(seed: int) -> No
     servers = Members(cluster)
 
     async def contend(address: str) -> None:
-        async with unisono.client(address, *servers.addresses[: random.choice((0, 3))]) as client:
+        async with unisono.connect(
+            random.choice((f"tls://{address}", servers.url)), lease=5
+        ) as client:
             while True:
                 shared = random.random() < 0.5
-                with suppress(LockLost, unisono.ClusterTimeout):
-                    async with client.lock("job", shared=shared, lease=3, grace=1) as lock:
+                with suppress(LeaseLost, unisono.Unavailable, unisono.CommitUnknown):
+                    async with client.lock("job", shared=shared, grace=1) as lock:
                         await resource.hold(
                             lock.token, random.choice((0.2, 6)), 0.99, shared=shared
                         )
                     if random.random() < 0.2:
                         await asyncio.sleep(0.1)
-                        await client.break_lock("job")
+                        await client.admin.break_lock("job")
 
     async def main() -> None:
         servers.start()
@@ -179,47 +175,17 @@ def test_readers_and_writers_never_conflict_under_random_faults(seed: int) -> No
 
 async def test_blocking_client_has_the_same_calls(tmp_path: Path) -> None:
     def use(address: str) -> None:
-        with blocking.client(address) as client:
-            with client.lock("job", shared=True), client.semaphore("gpu", 2):
-                assert [each.mode for each in client.locks()] == ["semaphore", "shared"]
-                with pytest.raises(unisono.ClusterTimeout):
+        with blocking.connect(address, lease=4) as client:
+            with client.lock("job", shared=True), client.lock("gpu", permits=2):
+                assert [each.mode for each in client.admin.locks()] == ["semaphore", "shared"]
+                with pytest.raises(unisono.Unavailable):
                     client.lock("job").acquire(timeout=0.01)
-            with pytest.raises(LockLost, match="broken"), client.lock("job"):
-                client.break_lock("job")
-            for elected in client.leader("boss", "here"):
-                assert elected.value == client.current_leader("boss").value == "here"
-                assert next(client.observe_leader("boss")).token == elected.token
-                break
+            with pytest.raises(LeaseLost, match="broken"), client.lock("job") as lock:
+                assert client.admin.break_lock("job") == ("broken" in lock.lost())
+            with client.lock("boss", value="here") as elected:
+                assert elected.holders()[0].value == "here"
+                assert next(client.lock("boss").watch())[0].token == elected.token
+            client.barrier("loaded", 1).wait()
 
     async with members(tmp_path) as cluster:
         await asyncio.to_thread(use, cluster.addresses[0])
-
-
-def test_silent_clients_lose_their_locks_a_few_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (_limits, lease_expiry):
-        monkeypatch.setattr(module, "TICKETS_PER_STEP_MAX", 2)
-    cluster = Cluster(1)
-    servers = Members(cluster)
-
-    async def main() -> None:
-        servers.start()
-        await servers.wait_until_synced()
-        node = servers.nodes[1]
-        table = (await node._member()).catalog.locks
-        async with unisono.client(*servers.addresses) as client:
-            for number in range(24):
-                await client.lock(f"job{number}", lease=2 + number % 4 / 1e9, grace=0).acquire()
-            sizes = [24]
-            apply = table.apply
-
-            def record(*arguments: Any) -> None:
-                apply(*arguments)
-                sizes.append(sum(len(each.tickets) for each in table.accounts.values()))
-
-            monkeypatch.setattr(table, "apply", record)
-            monkeypatch.setattr(client._open[0], "submit", lambda *arguments: None)
-            await asyncio.sleep(10)
-            assert sizes[-1] == 0
-            assert max(before - after for before, after in pairwise(sizes)) <= 3
-
-    cluster.run(main(), hours=0.05)

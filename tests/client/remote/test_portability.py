@@ -25,20 +25,20 @@ for name in ("fcntl", "ctypes", "resource", "pwd", "grp", "cryptography", "uniso
     sys.modules[name] = None
 
 import unisono
-from unisono import blocking, replicated
+from unisono import blocking
 
 async def main():
-    async with unisono.client(sys.argv[1], credentials=sys.argv[2]) as client, client.lock("a"):
-        await (await client.replicated("carts", replicated.Dict)).set("ann", 3)
+    async with unisono.connect(sys.argv[1], credentials=sys.argv[2]) as client, client.lock("a"):
+        await (await client.open("carts", unisono.Dict)).set("ann", 3)
 
 asyncio.run(main())
-with blocking.client(sys.argv[1], credentials=sys.argv[2]) as client, client.lock("a"):
-    print(client.replicated("carts", replicated.Dict)["ann"])
+with blocking.connect(sys.argv[1], credentials=sys.argv[2]) as client, client.lock("a"):
+    print(client.open("carts", blocking.Dict).get("ann"))
 """
 
 
 async def test_client_works_without_linux_interfaces(tmp_path: Path) -> None:
     site = await asyncio.to_thread(Site, tmp_path)
     async with site.serve(tmp_path / "data"):
-        command = [sys.executable, "-c", PROGRAM, site.address, str(site.pem)]
+        command = [sys.executable, "-c", PROGRAM, f"tls://{site.address}", str(site.pem)]
         assert await asyncio.to_thread(subprocess.check_output, command) == b"3\n"

@@ -13,8 +13,8 @@ import pytest
 
 import unisono
 from tests.support.loopback import LOOP
+from unisono import Counter
 from unisono._base.crypto.certificates import NEVER, Authority
-from unisono.replicated import Counter
 
 KEY = bytes(range(256))
 PEERS = [f"{LOOP}.75.{number}:17900" for number in (1, 2, 3)]
@@ -30,7 +30,7 @@ def members(tmp_path: Path) -> Iterator[list[subprocess.Popen[bytes]]]:
     with ExitStack() as stack:
         processes = []
         for peer, address in zip(PEERS, ADDRESSES, strict=True):
-            arguments = [*map(str, command), "--listen", peer, "--serve", address]
+            arguments = [*map(str, command), "--listen", peer, "--serve", address, "--in-memory"]
             processes.append(stack.enter_context(subprocess.Popen(arguments)))
             stack.callback(processes[-1].kill)
         yield processes
@@ -52,9 +52,10 @@ async def test_each_command_counts_once_while_members_hang_and_die(
         while len(results) < target:
             await asyncio.sleep(0.01)
 
-    async with unisono.client(*ADDRESSES, credentials=tmp_path / "web.pem", timeout=100) as client:
-        visits = await client.replicated("visits", Counter)
-        session = client._open[0]
+    url = "tls://" + ",".join(ADDRESSES)
+    async with unisono.connect(url, credentials=tmp_path / "web.pem", timeout=100) as client:
+        visits = await client.open("visits", Counter)
+        session = client._session
         async with asyncio.TaskGroup() as tasks:
             for _ in range(8):
                 tasks.create_task(work())
@@ -65,7 +66,7 @@ async def test_each_command_counts_once_while_members_hang_and_die(
                 await wait_for_progress()
                 victim.send_signal(signal.SIGCONT)
             is_over = True
-        assert sorted(results) == [*range(1, (await visits.latest()).value + 1)]
+        assert sorted(results) == [*range(1, await visits.get() + 1)]
 
 
 @pytest.mark.slow

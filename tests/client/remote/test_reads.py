@@ -7,19 +7,19 @@ import pytest
 
 import unisono
 from tests.client.remote.lab import members
-from unisono.replicated import Counter
-from unisono.replicated._server.gateway.connection import Connection
+from unisono import Counter
+from unisono.replicated._server.gateway.reads import Reads
 
 
 async def test_read_sees_the_last_write_and_adds_no_log_entry(tmp_path: Path) -> None:
-    async with members(tmp_path) as cluster, unisono.client(*cluster.addresses) as client:
-        own = await cluster.nodes[0].replicated("visits", Counter)
-        visits = await client.replicated("visits", Counter)
+    async with members(tmp_path) as cluster, unisono.connect(cluster.url) as client:
+        own = await cluster.nodes[0].open("visits", Counter)
+        visits = await client.open("visits", Counter)
         log = cluster.gateways[0].member.session.driver.core.state.log
         has_bypassed_log = False
         while not has_bypassed_log:  # an unrelated entry may be outstanding
             written, head = await own.add(), log.head
-            assert (await visits.latest()).value == written
+            assert await visits.get() == written
             has_bypassed_log = log.head == head
 
 
@@ -28,14 +28,15 @@ async def test_read_survives_the_loss_of_its_connection(
 ) -> None:
     cut = asyncio.Event()
 
-    def drop(connection: Connection, _number: int) -> None:
+    def drop(reads: Reads, _read: object) -> None:
         cut.set()
-        connection.close("cut by the test")
+        monkeypatch.undo()
+        reads._peer.close("cut by the test")
 
-    async with members(tmp_path) as cluster, unisono.client(*cluster.addresses) as client:
-        own = await cluster.nodes[0].replicated("visits", Counter)
-        visits = await client.replicated("visits", Counter)
-        monkeypatch.setattr(Connection, "_confirm_read", drop)
+    async with members(tmp_path) as cluster, unisono.connect(cluster.url) as client:
+        own = await cluster.nodes[0].open("visits", Counter)
+        visits = await client.open("visits", Counter)
+        monkeypatch.setattr(Reads, "start", drop)
         while not cut.is_set():
             written = await own.add()
-            assert (await visits.latest()).value == written
+            assert await visits.get() == written

@@ -6,46 +6,54 @@ from pathlib import Path
 import pytest
 
 import unisono
-from tests.client.remote.simulation import Members, locks_in_memory  # noqa: F401  # a fixture
+from tests.client.remote.simulation import Members, in_listed_order, locks_in_memory  # noqa: F401  # fixtures
 from tests.replicated.aio.workload import Sum
-from unisono.replicated import Counter, Dict, Queue
+from unisono import Counter, Dict
 from unisono.replicated._client.remote.cluster_pin import ClusterPin
+from unisono.replicated._client.remote.writer import Writer
 from unisono.testing import Cluster
 
-pytestmark = pytest.mark.usefixtures("locks_in_memory")
+pytestmark = pytest.mark.usefixtures("locks_in_memory", "in_listed_order")
 
 
 @pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.long)])
 def test_open_objects_survive_an_empty_restart(size: int, caplog: pytest.LogCaptureFixture) -> None:
-    """A command that was sent has an unknown outcome. One issued during the outage succeeds."""
+    """A command that was sent has an unknown outcome. One issued during the outage succeeds.
+
+    That of an application's class is refused if it precedes the creation of the new object.
+    """
     cluster = Cluster(size)
     members = Members(cluster)
 
     async def main() -> None:
         members.start()
         await members.wait_until_synced()
-        async with unisono.client(*members.addresses) as one, unisono.client("node1:7000") as two:
-            carts, total = await one.replicated("carts", Dict), await one.replicated("total", Sum)
-            other = await two.replicated("total", Sum)
+        async with unisono.connect(members.url) as one, unisono.connect("tls://node1:7000") as two:
+            carts, total = await one.open("carts", Dict), await one.mirror("total", Sum)
+            other = await two.mirror("total", Sum)
             await asyncio.gather(carts.set("ann", 1), total.add(5))
             async with one.lock("report"):
                 pass
-            sent = total.add(100)
+            await carts.count()
+            sent = carts.set("eve", 100)
             members.kill()
             await asyncio.sleep(3)
-            waiting = carts.set("bob", 2), total.add(1)
+            waiting, too_early = carts.set("bob", 2), total.add(1)
             members.start()
             with pytest.raises(unisono.CommitUnknown):
                 await sent
-            assert await asyncio.gather(*waiting) == [None, 1]
-            assert dict(carts.items()) == {"bob": 2}
+            assert await waiting
+            with pytest.raises(unisono.Unavailable, match="lost the object"):
+                await too_early
+            assert await (await total.latest()).add(1) == 1
+            assert [each async for each in carts.items()] == [("bob", 2)]
             assert await other.add(1) == (await total.latest()).value == 2
             async with one.lock("report"):
                 assert not await two.lock("report").acquire(wait=False)
 
     cluster.run(main(), hours=0.1)
     assert "has been created again" in caplog.text
-    assert "lost object 'carts'" in caplog.text
+    assert "lost object 'total'" in caplog.text
 
 
 def test_durable_restart_is_transparent(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -54,8 +62,9 @@ def test_durable_restart_is_transparent(tmp_path: Path, caplog: pytest.LogCaptur
 
     async def main() -> None:
         members.start()
-        async with unisono.client(*members.addresses) as client:
-            visits = await client.replicated("visits", Counter)
+        async with unisono.connect(members.url) as client:
+            visits = await client.open("visits", Counter)
+            await client.ready()
             for number in range(1, 5):
                 result = visits.add()
                 await asyncio.sleep((number - 1) ** 3 * 0.0005)
@@ -76,8 +85,8 @@ def test_client_leaves_a_member_whose_daemon_hangs() -> None:
     async def main() -> None:
         members.start()
         await members.wait_until_synced()
-        async with unisono.client(*members.addresses) as client:
-            visits = await client.replicated("visits", Counter)
+        async with unisono.connect(members.url) as client:
+            visits = await client.open("visits", Counter)
             cluster.pause(1)
             assert await visits.add() == 1
             cluster.resume(1)
@@ -90,12 +99,13 @@ def test_early_failures_do_not_slow_down_a_later_failover() -> None:
     members = Members(cluster)
 
     async def program(_process: object) -> None:
-        async with unisono.client("node1:7000", "nowhere:7000") as client:
-            visits = await client.replicated("visits", Counter)
+        async with unisono.connect("tls://node1:7000,nowhere:7000", timeout=60) as client:
+            visits = await client.open("visits", Counter)
+            await client.ready()
             cluster.partition([1], [2])
             result = visits.add()
             await asyncio.sleep(2)
-            assert not client.is_synced
+            assert not client._session.is_synced
             cluster.heal()
             assert await result == 1
 
@@ -104,28 +114,6 @@ def test_early_failures_do_not_slow_down_a_later_failover() -> None:
         await asyncio.sleep(2)
         members.start()
         await process.wait()
-
-    cluster.run(main(), hours=0.1)
-
-
-def test_reservation_of_a_killed_client_is_released() -> None:
-    cluster = Cluster(1)
-    members = Members(cluster)
-
-    async def consume(_process: object) -> None:
-        async with unisono.client(*members.addresses) as client:
-            await (await client.replicated("jobs", Queue)).reserve()
-            await asyncio.Event().wait()
-
-    async def main() -> None:
-        members.start()
-        await members.wait_until_synced()
-        jobs = await members.nodes[1].replicated("jobs", Queue)
-        await jobs.put("resize")
-        consumer = cluster.spawn(1, consume)
-        await jobs.until(lambda: not len(jobs))
-        consumer.kill()
-        assert await jobs.get() == "resize"
 
     cluster.run(main(), hours=0.1)
 
@@ -141,3 +129,27 @@ def test_client_stays_with_its_cluster() -> None:
     assert not pin.check_id("a", b"2")
     assert pin.adopt("a", b"2")
     assert not pin.check_id("b", b"2")
+
+
+def test_session_that_ends_while_it_is_resumed_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The connection for renewals can report the end before the other has its answer."""
+    cluster, attach = Cluster(1), Writer._attach
+
+    def attach_and_end(writer: Writer) -> None:
+        attach(writer)
+        if writer.session and writer.handshake and not writer.session.end_reason:
+            writer._keeper.end(writer.session)
+            writer.flush(needs_session=True)
+
+    async def main() -> None:
+        cluster.start_members()
+        async with unisono.connect(cluster.url) as client:
+            visits = await client.open("visits", Counter)
+            await visits.add()
+            session, lease = client._session, client.lease.id
+            monkeypatch.setattr(Writer, "_attach", attach_and_end)
+            session.step(session.core.channel.on_failure, OSError("cut by the test"))
+            assert await visits.add() == 2
+            assert client.lease.id != lease
+
+    cluster.run(main(), hours=0.1)

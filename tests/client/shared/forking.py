@@ -4,8 +4,8 @@ import os
 import sys
 import threading
 
-from unisono import ConnectionLost, blocking
-from unisono.replicated import Counter, Replicated, command
+from unisono import blocking
+from unisono.blocking import Counter, Replicated, command
 
 
 class Names(Replicated):
@@ -32,10 +32,7 @@ def child() -> None:
     assert not (lock.is_held or lock.token)
     lock.release()
     assert not lock.acquire(wait=False)
-    try:
-        next(election)
-    except ConnectionLost:
-        append("child")  # a method that was looked up in the parent
+    append("child")  # a method that was looked up in the parent
     assert names.names[-1] == "child"
     fork(grandchild)
 
@@ -43,14 +40,13 @@ def child() -> None:
 def keep_calling() -> None:
     while not stop.is_set():
         counts.append(visits.add())
-        assert visits.value >= counts[-1]
+        assert visits.get() >= counts[-1]
 
 
-node = blocking.client(sys.argv[1])
-names, visits = node.replicated("names", Names), node.replicated("visits", Counter)
-append, election = names.append, node.leader("scheduler")
+node = blocking.connect(sys.argv[1], lease=200, timeout=50)
+names, visits = node.mirror("names", Names), node.open("visits", Counter)
+append = names.append
 counts, stop = [], threading.Event()
-assert next(election).is_me
 with node.lock("report") as lock:  # the children leave this block as they exit
     caller = threading.Thread(target=keep_calling, daemon=True)
     caller.start()
@@ -62,5 +58,5 @@ with node.lock("report") as lock:  # the children leave this block as they exit
 assert counts == [*range(1, len(counts) + 1)]
 names.append("parent")
 print(*names.names)
-node.lock("kept until exit", lease=200).acquire()
+node.lock("kept until exit").acquire()
 threading.Thread(target=node.barrier("never", 2).wait, daemon=True).start()

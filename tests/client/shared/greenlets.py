@@ -13,14 +13,14 @@ import asyncio  # noqa: E402  # the order is what is being tested
 import os  # noqa: E402  # as above
 
 from unisono import blocking  # noqa: E402  # as above
-from unisono.replicated import Counter  # noqa: E402  # as above
+from unisono.blocking import Counter  # noqa: E402  # as above
 
-create = blocking.embedded if address == "embedded" else blocking.client
-node = create(address)
+create = blocking.embedded if address == "embedded" else blocking.connect
+node = create(address, timeout=50)
 if when == "after-import":
     monkey.patch_all()
-node.open()
-visits = node.replicated(when, Counter)
+node.__enter__()
+visits = node.open(when, Counter)
 if when == "after-fork" and (pid := os.fork()):
     sys.exit(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
 if when in ("after-open", "after-fork"):
@@ -40,4 +40,4 @@ with gevent.Timeout(0.01, False):
     sys.exit("acquired a lock that is held")
 held.release()
 with node.lock(when):  # the abandoned request does not hold it
-    print(visits.value)
+    print(visits.get())

@@ -12,34 +12,32 @@ from pathlib import Path
 
 import pytest
 
-from tests.client.remote.lab import members
-from unisono import UsageError, blocking
-from unisono._client.sync import loop_thread
-from unisono._client.sync.loop_thread import LoopThread
-from unisono.replicated import Counter, Dict
+from unisono import UsageError
+from unisono._os import loop_thread
+from unisono._os.loop_thread import LoopThread
+from unisono.blocking import Counter, Dict
+from unisono.testing import Store
 
 
-async def run_program(name: str, *arguments: str) -> str:
+def run_program(name: str, *arguments: str) -> str:
     command = [
         sys.executable,
         "-Wignore::DeprecationWarning",
         Path(__file__).with_name(name),
         *arguments,
     ]
-    result = await asyncio.to_thread(
-        subprocess.run, command, capture_output=True, text=True, timeout=50
-    )
+    result = subprocess.run(command, capture_output=True, text=True, timeout=50)
     assert not result.returncode and not result.stderr, result.stderr
     return result.stdout
 
 
 @pytest.mark.long
-async def test_forked_children_get_their_own_sessions_and_all_say_goodbye(tmp_path: Path) -> None:
-    async with members(tmp_path) as cluster:
-        output = await run_program("forking.py", cluster.addresses[0])
+def test_forked_children_get_their_own_sessions_and_all_say_goodbye() -> None:
+    with Store() as store:
+        output = run_program("forking.py", store.url)
         assert output == "child grandchild child grandchild parent\n"
-        lock = cluster.nodes[0].lock("kept until exit")
-        assert await lock.acquire(wait=False)
+        lock = store.connect_blocking().lock("kept until exit")
+        assert lock.acquire(wait=False)
         lock.release()
 
 
@@ -54,32 +52,28 @@ async def test_forked_children_get_their_own_sessions_and_all_say_goodbye(tmp_pa
         pytest.param("after-open", False, marks=pytest.mark.slow),
     ],
 )
-async def test_calls_cooperate_with_gevent(tmp_path: Path, when: str, is_embedded: bool) -> None:
-    async with members(tmp_path) as cluster:
-        address = "embedded" if is_embedded else cluster.addresses[0]
-        assert await run_program("greenlets.py", when, address) == "20\n"
+def test_calls_cooperate_with_gevent(when: str, is_embedded: bool) -> None:
+    with Store() as store:
+        address = "embedded" if is_embedded else store.url
+        assert run_program("greenlets.py", when, address) == "20\n"
 
 
-async def test_client_opens_on_first_use_and_shares_its_objects(tmp_path: Path) -> None:
-    def use(client: blocking.Client) -> None:
-        assert not client.is_synced
-        with client.replicated("visits", Counter) as outer:
-            client.open()
-            with client.replicated("visits", Counter) as inner:
-                assert inner.add() == outer.value == 1
-            with pytest.raises(UsageError, match="already open"):
-                client.replicated("visits", Dict)
-            assert outer.add() == 2
-        with pytest.raises(UsageError, match="closed"):
-            outer.add()
-        client.close()
-        with pytest.raises(UsageError, match="has been closed"):
-            client.lock("report")
+def test_client_connects_on_first_use_and_again_in_a_new_block() -> None:
+    with Store() as store:
+        client = store.connect_blocking()
+        visits = client.open("visits", Counter)
+        assert not client._session.is_synced
+        assert visits.add() == client.open("visits", Counter).get() == 1
+        with pytest.raises(UsageError, match="Counter"):
+            client.open("visits", Dict).get("key")
         with client:
-            assert client.replicated("visits", Counter).value == 2
-
-    async with members(tmp_path) as cluster:
-        await asyncio.to_thread(use, blocking.client(cluster.addresses[0]))
+            assert visits.add() == 2
+        with pytest.raises(UsageError, match="closed"):
+            visits.add()
+        with pytest.raises(UsageError, match="closed"):
+            client.lock("report").acquire()
+        with client:
+            assert client.open("visits", Counter).get() == 2
 
 
 class Interrupted(BaseException):

@@ -189,6 +189,7 @@ def test_blocked_handler_stalls_neither_other_hosts_nor_other_workers(tmp_path: 
             site.host.environment |= {
                 "SHOP_PEERS": " ".join(peers),
                 "SHOP_LISTEN": own,
+                "SHOP_DATA_DIR": str(site.host.directory / "data"),
                 "SHOP_KEY_FILE": str(tmp_path / "shop.key"),
             }
             site.start_gunicorn("--timeout=0")

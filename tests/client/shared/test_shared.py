@@ -5,9 +5,10 @@ import os
 import signal
 import socket
 import stat
+import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -16,9 +17,8 @@ import pytest
 import unisono
 from tests.client.shared.host import Host, open_host, wait_for
 from tests.support.loopback import LOOP
-from unisono import blocking
+from unisono import Counter, blocking
 from unisono._base.errors import ConfigError
-from unisono.replicated import Counter
 from unisono.replicated._client.shared import directory
 from unisono.replicated._client.shared import launcher as launching
 from unisono.replicated._client.shared.directory import member_directory
@@ -48,7 +48,7 @@ def test_concurrent_clients_start_one_detached_member_that_leaves_after_them(
         for client in clients:
             stack.callback(client.close)
         with ThreadPoolExecutor(8) as pool:
-            counts = pool.map(lambda each: each.replicated("visits", Counter).add(), clients * 2)
+            counts = pool.map(lambda each: each.open("visits", Counter).add(), clients * 2)
         assert sorted(counts) == [*range(1, 9)]
 
         [member] = host.members()
@@ -62,7 +62,7 @@ def test_concurrent_clients_start_one_detached_member_that_leaves_after_them(
         for file in (process / "cmdline", *member_directory("shop").glob("*.lo*")):
             assert b"secret" not in file.read_bytes() and b"c2VjcmV0" not in file.read_bytes()
         with pytest.raises(ConfigError, match=r"key is with digest \w+ there and unset here"):
-            blocking.shared("shop").open()
+            blocking.shared("shop").__enter__()
     wait_for(lambda: not host.members())
     log = (member_directory("shop") / "member.log").read_text()
     assert log.count("Started by process") == 1 and "no client has been connected" in log
@@ -74,7 +74,9 @@ async def test_start_up_error_reaches_every_caller(host: Host) -> None:
         taken.bind((f"{LOOP}.79.9", 0))
         address = "{}:{}".format(*taken.getsockname())
         clients = [unisono.shared("shop", listen=address, **PATIENT) for _ in range(3)]
-        errors = await asyncio.gather(*(each.open() for each in clients), return_exceptions=True)
+        errors = await asyncio.gather(
+            *(each.__aenter__() for each in clients), return_exceptions=True
+        )
     for error in errors:
         assert isinstance(error, ConfigError)
         assert "already in use" in str(error) and "member.log" in str(error)
@@ -84,37 +86,53 @@ async def test_start_up_error_reaches_every_caller(host: Host) -> None:
 def test_clients_replace_an_older_member_and_restart_a_killed_one(host: Host) -> None:
     common = {"data_dir": host.directory / "data", **PATIENT}
     with blocking.shared("shop", **common) as old:
-        visits = old.replicated("visits", Counter)
+        visits = old.open("visits", Counter)
         assert visits.add() == 1
         [first] = host.members()
         with pytest.raises(ConfigError, match=r"is unset there and 1\.0 here.*generation=1"):
-            blocking.shared("shop", failover_timeout=1, **common).open()
+            blocking.shared("shop", failover_timeout=1, **common).__enter__()
         with blocking.shared("shop", failover_timeout=1, generation=1, **common) as new:
-            assert (new.replicated("visits", Counter).add(), visits.add()) == (2, 3)
+            assert (new.open("visits", Counter).add(), visits.add()) == (2, 3)
             [second] = host.members()
             assert second != first
             os.kill(second, signal.SIGKILL)
-            assert visits.add() == 4
+            with ThreadPoolExecutor(1) as pool:  # a blocking client reconnects only during a call
+                added = pool.submit(visits.add)
+                wait_for(lambda: "is starting" in old._session.explain_unavailability())
+                new.open("visits", Counter).get()
+            assert added.result() == 4
             [third] = host.members()
             assert "--failover-timeout=1.0" in Path(f"/proc/{third}/cmdline").read_text()
 
 
-async def test_member_is_stopped_by_the_process_id_that_the_kernel_reports(
+@pytest.mark.long
+def test_host_without_calls_keeps_its_vote_available(host: Host) -> None:
+    peers = [f"{LOOP}.79.{number}:17901" for number in (1, 2)]
+    with closing(
+        blocking.shared("shop", peers=peers, listen=peers[0], key="0" * 64, in_memory=True)
+    ):
+        [first] = wait_for(host.members)
+        os.kill(first, signal.SIGKILL)
+        wait_for(lambda: {*host.members()} - {first})
+    wait_for(lambda: all(each.name != "unisono-launcher" for each in threading.enumerate()))
+
+
+def test_member_is_stopped_by_the_process_id_that_the_kernel_reports(
     host: Host, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The ID in the lock file means another process if the member runs in another container."""
     path, signalled = member_directory("shop"), []
     (path / "member.lock").write_text("[0, {}]\n7\n")
-    launcher = Launcher(Settings("shop", {}, b"", 1, 1, 1), path)
+    launcher = Launcher(Settings("shop", {}, b"", 1, 1))
     with monkeypatch.context() as patch, socket.socket(socket.AF_UNIX) as listener:
         patch.setattr(os, "kill", lambda pid, _number: signalled.append(pid))
         listener.bind(str(path / "member.sock"))
         listener.listen()
         with pytest.raises(ConnectionRefusedError, match="is stopping"):
-            await launcher.connect()
+            launcher.find()
         patch.setattr(launching, "peer_credentials", lambda _: SimpleNamespace(pid=0))
         with pytest.raises(ConfigError, match="another PID namespace"):
-            await launcher.connect()
+            launcher.find()
     assert signalled == [os.getpid()]
 
 
@@ -122,21 +140,21 @@ async def test_member_is_stopped_by_the_process_id_that_the_kernel_reports(
 def test_older_client_restarts_its_member_if_the_replacement_fails(host: Host) -> None:
     common = {"data_dir": host.directory / "data", **PATIENT}
     with blocking.shared("shop", **common) as old:
-        visits = old.replicated("visits", Counter)
+        visits = old.open("visits", Counter)
         assert visits.add() == 1
         with pytest.raises(ConfigError, match=r"cannot start.*hexadecimal"):
-            blocking.shared("shop", key="short", generation=1, **common).open()
+            blocking.shared("shop", key="short", generation=1, **common).__enter__()
         assert visits.add() == 2
 
 
 @pytest.mark.long
 def test_open_objects_start_empty_after_the_only_copy_is_lost(host: Host) -> None:
     with blocking.shared("shop", **PATIENT) as client, blocking.timeout(100):
-        visits = client.replicated("visits", Counter)
+        visits = client.open("visits", Counter)
         with client.lock("report"):
             visits.add(10)
         os.kill(*host.members(), signal.SIGKILL)
-        wait_for(lambda: visits.value == 0)
+        wait_for(lambda: visits.get() == 0)
         with client.lock("report"):
             assert visits.add() == 1
 
@@ -146,6 +164,8 @@ def test_open_objects_start_empty_after_the_only_copy_is_lost(host: Host) -> Non
     [
         ({"peers": "a:1"}, "list of addresses"),
         ({"key": "a", "key_file": "b"}, "not both"),
+        ({"size": 3}, "needs `data_dir`"),
+        ({"data_dir": "d", "in_memory": True}, "not both"),
         ({"idle_timeout": 0}, "idle_timeout must be between"),
         ({"generation": "v2"}, "must be an integer"),
     ],

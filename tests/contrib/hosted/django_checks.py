@@ -3,15 +3,15 @@
 import asyncio
 import multiprocessing
 import os
-import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import patch
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured
 
 from tests.contrib.cluster import Cluster, members
-from unisono import blocking, replicated
+from unisono import blocking
 from unisono.contrib.django import UnisonoCache, close_connections
 
 FORK = multiprocessing.get_context("fork")
@@ -54,9 +54,10 @@ def test_threads_and_requests_share_one_client(cluster: Cluster) -> None:
         finally:
             cache.close()
 
-    with ThreadPoolExecutor(8) as pool:
+    cache_on(cluster.sockets).get("winner")
+    with ThreadPoolExecutor(8) as pool, patch.object(blocking, "connect") as connect:
         assert sum(pool.map(request, range(32))) == 1
-    assert [thread.name for thread in threading.enumerate()].count("unisono-loop") == 1
+    connect.assert_not_called()
 
 
 @pytest.mark.parametrize("start", [0, 0.5], ids=["integer", "pickled"])
@@ -77,12 +78,12 @@ def test_async_increment_is_atomic_and_keeps_the_expiry(cluster: Cluster) -> Non
         return await cache.aget_many(["count", "other"])
 
     assert asyncio.run(count()) == {"count": 10}
-    with blocking.client(*cluster.sockets) as client:
-        assert client.replicated("async", replicated.Dict).ttl(":1:count") is None
+    with blocking.connect(*cluster.sockets) as client:
+        assert client.open("async", blocking.Dict).entry(":1:count").ttl is None
 
 
 def test_readers_never_see_half_of_set_many(cluster: Cluster) -> None:
-    cache = cache_on(cluster.sockets, NAME="pairs", STALE_READS=True)
+    cache = cache_on(cluster.sockets, NAME="pairs")
     keys = [f"key{number}" for number in range(50)]
     cache.set_many(dict.fromkeys(keys, 0))
     with ThreadPoolExecutor(1) as pool:
@@ -99,6 +100,27 @@ def test_byte_limit_evicts(cluster: Cluster) -> None:
     assert [*cache.get_many(f"page{n}" for n in range(10))] == [f"page{n}" for n in range(6, 10)]
 
 
+@pytest.mark.parametrize(("options", "kept"), [({}, 400), ({"MAX_ENTRIES": "30"}, 30)])
+def test_entries_are_limited_only_on_request(cluster: Cluster, options: dict, kept: int) -> None:
+    cache = cache_on(cluster.sockets, NAME=f"keeps-{kept}", **options)
+    keys = [f"key{number}" for number in range(400)]
+    assert all(cache.add(key, 1) for key in keys)
+    assert [*cache.get_many(keys)] == keys[-kept:]
+
+
+def test_write_under_a_lost_lock_is_rejected(cluster: Cluster) -> None:
+    cache = cache_on(cluster.sockets, NAME="fenced")
+    with blocking.connect(*cluster.sockets) as client:
+        lock = client.lock("job")
+        lock.acquire()
+        cache.set("step", 1)
+        client.admin.break_lock("job", force=True)
+        with pytest.raises(blocking.LeaseLost):
+            cache.set("step", 2)
+        lock.release()
+    assert cache.get("step") == 1
+
+
 def test_workers_share_a_member() -> None:
     cache = cache_on([], SHARED={"name": f"cache-{os.getpid()}", "idle_timeout": 5})
     cache.set("count", 0)
@@ -109,6 +131,8 @@ def test_workers_share_a_member() -> None:
 def test_misspelt_option_is_refused() -> None:
     with pytest.raises(ImproperlyConfigured, match="MAX_ENTRYS"):
         cache_on([], MAX_ENTRYS=5)
+    with pytest.raises(ImproperlyConfigured, match="MAX_BYTES must be a positive"):
+        cache_on([], MAX_BYTES="1M")
 
 
 def test_cache_survives_one_member_and_times_out_without_quorum() -> None:
@@ -124,11 +148,10 @@ def test_cache_survives_one_member_and_times_out_without_quorum() -> None:
 
         cluster.kill(1)
         impatient = cache_on(cluster.sockets, REQUEST_TIMEOUT=0.5)
-        with pytest.raises(blocking.ClusterTimeout):
+        with pytest.raises(blocking.Unavailable):
             impatient.get("count")
-        with pytest.raises(blocking.ClusterTimeout):
+        with pytest.raises((blocking.Unavailable, blocking.CommitUnknown)):
             impatient.set("other", 1)
-        assert cache_on(cluster.sockets, STALE_READS=True).get("count") == 300
 
 
 def test_cache_outlives_a_cluster_that_lost_its_data() -> None:

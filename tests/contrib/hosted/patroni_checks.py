@@ -7,6 +7,7 @@ from patroni.dcs import get_dcs
 from patroni.exceptions import DCSError
 
 from tests.contrib.cluster import members, wait_until
+from unisono.testing import Store
 
 
 @pytest.fixture
@@ -37,6 +38,18 @@ def test_expiry_of_the_leader_key_wakes_the_replicas(cluster):
     while replica.get_cluster().leader is not None:
         assert replica.watch(None, 90)
     assert replica.attempt_to_acquire_leader()
+
+
+def test_leader_key_outlasts_its_ttl_on_a_fast_clock():
+    with Store() as running:
+        dcs = get_dcs({"unisono": {"members": running.url}, "scope": "s", "name": "a", "ttl": 9000})
+        assert dcs.attempt_to_acquire_leader()
+        running.advance(9800)
+        assert dcs.update_leader(dcs.get_cluster(), None)
+        running.advance(9800)
+        assert dcs.get_cluster().leader.name == "a"
+        running.advance(200)
+        assert dcs.get_cluster().leader is None
 
 
 def test_stale_version_is_refused_after_delete_and_recreate(cluster):

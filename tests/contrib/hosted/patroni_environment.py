@@ -14,7 +14,6 @@ from patroni_hooks import *  # noqa: F403  # behave looks for the hooks in this 
 from patroni_hooks import AbstractDcsController, PatroniController
 
 from unisono import UnisonoError, blocking
-from unisono.replicated import Dict
 
 PEERS = [f"127.0.0.1:{17_700 + number}" for number in range(3)]
 MEMBERS = [f"127.0.0.1:{17_710 + number}" for number in range(3)]
@@ -58,22 +57,19 @@ class UnisonoController(AbstractDcsController):
         subprocess.run([*UNISONO, *issue], check=True)
         Path("patronictl.yaml").write_text(json.dumps(SECTION))
         os.environ["PATRONICTL_CONFIG_FILE"] = str(Path("patronictl.yaml").absolute())
-        self._keys = None
+        client = blocking.connect(f"tls://{','.join(MEMBERS)}", credentials=CREDENTIALS)
+        self._keys = client.open("patroni", blocking.Dict[str, str])
         return Members(self._work_directory, self._log)
 
     def query(self, key, scope="batman", group=None):
         try:
             with blocking.timeout(5):
-                return self._keys.latest().get(self.path(key, scope, group))
+                return self._keys.get(self.path(key, scope, group))
         except UnisonoError:
             return None
 
     def cleanup_service_tree(self):
         with blocking.timeout(120):
-            if self._keys is None:
-                self._client = blocking.client(*MEMBERS, credentials=CREDENTIALS, timeout=120)
-                self._client.open()
-                self._keys = self._client.replicated("patroni", Dict[str, str])
             self._keys.clear()
 
 

@@ -11,6 +11,7 @@ from tooz import coordination, partitioner
 from tooz.coordination import CoordinationDriver
 
 from tests.contrib.cluster import Cluster, members, wait_until
+from unisono import blocking
 
 Start: TypeAlias = Callable[..., CoordinationDriver]
 GROUP = b"workers"
@@ -91,6 +92,27 @@ def test_holder_learns_of_a_break(start: Start) -> None:
     assert lock.heartbeat() is False and lock.is_still_owner() is False
     assert other.acquire(blocking=False)
     assert not lock.release() and other.is_still_owner()
+
+
+def test_broken_lock_fences_nothing(start: Start, cluster: Cluster) -> None:
+    coordinator = start(b"a")
+    first, second = coordinator.get_lock(b"first"), coordinator.get_lock(b"second")
+    assert first.acquire() and second.acquire()
+    assert first.break_() and second.break_()
+    coordinator.join_group_create(GROUP)
+    with blocking.connect(*cluster.sockets) as client:
+        assert client.open("unrelated", blocking.Dict).set("key", 1)
+
+
+def test_lost_native_lock_does_not_fence_the_driver(start: Start, cluster: Cluster) -> None:
+    with blocking.connect(*cluster.sockets) as client:
+        with client.lock("native") as native:
+            token = native.token
+        with client.fenced(token):
+            coordinator = start(b"a")
+            coordinator.join_group_create(GROUP)
+            lock = coordinator.get_lock(b"job")
+            assert lock.acquire() and lock.break_()
 
 
 def test_shared_holders_are_counted_across_processes(start: Start, url: str) -> None:

@@ -177,7 +177,7 @@ def test_bb12_other_users_cannot_request_or_read_dumps(shared_host, start, capsy
 def test_bb20_dump_contains_no_message_payloads(host, start):
     process = start(host)
     secret = b"the-marker-that-must-not-be-seen"
-    with unisono.blocking.connect(instance=host.instance) as node, node.group("g") as group:
+    with unisono.blocking.connect(host.instance) as node, node.group("g") as group:
         for _ in range(100):
             group.send(secret)
         taken = 0

@@ -55,7 +55,7 @@ async def test_clients_on_all_nodes_see_the_same_message_order(ring):
 
     async def talk(number: int) -> list[bytes]:
         received: list[bytes] = []
-        async with unisono.connect(instance=ring.path(number)) as node, node.group("g") as group:
+        async with unisono.connect(ring.path(number)) as node, node.group("g") as group:
             events = aiter(group)
             async for event in events:
                 if isinstance(event, unisono.View) and len(event.members) == 3:
@@ -104,8 +104,8 @@ async def test_crashed_node_is_removed_and_can_rejoin(ring):
 async def test_status_reports_ring_and_transport_state(ring):
     ring.start(1)
     await ring.until_agreed(1)
-    async with unisono.connect(instance=ring.path(1)) as node:
-        status = await node.status()
+    async with unisono.connect(ring.path(1)) as node:
+        status = await node.admin.status()
     daemon = status["daemon"]
     assert daemon["state"] == "operational"
     assert daemon["transport"]["kind"] == "udpu"

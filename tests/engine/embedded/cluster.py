@@ -24,12 +24,19 @@ def unique_addresses(number: int) -> list[str]:
 @asynccontextmanager
 async def members(
     tmp_path: Path, number: int = 3, **more: Any
-) -> AsyncIterator[Sequence[unisono.Node]]:
+) -> AsyncIterator[Sequence[unisono.Cluster]]:
     """Start a cluster and wait until all its members are in one ring."""
     peers = unique_addresses(number)
     async with AsyncExitStack() as stack:
         nodes = [
-            unisono.embedded("test", listen=address, peers=peers, key_file=tmp_path / "key", **more)
+            unisono.embedded(
+                "test",
+                listen=address,
+                peers=peers,
+                in_memory=True,
+                key_file=tmp_path / "key",
+                **more,
+            )
             for address in peers
         ]
         await asyncio.gather(*(stack.enter_async_context(node) for node in nodes))
@@ -38,10 +45,10 @@ async def members(
         yield nodes
 
 
-async def until(node: unisono.Node, predicate: Callable[[dict[str, Any]], object]) -> None:
+async def until(node: unisono.Cluster, predicate: Callable[[dict[str, Any]], object]) -> None:
     """Wait until the node's status satisfies a predicate."""
     async with asyncio.timeout(SECONDS_MAX):
-        while not predicate(await node.status()):
+        while not predicate(await node.admin.status()):
             await asyncio.sleep(0.005)
 
 

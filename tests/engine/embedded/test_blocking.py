@@ -12,10 +12,10 @@ import pytest
 
 from tests.engine.embedded.cluster import unique_addresses
 from unisono import blocking
-from unisono._base.errors import ConnectionLost, LockLost, UsageError
+from unisono._base.errors import ConnectionLost, LeaseLost, UsageError
 from unisono._cli.local_cluster import await_members, make_daemons
-from unisono._client.sync.loop_thread import _FairLock
-from unisono.replicated import Change, Counter, Dict, Queue, Replicated, command
+from unisono._os.loop_thread import _FairLock
+from unisono.blocking import Counter, Dict, Queue, Replicated, command, query
 
 SECONDS_MAX = 60
 
@@ -39,6 +39,7 @@ class Stock(Replicated, version=1):
             raise LookupError(f"{name} is sold out")
         return self.items[name].pop()
 
+    @query
     def count(self, name: str) -> int:
         """Return the total quantity of an item."""
         return sum(self.items[name])
@@ -53,12 +54,18 @@ class Stock(Replicated, version=1):
 
 
 @contextmanager
-def cluster(tmp_path: Path, number: int) -> Iterator[Sequence[blocking.Node]]:
+def cluster(tmp_path: Path, number: int, **more: float) -> Iterator[Sequence[blocking.Cluster]]:
     """Open `number` members concurrently, with timeouts generous enough for a busy machine."""
     peers = unique_addresses(number)
     nodes = [
         blocking.embedded(
-            "test", listen=address, peers=peers, key_file=tmp_path / "key", timeout=SECONDS_MAX
+            "test",
+            listen=address,
+            peers=peers,
+            in_memory=True,
+            key_file=tmp_path / "key",
+            timeout=SECONDS_MAX,
+            **more,
         )
         for address in peers
     ]
@@ -68,7 +75,7 @@ def cluster(tmp_path: Path, number: int) -> Iterator[Sequence[blocking.Node]]:
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[blocking.Node]:
+def node(tmp_path: Path) -> Iterator[blocking.Cluster]:
     """Open a single-member cluster."""
     with cluster(tmp_path, 1) as (node,):
         yield node
@@ -77,25 +84,24 @@ def node(tmp_path: Path) -> Iterator[blocking.Node]:
 def test_members_share_objects_locks_and_groups(tmp_path: Path) -> None:
     inside: list[int] = []
 
-    def work(node: blocking.Node) -> list[bytes]:
-        carts, number = node.replicated("carts", Dict), node.replicated("number", Counter)
-        carts.set(node.node_id, ["tea"])
-        assert carts.until(lambda: len(carts) == 2)
+    def work(node: blocking.Cluster) -> list[bytes]:
+        carts, number = node.open("carts", Dict), node.open("number", Counter)
+        carts.set(node.admin.node_id, ["tea"])
         with node.lock("one at a time") as lock:
-            inside.append(node.node_id)
+            inside.append(node.admin.node_id)
             assert len(inside) == 1
             lock.check()
             number.add(int(lock.token > 0))
             inside.clear()
         with node.group("orders") as group:
             node.barrier("joined", 2).wait()
-            group.commit(b"%d" % node.node_id)
+            group.commit(b"%d" % node.admin.node_id)
             found: list[bytes] = []
             while len(found) < 2:
                 event = group.next(SECONDS_MAX)
                 found += [event.data] if isinstance(event, blocking.Message) else []
             node.barrier("read", 2).wait()
-        assert number.latest().value == 2
+        assert number.get() == carts.count() == 2
         return found
 
     with cluster(tmp_path, 2) as nodes, ThreadPoolExecutor(2) as threads:
@@ -104,8 +110,10 @@ def test_members_share_objects_locks_and_groups(tmp_path: Path) -> None:
     assert len(set(first)) == 2
 
 
-def test_user_defined_object_works_through_the_proxy(node: blocking.Node) -> None:
-    with node.replicated("stock", Stock) as stock:
+def test_user_defined_object_works_through_the_proxy(node: blocking.Cluster) -> None:
+    stock = node.mirror("stock", Stock)
+    with ExitStack() as stack:
+        stack.callback(stock.close_mirror)
         assert stock.add("tea", 2) == 2
         assert stock.add("tea", number=3) == 5
         with pytest.raises(LookupError, match="coffee is sold out"):
@@ -113,77 +121,69 @@ def test_user_defined_object_works_through_the_proxy(node: blocking.Node) -> Non
         found = stock.items
         assert found == {"tea": [2, 3]}
         found["tea"].clear()  # modifies only a copy
-        assert stock.latest().count("tea") == 5
+        assert stock.latest().count("tea") == node.open("stock", Stock).count("tea") == 5
         assert list(stock.sizes()) == [2]
         with pytest.raises(UsageError, match="@command"):
             stock.items = {}
         with pytest.raises(AttributeError):
             stock.price("tea")
-        with pytest.raises(AttributeError):
-            copy(stock)
+        assert copy(stock).count("tea") == 5
     with pytest.raises(UsageError, match="closed"):
         stock.add("tea")
 
 
-def test_dict_and_queue_work_without_asyncio(node: blocking.Node) -> None:
-    carts, queue = node.replicated("carts", Dict), node.replicated("queue", Queue)
-    changes = carts.changes()
+def take(queue: Queue) -> object:
+    with queue.reserve() as job:
+        return job.value
+
+
+def test_dict_and_queue_work_without_asyncio(node: blocking.Cluster) -> None:
+    carts, queue = node.open("carts", Dict), node.open("queue", Queue)
+    changes = carts.watch(after=carts.revision())
     carts.update({"ann": ["tea"], "bob": []})
-    assert "ann" in carts
-    assert carts["ann"] == ["tea"]
+    assert carts.contains("ann")
+    assert carts.get("ann") == ["tea"]
     assert dict(carts.items()) == {"ann": ["tea"], "bob": []}
-    assert [*carts] == [*carts.keys()] == ["ann", "bob"]
-    assert [*carts.values()] == [["tea"], []]
-    change = next(changes)
-    assert isinstance(change, Change)
-    assert change.command == "update"
-    changes.close()
+    assert next(changes).key == "ann"
     queue.put("job")
-    assert queue.get() == "job"
+    assert take(queue) == "job"
 
 
-def test_timeout_interrupts_a_blocked_call(node: blocking.Node) -> None:
-    queue = node.replicated("queue", Queue)
+def test_timeout_interrupts_a_blocked_call(node: blocking.Cluster) -> None:
+    queue = node.open("queue", Queue)
     with pytest.raises(TimeoutError), blocking.timeout(0.01):
-        queue.get()
+        take(queue)
     with blocking.timeout(SECONDS_MAX):
         queue.put("job")
-        assert queue.get() == "job"
+        assert take(queue) == "job"
 
 
 def test_callbacks_may_read_but_not_block(
-    node: blocking.Node,
+    node: blocking.Cluster,
 ) -> None:
-    carts = node.replicated("carts", Dict)
-    with pytest.raises(UsageError, match="only read in the callback"):
-        carts.until(lambda: carts.set("a", 1))
-    stock = node.replicated("stock", Stock)
+    stock = node.mirror("stock", Stock)
     stock.add("tea")
-    assert stock.find(lambda name: name not in carts) == ["tea"]
+    assert stock.find(lambda name: name in stock.items) == ["tea"]
     with pytest.raises(UsageError, match="only read in the callback"):
         stock.find(stock.take)
-
-
-def test_breaking_out_of_leader_loop_leaves_the_election(node: blocking.Node) -> None:
-    for _ in range(2):
-        for leader in node.leader("scheduler"):
-            assert leader.is_me
-            break
+    with pytest.raises(UsageError, match="only read in the callback"):
+        stock.until(node.open("visits", Counter).add)
+    assert stock.count("tea") == 1
 
 
 def test_partitioned_lock_holder_fails_its_next_check(tmp_path: Path) -> None:
-    with cluster(tmp_path, 2) as (one, two):
-        lock = one.lock("report", lease=1)
+    with cluster(tmp_path, 2, lease=3) as (one, two):
+        lock = one.lock("report")
         lock.__enter__()
         lock.check()
         two.close()
-        with pytest.raises(LockLost, match="partitioned"):
+        with pytest.raises(LeaseLost):
             lock.check()
-        with pytest.raises(LockLost, match="partitioned"):
+        with pytest.raises(LeaseLost):
             lock.__exit__(None, None, None)
 
 
-def test_non_blocking_acquire_fails_while_lock_is_held(node: blocking.Node) -> None:
+def test_non_blocking_acquire_fails_while_lock_is_held(node: blocking.Cluster) -> None:
     with node.lock("report"):
         assert not node.lock("report").acquire(wait=False)
     lock = node.lock("report")
@@ -191,23 +191,22 @@ def test_non_blocking_acquire_fails_while_lock_is_held(node: blocking.Node) -> N
     lock.release()
 
 
-def test_close_wakes_blocked_callers(node: blocking.Node) -> None:
-    queue = node.replicated("queue", Queue)
+def test_close_wakes_blocked_callers(node: blocking.Cluster) -> None:
+    queue = node.open("queue", Queue)
     with ThreadPoolExecutor(1) as threads:
-        waiting = threads.submit(queue.get)
+        waiting = threads.submit(take, queue)
         assert not waiting.done()
         node.close()
         with pytest.raises((UsageError, ConnectionLost), match="closed"):
             waiting.result(SECONDS_MAX)
-    with pytest.raises(ConnectionLost, match="closed"):
+    with pytest.raises(UsageError, match="closed"):
         queue.put("late")
-    assert len(queue) == 0
 
 
 def test_forked_child_must_open_its_own_node(
-    node: blocking.Node,
+    node: blocking.Cluster,
 ) -> None:
-    carts = node.replicated("carts", Dict)
+    carts = node.open("carts", Dict)
     child = os.fork()
     if not child:
         # make the alarm kill the child instead of raising
@@ -221,7 +220,7 @@ def test_forked_child_must_open_its_own_node(
             os._exit(9)
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
     carts.set("parent", 1)
-    assert [*carts] == ["parent"]
+    assert dict(carts.items()) == {"parent": 1}
 
 
 def test_read_lock_is_reentrant_for_signal_handlers() -> None:
@@ -238,17 +237,17 @@ def test_objects_and_locks_also_work_through_a_daemon(tmp_path: Path) -> None:
     try:
         daemon.start()
         await_members([daemon])
-        with blocking.connect(daemon.directory) as node:
-            carts = node.replicated("carts", Dict)
+        with blocking.embedded(daemon.directory) as node:
+            carts = node.open("carts", Dict)
             carts.set("ann", 1)
             with node.lock("report") as lock:
                 lock.check()
-            assert carts["ann"] == 1
+            assert carts.get("ann") == 1
     finally:
         daemon.stop()
 
 
 def test_unopened_node_raises_usage_error() -> None:
     node = blocking.embedded("test", listen="127.0.0.1:1026")
-    with pytest.raises(UsageError, match="the node is not open"):
-        node.replicated("carts", Dict)
+    with pytest.raises(UsageError, match="the embedded member is not running"):
+        node.open("carts", Dict).get("ann")

@@ -6,11 +6,11 @@ import pytest
 
 import unisono
 from tests.engine.embedded.cluster import unique_addresses
+from unisono import Counter
 from unisono._base.errors import ConfigError
 from unisono._engine.embedded import names, running_member
 from unisono._engine.embedded.addresses import Peer
 from unisono._engine.embedded.peer_table import PeerTable
-from unisono.replicated import Counter
 
 KEY = "0123456789abcdef" * 4
 
@@ -41,7 +41,7 @@ def test_wildcard_needs_a_local_peer_with_the_same_port() -> None:
 async def test_members_without_an_address_are_separate_clusters() -> None:
     async with unisono.embedded("dev") as one, unisono.embedded("dev") as two:
         for node in (one, two):
-            assert await (await node.replicated("visits", Counter)).add() == 1
+            assert await (await node.open("visits", Counter)).add() == 1
 
 
 async def test_member_waits_until_dns_lists_it(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -52,7 +52,7 @@ async def test_member_waits_until_dns_lists_it(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(running_member, "RESOLVE_RETRY_SECONDS", 0.001)
     async with (
         asyncio.timeout(60),
-        unisono.embedded("shop", peers=[f"shop:{port}"], size=3, key=KEY),
+        unisono.embedded("shop", peers=[f"shop:{port}"], size=3, in_memory=True, key=KEY),
     ):
         assert next(answers, None) is None
 
@@ -61,4 +61,4 @@ async def test_address_in_use_suggests_a_shared_member() -> None:
     (address,) = unique_addresses(1)
     async with unisono.embedded("shop", listen=address):
         with pytest.raises(ConfigError, match=r"already in use.*unisono\.shared"):
-            await unisono.embedded("shop", listen=address).open()
+            await unisono.embedded("shop", listen=address).__aenter__()

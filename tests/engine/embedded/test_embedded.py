@@ -19,6 +19,7 @@ from tests.engine.embedded.cluster import (
     wait_for_view,
 )
 from tests.support import forked
+from unisono import Dict
 from unisono._base.errors import ConfigError, UsageError
 from unisono._base.ids import NodeId
 from unisono._base.values import Reason
@@ -30,13 +31,12 @@ from unisono._engine.embedded.peer_table import PeerTable
 from unisono._engine.embedded.running_member import _MemberHandle
 from unisono._engine.net.ust.events import PeersReceived
 from unisono._engine.net.ust.wire.records import Peers
-from unisono.replicated import Dict
 
 PROGRAM = """
 import asyncio, sys, unisono
 
 async def main(listen, key_file, *peers):
-    node = unisono.embedded("test", listen=listen, peers=peers, key_file=key_file)
+    node = unisono.embedded("test", listen=listen, peers=peers, in_memory=True, key_file=key_file)
     async with node, node.group("orders") as group:
         await group.send(b"here")
         async for _ in group:
@@ -85,7 +85,7 @@ async def test_all_members_see_the_same_message_order(tmp_path: Path) -> None:
                 assert isinstance(event, unisono.Message)
                 seen[-1].append(event.data)
         assert seen[0] == seen[1] == seen[2]
-        assert len({node.node_id for node in nodes}) == 3
+        assert len({node.admin.node_id for node in nodes}) == 3
 
 
 async def test_commit_requires_a_majority(
@@ -93,7 +93,9 @@ async def test_commit_requires_a_majority(
 ) -> None:
     peers = unique_addresses(3)
     a, b = (
-        unisono.embedded("test", listen=address, peers=peers, key_file=tmp_path / "key")
+        unisono.embedded(
+            "test", listen=address, peers=peers, in_memory=True, key_file=tmp_path / "key"
+        )
         for address in peers[:2]
     )
     async with a, a.group("orders") as group:
@@ -111,7 +113,7 @@ async def test_stopped_member_is_seen_leaving(tmp_path: Path) -> None:
             await last.join()
             gone = last.me
             await wait_for_view(first, 2)
-            await nodes[2].__aexit__(None, None, None)
+            await nodes[2].close()
             assert (await wait_for_view(first, 1)).left == {gone: Reason.LEAVE}
             await until(nodes[0], lambda status: len(status["members"]) == 2)
         with pytest.raises(UsageError, match="not joined"):
@@ -121,7 +123,9 @@ async def test_stopped_member_is_seen_leaving(tmp_path: Path) -> None:
 @pytest.mark.usefixtures("fast_failover")
 async def test_killed_member_is_seen_as_node_down(tmp_path: Path) -> None:
     peers = unique_addresses(2)
-    node = unisono.embedded("test", listen=peers[0], peers=peers, key_file=tmp_path / "key")
+    node = unisono.embedded(
+        "test", listen=peers[0], peers=peers, in_memory=True, key_file=tmp_path / "key"
+    )
     async with node, node.group("orders") as group:
         script = tmp_path / "member.py"
         script.write_text(PROGRAM)
@@ -146,13 +150,15 @@ async def test_peer_with_wrong_key_or_name_is_rejected_with_a_reason(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, name: str, is_same_key: bool, reason: str
 ) -> None:
     peers = unique_addresses(2)
-    here = unisono.embedded("test", listen=peers[0], peers=peers, key_file=tmp_path / "key")
+    here = unisono.embedded(
+        "test", listen=peers[0], peers=peers, in_memory=True, key_file=tmp_path / "key"
+    )
     file = tmp_path / ("key" if is_same_key else "key2")
-    there = unisono.embedded(name, listen=peers[1], peers=peers, key_file=file)
+    there = unisono.embedded(name, listen=peers[1], peers=peers, in_memory=True, key_file=file)
     async with here, there, asyncio.timeout(SECONDS_MAX):
         while f"test: Rejected: {peers[1]} {reason}" not in caplog.text:
             await asyncio.sleep(0.005)
-        assert (await here.status())["members"] == [here.node_id]
+        assert (await here.admin.status())["members"] == [here.admin.node_id]
 
 
 async def test_port_in_use_raises_config_error(tmp_path: Path) -> None:
@@ -172,30 +178,30 @@ async def test_failover_timeout_holds_whatever_the_groups_are_called() -> None:
     (address,) = unique_addresses(1)
     async with unisono.embedded("test", listen=address, failover_timeout=0.75) as node:
         async with node.group("crmd"):
-            assert (await node.status())["failover_timeout_ms"] == 750
+            assert (await node.admin.status())["failover_timeout_ms"] == 750
 
 
 async def test_closed_node_can_be_reopened() -> None:
     (address,) = unique_addresses(1)
     node = unisono.embedded("test", listen=address)
     for _ in range(2):
-        await node.open()
-        assert (await node.status())["members"] == [node.node_id]
-        node.close()
+        await node.__aenter__()
+        assert (await node.admin.status())["members"] == [node.admin.node_id]
+        await node.close()
         with pytest.raises(UsageError, match="not open"):
-            _ = node.node_id
-    await node.__aexit__(None, None, None)
+            _ = node.admin.node_id
+    await node.close()
 
 
 async def test_metrics_describe_the_embedded_member() -> None:
     async with unisono.embedded("test", listen=unique_addresses(1)[0]) as node:
-        assert "\nunisono_quorate 1.0\n" in await node.metrics()
+        assert "\nunisono_quorate 1.0\n" in await node.admin.metrics()
 
 
 async def test_objects_fail_instead_of_hanging_after_member_stops() -> None:
     async with unisono.embedded("test", listen=unique_addresses(1)[0], reconnect=True) as node:
-        carts = await node.replicated("carts", Dict)
-        member = cast(EmbeddedNode, node)._ring_member
+        carts = await node.open("carts", Dict)
+        member = cast(EmbeddedNode, node._node)._ring_member
         assert member is not None
         await member.stop()
         with pytest.raises((unisono.ConnectionLost, unisono.CommitUnknown)):
@@ -212,7 +218,7 @@ async def test_exception_in_background_work_stops_the_member(
 ) -> None:
     """Unlike a daemon, a member cannot rely on the event loop's exception handler."""
     async with unisono.embedded("test", listen=unique_addresses(1)[0]) as node:
-        member = cast(_MemberHandle, cast(EmbeddedNode, node)._ring_member)._member
+        member = cast(_MemberHandle, cast(EmbeddedNode, node._node)._ring_member)._member
         assert member is not None
         monkeypatch.setattr(component, method, Mock(side_effect=KeyError("injected")))
         asyncio.get_running_loop().call_soon(member.stop_waiting_for, NodeId(1))
@@ -226,7 +232,7 @@ async def test_exception_in_a_deferred_peer_update_stops_the_member(
     monkeypatch.setattr(membership, "COMPLETE_REFRESH_SECONDS", 2 * SECONDS_MAX)
     monkeypatch.setattr(membership, "INCOMPLETE_REFRESH_SECONDS", 2 * SECONDS_MAX)
     async with unisono.embedded("test", listen=unique_addresses(1)[0]) as node:
-        handle = cast(_MemberHandle, cast(EmbeddedNode, node)._ring_member)
+        handle = cast(_MemberHandle, cast(EmbeddedNode, node._node)._ring_member)
         assert handle._member is not None and handle._tracker is not None
         monkeypatch.setattr(PeerTable, "nodes", Mock(side_effect=KeyError("injected")))
         handle._tracker._on_peers(PeersReceived(NodeId(1), Peers(((bytes([127, 0, 0, 9]), 1),))))
@@ -245,16 +251,20 @@ async def test_peer_refresh_survives_running_out_of_descriptors(
 
 async def test_listen_address_must_be_one_of_the_peers(tmp_path: Path) -> None:
     first, second = unique_addresses(2)
-    node = unisono.embedded("test", listen=second, peers=[first], key_file=tmp_path / "key")
+    node = unisono.embedded(
+        "test", listen=second, peers=[first], in_memory=True, key_file=tmp_path / "key"
+    )
     with pytest.raises(UsageError, match=f"address {second} is not one of the peers .{first}"):
         await node.__aenter__()
 
 
 async def test_peer_names_are_resolved(tmp_path: Path) -> None:
     port = int(unique_addresses(1)[0].rpartition(":")[2]) + 1
-    node = unisono.embedded("test", peers=[f"localhost:{port}"], key_file=tmp_path / "key")
+    node = unisono.embedded(
+        "test", peers=[f"localhost:{port}"], in_memory=True, key_file=tmp_path / "key"
+    )
     async with node:
-        assert (await node.status())["quorate"]
+        assert (await node.admin.status())["quorate"]
 
 
 async def test_peer_is_found_after_its_name_moves(
@@ -265,20 +275,24 @@ async def test_peer_is_found_after_its_name_moves(
     monkeypatch.setattr(names, "look_up", lambda name, _family: [found[name]])
     peers = [f"{name}:{PORT}" for name in found]
     one, two = (
-        unisono.embedded("test", listen=peer, peers=peers, key_file=tmp_path / "key")
+        unisono.embedded(
+            "test", listen=peer, peers=peers, in_memory=True, key_file=tmp_path / "key"
+        )
         for peer in peers
     )
     async with one:
         for found["two.test"] in (there, elsewhere):
             async with two:
                 await until(one, lambda status: len(status["members"]) == 2)
-            await until(one, lambda status: status["members"] == [one.node_id])
+            await until(one, lambda status: status["members"] == [one.admin.node_id])
 
 
 async def test_dynamic_members_discover_each_other_through_one_seed(tmp_path: Path) -> None:
     seed, *others, late = unique_addresses(4)
     nodes = [
-        unisono.embedded("test", listen=address, peers=[seed], size=3, key_file=tmp_path / "key")
+        unisono.embedded(
+            "test", listen=address, peers=[seed], size=3, in_memory=True, key_file=tmp_path / "key"
+        )
         for address in (seed, *others, late)
     ]
     first, second, third, fourth = nodes
@@ -286,8 +300,8 @@ async def test_dynamic_members_discover_each_other_through_one_seed(tmp_path: Pa
         async with first, third:
             for node in (first, second, third):
                 await until(node, lambda status: len(status["members"]) == 3)
-            assert len((await third.status())["nodes"]) == 3
-        assert not (await second.status())["quorate"]
+            assert len((await third.admin.status())["nodes"]) == 3
+        assert not (await second.admin.status())["quorate"]
         async with first, fourth:
             await until(second, lambda status: len(status["members"]) == 3 and status["quorate"])
 
@@ -295,7 +309,9 @@ async def test_dynamic_members_discover_each_other_through_one_seed(tmp_path: Pa
 async def test_members_with_different_peer_lists_form_one_ring(tmp_path: Path) -> None:
     peers = unique_addresses(3)
     old, new = (
-        unisono.embedded("test", listen=listed[-1], peers=listed, key_file=tmp_path / "key")
+        unisono.embedded(
+            "test", listen=listed[-1], peers=listed, in_memory=True, key_file=tmp_path / "key"
+        )
         for listed in (peers[:2], peers)
     )
     async with old, new:
@@ -316,7 +332,7 @@ async def test_normal_start_and_stop_log_no_warnings(
 ) -> None:
     caplog.set_level(logging.INFO, "unisono")
     async with members(tmp_path) as nodes:
-        named = (await nodes[0].status())["daemon"]["nodelist"].values()
+        named = (await nodes[0].admin.status())["daemon"]["nodelist"].values()
     assert [each.message for each in caplog.records if each.levelno >= logging.WARNING] == []
     assert f"test: Members: {', '.join(name for (name,) in named)}" in caplog.messages
     assert "test: Majority reached" in caplog.messages
@@ -325,11 +341,13 @@ async def test_normal_start_and_stop_log_no_warnings(
 async def test_diagnosis_includes_the_other_member(tmp_path: Path) -> None:
     peers = unique_addresses(2)
     here, there = (
-        unisono.embedded("test", listen=address, peers=peers, key_file=tmp_path / "key")
+        unisono.embedded(
+            "test", listen=address, peers=peers, in_memory=True, key_file=tmp_path / "key"
+        )
         for address in peers
     )
     async with here, there, asyncio.timeout(SECONDS_MAX):
-        assert "diagnosis" not in await here.status()
-        while len((status := await here.status(diagnosis=True))["diagnosis"]["matrix"]) < 2:
+        assert "diagnosis" not in await here.admin.status()
+        while len((status := await here.admin.status(diagnosis=True))["diagnosis"]["matrix"]) < 2:
             await asyncio.sleep(0.02)
-        assert status["names"][str(there.node_id)] == peers[1]
+        assert status["names"][str(there.admin.node_id)] == peers[1]

@@ -7,15 +7,16 @@ from pathlib import Path
 from typing import Self
 
 import unisono
-from unisono.replicated import Dict, StoreAdmin
+from unisono import Dict
+from unisono.admin import Admin
 from unisono.testing import Cluster
 
 
 class Fleet:
     """Starts and stops members, each of which has a writer that records its acknowledged writes."""
 
-    def __init__(self, create_node: Callable[[int], unisono.Node], *, pause: float) -> None:
-        self.nodes: dict[int, unisono.Node] = {}
+    def __init__(self, create_node: Callable[[int], unisono.Cluster], *, pause: float) -> None:
+        self.nodes: dict[int, unisono.Cluster] = {}
         self.acknowledged: list[int] = []
         self._create_node = create_node
         self._pause = pause
@@ -30,13 +31,13 @@ class Fleet:
     async def __aexit__(self, *_: object) -> None:
         await self.stop(*self.nodes)
 
-    def __getitem__(self, number: int) -> StoreAdmin:
-        return self.nodes[number].store
+    def __getitem__(self, number: int) -> Admin:
+        return self.nodes[number].admin
 
     async def start(self, *numbers: int, wait: bool = True) -> None:
         for number in numbers:
             node = self._create_node(number)
-            await node.open()
+            await node.__aenter__()
             self.nodes[number] = node
             self._writers[number] = asyncio.create_task(self._write(number))
         if wait:
@@ -47,7 +48,7 @@ class Fleet:
             writer = self._writers.pop(number)
             writer.cancel()
             await asyncio.wait([writer])
-            await self.nodes.pop(number).__aexit__(None, None, None)
+            await self.nodes.pop(number).close()
             assert writer.cancelled(), writer.exception()
 
     async def wait_for_writes(self) -> None:
@@ -63,10 +64,10 @@ class Fleet:
         await self.wait_for_writes()
         for number in self.nodes:
             expected = {*self.acknowledged}
-            assert expected <= {*(await self._orders[number].latest()).keys()}
+            assert expected <= {key async for key, _ in self._orders[number].items()}
 
     async def _write(self, number: int) -> None:
-        orders = self._orders[number] = await self.nodes[number].replicated("orders", Dict)
+        orders = self._orders[number] = await self.nodes[number].open("orders", Dict)
         for key in self._keys:
             await orders.set(key, number)
             self.acknowledged.append(key)
@@ -85,9 +86,10 @@ def simulate(
     """Run a scenario with a fleet on simulated daemons."""
     cluster = Cluster(nodes)
 
-    def connect(number: int) -> unisono.Node:
-        process = cluster.process(number)
-        return unisono.connect(process, data_dir=data_dir(number), voters=voters(number))
+    def connect(number: int) -> unisono.Cluster:
+        return cluster.member(
+            number, timeout=None, data_dir=data_dir(number), voters=voters(number)
+        )
 
     async def main() -> None:
         async with Fleet(connect, pause=pause) as fleet:
@@ -100,7 +102,7 @@ async def grow_and_shrink(fleet: Fleet, name: Callable[[int], str]) -> None:
     """Go from members 1 to 3 to five voters, and then to members 3 to 5."""
     await fleet.start(1, 2, 3)
     await fleet.start(4, 5)
-    assert (await fleet[4].status()).voters == (name(1), name(2), name(3))
+    assert (await fleet[4].store_status()).voters == (name(1), name(2), name(3))
     await asyncio.gather(fleet[1].add_member(name(4)), fleet[2].add_member(name(5)))
     assert len((await fleet[3].add_member(name(5))).voters) == 5
     await fleet.stop(1, 2)  # this leaves a majority only if both changes took effect

@@ -10,8 +10,7 @@ import pytest
 import unisono
 from tests.replicated.admin.fleet import Fleet, simulate
 from tests.support.loopback import LOOP
-from unisono import ClusterTimeout, blocking, replicated
-from unisono.replicated import Counter, Dict, Replicated, StorageError, command
+from unisono import Counter, Dict, Replicated, StorageError, Unavailable, admin, blocking, command
 from unisono.testing import Cluster
 
 LISTEN = f"{LOOP}.72.1:17472"
@@ -38,21 +37,21 @@ def test_live_backup_restores_every_acknowledged_write(tmp_path: Path, is_durabl
     async def scenario(cluster: Cluster, fleet: Fleet) -> None:
         nonlocal is_restored
         await fleet.start(1, 2, 3)
-        account = await fleet.nodes[1].replicated("account", Account)
+        account = await fleet.nodes[1].open("account", Account)
         cluster.partition([1, 2], [3])
         await account.deposit(30)  # member 3 misses this
         cluster.heal()
         acknowledged = [*fleet.acknowledged]
         await fleet[3].backup(file)
-        old = await fleet[1].status()
+        old = await fleet[1].store_status()
         await fleet.stop(1, 2, 3)
 
-        replicated.restore_backup(file, tmp_path / "new2")
+        admin.restore_backup(file, tmp_path / "new2")
         is_restored, fleet.acknowledged = True, acknowledged
         await fleet.start(1, 2, 3)
         await fleet.check()
-        assert (await fleet.nodes[1].replicated("account", Account)).balance == 30
-        assert (await fleet[1].status()).cluster != old.cluster
+        assert (await fleet.nodes[1].mirror("account", Account)).balance == 30
+        assert (await fleet[1].store_status()).cluster != old.cluster
 
     simulate(3, scenario, data_dir=data_dir)
 
@@ -61,11 +60,11 @@ def test_only_a_stale_backup_works_without_a_majority(tmp_path: Path) -> None:
     async def scenario(_: Cluster, fleet: Fleet) -> None:
         await fleet.start(1, 2, 3)
         await fleet.stop(2, 3)
-        with pytest.raises(ClusterTimeout, match="no majority"):
+        with pytest.raises(Unavailable, match="no majority"):
             await fleet[1].backup(tmp_path / "backup", timeout=1)
         assert not os.listdir(tmp_path)
         await fleet[1].backup(tmp_path / "backup", stale=True)
-        assert {*fleet.acknowledged} <= {*replicated.read_object(tmp_path / "backup", "orders")}
+        assert {*fleet.acknowledged} <= {*admin.read_object(tmp_path / "backup", "orders")}
 
     simulate(3, scenario)
 
@@ -73,25 +72,25 @@ def test_only_a_stale_backup_works_without_a_majority(tmp_path: Path) -> None:
 async def test_writes_during_a_backup_from_memory_are_excluded(tmp_path: Path) -> None:
     file = tmp_path / "backup"
     async with unisono.embedded("shop", listen=LISTEN) as node:
-        items = await node.replicated("items", Dict)
+        items = await node.open("items", Dict)
         expected = {key: bytes(200_000) for key in range(20)}
         await asyncio.gather(*(items.set(*item) for item in expected.items()))
         writes = []
-        await node.store.backup(
+        await node.admin.backup(
             file, progress=lambda *_: writes.append(items.set(19 - len(writes) % 20, b"late"))
         )
         await asyncio.gather(*writes)
-        assert items[19] == b"late"
-    assert replicated.read_object(file, "items") == expected
+        assert await items.get(19) == b"late"
+    assert admin.read_object(file, "items") == expected
     assert file.stat().st_mode & 0o777 == 0o600
 
 
 async def test_cancelled_backup_leaves_no_file(tmp_path: Path) -> None:
     async with unisono.embedded("shop", listen=LISTEN) as node:
-        items = await node.replicated("items", Dict)
+        items = await node.open("items", Dict)
         await asyncio.gather(*(items.set(key, bytes(200_000)) for key in range(20)))
         backup = asyncio.create_task(
-            node.store.backup(tmp_path / "backup", progress=lambda *_: backup.cancel())
+            node.admin.backup(tmp_path / "backup", progress=lambda *_: backup.cancel())
         )
         with pytest.raises(asyncio.CancelledError):
             await backup
@@ -103,17 +102,18 @@ async def test_cancelled_backup_leaves_no_file(tmp_path: Path) -> None:
 def test_blocking_backup_includes_closed_mergeable_objects(tmp_path: Path) -> None:
     data_dir, file = tmp_path / "data", tmp_path / "backup"
     with blocking.embedded("shop", listen=LISTEN, data_dir=data_dir) as node:
-        node.replicated("visits", Counter).add(3)
-        with node.replicated("sessions", Dict, writes="always") as sessions:
-            sessions.set("ann", 1)
-            assert {"sessions", "visits"} <= {each.name for each in node.store.objects()}
-        node.store.backup(file)
-        assert node.store.add_member(LISTEN).members == node.store.members()
+        node.open("visits", Counter).add(3)
+        sessions = node.mirror("sessions", Dict, writes="always")
+        sessions.set("ann", 1)
+        assert {"sessions", "visits"} <= {each.name for each in node.admin.objects()}
+        sessions.close_mirror()
+        node.admin.backup(file)
+        assert node.admin.add_member(LISTEN).members == node.admin.members()
         shutil.copy(data_dir / "main.db", tmp_path / "copy.db")
-    assert replicated.read_object(file, "sessions") == {"ann": 1}
-    assert replicated.read_object(file, "visits") == 3
+    assert admin.read_object(file, "sessions") == {"ann": 1}
+    assert admin.read_object(file, "visits") == 3
     with pytest.raises(StorageError, match="not a backup"):
-        replicated.restore_backup(tmp_path / "copy.db", tmp_path / "new")
+        admin.restore_backup(tmp_path / "copy.db", tmp_path / "new")
 
 
 @pytest.mark.long
@@ -136,20 +136,20 @@ def test_new_cluster_raises_tokens_and_rejects_old_data(tmp_path: Path, origin: 
 
         size, fleet.acknowledged, directories[2] = 2, acknowledged, tmp_path / "new2"
         if origin == "force":
-            replicated.force_new_cluster(directories[1])
+            admin.force_new_cluster(directories[1])
         else:
             directories[1] = tmp_path / "new1"
             for number in (1, 2):
-                replicated.restore_backup(tmp_path / "backup", directories[number])
+                admin.restore_backup(tmp_path / "backup", directories[number])
         await fleet.start(1, 2)
         async with fleet.nodes[2].lock("job") as lock:
             assert lock.token > lost_token
 
-        old = replicated.read_object(directories[3], "orders")
+        old = admin.read_object(directories[3], "orders")
         with pytest.raises(StorageError, match="belongs to cluster"):
-            async with unisono.connect(cluster.process(3), data_dir=directories[3]) as node:
-                await node.replicated("orders", Dict)
-        assert replicated.read_object(directories[3], "orders") == old
+            async with cluster.member(3, data_dir=directories[3]) as node:
+                await node.ready()
+        assert admin.read_object(directories[3], "orders") == old
         await fleet.check()
 
     simulate(3, scenario, data_dir=directories.get, voters=lambda _: size)

@@ -18,13 +18,15 @@ def address(number: int) -> str:
 def create_fleet(directory: Path, peers: list[int], *, is_durable: bool) -> Fleet:
     """Return a fleet whose members read `peers` when they start."""
 
-    def create_node(number: int) -> unisono.Node:
+    def create_node(number: int) -> unisono.Cluster:
         return unisono.embedded(
             "shop",
             listen=address(number),
             peers=[*map(address, {*peers, number})],
             key_file=directory / "shop.key",
             data_dir=directory / str(number) if is_durable else None,
+            in_memory=not is_durable,
+            timeout=60,
         )
 
     return Fleet(create_node, pause=0.01)
@@ -52,12 +54,12 @@ async def test_rolling_update_of_the_peer_list_resizes(tmp_path: Path, is_durabl
         await fleet.start(4, 5)
         await restart(3, 2, 1)
         await fleet.check()
-        assert (await fleet[1].status()).voters == tuple(map(address, peers))
+        assert (await fleet[1].store_status()).voters == tuple(map(address, peers))
 
         for number in (5, 4):
             await fleet[1].remove_member(address(peers.pop()))
             await fleet.stop(number)
         await restart(1, 2, 3)
         await fleet.check()
-        status = await fleet[1].status()
+        status = await fleet[1].store_status()
         assert (status.voters, status.size) == (tuple(map(address, peers)), 3)

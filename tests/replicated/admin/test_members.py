@@ -7,12 +7,12 @@ import pytest
 
 import unisono
 from tests.replicated.admin.fleet import Fleet, grow_and_shrink, simulate
-from unisono import ClusterTimeout, UsageError
-from unisono.replicated import StoreAdmin
+from unisono import Unavailable, UsageError
+from unisono.admin import Admin
 from unisono.testing import Cluster, Process
 
 
-async def roles(admin: StoreAdmin) -> list[str]:
+async def roles(admin: Admin) -> list[str]:
     return [f"{each.name} {each.role} {each.state}" for each in await admin.members()]
 
 
@@ -29,22 +29,24 @@ def test_three_to_five_to_three_loses_no_write(tmp_path: Path, is_durable: bool)
 def test_status_explains_why_there_is_no_majority() -> None:
     async def scenario(_: Cluster, fleet: Fleet) -> None:
         await fleet.start(1, wait=False)
-        status = await fleet[1].status()
+        status = await fleet[1].store_status()
         assert (status.cluster, status.is_available, status.voters) == ("", False, ())
         assert "needs all 3 members" in status.reason
         await fleet.start(2, 3)
-        before = await fleet[1].status()
+        before = await fleet[1].store_status()
         assert (before.is_available, before.reason, len(before.cluster)) == (True, "", 32)
         await fleet.stop(2, 3)
         await asyncio.sleep(1)
-        status = await fleet[1].status()
+        status = await fleet[1].store_status()
         assert (status.cluster, status.is_available) == (before.cluster, False)
         assert "missing: node2, node3" in status.reason
         expected = ["node1 voter present", "node2 voter absent", "node3 voter absent"]
         assert await roles(fleet[1]) == expected
-        with pytest.raises(ClusterTimeout, match="change the voters within 1 s: no majority"):
+        with pytest.raises(
+            unisono.CommitUnknown, match="change the voters within 1 s: no majority"
+        ):
             await fleet[1].remove_member("node3", timeout=1)
-        with pytest.raises(ClusterTimeout, match="no majority"):
+        with pytest.raises(Unavailable, match="no majority"):
             await fleet[1].objects(timeout=1)
 
     simulate(3, scenario)
@@ -55,8 +57,8 @@ def test_member_with_a_full_disk_is_reported_as_lagging(tmp_path: Path) -> None:
         third = asyncio.get_running_loop().create_future()
 
         async def serve(instance: Process) -> None:
-            async with unisono.connect(instance, data_dir=tmp_path / "3") as node:
-                third.set_result(node.store)
+            async with instance.member(data_dir=tmp_path / "3") as node:
+                third.set_result(node.admin)
                 await asyncio.Future()
 
         cluster.spawn(3, serve)
@@ -65,7 +67,7 @@ def test_member_with_a_full_disk_is_reported_as_lagging(tmp_path: Path) -> None:
         await fleet.wait_for_writes()
         assert (await roles(fleet[1]))[2] == "node3 voter lagging"
         assert (await roles(await third))[2] == "node3 voter lagging"
-        assert "No space left" in (await third.result().status()).reason
+        assert "No space left" in (await third.result().store_status()).reason
         with pytest.raises(UsageError, match="no working majority"):
             await fleet[1].remove_member("node2")
 
@@ -101,7 +103,7 @@ def test_removal_outlasts_a_change_of_the_configured_size() -> None:
         await fleet.start(2)
         await fleet[1].replace_member("node1", "node2")
         await fleet.start(3)
-        status = await fleet[2].status()
+        status = await fleet[2].store_status()
         assert (status.size, status.voters) == (3, ("node2", "node3"))
 
     simulate(3, scenario, voters=lambda number: 1 if number == 1 else 3)
@@ -113,7 +115,7 @@ def test_replacement_that_happened_automatically_succeeds() -> None:
         await fleet.start(1, 2, 3)
         await fleet.stop(3)
         await fleet.start(4)
-        assert (await fleet[1].status()).voters == ("node1", "node2", "node4")
+        assert (await fleet[1].store_status()).voters == ("node1", "node2", "node4")
         assert (await fleet[1].replace_member("node3", "node4")).removed == ("node3",)
 
     simulate(4, scenario)
@@ -126,7 +128,7 @@ def test_invalid_changes_are_refused(tmp_path: Path) -> None:
         await fleet.stop(3)
         await fleet.wait_for_writes()
         admin = fleet[1]
-        before = await admin.status()
+        before = await admin.store_status()
         for call, message in [
             (lambda: admin.add_member("node9"), r"no member named node9 .*: node4\)"),
             (lambda: admin.add_member("node9", timeout=2), "no member named node9"),
@@ -139,7 +141,7 @@ def test_invalid_changes_are_refused(tmp_path: Path) -> None:
         ]:
             with pytest.raises(UsageError, match=message):
                 await call()
-        after = await admin.status()
+        after = await admin.store_status()
         assert (after.view, after.members) == (before.view, before.members)
         await admin.remove_member("node3")
         await admin.remove_member("node2")
@@ -153,7 +155,7 @@ def test_invalid_changes_are_refused(tmp_path: Path) -> None:
 def test_cancelled_change_is_not_proposed_again() -> None:
     async def scenario(cluster: Cluster, fleet: Fleet) -> None:
         await fleet.start(1, 2, 3)
-        core = (await fleet.nodes[1]._member()).driver.core
+        core = fleet.nodes[1]._member.driver.core
         change = asyncio.create_task(fleet[1].remove_member("node3"))
         while core.reconfiguration is None:
             await asyncio.sleep(0)
@@ -164,7 +166,7 @@ def test_cancelled_change_is_not_proposed_again() -> None:
         await fleet.check()
         core.propose_view()
         await fleet.check()
-        assert len((await fleet[1].status()).voters) == 3
+        assert len((await fleet[1].store_status()).voters) == 3
 
     simulate(3, scenario)
 
@@ -180,10 +182,10 @@ def test_new_machine_and_stale_member_wait_for_the_committed_write(tmp_path: Pat
         acknowledged = len(fleet.acknowledged)
         await fleet.start(3, 4, wait=False)
         await asyncio.sleep(15)
-        assert "no majority" in (await fleet[4].status()).reason
+        assert "no majority" in (await fleet[4].store_status()).reason
         assert len(fleet.acknowledged) == acknowledged
         await fleet.start(2)
         await fleet.check()
-        assert (await fleet[4].status()).voters == ("node2", "node3", "node4")
+        assert (await fleet[4].store_status()).voters == ("node2", "node3", "node4")
 
     simulate(4, scenario, data_dir=lambda number: tmp_path / str(number))

@@ -1,43 +1,47 @@
-"""Real coordinators and lock tables on a model of the log, whose links the test controls.
+"""Real clients, gateways and catalogs on a model of the log, whose links the test controls.
 
 Unlike a ring, the model can delay each direction of each link by any amount.
 """
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
-from contextvars import copy_context
-from functools import partial
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextvars import Context, copy_context
 from types import SimpleNamespace
-from typing import Any, NamedTuple, NoReturn, cast
+from typing import Any, NamedTuple, TypeAlias, cast
 
+import unisono
+from unisono._base.ring_interface import Buffer
+from unisono._client.aio.route import Route
+from unisono._client.destination import Destination
 from unisono._os.lease_host import LeaseHost, ProcessIdentity, lease_host
-from unisono.replicated._client.lock_client import LockClient
-from unisono.replicated._client.object_api import ObjectApi
+from unisono.replicated._levels import LEVELS
 from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._log.protocol.configuration import TOKEN_GAP
 from unisono.replicated._log.protocol.log import Entry
+from unisono.replicated._server.gateway.pipe import PipeEnd
+from unisono.replicated._server.gateway.server import Gateway
+from unisono.replicated._server.key_expiry import KeyExpiry
 from unisono.replicated._server.lease_expiry import LeaseExpiry
-from unisono.replicated._state.lock_messages import Notification
-from unisono.replicated._state.lock_table import LockTable
-from unisono.replicated._state.operations import Locking, decode_operation
-from unisono.replicated._state.remote_clients import REMOTE_ID_BYTES
+from unisono.replicated._server.member import Member
+from unisono.replicated._server.submitter import Submitter
+from unisono.replicated._state.catalog import Catalog
+from unisono.testing import Cluster
 
-LEASE = 10.0
+LEASE = 8.0
+"""The length of a session with the default settings."""
 LATENCY = 0.001
+
+_closers: list[Callable[[], object]] = []
 
 
 class Operation(NamedTuple):
-    """An entry of the model log. One without a client is a forced view."""
+    """An entry of the model log: a forced view if it has no client, or a read if it has no data."""
 
     client: bytes = b""
     data: bytes = b""
     callback: CommitCallback | None = None
     token_base: int = 0
-
-
-def forced_view(cluster: bytes = b"cluster") -> Any:
-    return SimpleNamespace(is_forced=True, configuration=SimpleNamespace(cluster=cluster))
 
 
 class SkewedHost(LeaseHost):
@@ -53,12 +57,18 @@ class SkewedHost(LeaseHost):
     def identify(self) -> ProcessIdentity:
         return ProcessIdentity("", 1, 0)
 
+    def create_context(self) -> Context:
+        context = copy_context()
+        context.run(lease_host.set, self)
+        return context
+
 
 class ModelLog:
-    def __init__(self) -> None:
+    def __init__(self, cluster: bytes = b"cluster") -> None:
+        self.cluster = cluster
         self.entries = [Operation()]
         self.members: list[ModelMember] = []
-        self.process_count = self._token_base = 0
+        self._token_base = 0
 
     def append(self, operation: Operation) -> None:
         self.entries.append(operation)
@@ -70,24 +80,23 @@ class ModelLog:
         kept = survivor.executed
         for member in self.members:
             member.is_connected &= member.executed <= kept
-            for process in member.processes.values():
-                process.sent = 0
-                process.sending.schedule()
+            member.sending.schedule()
         del self.entries[kept:]
         self._token_base += TOKEN_GAP  # the real protocol takes it from the wall clock
         self.append(Operation(token_base=self._token_base))
 
 
 class Link:
-    """One direction between a member and the log."""
+    """One direction between a member and the log or a client."""
 
     def __init__(self, deliver: Callable[[], None]) -> None:
+        self.latency = LATENCY
         self._deliver = deliver
         self._timer: asyncio.TimerHandle | None = None
 
     def schedule(self) -> None:
         if self._timer is None:
-            self.stall(LATENCY)
+            self.stall(self.latency)
 
     def stall(self, seconds: float) -> None:
         if self._timer is not None:
@@ -99,119 +108,153 @@ class Link:
         self._deliver()
 
 
-class ModelProcess(ObjectApi):
-    """A user of locks. It is also its own `Session`, as far as locks need one."""
+class ModelMember:
+    """A member that starts by replaying the log. It stands in for its own `MemberSession`."""
 
     error = None
-    is_stopping = lacks_majority = may_outlive_locks = False
+    is_synced = is_connected = True
+    is_stopping = has_ended = lacks_majority = False
     node_id = 1
 
-    def __init__(self, member: "ModelMember", log: ModelLog, host: SkewedHost, size: int) -> None:
-        super().__init__()
-        log.process_count += 1
-        self.client = log.process_count.to_bytes(size)
-        self.host = host
-        self.member = member
-        self.sent = 0
-        self.sending = Link(self._send)
+    def __init__(self, log: ModelLog, rate: float = 1.0, offset: float = 0.0) -> None:
+        self.log, self.client = log, len(log.members).to_bytes(16)
+        self.catalog = Catalog()
+        self.executed = 0
         self.on_synced: list[object] = []
         self.on_ended: list[object] = []
-        self.pending: deque[Operation] = deque()
-        self._log = log
-        self._context = copy_context()
-        self._context.run(lease_host.set, host)
-        self._locks = self._context.run(LockClient, cast(Any, self), self._query_timeout)
-        self.coordinator = self._locks._coordinator
-        member.processes[self.client] = self
+        self.sending, self.receiving = Link(self._send), Link(self._receive)
+        self._pending: deque[Operation] = deque()
+        configuration = SimpleNamespace(cluster=log.cluster, is_durable=True)
+        state = SimpleNamespace(executor=SimpleNamespace(configuration=configuration))
+        self.driver = SimpleNamespace(core=SimpleNamespace(state=state), position=None)
+        self.gateway = SkewedHost(rate, offset).create_context().run(self._start)
+        log.members.append(self)
+        _closers.append(self.gateway.close)
 
-    async def _query_timeout(self) -> float:
-        return (LEASE - 2) / 2
-
-    async def _lock_client(self) -> LockClient:
-        return self._locks
-
-    async def _shared_session(self, *_: object, **__: object) -> NoReturn:
-        raise NotImplementedError
-
-    _mergeable_session = _shared_session
+    def _start(self) -> Gateway:
+        member = Member(cast(Any, None), None, "default")
+        member.session = session = cast(Any, self)
+        member.submitter, member.expiry = Submitter(session), LeaseExpiry(session, LEASE)
+        member.key_expiry = KeyExpiry(session)
+        self.catalog.on_wake = member.changes.wake
+        self._receive()
+        member.expiry.on_status()
+        return Gateway(member, "model", LEASE)
 
     def subscribe(self, _subscriber: object) -> None:
         pass
 
+    unsubscribe = subscribe
+
     def explain_unavailability(self) -> str:
-        return "the link is stalled"
-
-    def listen_to_locks(self, listener: Callable[[Notification], object]) -> None:
-        self.member.table.listeners[self.client] = lambda each: self.deliver(
-            partial(listener, each)
-        )
-
-    def deliver(self, event: Callable[[], object]) -> None:
-        event()
+        return ""
 
     def submit(self, operations: tuple[bytes, ...], callback: CommitCallback) -> None:
-        self.pending.append(Operation(self.client, operations[0], callback))
+        self._pending.append(Operation(self.client, operations[0], callback))
         self.sending.schedule()
 
+    def read(self, callback: CommitCallback) -> None:
+        self.submit((b"",), callback)
+
     def _send(self) -> None:
-        if self.member.is_connected:
-            logged = {id(each) for each in self._log.entries[self.member.executed :]}
-            for operation in [*self.pending][self.sent :]:
+        if self.is_connected:
+            logged = {id(each) for each in self.log.entries[self.executed :]}
+            for operation in self._pending:
                 if id(operation) not in logged:
-                    self._log.append(operation)
-            self.sent = len(self.pending)
-
-
-class ModelMember(ModelProcess):
-    """A member that starts by replaying the log."""
-
-    def __init__(self, log: ModelLog, rate: float = 1.0, offset: float = 0.0) -> None:
-        self.is_connected = True
-        self.executed = self._token_base = 0
-        self.table = LockTable()
-        self.catalog = SimpleNamespace(locks=self.table)
-        self.processes: dict[bytes, ModelProcess] = {}
-        self.receiving = Link(self._receive)
-        super().__init__(self, log, SkewedHost(rate, offset), 16)
-        self.expiry = self._context.run(LeaseExpiry, cast(Any, self), self._locks.query_lease)
-        self._receive()
-        log.members.append(self)
+                    self.log.append(operation)
 
     def _receive(self) -> None:
-        for client, data, callback, token_base in (
-            self._log.entries[self.executed :] if self.is_connected else ()
-        ):
+        for each in self.log.entries[self.executed :] if self.is_connected else ():
             self.executed += 1
-            if not client:
-                self._token_base = token_base
-                self.table.start_view(self.executed, forced_view(), self.table.accounts)
-                continue
-            entry = Entry(self.executed, b"", client, 0, (1, 1), data)
-            self.table.apply(
-                entry, cast(Locking, decode_operation(data)).commands, self._token_base
-            )
-            if callback is not None and (process := self.processes.get(client)):
-                process.pending.popleft()
-                process.sent = max(process.sent - 1, 0)
-                process.deliver(partial(callback, None))
+            self.driver.position = SimpleNamespace(index=self.executed)
+            if not each.client:
+                self.catalog.start_view(self.executed, self._create_view(each.token_base))
+            elif each.data:
+                self.catalog.apply(Entry(self.executed, b"", each.client, 0, (1, 1), each.data))
+            if each.client == self.client and each.callback is not None:
+                self._pending.popleft()
+                each.callback(None)
+
+    def _create_view(self, base: int) -> Any:
+        settings = SimpleNamespace(cluster=self.log.cluster, token_base=base, level=LEVELS.high)
+        return SimpleNamespace(is_forced=True, configuration=settings, participants=(), lagging=())
 
 
-class ModelClient(ModelProcess):
-    """A remote client, which has its own clock and hears from its member with a delay."""
+class Wire(Link):
+    """One direction of all connections of a client."""
 
-    def __init__(self, member: ModelMember, rate: float = 1.0, offset: float = 0.0) -> None:
-        self.receiving = Link(self._receive)
-        self._inbox: deque[Callable[[], object]] = deque()
-        super().__init__(member, member._log, SkewedHost(rate, offset), REMOTE_ID_BYTES)
-        member.table.report_standing(self.client)
+    def __init__(self) -> None:
+        super().__init__(self._flush)
+        self.queue: deque[tuple[PipeEnd, bytes]] = deque()
 
-    def deliver(self, event: Callable[[], object]) -> None:
-        self._inbox.append(event)
-        self.receiving.schedule()
+    def _flush(self) -> None:
+        while self.queue:
+            receiver, data = self.queue.popleft()
+            receiver._unread.append(memoryview(data))
+            receiver._schedule_poll()
 
-    def _receive(self) -> None:
-        while self._inbox:
-            self._inbox.popleft()()
+
+class WireEnd(PipeEnd):
+    def __init__(self, wire: Wire) -> None:
+        super().__init__(asyncio.get_running_loop())
+        self._wire = wire
+
+    def sendmsg(self, pieces: Sequence[Buffer], _ancillary: object, _flags: int, /) -> int:
+        self._wire.queue.append((self.peer, data := b"".join(pieces)))
+        self._wire.schedule()
+        return len(data)
+
+
+class ModelClient(unisono.Cluster):
+    """A client, which has its own clock and its own links to a member."""
+
+    def __init__(
+        self, member: ModelMember, rate: float = 1.0, offset: float = 0.0, lease: float = 10
+    ) -> None:
+        self.member, self.host = member, SkewedHost(rate, offset)
+        self.sending, self.receiving = Wire(), Wire()
+        super().__init__(self.host.create_context().run(Route, Destination(10, lease)))
+        self._session._dial = self._dial
+        _closers.append(self._session.core.close)
+
+    async def _dial(self, _address: str) -> PipeEnd:
+        ours, theirs = WireEnd(self.sending), WireEnd(self.receiving)
+        ours.peer, theirs.peer = theirs, ours
+        self.member.gateway.accept(theirs, "client")
+        return ours
+
+
+Scenario: TypeAlias = Callable[[ModelClient, ModelClient], Awaitable[None]]
+
+
+def run(main: Coroutine[Any, Any, None]) -> None:
+    """Run a scenario in virtual time, and then drop all of its connections."""
+
+    async def run_and_disconnect() -> None:
+        try:
+            await main
+        finally:
+            for task in asyncio.all_tasks() - {asyncio.current_task()}:
+                task.cancel()
+            while _closers:
+                _closers.pop()()
+
+    Cluster(1, daemons=False).run(run_and_disconnect(), hours=1)
+
+
+def modelled(scenario: Scenario) -> Callable[[], None]:
+    """Turn a scenario for the clients of two members into a test that runs in virtual time."""
+
+    async def main() -> None:
+        lease_host.set(SkewedHost(1.0))
+        log = ModelLog()
+        await scenario(ModelClient(ModelMember(log)), ModelClient(ModelMember(log)))
+
+    return lambda: run(main())
+
+
+def now() -> float:
+    return asyncio.get_running_loop().time()
 
 
 class Exclusion:
@@ -237,8 +280,9 @@ class Exclusion:
             is_valid = not self._inside and token > max(self.tokens, default=0)
             self._last_exclusive = token
         if not is_valid or token in self.tokens:
-            now = asyncio.get_running_loop().time()
-            self.violations.append(f"{token} at {now}: {self._inside} inside, after {self.tokens}")
+            self.violations.append(
+                f"{token} at {now()}: {self._inside} inside, after {self.tokens}"
+            )
         self.tokens.append(token)
         self._inside[token] = shared
         self.most_inside = max(self.most_inside, len(self._inside))

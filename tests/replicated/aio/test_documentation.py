@@ -11,10 +11,8 @@ from typing import Any
 
 import pytest
 
-import unisono
 from tests.system.examples.program import SECONDS_MAX, Program
 from unisono._cli.local_cluster import free_network
-from unisono.replicated import Change, Dict
 from unisono.testing import Cluster
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "how-to" / "share-objects.md"
@@ -76,7 +74,7 @@ def fetch(address: str) -> str:
 @pytest.fixture
 def names() -> dict[str, Any]:
     """Return a namespace that holds the how-to's `Stock` class."""
-    names: dict[str, Any] = {"Change": Change, "__name__": "page"}
+    names: dict[str, Any] = {"__name__": "page"}
     exec(code_with("class Stock"), names)  # noqa: S102  # trusted input
     return names
 
@@ -85,16 +83,19 @@ def test_custom_class_sample_works(names: dict[str, Any]) -> None:
     cluster = Cluster(1)
 
     async def main() -> None:
-        async with cluster.connect(1) as node:
-            names["node"] = node
+        async with cluster.member(1) as node:
+            names["cluster"] = node
             found = await run_async_code(code_with("left ="), names)
             assert found["left"] == 1
             stock = found["stock"]
             await stock.order("bob", "coffee")
             with pytest.raises(LookupError, match="coffee is sold out"):
                 await stock.order("eve", "coffee")
-            assert [name for name, _, _ in stock.orders] == ["ann", "bob"]
-            assert (await stock.latest()).count("coffee") == 0
+            assert [name for name, _, _ in (await node.mirror("stock", names["Stock"])).orders] == [
+                "ann",
+                "bob",
+            ]
+            assert await stock.count("coffee") == 0
 
     cluster.run(main())
 
@@ -106,48 +107,40 @@ def test_samples_of_the_page_on_locks_work(capsys: pytest.CaptureFixture[str]) -
 
     async def main() -> None:
         async with cluster.connect(1) as node:
+            assert [await names["next_invoice"](node) for _ in range(2)] == [1, 2]
             lock = node.lock("jobs/1")
             await lock.acquire()
             for name in ("read_prices", "render", "clear_jobs"):
                 await names[name](node)
+            await asyncio.wait_for(lock.lost(), 3)  # the next renewal reports the break
             assert not lock.is_held
+            lock.release()
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(
-                    asyncio.gather(names["campaign"](node), names["route"](node)), 1
+                    asyncio.gather(
+                        names["campaign"](node, asyncio.Event().wait), names["route"](node)
+                    ),
+                    1,
                 )
 
     cluster.run(main())
     output = capsys.readouterr().out
-    for text in ("jobs/1 exclusive", "I lead", "send requests to http://10.0.0.1:8000"):
+    for text in ("jobs/1 exclusive", "send requests to http://10.0.0.1:8000"):
         assert text in output
 
 
-def test_lock_leader_and_changes_samples_work(
-    names: dict[str, Any], capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_mirror_sample_works(names: dict[str, Any], capsys: pytest.CaptureFixture[str]) -> None:
     cluster = Cluster(1)
-    for word in ("def report", "def follow", "def watch"):
-        exec(code_with(word), names)  # noqa: S102  # trusted input
+    exec(code_with("def watch"), names)  # noqa: S102  # trusted input
 
     async def main() -> None:
-        async with cluster.connect(1) as node:
-            await names["report"](node)
-            carts = await node.replicated("carts", Dict)
-            await run_for_a_second(names["follow"](node), names["watch"](carts), carts)
-
-    async def run_for_a_second(follow: Any, watch: Any, carts: Dict) -> None:
-        tasks = [asyncio.ensure_future(follow), asyncio.ensure_future(watch)]
-        await asyncio.sleep(0.5)
-        await carts.set("42", "book")
-        await asyncio.sleep(0.5)
-        for task in tasks:
-            assert not task.done()
-            task.cancel()
-        await asyncio.wait(tasks)
+        async with cluster.member(1) as node:
+            stock = await node.open("stock", names["Stock"])
+            watching = asyncio.create_task(names["watch"](node))
+            await asyncio.sleep(0.5)
+            await stock.add("tea", 2)
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(watching, 0.5)
 
     cluster.run(main())
-    output = capsys.readouterr().out
-    assert "only here, with token" in output
-    assert "I lead, with token" in output
-    assert "42 is now book" in output
-    assert unisono.replicated.Dict is Dict
+    assert capsys.readouterr().out == "in stock: {}\nadd ('tea', 2)\n"

@@ -6,8 +6,7 @@ from itertools import pairwise
 
 import pytest
 
-import unisono
-from unisono.replicated import Dict, LockLost
+from unisono import Dict, LeaseLost
 from unisono.testing import Cluster, Process
 
 FAILOVER_SECONDS = 0.4
@@ -25,13 +24,13 @@ def test_excluded_holder_stops_a_grace_period_before_the_next_starts(fault: str)
     times: dict[str, float] = {}
 
     async def hold(instance: Process, delay: float) -> None:
-        async with unisono.connect(instance, voters=3) as node:
+        async with instance.member(voters=3, lease=1.875) as node:
             await asyncio.sleep(delay)
             try:
-                async with node.lock("master", lease=1, grace=0.5):
+                async with node.lock("master", grace=0.5):
                     times["acquired"] = cluster.now
                     await asyncio.Event().wait()
-            except LockLost:
+            except LeaseLost:
                 times["lost"] = cluster.now
 
     async def main() -> None:
@@ -39,7 +38,7 @@ def test_excluded_holder_stops_a_grace_period_before_the_next_starts(fault: str)
             cluster.spawn(node, hold, delay)
         await asyncio.sleep(0.5)
         FAULTS[fault](cluster)
-        await asyncio.sleep(2)
+        await asyncio.sleep(3)
 
     cluster.run(main())
     assert times["lost"] + 0.5 <= times["acquired"]
@@ -55,12 +54,12 @@ def test_brief_exclusion_is_transparent(fault: str, seconds: float) -> None:
     commits: dict[int, list[float]] = {node: [] for node in cluster.nodes}
 
     async def count(instance: Process, number: int) -> None:
-        async with unisono.connect(instance) as node, node.lock(f"lock-{number}"):
-            counters = await node.replicated("counters", Dict)
+        async with instance.member() as node, node.lock(f"lock-{number}"):
+            counters = await node.open("counters", Dict)
             await counters.set(number, 0)
             while True:
                 done = len(commits[number])
-                assert await counters.replace(number, done, done + 1)
+                assert await counters.increment(number) == done + 1
                 commits[number].append(cluster.now)
                 await asyncio.sleep(0.05)
 

@@ -10,19 +10,34 @@ import pytest
 import unisono
 from tests.replicated.aio.workload import disable_safe_delivery
 from tests.support.hanging import HungNodes
+from unisono import Dict
 from unisono._base.limits import KIB
-from unisono.replicated import Dict
 from unisono.replicated._log.protocol.storage import Transaction
 from unisono.replicated._log.store import ThreadedStore
+from unisono.replicated._state.plain_values import encode
 from unisono.testing import Cluster
 
 
-async def open_everywhere(cluster: Cluster, stack: AsyncExitStack) -> list[Dict]:
-    nodes = [
-        await stack.enter_async_context(cluster.connect(node, reconnect=True))
+async def start_members(cluster: Cluster, stack: AsyncExitStack) -> list[unisono.Cluster]:
+    return [
+        await stack.enter_async_context(cluster.member(node, timeout=None))
         for node in cluster.nodes
     ]
-    return await asyncio.gather(*(node.replicated("carts", Dict) for node in nodes))
+
+
+async def open_carts(members: list[unisono.Cluster]) -> list[Dict]:
+    await asyncio.gather(*(each.ready() for each in members))
+    return [await each.open("carts", Dict) for each in members]
+
+
+async def open_everywhere(cluster: Cluster, stack: AsyncExitStack) -> list[Dict]:
+    return await open_carts(await start_members(cluster, stack))
+
+
+def has_applied(member: unisono.Cluster, key: str, value: int) -> bool:
+    """Return True if the member's replica has this value, without waiting for a majority."""
+    state = member._member.catalog.read_builtin("Dict", b"carts")
+    return bool(state._items[key].endswith(encode(value)))
 
 
 def test_write_survives_if_the_others_lose_quorum_before_it_is_delivered() -> None:
@@ -31,7 +46,8 @@ def test_write_survives_if_the_others_lose_quorum_before_it_is_delivered() -> No
 
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            one, two, three = await open_everywhere(cluster, stack)
+            members = await start_members(cluster, stack)
+            one, two, _ = await open_carts(members)
             await one.set("a", 1)
             await asyncio.sleep(0.001)
             await one.set("a", 2)
@@ -40,7 +56,7 @@ def test_write_survives_if_the_others_lose_quorum_before_it_is_delivered() -> No
             await one.set("a", 3)
             cluster.partition([1], [2], [3])
             await asyncio.sleep(4.5)  # the token is lost, and no new ring has formed yet
-            assert 3 not in (two["a"], three["a"])
+            assert [has_applied(each, "a", 3) for each in members] == [True, False, False]
             cluster.pause(2)
             cluster.pause(3)
             await asyncio.sleep(20)
@@ -49,9 +65,9 @@ def test_write_survives_if_the_others_lose_quorum_before_it_is_delivered() -> No
             cluster.resume(2)
             cluster.resume(3)
             await asyncio.sleep(0.01)
-            assert not two.is_synced
-            assert (await two.latest())["a"] == 3
-            assert two.is_synced
+            assert not members[1]._member.session.is_synced
+            assert await two.get("a") == 3
+            assert members[1]._member.session.is_synced
 
     cluster.run(main(), hours=0.1)
 
@@ -70,9 +86,9 @@ def test_hung_replica_is_evicted_and_rejoins(
             hung.add(3)
             async with asyncio.timeout(0.1 if is_safe else 2):
                 await one.set("a", 1)
-            async with asyncio.timeout(2), cluster.connect(1) as newcomer:
-                assert (await newcomer.replicated("carts", Dict))["a"] == 1
-                members = (await newcomer.store.status()).members
+            async with asyncio.timeout(2), cluster.member(1) as newcomer:
+                assert await (await newcomer.open("carts", Dict)).get("a") == 1
+                members = await newcomer.admin.members()
                 assert [each.name for each in members if each.state != "present"] == ["node3"]
             async with asyncio.timeout(0.5):  # the view changes no longer wait for it
                 await two.set("b", 2)
@@ -82,7 +98,7 @@ def test_hung_replica_is_evicted_and_rejoins(
             assert write.done() == is_safe  # its daemon holds the message for it
             hung.clear()
             await write
-            assert dict((await three.latest()).items()) == {"a": 1, "b": 2, "c": 3}
+            assert {key: value async for key, value in three.items()} == {"a": 1, "b": 2, "c": 3}
 
     cluster.run(main(), hours=0.1)
 
@@ -101,7 +117,7 @@ def test_backlog_of_a_hung_replica_does_not_hold_up_the_majority(
                 async with asyncio.timeout(2):
                     await one.set("a", (number, bytes(512 * KIB)))
             hung.clear()
-            assert (await three.latest())["a"][0] == 23
+            assert (await three.get("a"))[0] == 23
 
     cluster.run(main(), hours=0.1)
 
@@ -126,7 +142,7 @@ def test_process_that_echoes_and_garbles_messages_is_ignored() -> None:
                     for number, replica in enumerate(replicas):
                         await replica.set(number, number)
                 task.cancel()
-            assert [len(await each.latest()) for each in replicas] == [3, 3, 3]
+            assert [await each.count() for each in replicas] == [3, 3, 3]
 
     cluster.run(main(), hours=0.1)
 
@@ -142,25 +158,20 @@ def test_member_with_a_hung_disk_stays_out_and_can_be_closed(
         await write(store, transaction)
 
     async def main() -> None:
-        nodes = [
-            unisono.connect(cluster.process(node), data_dir=tmp_path / str(node))
-            for node in cluster.nodes
-        ]
+        nodes = [cluster.member(node, data_dir=tmp_path / str(node)) for node in cluster.nodes]
         async with nodes[0], nodes[1]:
             async with asyncio.timeout(60), nodes[2]:
-                one, _, three = await asyncio.gather(
-                    *(each.replicated("d", Dict) for each in nodes)
-                )
+                one, *_ = await open_carts(nodes)
                 monkeypatch.setattr(ThreadedStore, "write", hang)
-                async with cluster.connect(1) as newcomer:
-                    await newcomer.replicated("d", Dict)
+                async with cluster.member(1) as newcomer:
+                    await newcomer.ready()
                 await asyncio.sleep(4)
-                core = (await nodes[0]._member()).driver.core
+                core = nodes[0]._member.driver.core
                 view = core.state.view
                 await asyncio.sleep(10)
                 await one.set("a", 1)
                 assert core.state.view == view
-                assert not three.is_synced
+                assert not nodes[2]._member.session.is_synced
             await one.set("a", 2)
 
     cluster.run(main(), hours=0.1)

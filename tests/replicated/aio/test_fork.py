@@ -8,16 +8,25 @@ from tests.support import forked
 
 FORKING = """
 import asyncio, os, signal, sys
+from concurrent.futures import ThreadPoolExecutor
 from tests.support.forked import exit_in_child
 import unisono
-from unisono.replicated import Dict
+from unisono import Dict
+
+async def write(carts):
+    await carts.set("child", 1)
 
 async def main(listen, data_dir):
     async with unisono.embedded("test", listen=listen, data_dir=data_dir) as node:
-        carts = await node.replicated("carts", Dict)
-        if not carts:
+        carts = await node.open("carts", Dict)
+        if not await carts.count():
             await carts.set("ann", 1)
             await (lock := node.lock("job")).acquire()
+            if not (child := os.fork()):
+                with ThreadPoolExecutor() as pool:  # a loop of its own must not reach the member
+                    error = pool.submit(asyncio.run, write(carts)).exception()
+                os._exit("member belongs to the parent" not in str(error))
+            assert os.waitpid(child, 0)[1] == 0
             child = os.fork()
             if not child:
                 assert not lock.is_held
@@ -27,9 +36,10 @@ async def main(listen, data_dir):
                     assert "after fork()" in str(error), error
                     sys.exit(7)  # leave the `with` block normally
             assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
+            await lock.check()
             await carts.set("bob", 2)
             os.kill(os.getpid(), signal.SIGKILL)
-        print(*carts)
+        print(*[key async for key, _ in carts.items()])
 
 asyncio.run(exit_in_child(main(*sys.argv[1:])))
 """

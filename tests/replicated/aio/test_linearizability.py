@@ -16,7 +16,7 @@ from tests.replicated.aio.workload import (
     disable_safe_delivery,
     run,
 )
-from unisono.replicated import Counter, Dict
+from unisono import Counter, Dict
 from unisono.testing import Cluster, Process
 
 pytestmark = pytest.mark.usefixtures("small_chunks")
@@ -26,21 +26,21 @@ def check_dict(seed: int, *, pause_seconds: float = 1.0) -> int:
     history, replicas = run(seed, Dict, call_register, pause_seconds=pause_seconds)
     for key, calls in history.by_key().items():
         assert is_linearizable(calls, step_register, None), (seed, key, calls)
-    assert all([*copy.items()] == [*replicas[0].items()] for copy in replicas)
+    assert all(copy == replicas[0] for copy in replicas)
     return len(history.calls)
 
 
 def check_counter(seed: int, directory: Path | None = None, *, pause_seconds: float = 1.0) -> int:
     history, replicas = run(seed, Counter, call_counter, directory, pause_seconds=pause_seconds)
     assert is_linearizable(history.calls, step_counter, 0), (seed, history.calls)
-    assert len({copy.value for copy in replicas}) == 1
+    assert len({*replicas}) == 1
     return len(history.calls)
 
 
 def check_user_class(seed: int, *, pause_seconds: float = 1.0) -> int:
     history, replicas = run(seed, Sum, call_counter, pause_seconds=pause_seconds)
     assert is_linearizable(history.calls, step_counter, 0), (seed, history.calls)
-    assert len({copy.value for copy in replicas}) == 1
+    assert len({*replicas}) == 1
     return len(history.calls)
 
 
@@ -48,12 +48,12 @@ def check_transactions(seed: int) -> set[bool]:
     """Run one seed, and return the results that the transactions had."""
     history, replicas = run(seed, Dict, call_accounts)
     assert is_linearizable(history.calls, step_accounts, (None, None)), history.calls
-    assert all(copy.prefix("") == replicas[0].prefix("") for copy in replicas)
+    assert all(copy == replicas[0] for copy in replicas)
     return {call.result for call in history.calls if call.name == "transact"}
 
 
 def test_dict_is_linearizable_under_faults() -> None:
-    assert check_dict(0, pause_seconds=5) > 50
+    assert check_dict(0, pause_seconds=3) > 50
 
 
 @pytest.mark.long
@@ -91,32 +91,36 @@ def test_user_class_is_linearizable_under_faults() -> None:
 
 
 def test_checker_detects_local_read_in_partition() -> None:
-    """A partitioned replica serves a stale value unless the client awaits `latest`."""
+    """A partitioned mirror serves a stale value, whereas an ordinary read raises."""
     cluster, history, replicas = Cluster(3), History(), dict[int, Dict]()
 
     async def serve(instance: Process) -> None:
-        async with unisono.connect(instance, reconnect=True) as node:
-            replicas[instance.node] = await node.replicated("carts", Dict)
+        async with instance.member(reconnect=True, timeout=30) as member:
+            replicas[instance.node] = await member.open("carts", Dict)
             await asyncio.sleep(1_000)
 
     async def write(value: int) -> None:
         call = history.begin("a", "set", value)
-        history.end(call, await replicas[2].set("a", value))
+        await replicas[2].set("a", value)
+        history.end(call, None)
 
     async def main() -> None:
         for node in cluster.nodes:
             cluster.spawn(node, serve)
         await asyncio.sleep(1)
         await write(1)
+        local = await replicas[1].mirror(max_staleness=60)
         cluster.partition([1], [2, 3])
         await write(2)
         call = history.begin("a", "get")
-        history.end(call, replicas[1].get("a"))
+        history.end(call, local.get("a"))
         assert not is_linearizable(history.calls, step_register, None)
         history.discard_call(call)
+        with pytest.raises(unisono.Unavailable), unisono.timeout(1):
+            await replicas[1].get("a")
         cluster.heal()
         call = history.begin("a", "get")
-        history.end(call, (await replicas[1].latest()).get("a"))
+        history.end(call, (await local.latest()).get("a"))
         assert is_linearizable(history.calls, step_register, None)
 
     cluster.run(main(), hours=0.1)

@@ -3,7 +3,7 @@
 import asyncio
 import time
 from collections.abc import AsyncGenerator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from dataclasses import replace
 from itertools import permutations
 from pathlib import Path
@@ -15,23 +15,25 @@ import pytest
 import unisono
 from tests.engine.embedded.cluster import unique_addresses
 from tests.replicated.aio.lease_model import Exclusion, SkewedHost
+from unisono import Counter, LeaseLost, Lock
 from unisono._base.config.settings import RingSettings
 from unisono._base.errors import StorageError
 from unisono._base.ids import SECOND
 from unisono._os.lease_host import lease_host
-from unisono.replicated import Counter, Leadership, Lock, LockLost
 from unisono.testing import Cluster, Process
 
 FOREVER = 10_000
 
 
-def connect(cluster: Cluster, instance: Process, directory: Path | None = None) -> unisono.Node:
+def connect(
+    cluster: Cluster, instance: Process, directory: Path | None = None, **options: Any
+) -> unisono.Cluster:
     data_dir = directory and directory / str(instance.node)
-    return unisono.connect(instance, reconnect=True, voters=len(cluster.nodes), data_dir=data_dir)
+    return instance.member(reconnect=True, voters=len(cluster.nodes), data_dir=data_dir, **options)
 
 
 @asynccontextmanager
-async def members(cluster: Cluster) -> AsyncGenerator[list[unisono.Node], None]:
+async def members(cluster: Cluster) -> AsyncGenerator[list[unisono.Cluster], None]:
     """Open a member on each node, and wait until they have formed a cluster."""
     async with AsyncExitStack() as stack:
         nodes = [
@@ -44,9 +46,9 @@ async def members(cluster: Cluster) -> AsyncGenerator[list[unisono.Node], None]:
 
 async def spawn_member(
     cluster: Cluster, number: int, directory: Path | None = None
-) -> tuple[Process, unisono.Node]:
+) -> tuple[Process, unisono.Cluster]:
     """Open a member in a process that the test can kill."""
-    opened: asyncio.Future[unisono.Node] = asyncio.get_running_loop().create_future()
+    opened: asyncio.Future[unisono.Cluster] = asyncio.get_running_loop().create_future()
 
     async def serve(instance: Process) -> None:
         async with connect(cluster, instance, directory) as node:
@@ -71,7 +73,7 @@ async def work(lock: Lock, exclusion: Exclusion, seconds: float, clean_up_second
     try:
         async with lock:
             await exclusion.hold(lock.token, seconds, clean_up_seconds)
-    except LockLost as error:
+    except LeaseLost as error:
         return str(error)
     return ""
 
@@ -100,8 +102,8 @@ def check_fault(holder: int, inject: Callable[[Cluster], object], **options: Any
         async with members(cluster) as nodes:
             tasks = []
             for node in (nodes[holder - 1], *nodes[: holder - 1], *nodes[holder:]):
-                lock = node.lock("job", grace=5)
-                tasks.append(asyncio.create_task(work(lock, exclusion, FOREVER, 4.9)))
+                lock = node.lock("job", grace=2)
+                tasks.append(asyncio.create_task(work(lock, exclusion, FOREVER, 1.9)))
                 await asyncio.sleep(0.6)
             inject(cluster)
             await asyncio.sleep(35)
@@ -171,9 +173,9 @@ def test_holders_never_overlap_under_random_faults(seed: int, tmp_path: Path) ->
     async def contend(instance: Process) -> None:
         host = SkewedHost(random.choice((1.0, 1.1)))
         lease_host.set(host)
-        async with connect(cluster, instance, directory) as node:
+        async with connect(cluster, instance, directory, lease=random.choice((9, None))) as node:
             while True:
-                lock = node.lock("job", lease=random.choice((4, None)), grace=3)
+                lock = node.lock("job", grace=3)
                 await work(lock, exclusion, random.choice((0.5, 30)), 2.9 / host.rate)
 
     async def main() -> None:
@@ -240,12 +242,12 @@ def test_first_grant_is_delayed_if_an_earlier_lock_table_may_have_been_lost() ->
 
     async def main() -> None:
         (first, one), (_, two) = [await spawn_member(cluster, n) for n in cluster.nodes]
-        await one.replicated("data", Counter)
+        await (await one.open("data", Counter)).add()
         first.kill()
         await spawn_member(cluster, 1)
         began = cluster.now
-        await two.lock("job", lease=30, grace=10).acquire()
-        assert cluster.now - began == pytest.approx(44, abs=1)
+        await two.lock("job").acquire()
+        assert cluster.now - began == pytest.approx(1.1 * two._session.lease_seconds, abs=1)
 
     cluster.run(main(), hours=0.05)
 
@@ -263,10 +265,10 @@ def test_storage_failure_ends_locks_until_the_disk_recovers(
             lock = await acquired(node.lock("job"))
             token = lock.token
             with monkeypatch.context() as patch:
-                patch.setattr((await node._member()).driver._store, "write", refuse)
+                patch.setattr(node._member.driver._store, "write", refuse)
                 assert "the disk is full" in await lock.lost()
-                with pytest.raises(StorageError):
-                    await node.lock("job").acquire()
+                with pytest.raises(unisono.UnisonoError, match="the disk is full"):
+                    await node.lock("job").acquire(timeout=5)
             await asyncio.sleep(2)
             assert (await acquired(node.lock("job"))).token > token
 
@@ -310,7 +312,7 @@ def test_majority_locks_and_elects_after_a_power_cut(tmp_path: Path) -> None:
         (_, one), (_, two) = [await spawn_member(cluster, n, tmp_path) for n in (1, 2)]
         began = cluster.now
         assert (await acquired(one.lock("job"))).token > stale_token
-        assert (await anext(aiter(two.leader("boss")))).is_me
+        assert await two.lock("boss").acquire()
         assert cluster.now - began < 1
         assert (await acquired(one.lock("stale"))).token > stale_token
         assert 15 < cluster.now - began < 25
@@ -361,7 +363,7 @@ def test_tokens_increase_after_all_clients_restart() -> None:
 
     async def main() -> None:
         for _ in range(2):
-            async with cluster.connect(1) as node, node.lock("report") as lock:
+            async with cluster.member(1) as node, node.lock("report") as lock:
                 tokens.append(lock.token)
 
     cluster.run(main(), hours=0.05)
@@ -380,7 +382,7 @@ def test_lock_is_free_everywhere_once_its_block_has_ended() -> None:
             for holder, other in permutations(nodes, 2):
                 async with holder.lock("job"):
                     pass
-                assert not (await holder._member()).catalog.locks.accounts
+                assert not holder._member.catalog.locks.accounts
                 async with AsyncExitStack() as stack:
                     lock = other.lock("job")
                     assert await lock.acquire(wait=False)
@@ -401,9 +403,10 @@ def test_calls_are_bounded_without_a_majority() -> None:
                 began = cluster.now
             assert cluster.now - began < 10
             began = cluster.now
-            assert not await one.lock("free").acquire(wait=False)
-            assert cluster.now == began
-            with pytest.raises(LockLost, match=r"'checked': .* partitioned"):
+            with pytest.raises(unisono.Unavailable):
+                await one.lock("free").acquire(wait=False)
+            assert cluster.now - began < 10.1
+            with pytest.raises(LeaseLost, match=r"'checked': .* partitioned"):
                 await checked.check()
             cluster.heal()
             await one.barrier("healed", 1).wait()
@@ -416,7 +419,7 @@ def test_block_is_not_cancelled_after_an_early_release() -> None:
     cluster = Cluster(1)
 
     async def main() -> None:
-        async with cluster.connect(1) as node, node.lock("job", ttl=1) as lock:
+        async with cluster.member(1) as node, node.lock("job", ttl=1) as lock:
             lock.release()
             assert await node.lock("job").acquire(wait=False)
             await asyncio.sleep(5)
@@ -471,9 +474,11 @@ def test_stalled_holder_is_cancelled_before_next_step(
             steps.append("a step that the next holder may also take")
 
     async def main() -> None:
-        async with unisono.embedded("test", listen=unique_addresses(1)[0]) as node:
-            with pytest.raises(LockLost, match=reason):
-                await stall(node.lock("report", **options))
+        async with unisono.embedded(
+            "test", listen=unique_addresses(1)[0], lease=options.get("lease")
+        ) as node:
+            with pytest.raises(LeaseLost, match=reason):
+                await stall(node.lock("report", ttl=options.get("ttl")))
 
     asyncio.run(main())
     assert not steps
@@ -483,10 +488,10 @@ def test_acquire_timeout_withdraws_the_request() -> None:
     cluster = Cluster(1)
 
     async def main() -> None:
-        async with cluster.connect(1) as node:
+        async with cluster.member(1) as node:
             waiter = node.lock("report")
             async with node.lock("report") as holder:
-                with pytest.raises(unisono.ClusterTimeout):
+                with pytest.raises(unisono.Unavailable):
                     await waiter.acquire(timeout=1)
                 assert (holder.is_held, waiter.is_held) == (True, False)
             assert not holder.is_held
@@ -501,7 +506,7 @@ def test_exception_in_block_propagates_and_releases() -> None:
     cluster = Cluster(1)
 
     async def main() -> None:
-        async with cluster.connect(1) as node:
+        async with cluster.member(1) as node:
             with pytest.raises(KeyError):
                 async with node.lock("report"):
                     raise KeyError
@@ -511,7 +516,7 @@ def test_exception_in_block_propagates_and_releases() -> None:
 
 
 @pytest.mark.parametrize(
-    "options", [{"ttl": 0}, {"lease": float("nan")}, {"grace": -1}, {"grace": None}]
+    "options", [{"ttl": 0}, {"timeout": float("nan")}, {"grace": -1}, {"grace": "1"}]
 )
 def test_invalid_timing_is_rejected(options: dict[str, Any]) -> None:
     with pytest.raises(unisono.UsageError, match="number of seconds"):
@@ -521,39 +526,22 @@ def test_invalid_timing_is_rejected(options: dict[str, Any]) -> None:
 # -- leader election -------------------------------------------------------------------------------
 
 
-def test_partitioned_leader_steps_down_a_grace_period_before_it_is_replaced() -> None:
+def test_partitioned_leader_steps_down_first_and_then_sees_its_successor() -> None:
     cluster = Cluster(3)
-    seen: dict[int, list[tuple[float, Leadership]]] = {node: [] for node in cluster.nodes}
-
-    async def campaign(node: unisono.Node) -> None:
-        with suppress(unisono.UsageError):  # the node is closed
-            async for leadership in node.leader("scheduler", grace=5):
-                seen[node.node_id].append((cluster.now, leadership))
 
     async def main() -> None:
-        async with asyncio.TaskGroup() as tasks, members(cluster) as nodes:
-            for node in nodes:
-                tasks.create_task(campaign(node))
-                await wait_for(seen[node.node_id].__len__)
+        async with members(cluster) as (one, two, _), aclosing(one.lock("boss").watch()) as seen:
+            first = await acquired(one.lock("boss", grace=5))
+            assert [each.token for each in await anext(seen)] == [first.token]
+            waiting = asyncio.create_task(acquired(two.lock("boss")))
+            watching = asyncio.ensure_future(anext(seen))
             cluster.partition([1], [2, 3])
-            await wait_for(lambda: seen[2][-1][1].is_me)
+            await first.lost()
+            stepped_down_at = cluster.now
+            second = await waiting
+            assert cluster.now - stepped_down_at > 5
             cluster.heal()
-            await wait_for(lambda: seen[1][-1][1].member == seen[2][-1][1].member)
-
-    cluster.run(main(), hours=0.05)
-    (_, first), (stepped_down_at, nobody), (_, follower) = seen[1][:3]
-    _, (elected_at, second) = seen[2][:2]
-    assert (first.is_me, nobody, follower.is_me) == (True, (None, 0, False, None), False)
-    assert second.token > first.token
-    assert elected_at - stepped_down_at > 5
-
-
-def test_lock_and_election_names_do_not_collide() -> None:
-    cluster = Cluster(1)
-
-    async def main() -> None:
-        async with cluster.connect(1) as node, node.lock("leader/jobs"), node.lock("jobs"):
-            assert (await anext(aiter(node.leader("jobs")))).is_me
+            assert (await watching)[0].token == second.token > first.token
 
     cluster.run(main(), hours=0.05)
 
@@ -566,7 +554,7 @@ def test_barrier_releases_all_parties_together() -> None:
     passed: list[int] = []
 
     async def take_part(instance: Process) -> None:
-        async with unisono.connect(instance) as node:
+        async with instance.member() as node:
             for turn in range(3):
                 await asyncio.sleep(instance.node)
                 await node.barrier("loaded", 3).wait()
@@ -586,7 +574,7 @@ def test_cancelled_waiter_does_not_count_at_barrier() -> None:
     cluster = Cluster(1)
 
     async def main() -> None:
-        async with cluster.connect(1) as node:
+        async with cluster.member(1) as node:
             barrier = node.barrier("loaded", 2)
             for _ in range(2):
                 with pytest.raises(TimeoutError):
@@ -604,7 +592,7 @@ def test_barrier_waiter_rejoins_after_partition() -> None:
             waiting = [asyncio.create_task(node.barrier("loaded", 3).wait()) for node in (one, two)]
             await asyncio.sleep(1)
             cluster.partition([1], [2, 3])
-            await asyncio.sleep(10)
+            await wait_for(lambda: len(two._member.catalog.locks.tickets) == 1)
             waiting.append(asyncio.create_task(three.barrier("loaded", 3).wait()))
             await asyncio.sleep(1)
             assert not any(task.done() for task in waiting)

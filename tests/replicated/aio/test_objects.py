@@ -1,7 +1,7 @@
 """Tests of replicated objects on a simulated cluster: commands, errors, replicas and versions."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
 from itertools import count
@@ -10,14 +10,15 @@ from typing import Any, cast
 import pytest
 
 import unisono
+from unisono import Counter, Dict, Diverged, Replicated, Set, command
 from unisono._base.errors import UsageError
 from unisono._base.limits import MIB
-from unisono.replicated import Change, Counter, Dict, Diverged, Queue, Replicated, Set, command
-from unisono.replicated._client import batcher, change_stream
+from unisono.replicated._client import change_stream
 from unisono.replicated._client.handle import Handle
+from unisono.replicated._client.remote import requests
 from unisono.testing import Cluster, Process
 
-Work = Callable[[unisono.Node, int], Awaitable[Any]]
+Work = Callable[[unisono.Cluster, int], Awaitable[Any]]
 
 
 def run_everywhere(work: Work, nodes: int = 3, seed: int = 1) -> list[Any]:
@@ -25,7 +26,7 @@ def run_everywhere(work: Work, nodes: int = 3, seed: int = 1) -> list[Any]:
     cluster = Cluster(nodes, seed=seed)
 
     async def work_on_node(instance: Process) -> Any:
-        async with unisono.connect(instance, reconnect=True) as node:
+        async with instance.member(reconnect=True) as node:
             found = await work(node, instance.node)
             await node.barrier("done", nodes).wait()
             return found
@@ -35,6 +36,34 @@ def run_everywhere(work: Work, nodes: int = 3, seed: int = 1) -> list[Any]:
         return [await program.wait() for program in programs]
 
     return cluster.run(main(), hours=0.1)
+
+
+class Carts(Replicated):
+    """A minimal mapping."""
+
+    def __init__(self) -> None:
+        self.items: dict[Any, Any] = {}
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self.items)
+
+    def __len__(self) -> int:
+        return len(self.items)
+
+    def __getitem__(self, key: Any) -> Any:
+        return self.items[key]
+
+    @command
+    def set(self, key: Any, value: Any = None) -> None:
+        self.items[key] = value
+
+    @command
+    def setdefault(self, key: Any, value: Any) -> Any:
+        return self.items.setdefault(key, value)
+
+    @command
+    def pop(self, key: Any) -> Any:
+        return self.items.pop(key)
 
 
 class Stock(Replicated):
@@ -90,8 +119,8 @@ class Shop(Stock):
 
 
 def test_failed_command_rolls_back_and_raises_in_caller() -> None:
-    async def work(node: unisono.Node, number: int) -> Any:
-        shop = await node.replicated("shop", Shop)
+    async def work(node: unisono.Cluster, number: int) -> Any:
+        shop = await node.mirror("shop", Shop)
         if number == 1:
             assert await shop.add("apple", number=3) == 3
             assert await shop.sell("apple", 2) == [["apple", 2]]
@@ -121,11 +150,11 @@ def test_state_transfer_survives_misbehaving_callers() -> None:
 
     async def main() -> None:
         async with (
-            cluster.connect(1) as one,
-            cluster.connect(2) as two,
-            cluster.connect(1) as three,
+            cluster.member(1) as one,
+            cluster.member(2) as two,
+            cluster.member(1) as three,
         ):
-            shops = await asyncio.gather(*(each.replicated("shop", Shop) for each in (one, two)))
+            shops = await asyncio.gather(*(each.mirror("shop", Shop) for each in (one, two)))
             for shop in shops:
                 changes = shop.changes()
                 with pytest.raises(RuntimeError, match="StopIteration"):
@@ -141,7 +170,7 @@ def test_state_transfer_survives_misbehaving_callers() -> None:
                     found.append(object())
             await shops[0].add("apple", 10**3_000)
             await shops[0].square("apple")
-            newcomer = await three.replicated("shop", Shop)
+            newcomer = await three.mirror("shop", Shop)
             assert newcomer.items == shops[1].items == {"apple": 10**6_000}
             assert len(newcomer.orders) == 4
 
@@ -151,10 +180,10 @@ def test_state_transfer_survives_misbehaving_callers() -> None:
 def test_unsendable_command_fails_immediately(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(batcher, "COMMANDS_WAITING_MAX", 5)
+    monkeypatch.setattr(requests, "COMMANDS_WAITING_MAX", 5)
 
-    async def work(node: unisono.Node, _: int) -> None:
-        shop = await node.replicated("shop", Shop)
+    async def work(node: unisono.Cluster, _: int) -> None:
+        shop = await node.mirror("shop", Shop)
         with pytest.raises(unisono.UsageError, match="bytearray cannot be replicated"):
             await shop.keep(bytearray(2))
         done = shop.add("apple")
@@ -163,18 +192,21 @@ def test_unsendable_command_fails_immediately(
         with pytest.raises(unisono.ClusterError, match="large"):
             await asyncio.gather(shop.add("pear"), shop.keep("a" * MIB))
         assert await done == 1
-        waiting = [shop.add("apple") for _ in range(5)]
+        waiting: list[Any] = []
         with pytest.raises(unisono.ClusterError, match="await some"):
-            shop.add("apple")
-        assert await asyncio.gather(*waiting) == [2, 3, 4, 5, 6]
+            waiting.extend(shop.add("plum") for _ in range(7))  # the first may be sent at once
+        assert await asyncio.gather(*waiting) == [*range(1, len(waiting) + 1)]
         reading = asyncio.ensure_future(shop.latest())
         done = shop.add("apple")
         with pytest.raises(unisono.ClusterError, match="large"):
             await shop.keep("a" * MIB)  # batched with the read barrier
         assert await reading is shop
-        assert await done == 7
+        assert await done == 2
         assert shop.items["pear"] == 1
-        assert repr(shop) == "Shop(items={'apple': 7, 'pear': 1}, orders=[])"
+        assert (
+            repr(shop)
+            == f"Shop(items={ {'apple': 2, 'pear': 1, 'plum': len(waiting)} }, orders=[])"
+        )
         with pytest.raises(unisono.UsageError, match="outside a command"):
             shop.items["apple"] = 1
         with pytest.raises(unisono.UsageError, match="outside a command"):
@@ -186,8 +218,8 @@ def test_unsendable_command_fails_immediately(
 
 
 def test_time_and_randomness_are_equal_in_all_replicas() -> None:
-    async def work(node: unisono.Node, number: int) -> Any:
-        shop = await node.replicated("shop", Shop)
+    async def work(node: unisono.Cluster, number: int) -> Any:
+        shop = await node.mirror("shop", Shop)
         await asyncio.gather(shop.note(), shop.note())
         await shop.until(lambda: len(shop.orders) == 12)
         return [*shop.orders]
@@ -196,6 +228,19 @@ def test_time_and_randomness_are_equal_in_all_replicas() -> None:
     assert others == [one, one]
     assert {writer[0] for _, _, writer in one[::2]} == {1, 2, 3}
     assert len({number for _, number, _ in one[::2]}) == 6
+
+
+def test_large_batch_does_not_repeat_random_numbers() -> None:
+    class Dice(Replicated):
+        @command
+        def roll(self) -> float:
+            return self.random.random()
+
+    async def work(node: unisono.Cluster, _: int) -> int:
+        dice = await node.open("dice", Dice)
+        return len({*await asyncio.gather(*(dice.roll() for _ in range(200)))})
+
+    assert run_everywhere(work, nodes=1) == [200]
 
 
 class ProcessSpecific(Replicated):
@@ -215,8 +260,8 @@ BEGINS = count()
 
 
 def test_replicas_agree_on_one_initial_state() -> None:
-    async def work(node: unisono.Node, _: int) -> Any:
-        dated = await node.replicated("dated", ProcessSpecific)
+    async def work(node: unisono.Cluster, _: int) -> Any:
+        dated = await node.mirror("dated", ProcessSpecific)
         found = await dated.write()
         await dated.until(lambda: dated.writes == 3)
         return found, dated.begin
@@ -274,8 +319,8 @@ def test_rolling_upgrade_enables_new_commands_last() -> None:
     cluster = Cluster(3)
 
     async def sell(instance: Process, release: int) -> Any:
-        async with unisono.connect(instance) as node:
-            tickets = await node.replicated("tickets", make_release(release))
+        async with instance.member() as node:
+            tickets = await node.mirror("tickets", make_release(release))
             await cast("Any", tickets).sell()
             await asyncio.sleep(3600)
 
@@ -286,8 +331,8 @@ def test_rolling_upgrade_enables_new_commands_last() -> None:
             program.kill()
             cluster.spawn(node, sell, 2)
             await asyncio.sleep(1)
-            async with cluster.connect(1) as here:
-                tickets = cast("Any", await here.replicated("tickets", make_release(2)))
+            async with cluster.member(1) as here:
+                tickets = cast("Any", await here.mirror("tickets", make_release(2)))
                 if node < 3:
                     with pytest.raises(UsageError, match="give_back is not available in all"):
                         await tickets.give_back(7)
@@ -316,8 +361,8 @@ def test_diverged_replica_stops_and_names_the_command() -> None:
 
     async def serve(instance: Process) -> None:
         DEVIATION.set(instance.node == 2)
-        async with unisono.connect(instance, reconnect=True) as node:
-            tally = await node.replicated("careless", Nondeterministic)
+        async with instance.member(reconnect=True) as node:
+            tally = await node.mirror("careless", Nondeterministic)
             try:
                 for number in range(5, 9):
                     await tally.add(number)
@@ -325,6 +370,7 @@ def test_diverged_replica_stops_and_names_the_command() -> None:
                 events[instance.node] = (await tally.latest()).total
             except Diverged as error:
                 events[instance.node] = str(error)
+            await asyncio.sleep(2)  # the others still need this vote
 
     async def main() -> None:
         for program in [cluster.spawn(node, serve) for node in cluster.nodes]:
@@ -337,13 +383,13 @@ def test_diverged_replica_stops_and_names_the_command() -> None:
 
 def test_partitions_merge_with_writes_always() -> None:
     cluster = Cluster(3)
-    copies: dict[int, tuple[Dict, Counter, Set]] = {}
+    copies: dict[int, tuple[Any, Any, Any]] = {}
 
     async def serve(instance: Process) -> None:
-        async with unisono.connect(instance, reconnect=True) as node:
-            carts = await node.replicated("carts", Dict, writes="always")
-            visits = await node.replicated("visits", Counter, writes="always")
-            tags = await node.replicated("tags", Set, writes="always")
+        async with instance.member(reconnect=True) as node:
+            carts = await node.mirror("carts", Dict, writes="always")
+            visits = await node.mirror("visits", Counter, writes="always")
+            tags = await node.mirror("tags", Set, writes="always")
             copies[instance.node] = carts, visits, tags
             await asyncio.sleep(1_000)
 
@@ -374,52 +420,55 @@ def test_partitions_merge_with_writes_always() -> None:
 
 
 def test_writes_always_requires_merge_method() -> None:
-    async def work(node: unisono.Node, _: int) -> None:
+    async def work(node: unisono.Cluster, _: int) -> None:
         with pytest.raises(unisono.UsageError, match="requires Stock to define merge"):
-            await node.replicated("stock", Stock, writes="always")
+            await node.mirror("stock", Stock, writes="always")
 
     run_everywhere(work, nodes=1)
 
 
 def test_object_that_is_opened_twice_stays_open_until_its_last_user_leaves() -> None:
-    async def work(node: unisono.Node, _: int) -> None:
+    async def work(node: unisono.Cluster, _: int) -> None:
         async def request(key: str) -> None:
-            async with node.replicated("carts", Dict) as carts:
+            async with await node.mirror("carts", Carts) as carts:
                 await carts.set(key, 1)
 
         abandoned, *others = (asyncio.create_task(request(key)) for key in "abc")
         await asyncio.sleep(0)
         abandoned.cancel()
         await asyncio.gather(*others)
-        async with node.replicated("carts", Dict) as carts:
-            assert await node.replicated("carts", Dict) is carts
+        async with await node.mirror("carts", Carts) as carts:
+            kept = await node.mirror("carts", Carts)
+            assert kept.items is carts.items
         await request("d")
-        await carts.set("e", 1)
-        assert sorted(carts) == [*"bcde"]
+        await kept.set("e", 1)
+        assert sorted(kept) == [*"bcde"]
 
     run_everywhere(work, nodes=1)
 
 
 def test_api_misuse_raises_helpful_errors() -> None:
-    async def work(node: unisono.Node, _: int) -> None:
-        opening = node.replicated("carts", Dict)
-        with pytest.raises(AttributeError, match="use `await node"):
-            opening.set("a", 1)  # type: ignore[attr-defined]  # deliberate misuse
-        carts = await opening
-        with pytest.raises(unisono.UsageError, match="'carts' is already open"):
-            await node.replicated("carts", Set)
-        with pytest.raises(unisono.UsageError, match="expected a subclass"):
-            node.replicated("tags", "Set")  # type: ignore[arg-type]  # deliberate misuse
-        with pytest.raises(unisono.UsageError, match="voters must be between 1"):
-            unisono.connect(voters=0)
-        with pytest.raises(unisono.UsageError, match="without a slash"):
+    async def work(node: unisono.Cluster, _: int) -> None:
+        await node.mirror("carts", Carts)
+        with pytest.raises(UsageError, match="'carts' is already open"):
+            await node.mirror("carts", Stock)
+        with pytest.raises(UsageError, match="expected a subclass"):
+            await node.open("tags", cast("Any", "Set"))
+        with pytest.raises(UsageError, match="max_staleness must be"):
+            await node.mirror("carts", Carts, max_staleness=0)
+        with pytest.raises(UsageError, match="must not be empty"):
+            await node.open("", Carts)
+        with pytest.raises(UsageError, match="voters must be between 1"):
+            unisono.embedded("daemon:", voters=0)
+        with pytest.raises(UsageError, match="without a slash"):
             unisono.connect(namespace="a/b")
+        carts = await node.mirror("merged", Dict, writes="always")
         with pytest.raises(unisono.UsageError, match="set cannot be replicated"):
             await carts.set("a", {"tea"})
         with pytest.raises(unisono.UsageError, match=r"use `set\(key, value\)`"):
-            carts["a"] = "tea"  # type: ignore[index]  # deliberate misuse
+            carts["a"] = "tea"
         with pytest.raises(unisono.UsageError, match=r"use `delete\(key\)`"):
-            del carts["a"]  # type: ignore[attr-defined]  # deliberate misuse
+            del carts["a"]
         await carts.set("a", {"seen": 1})
         carts["a"]["seen"] = 2  # changes a copy
         assert carts["a"] == {"seen": 1}
@@ -432,13 +481,13 @@ def test_slow_change_reader_gets_overflow_error(
 ) -> None:
     monkeypatch.setattr(change_stream, "CHANGES_UNREAD_MAX", 2)
 
-    async def work(node: unisono.Node, _: int) -> None:
-        tags = await node.replicated("tags", Set)
+    async def work(node: unisono.Cluster, _: int) -> None:
+        tags = await node.mirror("tags", Carts)
         changes = tags.changes()
         for tag in range(3):
-            await tags.add(tag)
+            await tags.set(tag)
         assert (await anext(changes)).arguments == (0,)
-        await tags.add(3)
+        await tags.set(3)
         assert (await anext(changes)).arguments == (1,)
         with pytest.raises(unisono.UsageError, match="unread"):
             await anext(changes)
@@ -447,8 +496,8 @@ def test_slow_change_reader_gets_overflow_error(
 
 
 def test_changes_yields_applied_commands() -> None:
-    async def work(node: unisono.Node, number: int) -> Any:
-        carts = await node.replicated("carts", Dict)
+    async def work(node: unisono.Cluster, number: int) -> Any:
+        carts = await node.mirror("carts", Carts)
         changes = carts.changes()
         await node.barrier("reading", 3).wait()
         if number == 1:
@@ -466,107 +515,19 @@ def test_changes_yields_applied_commands() -> None:
     assert run_everywhere(work) == [expected] * 3
 
 
-def test_queue_delivers_each_item_once() -> None:
-    async def work(node: unisono.Node, number: int) -> list[Any]:
-        queue = await node.replicated("queue", Queue)
-        if number == 1:
-            for item in range(8):
-                await queue.put([item])
-            for _ in range(2):
-                await queue.put(None)
-            return []
-        taken = []
-        while (item := await queue.get()) is not None:
-            taken += item
-        return taken
-
-    _, one, two = run_everywhere(work)
-    assert sorted(one + two) == [*range(8)]
-    assert one == sorted(one)
-    assert two == sorted(two)
-
-
-def test_interrupted_get_requeues_its_item() -> None:
-    cluster = Cluster(3)
-
-    async def take_stalled(instance: Process) -> None:
-        """Reserve an item and never finish it."""
-        async with unisono.connect(instance) as node:
-            queue = await node.replicated("queue", Queue)
-            await queue.until(lambda: len(queue) == 3)
-            queue._reserve(1)
-            await asyncio.sleep(1_000)
-
-    async def main() -> None:
-        program = cluster.spawn(2, take_stalled)
-        third = unisono.connect(cluster.process(3), voters=3)
-        async with cluster.connect(1) as node, third:
-            queue = await node.replicated("queue", Queue)
-            await asyncio.gather(*map(queue.put, "abc"))
-            await queue.until(lambda: len(queue) < 3)
-            getting = asyncio.ensure_future(queue.get())
-            await asyncio.sleep(0)
-            getting.cancel()
-            program.kill()
-            await asyncio.sleep(1)
-            assert [*queue] in (["a", "b", "c"], ["b", "a", "c"])
-            assert {await queue.get() for _ in range(3)} == {*"abc"}
-            assert not len(await queue.latest())
-
-    cluster.run(main(), hours=0.1)
-
-
-def test_partitioned_consumers_item_is_requeued() -> None:
-    cluster = Cluster(3)
-
-    async def main() -> None:
-        async with (
-            cluster.connect(1, reconnect=True) as one,
-            cluster.connect(2) as two,
-            cluster.connect(3) as three,
-        ):
-            queues = await asyncio.gather(
-                *(node.replicated("queue", Queue) for node in (one, two, three))
-            )
-            await asyncio.gather(*map(queues[0].put, "ab"))
-            tickets = [await queues[0].reserve() for _ in range(2)]
-            assert [item for _, item in tickets] == ["a", "b"]
-            assert await queues[0].finish(tickets[0][0])
-            cluster.partition([1], [2, 3])
-            ticket, item = await queues[1].reserve()
-            assert item == "b"
-            cluster.heal()
-            assert not await queues[0].finish(tickets[1][0])
-            await queues[1].release(ticket)
-            assert [*await queues[2].latest()] == ["b"]
-
-    cluster.run(main(), hours=0.05)
-
-
-def test_cancelled_get_stays_cancelled_when_object_closes() -> None:
-    async def work(node: unisono.Node, _: int) -> None:
-        async with node.replicated("queue", Queue) as queue:
-            getting = asyncio.ensure_future(queue.get())
-            await asyncio.sleep(0)
-            getting.cancel()
-            cast(Handle[Queue], queue._link.driver).end()
-            await asyncio.wait([getting])
-            assert getting.cancelled()
-
-    run_everywhere(work, nodes=1)
-
-
 @pytest.mark.slow
 @pytest.mark.usefixtures("small_chunks")
 def test_writes_continue_during_large_state_transfer() -> None:
     cluster = Cluster(3)
-    copies: dict[str, Dict] = {}
-    events_seen: list[Any] = []
+    copies: dict[str, Carts] = {}
+    received_bytes: dict[str, int] = {}
     written = count()
 
-    async def serve(instance: Process, watch: Any = None) -> None:
-        async with unisono.connect(instance, reconnect=True) as node:
-            carts = await node.replicated("carts", Dict, watch=watch)
+    async def serve(instance: Process) -> None:
+        async with instance.member(reconnect=True) as node:
+            carts = await node.mirror("carts", Carts)
+            synced = cast("Any", node._member).session._progress
+            received_bytes[str(instance)] = synced.received_bytes
             copies[str(instance)] = carts
             while True:
                 number = next(written) % 500
@@ -574,16 +535,16 @@ def test_writes_continue_during_large_state_transfer() -> None:
 
     async def main() -> None:
         programs = [cluster.spawn(node, serve) for node in cluster.nodes]
-        await asyncio.sleep(0.4)
+        while len(copies.get(str(programs[0]), ())) <= 600:
+            await asyncio.sleep(0.01)
         programs[0].kill()
-        await asyncio.sleep(0.1)
+        await asyncio.sleep(0.02)
         before = next(written)
-        cluster.spawn(1, serve, events_seen.append)
+        cluster.spawn(1, serve)
         while "1:1002" not in copies:
             await asyncio.sleep(0.001)
         during = next(written) - before
-        synced = next(event for event in events_seen if isinstance(event, unisono.Synced))
-        assert synced.received_bytes > 20_000
+        assert received_bytes["1:1002"] > 20_000
         assert during > 10
         for program in programs[1:]:
             program.kill()
@@ -593,8 +554,8 @@ def test_writes_continue_during_large_state_transfer() -> None:
 
 
 def test_closed_object_raises_usage_error() -> None:
-    async def work(node: unisono.Node, _: int) -> None:
-        async with node.replicated("carts", Dict) as carts:
+    async def work(node: unisono.Cluster, _: int) -> None:
+        async with await node.mirror("carts", Carts) as carts:
             changes = carts.changes()
             waiting = asyncio.ensure_future(carts.until(lambda: "a" in carts))
             await asyncio.sleep(0)
@@ -604,9 +565,8 @@ def test_closed_object_raises_usage_error() -> None:
             await anext(changes)
         with pytest.raises(unisono.UsageError, match="closed"):
             carts.set("a", 1)
-        async with node.replicated("carts", Dict) as again:
-            assert isinstance(again, Dict)
-            assert Change("set") != Change("delete")
+        async with await node.mirror("carts", Carts) as again:
+            assert not again.items
 
     run_everywhere(work, nodes=1)
 
@@ -617,31 +577,30 @@ def test_waiting_for_missing_nodes_is_logged(
     cluster = Cluster(3)
 
     async def main() -> None:
-        async with cluster.connect(1) as one, cluster.connect(2) as two:
-            opening = [asyncio.ensure_future(open_dict(each)) for each in (one, two)]
+        async with cluster.member(1) as one, cluster.member(2) as two:
+            opening = [asyncio.ensure_future(open_carts(each)) for each in (one, two)]
             await asyncio.sleep(6)
-            async with cluster.connect(3) as three:
-                await open_dict(three)
+            async with cluster.member(3) as three:
+                await open_carts(three)
                 await asyncio.gather(*opening)
 
     cluster.run(main(), hours=0.1)
     texts = {record.getMessage() for record in caplog.records}
     reason = "a new cluster needs all 3 members, but has only node1, node2: start the others"
-    assert texts == {f"Waiting for the replicas of unisono/default: {reason}"}
+    assert texts
+    assert all(text.startswith("Waiting for") and text.endswith(reason) for text in texts)
 
 
-async def open_dict(node: unisono.Node) -> Dict:
-    return await node.replicated("carts", Dict)
+async def open_carts(node: unisono.Cluster) -> Carts:
+    return await node.mirror("carts", Carts)
 
 
 def test_hung_holder_delays_linearizable_reads_only_briefly() -> None:
     cluster = Cluster(2)
 
     async def main() -> None:
-        async with cluster.connect(1) as one, cluster.connect(2) as two:
-            shop, hung = await asyncio.gather(
-                *(each.replicated("shop", Shop) for each in (one, two))
-            )
+        async with cluster.member(1) as one, cluster.member(2) as two:
+            shop, hung = await asyncio.gather(*(each.mirror("shop", Shop) for each in (one, two)))
             auditor = cast(Handle[Shop], hung._link.driver)._auditor
             assert auditor is not None
             auditor.stop()
@@ -654,8 +613,8 @@ def test_hung_holder_delays_linearizable_reads_only_briefly() -> None:
 
 
 def test_latest_from_another_event_loop_is_rejected() -> None:
-    async def work(node: unisono.Node, _: int) -> None:
-        carts = await node.replicated("carts", Dict)
+    async def work(node: unisono.Cluster, _: int) -> None:
+        carts = await node.mirror("carts", Carts)
 
         async def read() -> None:
             await carts.latest()

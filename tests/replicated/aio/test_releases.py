@@ -11,14 +11,24 @@ from typing import Any
 import pytest
 
 import unisono
-from unisono import CommitUnknown, ConnectionLost, UsageError
-from unisono.replicated import Counter, Dict, Diverged, Queue, Replicated, StorageError, command
+from tests.replicated.aio.test_objects import Carts
+from unisono import (
+    ConnectionLost,
+    Counter,
+    Dict,
+    Diverged,
+    Replicated,
+    StorageError,
+    UsageError,
+    command,
+)
 from unisono.replicated._client import auditor, session
 from unisono.replicated._log.protocol import executor
 from unisono.replicated._log.storage import maintenance
 from unisono.replicated._log.store import ThreadedStore
 from unisono.replicated._state import object_state
-from unisono.testing import Cluster
+from unisono.replicated._state.catalog import Catalog
+from unisono.testing import Cluster, Process
 
 MISSING = object()
 
@@ -61,13 +71,19 @@ def release(
     return Account
 
 
+def catalog_of(node: unisono.Cluster) -> Catalog:
+    assert node._member is not None
+    return node._member.catalog
+
+
 class Members:
     """One member on each node of a simulated cluster."""
 
     def __init__(self, size: int, directory: Path | None) -> None:
         self.cluster = Cluster(size)
         self.directory = directory
-        self.nodes: dict[int, unisono.Node] = {}
+        self.nodes: dict[int, unisono.Cluster] = {}
+        self.processes: dict[int, Process] = {}
 
     def run(self, scenario: Callable[[], Awaitable[None]]) -> None:
         async def main() -> None:
@@ -81,12 +97,14 @@ class Members:
 
     async def start(self, *numbers: int) -> None:
         for number in numbers:
-            self.nodes[number] = unisono.connect(
-                self.cluster.process(number),
+            self.processes[number] = self.cluster.process(number)
+            self.nodes[number] = self.processes[number].member(
                 data_dir=self.directory and self.directory / str(number),
                 voters=len(self.cluster.nodes),
+                timeout=60,
+                reconnect=False,
             )
-            await self.nodes[number].open()
+            await self.nodes[number].__aenter__()
 
     async def stop(self, *numbers: int) -> None:
         nodes = [self.nodes.pop(number) for number in numbers]
@@ -113,7 +131,7 @@ class Members:
         """Open one object on the first nodes, each with its own class."""
         pairs = zip(sorted(self.nodes), classes, strict=False)
         return await asyncio.gather(
-            *(self.nodes[number].replicated("object", cls, **options) for number, cls in pairs)
+            *(self.nodes[number].mirror("object", cls, **options) for number, cls in pairs)
         )
 
 
@@ -150,7 +168,7 @@ def test_rollback_after_a_crash_names_the_unknown_command(durable: Members) -> N
         await durable.crash_all()
         with pytest.raises(UsageError, match=r"Account\.withdraw\(amount\), which this release"):
             await durable.open(release())
-        async with durable.nodes[2].replicated("object", release(can_withdraw=True)):
+        async with await durable.nodes[2].mirror("object", release(can_withdraw=True)):
             pass
         (account,) = await durable.open(release())
         assert account.balance == 30
@@ -171,7 +189,7 @@ def test_replay_with_changed_effects_is_refused_unless_accepted(
         (account,) = await durable.open(release(fee=1), verify_replay=False)
         assert account.balance == 99
         assert "Opening 'object' although" in caplog.text
-        assert (await durable.nodes[2].replicated("object", release(fee=1))).balance == 99
+        assert (await durable.nodes[2].mirror("object", release(fee=1))).balance == 99
 
     durable.run(scenario)
 
@@ -181,13 +199,13 @@ def test_changed_signature_needs_a_new_version_and_a_full_stop(durable: Members)
         (account,) = await durable.open(release(version=1))
         await account.deposit(100)
         with pytest.raises(UsageError, match=r"Account\.deposit takes \(amount, memo=''\)"):
-            await durable.nodes[2].replicated("object", release(version=1, has_memo=True))
+            await durable.nodes[2].mirror("object", release(version=1, has_memo=True))
         with pytest.raises(UsageError, match="uses version 1 of Account"):
-            await durable.nodes[2].replicated("object", release(version=2, has_memo=True))
-        with pytest.raises(UsageError, match="used for a Account, not a Dict"):
-            await durable.nodes[2].replicated("object", Dict)
+            await durable.nodes[2].mirror("object", release(version=2, has_memo=True))
+        with pytest.raises(UsageError, match="used for an application's own Account, not a Dict"):
+            await (await durable.nodes[2].open("object", Dict)).count()
         await durable.restart_all()
-        account = await durable.nodes[3].replicated("object", release(version=2, has_memo=True))
+        account = await durable.nodes[3].mirror("object", release(version=2, has_memo=True))
         assert await account.deposit(1, memo="ab") == 103
         await durable.restart_all()
         with pytest.raises(UsageError, match="uses version 2 of Account"):
@@ -202,9 +220,9 @@ def test_replica_that_missed_an_upgrade_fails_on_its_return(members: Members) ->
         members.cluster.partition([1], [2, 3])
         pending = old.deposit(5)
         await asyncio.sleep(10)
-        new = await members.nodes[2].replicated("object", release(version=2))
+        new = await members.nodes[2].mirror("object", release(version=2))
         members.cluster.heal()
-        with pytest.raises(CommitUnknown, match="uses version 2"):
+        with pytest.raises(UsageError, match="uses version 2"):
             await pending
         with pytest.raises(UsageError, match="uses version 2"):
             old.label()
@@ -216,13 +234,11 @@ def test_replica_that_missed_an_upgrade_fails_on_its_return(members: Members) ->
 
 def test_rolling_update_can_add_an_object(members: Members) -> None:
     async def scenario() -> None:
-        await members.open(Dict, Dict, Dict)
+        await members.open(Carts, Carts, Carts)
         for count, number in enumerate((3, 2, 1), 1):
             await members.stop(number)
             await members.start(number)
-            assert (
-                await (await members.nodes[number].replicated("new", release())).deposit(1) == count
-            )
+            assert await (await members.nodes[number].mirror("new", release())).deposit(1) == count
             await asyncio.sleep(1)
 
     members.run(scenario)
@@ -235,13 +251,13 @@ def test_history_stays_bounded_on_a_member_without_the_class(
 
     async def scenario() -> None:
         (account,) = await members.open(release())
-        dormant = (await members.nodes[3]._member()).catalog
+        dormant = catalog_of(members.nodes[3])
         for _ in range(100):
             await account.deposit(1)
             history = dormant.objects[b"object"].history
             assert history is not None
             assert len(history.steps) < 30
-        assert (await members.nodes[3].replicated("object", release())).balance == 100
+        assert (await members.nodes[3].mirror("object", release())).balance == 100
 
     members.run(scenario)
 
@@ -250,10 +266,10 @@ def test_namespaces_are_separate() -> None:
     cluster = Cluster(1)
 
     async def main() -> None:
-        one, two = (unisono.connect(cluster.process(1), namespace=name) for name in "ab")
+        one, two = (cluster.member(1, namespace=name) for name in "ab")
         async with one, two:
-            assert await (await one.replicated("object", Counter)).add() == 1
-            assert not await two.replicated("object", Dict)
+            assert await (await one.open("object", Counter)).add() == 1
+            assert not await (await two.open("object", Dict)).count()
 
     cluster.run(main())
 
@@ -300,7 +316,7 @@ def test_write_survives_restart_of_the_only_process_that_opened_it(members: Memb
     async def scenario() -> None:
         (account,) = await members.open(release())
         await account.deposit(5)
-        members.nodes[1].close()
+        members.processes[1].kill()
         await members.stop(1)
         await members.start(1)
         assert (await members.open(release()))[0].balance == 5
@@ -311,7 +327,7 @@ def test_write_survives_restart_of_the_only_process_that_opened_it(members: Memb
 @pytest.mark.long
 def test_member_that_lost_its_memory_does_not_vote(members: Members) -> None:
     async def scenario() -> None:
-        one, _, _ = await members.open(Dict, Dict, Dict)
+        one, _, _ = await members.open(Carts, Carts, Carts)
         members.cluster.partition([1, 2], [3])
         await asyncio.sleep(10)
         await one.set("confirmed", True)
@@ -319,7 +335,7 @@ def test_member_that_lost_its_memory_does_not_vote(members: Members) -> None:
         await members.stop(2)
         await members.start(2)
         members.cluster.partition([1], [2, 3])
-        opening = asyncio.ensure_future(members.nodes[2].replicated("object", Dict))
+        opening = asyncio.ensure_future(members.nodes[2].mirror("object", Carts))
         await asyncio.sleep(30)
         assert not opening.done()
         members.cluster.heal()
@@ -371,16 +387,16 @@ async def full_disk(directory: Path) -> AsyncGenerator[None, None]:
 
 def test_reads_raise_while_the_disk_is_full_and_recover(durable: Members, tmp_path: Path) -> None:
     async def scenario() -> None:
-        one, _, three = await durable.open(Dict, Dict, Dict)
-        account = await durable.nodes[3].replicated("account", release())
+        one, _, three = await durable.open(Carts, Carts, Carts)
+        account = await durable.nodes[3].mirror("account", release())
         await one.set("token", "ann")
         async with full_disk(tmp_path / "3"):
             await one.set("filler", 1)
-            await one.delete("token")
+            await one.pop("token")
             await asyncio.sleep(5)
             assert not three.is_synced
             for use in (
-                lambda: three.get("token"),
+                lambda: three["token"],
                 lambda: len(three),
                 lambda: three.set("a", 1),
                 lambda: account.balance,
@@ -389,8 +405,7 @@ def test_reads_raise_while_the_disk_is_full_and_recover(durable: Members, tmp_pa
                     use()
         await asyncio.sleep(10)
         assert three.is_synced
-        assert type(three) is Dict
-        assert dict(three.items()) == {"filler": 1}
+        assert three.items == {"filler": 1}
         assert await account.deposit(1) == 1
 
     durable.run(scenario)
@@ -400,19 +415,19 @@ def test_clock_that_is_ahead_does_not_make_an_old_log_win(durable: Members) -> N
     """Only member 1 keeps the view that it started under the wrong clock as its latest."""
 
     async def scenario() -> None:
-        await durable.open(Dict, Dict, Dict)
+        await durable.open(Carts, Carts, Carts)
         await durable.stop(1, 2, 3)
         durable.cluster.set_clock(1, 300)
         await durable.start(1, 2)
-        await (await durable.open(Dict))[0].set("old", 1)
+        await (await durable.open(Carts))[0].set("old", 1)
         await durable.stop(1, 2)
         durable.cluster.set_clock(1, 0)
         await durable.start(2, 3)
-        async with durable.nodes[2].replicated("object", Dict) as items:
+        async with await durable.nodes[2].mirror("object", Carts) as items:
             await items.set("new", 2)
         await durable.start(1)
-        for each in await durable.open(Dict, Dict, Dict):
-            assert dict((await each.latest()).items()) == {"old": 1, "new": 2}
+        for each in await durable.open(Carts, Carts, Carts):
+            assert (await each.latest()).items == {"old": 1, "new": 2}
 
     durable.run(scenario)
 
@@ -429,7 +444,7 @@ def test_no_read_shows_a_write_before_a_majority_has_stored_it(
         await write(store, transaction)
 
     async def scenario() -> None:
-        replicas = await durable.open(Dict, Dict, Dict)
+        replicas = await durable.open(Carts, Carts, Carts)
         await replicas[0].set("key", "stored")
         monkeypatch.setattr(ThreadedStore, "write", delay)
         calls = [asyncio.ensure_future(replicas[0].set("key", "pending"))]
@@ -449,9 +464,9 @@ def test_voter_restarted_without_its_data_dir_is_warned(
     durable: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def scenario() -> None:
-        await durable.open(Dict, Dict, Dict)
-        async with durable.cluster.connect(3) as script:
-            await script.replicated("object", Dict)
+        await durable.open(Carts, Carts, Carts)
+        async with durable.cluster.member(3) as script:
+            await script.mirror("object", Carts)
             assert not caplog.text
             await durable.stop(3)
             await asyncio.sleep(1)
@@ -464,8 +479,8 @@ def test_wait_for_a_lost_daemon_is_logged(caplog: pytest.LogCaptureFixture) -> N
     cluster = Cluster(1)
 
     async def main() -> None:
-        async with unisono.connect(cluster.process(1), reconnect=True) as node:
-            await node.replicated("object", Dict)
+        async with cluster.member(1, reconnect=True) as node:
+            await node.mirror("object", Carts)
             cluster.crash(1)
             await asyncio.sleep(10)
 
@@ -475,12 +490,12 @@ def test_wait_for_a_lost_daemon_is_logged(caplog: pytest.LogCaptureFixture) -> N
 
 def test_reads_raise_after_the_daemon_is_lost(members: Members) -> None:
     async def scenario() -> None:
-        (items,) = await members.open(Dict)
+        (items,) = await members.open(Carts)
         members.cluster.crash(1)
         await asyncio.sleep(1)
         assert not items.is_synced
         with pytest.raises(ConnectionLost):
-            items.get("a")
+            len(items)
 
     members.run(scenario)
 
@@ -489,9 +504,9 @@ def test_unusable_data_dir_is_reported_on_opening(tmp_path: Path) -> None:
     cluster = Cluster(3)
 
     async def main() -> None:
-        async with unisono.connect(cluster.process(1), data_dir=tmp_path / "data"):
+        async with cluster.member(1, data_dir=tmp_path / "data"):
             with pytest.raises(StorageError):
-                await unisono.connect(cluster.process(2), data_dir=tmp_path / "data").open()
+                await cluster.member(2, data_dir=tmp_path / "data").__aenter__()
 
     cluster.run(main())
 
@@ -535,7 +550,7 @@ def test_replicas_that_accept_different_replays_at_once_agree(
         await account.deposit(100)
         await durable.crash_all()
         replicas = await durable.open(release(fee=1), release(fee=2), verify_replay=False)
-        replicas.append(await durable.nodes[3].replicated("object", release()))
+        replicas.append(await durable.nodes[3].mirror("object", release()))
         assert len({(await each.latest()).balance for each in replicas}) == 1
 
     durable.run(scenario)
@@ -552,7 +567,7 @@ def test_overlapping_publications_do_not_spoil_each_other(
         auditor = account._driver._auditor
         await asyncio.gather(auditor.publish(), auditor.publish())
         await asyncio.sleep(1)
-        assert (await members.nodes[3]._member()).catalog.export("object") == {"balance": 100}
+        assert catalog_of(members.nodes[3]).export("object") == {"balance": 100}
 
     members.run(scenario)
 
@@ -568,7 +583,7 @@ def test_rolling_rollback_disables_a_command_that_is_in_use(members: Members) ->
         await new.withdraw(1)
         withdrawing = asyncio.create_task(keep_withdrawing())
         try:
-            old = await members.nodes[2].replicated("object", release())
+            old = await members.nodes[2].mirror("object", release())
             with pytest.raises(UsageError, match="not available in all replicas"):
                 await withdrawing
         finally:
@@ -587,29 +602,13 @@ def test_history_stays_bounded_if_holders_never_stay_long(
 
     async def scenario() -> None:
         for _ in range(15):
-            async with members.nodes[1].replicated("object", release()) as account:
+            async with await members.nodes[1].mirror("object", release()) as account:
                 await account.deposit(1)
-        history = (await members.nodes[3]._member()).catalog.objects[b"object"].history
+        history = catalog_of(members.nodes[3]).objects[b"object"].history
         assert history is not None
         assert len(history.steps) < 20
 
     members.run(scenario)
-
-
-def test_reservation_that_fails_on_a_full_disk_is_returned(
-    durable: Members, tmp_path: Path
-) -> None:
-    async def scenario() -> None:
-        one, _, three = await durable.open(Queue, Queue, Queue)
-        await one.put("job")
-        await asyncio.sleep(1)
-        async with full_disk(tmp_path / "3"):
-            with pytest.raises((CommitUnknown, StorageError)):
-                await three.reserve()
-        await asyncio.sleep(10)
-        assert list(one) == list(three) == ["job"]
-
-    durable.run(scenario)
 
 
 def tags(version: int) -> type[Any]:
@@ -631,7 +630,7 @@ def test_mergeable_object_is_upgraded_one_member_after_another(
         durable.cluster.heal()
         await asyncio.sleep(5)
         for number in order:
-            new = await durable.nodes[number].replicated("object", tags(2), writes="always")
+            new = await durable.nodes[number].mirror("object", tags(2), writes="always")
             await new.add(3)
         assert sorted((await new.latest()).tags) == [1, 2, 3]
 
@@ -646,13 +645,13 @@ def test_partition_merges_when_the_client_table_is_full(
     monkeypatch.setattr(executor, "SESSIONS_MAX", 4)
 
     async def scenario() -> None:
-        other = await members.nodes[2].replicated("object", Dict, writes="always")
+        other = await members.nodes[2].mirror("object", Dict, writes="always")
         for number in range(5):
-            async with members.nodes[lonely].replicated("object", Dict, writes="always") as items:
+            async with await members.nodes[lonely].mirror("object", Dict, writes="always") as items:
                 await items.set("before", number)
         members.cluster.partition([lonely], [2, 4 - lonely])
         await asyncio.sleep(10)
-        items = await members.nodes[lonely].replicated("object", Dict, writes="always")
+        items = await members.nodes[lonely].mirror("object", Dict, writes="always")
         await items.set("lonely", 1)
         for number in range(20):
             await other.set("other", number)
@@ -732,7 +731,7 @@ def test_large_object_is_upgraded_after_a_clean_stop(
         await account.deposit(100)
         await durable.restart_all()
         await asyncio.sleep(5)
-        new = await durable.nodes[number].replicated("object", release(version=2, has_memo=True))
+        new = await durable.nodes[number].mirror("object", release(version=2, has_memo=True))
         assert new.balance == 100
 
     durable.run(scenario)

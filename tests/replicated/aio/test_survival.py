@@ -6,8 +6,7 @@ from random import Random
 
 import pytest
 
-import unisono
-from unisono.replicated import Dict
+from unisono import Dict
 from unisono.testing import Cluster, Process
 
 pytestmark = pytest.mark.usefixtures("small_chunks")
@@ -25,8 +24,9 @@ class Writers:
 
     async def run(self, instance: Process) -> None:
         data_dir = None if self.directory is None else self.directory / str(instance.node)
-        async with unisono.connect(instance, reconnect=True, data_dir=data_dir) as node:
-            copy = await node.replicated("carts", Dict)
+        async with instance.member(data_dir=data_dir, timeout=None) as node:
+            await node.ready()
+            copy = await node.open("carts", Dict)
             self.replicas[instance.node] = copy
             number = 0
             while True:
@@ -48,7 +48,7 @@ class Writers:
             await asyncio.sleep(0.01)
         done = self.done.copy()
         for copy in self.replicas.values():
-            assert done <= (await copy.latest()).keys()
+            assert done <= {key async for key, _ in copy.items()}
         return len(done)
 
 

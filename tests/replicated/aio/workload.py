@@ -9,13 +9,12 @@ from typing import Any
 
 import pytest
 
-import unisono
 from tests.replicated.aio.linearizability import History
 from tests.simulation.fault import Fault, FaultWindow
 from tests.simulation.fault_profiles import FaultProfile, load_fault_profiles
 from tests.simulation.faults import apply, is_byzantine, plan_faults
+from unisono import Counter, Dict, Replicated, command, query
 from unisono._base.ids import SECOND, NodeId
-from unisono.replicated import Counter, Dict, Replicated, command
 from unisono.replicated._server import member
 from unisono.testing import Cluster, Process
 from unisono.testing.cluster import QUIET
@@ -85,15 +84,18 @@ async def call_register(carts: Dict, history: History, random: Random, value: in
     name = random.choice(("get", "get", "set", "set", "replace", "pop"))
     if name == "get":
         call = history.begin(key, "get")
-        found = (await carts.latest()).get(key)
+        found = await carts.get(key)
         history.end(call, found)
     elif name == "set":
         call = history.begin(key, "set", value)
-        history.end(call, await carts.set(key, value))
+        await carts.set(key, value)
+        history.end(call, None)
     elif name == "replace":
-        old = carts.get(key)
+        entry = await carts.entry(key)  # values are unique, so they stand for revisions
+        old, revision = (entry.value, entry.revision) if entry else (None, 0)
+        await asyncio.sleep(random.random() / 10)
         call = history.begin(key, "replace", old, value)
-        history.end(call, await carts.replace(key, old, value))
+        history.end(call, bool(await carts.set(key, value, if_revision=revision)))
     else:
         call = history.begin(key, "pop")
         history.end(call, await carts.pop(key))
@@ -103,11 +105,11 @@ async def call_accounts(items: Dict, history: History, random: Random, _value: i
     """Read the keys 0 and 1, or write them on the condition that a stale read is still current."""
     if random.random() < 0.3:
         call = history.begin("", "read")
-        await items.latest()
-        history.end(call, (items.get(0), items.get(1)))
+        found = await items.get_many([0, 1])
+        history.end(call, (found.get(0), found.get(1)))
         return
     value = random.getrandbits(63)  # unique, so that it stands for a revision
-    entries = {key: items.entry(key) for key in random.choice([(0,), (1,), (0, 1)])}
+    entries = {key: await items.entry(key) for key in random.choice([(0,), (1,), (0, 1)])}
     seen = {key: entry and entry.value for key, entry in entries.items()}
     revisions = {key: entry.revision if entry else 0 for key, entry in entries.items()}
     written = {key: random.choice((value, value, None)) for key in random.sample((0, 1), len(seen))}
@@ -116,7 +118,7 @@ async def call_accounts(items: Dict, history: History, random: Random, _value: i
     put = {key: each for key, each in written.items() if each is not None}
     if len(put) == 1 and put.keys() == written.keys() == seen.keys():
         (key,) = put
-        revision = await items.compare_and_set(key, value, revision=revisions[key])
+        revision = await items.set(key, value, if_revision=revisions[key])
     else:
         deleted = written.keys() - put.keys()
         revision = await items.transaction(require=revisions, put=put, delete=deleted)
@@ -127,7 +129,7 @@ async def call_counter(counter: Counter, history: History, random: Random, _valu
     """Make one random call on the counter."""
     if random.random() < 0.5:
         call = history.begin("", "value")
-        found = (await counter.latest()).value
+        found = await counter.get()
         history.end(call, found)
     else:
         amount = random.randint(-3, 9)
@@ -146,13 +148,23 @@ class Sum(Replicated):
         self.value += amount
         return self.value
 
+    @query
+    def get(self) -> int:
+        return self.value
+
 
 ClientCall = Callable[[Any, History, Random, int], Awaitable[None]]
 
 
+async def read_contents(target: Any) -> object:
+    if isinstance(target, Dict):
+        return [entry async for entry in target.entries()]
+    return await target.get()
+
+
 async def run_clients(
     instance: Process,
-    cls: type[Replicated],
+    cls: type[Any],
     call: ClientCall,
     history: History,
     replicas: dict[int, Any],
@@ -160,37 +172,37 @@ async def run_clients(
     directory: Path | None,
     pause_seconds: float,
 ) -> None:
-    """Open a replica and run several concurrent clients on it."""
+    """Run clients on a member. `replicas` gets its object, and in the end its contents."""
     data_dir = None if directory is None else directory / str(instance.node)
-    async with unisono.connect(instance, reconnect=True, data_dir=data_dir) as node:
-        copy = replicas[instance.node] = await node.replicated("object", cls)
+    async with instance.member(reconnect=True, data_dir=data_dir, timeout=300) as cluster:
+        copy = await cluster.open("object", cls)
+        replicas[instance.node] = copy
 
         async def work(client: int) -> None:
             number = 0
             while not history.stopped:
                 number += 1
-                value = instance.pid * 1_000_000 + client * 100_000 + number
+                value = instance.node * 1_000_000 + client * 100_000 + number
                 await call(copy, history, random, value)
                 await asyncio.sleep(pause_seconds * random.random() ** 3)
 
         await asyncio.gather(*(work(client) for client in range(CLIENTS_PER_NODE)))
-        await copy.latest()
         history.finished += 1
         while history.finished < NODES:  # the others need a majority
             await asyncio.sleep(0.1)
-        await copy.latest()
+        replicas[instance.node] = await read_contents(copy)
         await asyncio.sleep(1)
 
 
 def run(
     seed: int,
-    cls: type[Replicated],
+    cls: type[Any],
     call: ClientCall,
     directory: Path | None = None,
     *,
     pause_seconds: float = 1.0,
 ) -> tuple[History, list[Any]]:
-    """Run the workload until every call has returned; return the history and the replicas.
+    """Run the workload until every call has returned; return the history and members' contents.
 
     `pause_seconds` is a client's longest pause between two calls.
     """
@@ -217,7 +229,7 @@ def run(
         ]
         await asyncio.sleep(1)
         await inject_faults(cluster, faults)
-        await asyncio.gather(*(copy.latest() for copy in replicas.values()))
+        await asyncio.gather(*map(read_contents, replicas.values()))
         await asyncio.sleep(LAST_SECONDS)
         history.stopped = True
         for program in programs:

@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.cases import in_one_test
 from unisono._base.errors import CommitUnknown, Diverged, UsageError, WireError
-from unisono.replicated import Counter, Dict, Queue, Replicated, command
+from unisono.replicated._levels import LEVELS
 from unisono.replicated._limits import PLAIN_DEPTH_MAX
 from unisono.replicated._log.protocol.configuration import Configuration
 from unisono.replicated._log.protocol.log import Entry, Participant, ViewRecord
@@ -15,21 +15,22 @@ from unisono.replicated._log.protocol.snapshot import cut_into_chunks
 from unisono.replicated._state import results
 from unisono.replicated._state.catalog import PENDING_KEY, Catalog, is_builtin
 from unisono.replicated._state.catalog_object import CatalogObject
+from unisono.replicated._state.collection_types import CounterState
 from unisono.replicated._state.command_batch import CommandBatch
 from unisono.replicated._state.command_machine import CommandMachine
 from unisono.replicated._state.key_encoding import encode_key
+from unisono.replicated._state.keys.dictionary import DictState
 from unisono.replicated._state.operations import (
     Batch,
-    Close,
     ImageChunk,
     Open,
-    Operation,
     Vote,
     encode_operation,
 )
+from unisono.replicated._state.outcomes import Failure
 from unisono.replicated._state.plain_values import encode
 from unisono.replicated._state.program import describe_program
-from unisono.replicated._state.results import Failure
+from unisono.replicated._state.replicated_object import Replicated, command
 
 NAME = b"object"
 ANN, BOB, EVE = CLIENTS = b"a", b"b", b"e"
@@ -77,16 +78,18 @@ class Log:
         self.index = 0
         self.view(*CLIENTS)
 
-    def view(self, *clients: bytes, lagging: tuple[bytes, ...] = ()) -> None:
+    def view(
+        self, *clients: bytes, lagging: tuple[bytes, ...] = (), is_forced: bool = False
+    ) -> None:
         self.index += 1
         participants = tuple(Participant((1, each[0]), each, each, "", False) for each in clients)
-        configuration = Configuration(b"cluster", (), 3, 3, False, 0)
+        configuration = Configuration(b"cluster", (), 3, 3, False, 0, level=LEVELS.high)
         processes = tuple((1, each[0]) for each in lagging)
         for replica in self.replicas:
-            record = ViewRecord(self.index, configuration, participants, processes, False)
+            record = ViewRecord(self.index, configuration, participants, processes, is_forced)
             replica.catalog.start_view(self.index, record)
 
-    def append(self, client: bytes, operation: Operation | bytes) -> None:
+    def append(self, client: bytes, operation: object) -> None:
         self.index += 1
         data = operation if isinstance(operation, bytes) else encode_operation(operation)
         for replica in self.replicas:
@@ -170,7 +173,7 @@ def test_results_and_exceptions_survive_an_image() -> None:
 def test_results_expire_when_collected_or_too_old(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(results, "WRITERS_REMEMBERED_MAX", 2)
     log = Log()
-    log.open(ANN, Counter)
+    log.open(ANN, CounterState)
     kept = log.replicas[0].machine.results
     first = log.call(ANN, ("add",))
     second = log.call(ANN, ("add",), received=first)
@@ -183,29 +186,29 @@ def test_results_expire_when_collected_or_too_old(monkeypatch: pytest.MonkeyPatc
         kept.get(ANN, second)
 
 
-class Capitals(Dict, version=1):
+class Capitals(DictState, version=1):
     """A subclass that overrides a command with a bulk implementation."""
 
     @command
-    def _set(self, key: str, value: bytes) -> None:
+    def _put(self, key: str, value: bytes) -> None:
         self._commit({key.upper(): value}, {})
 
 
 def put(key: Any, value: Any) -> tuple[Any, ...]:
     """Return the call that `Dict.set` submits."""
-    return "_set", key, encode(value)
+    return "_put", key, encode(value)
 
 
-@pytest.mark.parametrize(("cls", "keys"), [(Dict, "cdgh"), (Capitals, "CDGH")])
-def test_bulk_execution_equals_individual_calls(cls: type[Dict], keys: str) -> None:
+@pytest.mark.parametrize(("cls", "keys"), [(DictState, "cdgh"), (Capitals, "CDGH")])
+def test_bulk_execution_equals_individual_calls(cls: type[DictState], keys: str) -> None:
     log = Log()
     (replica,) = log.replicas
     log.open(ANN, cls)
     items = replica.attach(cls)
     calls = [put("a", 1), put("b", 2), put("a", [3]), ("_clear",), put("c", 4)]
-    wrong = [put("d", 5), put(["e"], 6), ("_set", "f"), put("g", 7), put("h", 8)]
+    wrong = [put("d", 5), put(["e"], 6), ("_put", "f"), put("g", 7), put("h", 8)]
     outcomes = replica.machine.results.get(ANN, log.call(ANN, *calls, *wrong)) or []
-    assert [*items.items()] == [*zip(keys, (4, 5, 7, 8), strict=True)]
+    assert [*items._export().items()] == [*zip(keys, (4, 5, 7, 8), strict=True)]
     assert [index for index, each in enumerate(outcomes) if type(each) is Failure] == [6, 7]
 
 
@@ -213,36 +216,11 @@ def test_bulk_execution_equals_individual_calls(cls: type[Dict], keys: str) -> N
 def test_bulk_execution_returns_each_result(third: object, expected: list[int]) -> None:
     log = Log()
     (replica,) = log.replicas
-    log.open(ANN, Counter)
+    log.open(ANN, CounterState)
     number = log.call(ANN, *[("add", amount) for amount in (1, -2, third, 4)])
     outcomes = replica.machine.results.get(ANN, number) or []
     assert [each for each in outcomes if type(each) is not Failure] == expected
-    assert replica.machine.object.value == expected[-1]
-
-
-def test_bulk_queue_commands_equal_individual_calls() -> None:
-    """The runs include an empty queue, and tickets that are repeated, unknown or invalid."""
-    runs = [
-        [("_put", encode(item)) for item in range(5)],
-        [("_reserve", ticket) for ticket in (1, 2)],
-        [("finish", ticket) for ticket in (1, 1, 9)],
-        [("_reserve", ticket) for ticket in (3, 3, 2, "x")],
-        [("finish", ticket) for ticket in (2, 3)],
-        [("_reserve", ticket) for ticket in (4, 5, 6)],
-    ]
-
-    def execute(batches: list[Any]) -> tuple[list[object], dict[str, Any]]:
-        log, outcomes = Log(), list[object]()
-        log.open(ANN, Queue)
-        machine = log.replicas[0].machine
-        for calls in batches:
-            outcomes += machine.results.get(ANN, log.call(ANN, *calls)) or [None] * len(calls)
-        return [*map(repr, outcomes)], vars(machine.object)
-
-    in_bulk = execute(runs)
-    assert in_bulk == execute([[call] for run in runs for call in run])
-    assert in_bulk[0][7:10] == ["True", "False", "False"]
-    assert in_bulk[0][-5:] == ["True", "True", repr(encode(3)), repr(encode(4)), "None"]
+    assert replica.machine.object._export() == expected[-1]
 
 
 def create_release(number: int, *, version: int = 1, fee: int = 0) -> type[Replicated]:
@@ -367,8 +345,8 @@ def test_open_object_is_replayed_as_its_snapshot_arrives() -> None:
     assert (calls, recorder.last) == ([1, 2], 2)
 
 
-@pytest.mark.parametrize("cls", [Dict, Capitals])
-def test_snapshot_is_as_of_the_call_and_restore_keeps_identity(cls: type[Dict]) -> None:
+@pytest.mark.parametrize("cls", [DictState, Capitals])
+def test_snapshot_is_as_of_the_call_and_restore_keeps_identity(cls: type[DictState]) -> None:
     log = Log(2)
     donor, recipient = log.replicas
     log.open(ANN, cls)
@@ -378,10 +356,10 @@ def test_snapshot_is_as_of_the_call_and_restore_keeps_identity(cls: type[Dict]) 
     records = donor.catalog.snapshot()
     log.call(ANN, put("K5", "late"), ("_delete", "K6"), put("NEW", 1))
     recipient.restore(records)
-    assert dict(items.items()) == {f"K{number}": [number] for number in range(100)}
+    assert items._export() == {f"K{number}": [number] for number in range(100)}
     log.replicas = [recipient]
     log.call(ANN, put("K0", 1))
-    assert items["K0"] == 1
+    assert items._export()["K0"] == 1
 
 
 def test_idle_history_does_not_grow_with_views() -> None:
@@ -398,19 +376,10 @@ def test_idle_history_does_not_grow_with_views() -> None:
     assert len(history.steps) == length
 
 
-def test_closing_a_queue_returns_its_reservations() -> None:
-    log = Log()
-    log.open(ANN, Queue)
-    log.call(ANN, ("_put", encode("job")), ("_reserve", 1))
-    assert log.replicas[0].catalog.export(NAME) == []
-    log.append(ANN, Close(NAME))
-    assert log.replicas[0].catalog.export(NAME) == ["job"]
-
-
 def test_describe_and_export_need_no_classes() -> None:
     log = Log()
     catalog = log.replicas[0].catalog
-    log.open(ANN, Dict)
+    log.open(ANN, DictState)
     log.call(ANN, *(put(encode_key(number), "x" * 10_000) for number in range(300)))
     ((name, class_name, _, size, *rest),) = catalog.describe()
     assert (name, class_name, *rest) == ("object", "Dict", True, 1)
@@ -443,7 +412,7 @@ def test_depth_limit_is_the_same_after_loading_an_image() -> None:
 
 
 def batch_with(runs: Any) -> bytes:
-    return encode_operation(Batch(NAME, Dict._version, 9, 0, 0, 0, encode(runs)))
+    return encode_operation(Batch(NAME, DictState._version, 9, 0, 0, 0, encode(runs)))
 
 
 @in_one_test(
@@ -459,10 +428,10 @@ def batch_with(runs: Any) -> bytes:
         batch_with(5),
         batch_with([5]),
         batch_with([[]]),
-        batch_with([["_set", 2, ["a"]]]),
-        batch_with([["_set", 2, ["a", b"2", "b"]]]),
-        batch_with([["_set", -1, ["a", b"2"]]]),
-        batch_with([[["_set"], 2, ["a", b"2"]]]),
+        batch_with([["_put", 2, ["a"]]]),
+        batch_with([["_put", 2, ["a", b"2", "b"]]]),
+        batch_with([["_put", -1, ["a", b"2"]]]),
+        batch_with([[["_put"], 2, ["a", b"2"]]]),
         batch_with([["_clear", 0, [None] * 513]]),
         batch_with([["__init__", 0, [None]], ["get", 1, ["a"]], ["_", 0, []]]),
     ],
@@ -470,7 +439,7 @@ def batch_with(runs: Any) -> bytes:
 def test_malformed_operation_changes_nothing(operation: bytes) -> None:
     log = Log()
     catalog = log.replicas[0].catalog
-    log.open(ANN, Dict)
+    log.open(ANN, DictState)
     log.call(ANN, put("a", 1))
     log.append(ANN, operation)
     log.call(ANN, put("b", 2))

@@ -5,8 +5,8 @@ from typing import Any, cast
 
 import pytest
 
+from unisono import Replicated, command
 from unisono._base.errors import UsageError, WireError
-from unisono.replicated import Replicated, command
 from unisono.replicated._limits import BATCH_BYTES, STRING_DISCOUNT
 from unisono.replicated._state.command_batch import CommandBatch, check_runs, split_runs
 from unisono.replicated._state.plain_values import decode, encode

@@ -3,6 +3,7 @@
 import sys
 from decimal import Decimal
 from typing import Any
+from unittest.mock import Mock
 from uuid import UUID
 
 import pytest
@@ -10,9 +11,10 @@ from msgspec import Raw, msgpack
 
 from unisono import UsageError
 from unisono._base.errors import WireError
-from unisono.replicated._server.gateway.vetting import vet
+from unisono.replicated._server.queries.classes import check_write
 from unisono.replicated._state.command_batch import CommandBatch
-from unisono.replicated._state.operations import Batch, Open, encode_operation
+from unisono.replicated._state.decoding_cost import check_client_batch
+from unisono.replicated._state.operations import Open, encode_operation
 from unisono.replicated._state.plain_values import encode, encode_plain
 from unisono.replicated._state.program import Parameter, Program, find_difference
 from unisono.replicated._state.values import decode_value, encode_value
@@ -37,7 +39,7 @@ def cluster_keys() -> list[int]:
 
 
 def vet_argument(data: bytes) -> None:
-    vet(encode_operation(Batch(b"name", 1, 1, 0, 0, 0, encode([["run", 1, [Raw(data)]]]))))
+    check_client_batch(encode([["run", 1, [Raw(data)]]]))
 
 
 @pytest.mark.parametrize(
@@ -92,8 +94,9 @@ def test_a_repeated_key_cannot_hide_nesting_that_depends_on_the_stack() -> None:
 
 def test_unknown_fields_of_a_fingerprint_do_not_reach_the_log() -> None:
     program = msgpack.encode(["A", None, False, {}, [[["extra"]]]])
-    logged = vet(encode_operation(Open(b"name", program, False, ())))
-    assert logged.program == msgpack.encode(Program("A", None, False, {}))
+    operation = encode_operation(Open(b"name", program, False, ()))
+    with pytest.raises(WireError, match="unknown fields"):
+        check_write(Mock(), Mock(runs=encode([["control", 2, [b"secret", operation]]])))
 
 
 def test_a_huge_default_in_a_fingerprint_is_an_ordinary_difference() -> None:

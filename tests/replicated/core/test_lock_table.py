@@ -1,106 +1,113 @@
 """Tests of the lock table by itself, including the commands of a hostile client."""
 
+from collections.abc import Hashable
 from random import Random
 from typing import Any
 
 import pytest
-from msgspec import ValidationError
 
-from tests.replicated.aio.lease_model import forced_view
+from unisono import QuotaExceeded, UnisonoError, UsageError
 from unisono.replicated import _limits as limits
 from unisono.replicated._client.remote import wire
-from unisono.replicated._log.protocol.log import Entry
-from unisono.replicated._state.lock_messages import (
-    UNKNOWN_ORIGIN,
-    Arrive,
-    Break,
-    Cause,
-    Command,
-    EndDelay,
-    Enter,
-    Evict,
-    Expire,
-    Inherit,
-    Leave,
-    Mode,
-    Query,
-    Renew,
-    Standing,
-    TicketEnded,
-    TicketState,
-)
+from unisono.replicated._state.leases import LeaseTable
 from unisono.replicated._state.lock_records import TICKET_BYTES
-from unisono.replicated._state.lock_table import LockTable, decode_rows
-from unisono.replicated._state.operations import Locking, decode_operation, encode_operation
+from unisono.replicated._state.lock_table import KIND, LockTable, decode_rows
 
-MEMBER, CLIENT, OTHER = b"m" * 16, b"c" * 20, b"o" * 20
+ONE, TWO, THREE = LEASES = 1, 2, 3
 
 
 class Table(LockTable):
     def __init__(self) -> None:
-        super().__init__()
-        self.index = 1
-        self.heard: dict[bytes, list[Any]] = {each: [] for each in (MEMBER, CLIENT, OTHER)}
-        self.listeners = {client: heard.append for client, heard in self.heard.items()}
+        self.leases = LeaseTable()
+        self.woken: list[Hashable] = []
+        super().__init__(self.leases, self.woken.append)
+        for each in LEASES:
+            self.leases.open_session(bytes([each]), 1.0, "client")
 
-    def run(self, client: bytes, *commands: Command) -> list[Any]:
-        """Execute a batch, and return what its sender is told."""
-        self.index += 1
-        self.heard[client].clear()
-        self.apply(Entry(self.index, b"", client, 0, (1, 1), b""), [*commands], 0)
-        return self.heard[client]
+    def run(self, lease: int, command: str, *arguments: object, name: bytes = b"job") -> Any:
+        """Execute a command as a log entry of its own. Return its result or its error's class."""
+        self.leases.index += 1
+        self.woken.clear()
+        try:
+            return self.execute(self.leases.live[lease], name, command, arguments)
+        except UnisonoError as error:
+            return type(error)
 
+    def enter(self, lease: int, number: int, name: bytes = b"job") -> Any:
+        return self.run(lease, "enter", number, 1, False, b"", True, name=name)
 
-def enter(number: int, name: str = "job", **options: Any) -> Enter:
-    return Enter(number, name, **{"session": 0, "seconds": 1.0, **options})
+    def holders(self) -> list[int]:
+        return [number for (_, number), each in self.tickets.items() if each.token]
 
 
 def test_queue_stays_in_order_when_waiters_leave() -> None:
     table = Table()
-    table.run(MEMBER, *map(enter, range(1, 7)))
-    grants = [[each.number for each in table.run(MEMBER, Leave(n))] for n in (3, 6, 1, 1, 2, 4, 5)]
-    assert grants == [[], [], [2], [], [4], [5], []]
-    assert (table.accounts, table.sessions, table._queues, table._names) == ({}, {}, {}, [])
+    for number in range(1, 7):
+        table.enter(ONE, number)
+    holders = [table.run(ONE, "leave", n) or table.holders() for n in (3, 6, 1, 1, 2, 4, 5)]
+    assert holders == [[1], [1], [2], [2], [4], [5], []]
+    assert not (table.accounts or table.queues or table.names or table.leases.live[ONE].holdings)
 
 
-def test_client_hears_only_of_its_own_tickets() -> None:
+def test_hand_over_wakes_no_other_waiter() -> None:
     table = Table()
-    table.run(CLIENT, enter(1))
-    table.run(OTHER, enter(1))
-    table.run(MEMBER, enter(1), enter(2, "other"), Renew(0), Leave(2))
-    assert table.run(CLIENT, Leave(1)) == []
-    assert table.heard[OTHER] == [TicketState(1, 0, False), TicketState(1, 5, False)]
+    for lease in LEASES:
+        table.enter(lease, 1)
+    table.run(ONE, "leave", 1)
+    assert set(table.woken) == {(KIND, (ONE, 1)), (KIND, (TWO, 1)), (KIND, b"job")}
 
 
-def test_repeated_break_spares_the_next_holder() -> None:
+def test_ended_lease_neither_passes_a_fence_nor_gets_a_grant_before_its_removal() -> None:
     table = Table()
-    token = table.run(CLIENT, enter(1), enter(2))[0].token
-    for _ in range(2):
-        table.run(OTHER, Break("job", token, True))
-    assert [*table.accounts[CLIENT].tickets] == [2]
+    token, *_ = [table.enter(lease, lease) for lease in LEASES]
+    assert table.is_current(token)
+    for lease in (ONE, TWO):
+        table.leases.end(table.leases.live[lease])
+    assert not table.is_current(token)
+    assert (table.end_lease(ONE, 9), table.holders()) == (1, [])
+    assert (table.end_lease(TWO, 9), table.holders()) == (1, [THREE])
 
 
-def test_client_cannot_run_the_commands_of_members() -> None:
+@pytest.mark.parametrize("force", [False, True])
+def test_break_is_reported_until_the_holder_leaves(force: bool) -> None:
     table = Table()
-    table.run(MEMBER, enter(1))
-    table.start_view(3, forced_view(), {MEMBER})
-    commands: list[Command] = [Expire(MEMBER, 0, 2), Evict(MEMBER), EndDelay(3, 1.0)]
-    before = [*table.snapshot()]
-    table.run(CLIENT, *commands, Leave(1), Renew(0))
-    assert [*table.snapshot()] == before
-    table.run(MEMBER, *commands)
-    assert not (table.accounts or table.counters.delayed_at)
-
-
-def test_client_cannot_choose_an_origin_or_a_huge_lease() -> None:
-    table = Table()
-    assert table.run(CLIENT, enter(1, seconds=1e9)) == [TicketEnded(1, Cause.LEASE_TOO_LONG)]
-    table.run(CLIENT, enter(2, origin=("host", 1, 1)))
-    assert (table.counters.seconds_max, table.sessions[CLIENT, 0].origin) == (1, UNKNOWN_ORIGIN)
+    token = table.enter(ONE, 1)
+    table.enter(ONE, 2)
+    assert table.run(TWO, "break", force) is True
+    assert table.is_current(token) != force
+    assert [*table.leases.live[ONE].notices] == [(KIND, 1)]
+    table.run(ONE, "leave", 1)
+    assert (table.leases.live[ONE].notices, table.holders()) == ({}, [2])
 
 
 def test_client_cannot_batch_expensive_commands() -> None:
-    assert Table().run(CLIENT, *[Query(1, "", "", False)] * 2) == []
+    table = Table()
+    table.run(ONE, "break", True)
+    with pytest.raises(UsageError, match="only one lock"):
+        table.execute(table.leases.live[ONE], b"job", "break", (True,))
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ("end_delay", 0, 1.0),
+        ("inherit", b"old", 60.0, 1_000),
+        ("leave",),
+        ("leave", [1]),
+        ("arrive", 2**64, 2),
+        ("arrive", 1, 2),
+        ("enter", 2, 0, False, b"", True),
+        ("enter", 2, 1, False, "", True),
+        ("enter", 2, 1, False, bytes(limits.LOCK_VALUE_BYTES_MAX + 1), True),
+    ],
+)
+def test_malformed_or_foreign_command_changes_nothing(command: tuple[Any, ...]) -> None:
+    table = Table()
+    table.enter(ONE, 1)
+    before = [*table.snapshot()]
+    table.run(TWO, "leave", 1)
+    assert table.run(ONE, *command, name=b"other") is UsageError
+    assert [*table.snapshot()] == before
 
 
 def test_greedy_clients_leave_room_for_modest_ones(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -109,78 +116,63 @@ def test_greedy_clients_leave_room_for_modest_ones(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(limits, "REMOTE_LOCK_BYTES_MAX", 6 * size)
     monkeypatch.setattr(limits, "REMOTE_LOCK_BYTES_TOTAL_MAX", 14 * size)
     table = Table()
-    for client in (CLIENT, OTHER, MEMBER):
-        table.run(client, *map(enter, range(20)))
-    assert [len(each.tickets) for each in table.accounts.values()] == [6, 2, 20]
-    assert table.run(CLIENT, Arrive(20, "bar", 2)) == [TicketEnded(20, Cause.FULL)]
+    for lease in LEASES:
+        for number in range(20):
+            table.enter(lease, number)
+    assert [len(each.tickets) for each in table.accounts.values()] == [6, 2, 2]
+    assert table.run(ONE, "arrive", 20, 2) is QuotaExceeded
 
 
-def test_unconfirmed_parties_are_discarded_beyond_the_limit(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_passed_parties_outlive_their_lease_up_to_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "PARTIES_REMEMBERED_MAX", 2)
     table = Table()
-    table.run(CLIENT, Arrive(0, "awaited", 2), *(Arrive(n, "open", 1) for n in range(1, 6)))
-    assert [*table.accounts[CLIENT].tickets] == [0, 4, 5]
-    table.drop_parties(CLIENT)
-    assert [*table.accounts[CLIENT].tickets] == [4, 5]
+    for number in range(5):
+        table.run(ONE, "arrive", number, 2)
+    table.end_lease(ONE, 9)
+    assert ([*table.passed], table.tickets) == ([(ONE, 2), (ONE, 3)], {})
 
 
-def test_largest_messages_fit() -> None:
-    big = 2**62
-    name, value = "\U0001f512" * limits.LOCK_NAME_CHARS_MAX, bytes(limits.LEADER_VALUE_BYTES_MAX)
-    batch: list[Command] = [enter(big, name, value=value)] * limits.LOCK_COMMANDS_PER_BATCH_MAX
-    assert len(encode_operation(Locking(b"", batch))) < wire.OPERATION_BYTES_MAX
-    states = [TicketState(big, big, True)] * (limits.REMOTE_LOCK_BYTES_MAX // TICKET_BYTES)
-    frame = wire.encode_frame(wire.LockNotification(Standing(bytes(16), big, states)))
-    assert len(frame) < wire.FRAME_BYTES_MAX
+def test_largest_replies_fit() -> None:
+    row_bytes = limits.HOLDERS_LISTED_MAX * (TICKET_BYTES + limits.LOCK_VALUE_BYTES_MAX)
+    name_bytes = limits.LOCK_PAGE_ROWS * wire.NAME_BYTES_MAX
+    assert row_bytes + name_bytes + limits.LOCK_PAGE_BYTES < wire.REPLY_FRAME_BYTES_MAX
+    assert limits.REMOTE_LOCK_BYTES_MAX // TICKET_BYTES < limits.NOTICES_MAX
 
 
-@pytest.mark.parametrize(
-    "options",
-    [{"seconds": float("nan")}, {"seconds": "1"}, {"origin": ("", -1, 0)}, {"permits": 0}],
-)
-def test_malformed_request_is_not_decoded(options: dict[str, Any]) -> None:
-    with pytest.raises(ValidationError):
-        decode_operation(encode_operation(Locking(b"", [enter(1, **options)])))
-
-
-def draw_command(random: Random, table: Table) -> Command:
-    number, name, session = random.randrange(12), random.choice("ab"), random.randrange(2)
-    client, mode = random.choice([*table.heard]), random.choice([*Mode])
-    record = table.sessions.get((client, session))
-    commands: list[Command] = [
-        enter(number, name, session=session, mode=mode, permits=random.randint(1, 2)),
-        Arrive(number, name, random.randint(2, 3)),
-        Leave(number),
-        Break(name, table.index, random.random() < 0.5),
-        Query(0, "", "", False),
-        Expire(client, session, record.renewed_at if record else 0),
-        Evict(client),
+def take_random_step(random: Random, table: Table) -> object:
+    lease, number, flag = random.choice(LEASES), random.randrange(12), random.random() < 0.5
+    if random.random() < 0.05:
+        return table.end_lease(lease, 2)
+    commands: list[tuple[Any, ...]] = [
+        ("enter", number, random.randint(1, 2), flag, b"", random.random() < 0.9),
+        ("arrive", number, random.randint(2, 3)),
+        ("leave", number),
+        ("break", flag),
     ]
-    return random.choices(commands, (20, 6, 14, 1, 2, 2, 1))[0]
+    (command,) = random.choices(commands, (20, 6, 14, 1))
+    return table.run(lease, *command, name=random.choice((b"a", b"b")))
 
 
 def test_restored_table_behaves_like_the_original() -> None:
-    """The commands include senseless ones, such as an observer of a semaphore."""
-    random, original, copy = Random(1), Table(), Table()
-    for _ in range(1_000):
+    """The commands include senseless ones, such as a shared request for a semaphore."""
+    original, copy = Table(), Table()
+    for step in range(1_000):
         copy.load(row for record in original.snapshot() for row in decode_rows(record))
-        for heard in (*original.heard.values(), *copy.heard.values()):
-            heard.clear()
-        client, command = random.choice([*original.heard]), draw_command(random, original)
-        original.run(client, command)
-        copy.run(client, command)
-        assert (copy.heard, [*copy.snapshot()]) == (original.heard, [*original.snapshot()])
+        first, second = (
+            (take_random_step(Random(step), each), each.woken, each._grants, [*each.snapshot()])
+            for each in (original, copy)
+        )
+        assert first == second
 
 
-def test_only_a_member_of_another_cluster_passes_on_leases_and_tokens() -> None:
+def test_only_another_cluster_passes_on_leases_and_tokens() -> None:
     table = Table()
     table.counters.cluster = b"new"
-    table.run(CLIENT, Inherit(b"old", 60, 1_000))
-    table.run(MEMBER, Inherit(b"new", 60, 1_000))
-    assert 0 < table.run(OTHER, enter(1, "first"))[0].token < 1_000
-    table.run(MEMBER, Inherit(b"old", 60, 1_000))
-    assert table.run(OTHER, enter(2)) == [TicketState(2, 0, False)]
-    table.run(MEMBER, EndDelay(table.counters.delayed_at, 60))
-    assert table.heard[OTHER][-1] == TicketState(2, 1_001, False)
+    table.inherit(b"new", 60, 1_000)
+    assert 0 < table.enter(ONE, 1, b"first") < 1_000
+    table.inherit(b"old", 60, 1_000)
+    assert table.enter(ONE, 2) == 0
+    table.end_delay(table.counters.delayed_at, 1)
+    assert table.holders() == [1]
+    table.end_delay(table.counters.delayed_at, 60)
+    assert table.tickets[ONE, 2].token == 1_001

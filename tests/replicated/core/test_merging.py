@@ -9,8 +9,9 @@ from hypothesis import strategies as st
 
 import unisono
 from unisono._base.errors import UsageError
-from unisono.replicated import Counter, Dict, Queue, Set
+from unisono.replicated._state.collection_types import CounterState, SetState
 from unisono.replicated._state.key_encoding import encode_key
+from unisono.replicated._state.keys.dictionary import DictState
 from unisono.replicated._state.plain_values import copy_plain, decode, encode, pack
 from unisono.replicated._state.program import find_commands
 from unisono.replicated._state.replicated_object import CommandContext
@@ -39,13 +40,13 @@ def create(kind: Any) -> Any:
 def run(replica: Any, writer: str, number: int, name: str, *arguments: Any, time: int = 0) -> Any:
     """Execute a command as request `number` of `writer`."""
     replica._link.context = CommandContext((0, 0), writer, time, 0, 0, 0, number)
-    if arguments and name != "update" and not isinstance(replica, Counter):
+    if arguments and name != "update" and not isinstance(replica, CounterState):
         arguments = encode_key(arguments[0]), *arguments[1:]
-    if isinstance(replica, Dict):
+    if isinstance(replica, DictState):
         name, arguments = f"_{name}", (*arguments[:1], *map(encode, arguments[1:]))
         if name == "_update":
             arguments = ({key: encode(value) for key, value in arguments[0].items()},)
-    elif isinstance(replica, Set) and name != "clear":
+    elif isinstance(replica, SetState) and name != "clear":
         name = f"_{name}"
     return find_commands(type(replica))[name](replica, *arguments)
 
@@ -55,8 +56,10 @@ def merged(first: Any, *others: Any) -> Any:
     result = type(first)()
     for name, value in vars(first).items():
         setattr(result, name, decode(encode(pack(value))))
-    if isinstance(result, Dict):
+    if isinstance(result, DictState):
         result._indexes.load("_items", [*result._items], [])
+    elif isinstance(result, SetState):
+        result._link.indexes.load("_items", [*result._items], [])
     for other in others:
         result.merge(other)
     return result
@@ -80,14 +83,14 @@ class Site:
 
     def change(self, action: str, key: Any, value: int) -> None:
         self.tombstones |= {each for each in self.writes if action == "clear" or each[0] == key}
-        is_dict = isinstance(self.replica, Dict)
+        is_dict = isinstance(self.replica, DictState)
         if action == "write":
             self.writes.add((key, value))
-        if isinstance(self.replica, Counter):
+        if isinstance(self.replica, CounterState):
             if action == "write":
                 self.call("add", value - 50)
         elif action == "write":
-            self.call(*(("set", key, value) if is_dict else ("add", key)), time=value)
+            self.call(*(("put", key, value) if is_dict else ("add", key)), time=value)
         elif action == "delete":
             self.call("delete" if is_dict else "discard", key)
         else:
@@ -100,15 +103,15 @@ class Site:
 
     def check(self) -> None:
         live = dict(sorted(self.writes - self.tombstones, key=lambda write: write[1]))
-        if isinstance(self.replica, Counter):
-            assert self.replica.value == sum(value - 50 for _, value in self.writes)
-        elif isinstance(self.replica, Dict):
-            assert dict(self.replica.items()) == live
+        if isinstance(self.replica, CounterState):
+            assert self.replica._value == sum(value - 50 for _, value in self.writes)
+        elif isinstance(self.replica, DictState):
+            assert self.replica._export() == live
         else:
-            assert set(self.replica) == set(live)
+            assert set(self.replica._export()) == set(live)
 
 
-@given(st.sampled_from([Dict, Set, Counter]), STEPS)
+@given(st.sampled_from([DictState, SetState, CounterState]), STEPS)
 def test_merge_matches_the_model_and_is_a_semilattice_join(kind: Any, steps: list[Any]) -> None:
     sites = [Site(kind, f"site {index}") for index in range(3)]
     for step, (index, action, key, other) in enumerate(steps):
@@ -129,47 +132,47 @@ def test_merge_matches_the_model_and_is_a_semilattice_join(kind: Any, steps: lis
 
 
 def test_only_effective_changes_override_the_other_side() -> None:
-    left = create(Dict)
+    left = create(DictState)
     run(left, "a", 1, "update", dict.fromkeys(["kept", "failed", "replaced", "popped"], 0))
     right = merged(left)
     run(left, "a", 2, "delete", "kept")
     run(left, "a", 3, "delete", "failed")
-    for name, *arguments in [
-        ("setdefault", "kept", 1),
-        ("setdefault", "new", 1),
-        ("replace", "failed", 5, 1),
-        ("replace", "replaced", 0, 1),
-        ("pop", "popped"),
-    ]:
-        run(right, "b", 1, name, *arguments)
-    right._set_all(["bulk"], [encode(1)])
-    assert dict(merged(left, right).items()) == {"replaced": 1, "new": 1, "bulk": 1}
+    run(right, "b", 1, "put", "replaced", 1)
+    run(right, "b", 1, "pop", "popped")
+    for key in ("kept", "failed", "new"):  # only if it is missing
+        find_commands(DictState)["_put"](right, encode_key(key), encode(1), None, None, 0)
+    right._put_all(["bulk"], [encode(1)])
+    assert merged(left, right)._export() == {"replaced": 1, "new": 1, "bulk": 1}
 
 
 def test_request_executed_on_both_sides_counts_once() -> None:
-    left, right = create(Counter), create(Counter)
+    left, right = create(CounterState), create(CounterState)
     for side in (left, right):
         run(side, "a", 1, "add", 5)
-    assert merged(left, right).value == 5
+    assert merged(left, right)._value == 5
 
-    left, right = create(Dict), create(Dict)
+    left, right = create(DictState), create(DictState)
     run(left, "a", 1, "update", {"deleted": 0, "conditional": 1})
     run(right, "a", 1, "update", {"deleted": 0, "conditional": 2})
     run(right, "a", 2, "delete", "deleted")
-    assert [*merged(left, right).items()] == [*merged(right, left).items()] == [("conditional", 2)]
+    assert (
+        [*merged(left, right)._export().items()]
+        == [*merged(right, left)._export().items()]
+        == [("conditional", 2)]
+    )
 
 
 def test_deleted_keys_take_no_space() -> None:
-    replica = create(Dict)
+    replica = create(DictState)
     for key in range(50):
-        run(replica, "a", key + 1, "set", key, 0)
+        run(replica, "a", key + 1, "put", key, 0)
         run(replica, "a", key + 1, "delete", key)
     assert sum(len(each) for each in vars(replica).values() if isinstance(each, dict)) == 1
 
 
 def test_majority_objects_store_no_versions() -> None:
-    items, counter = Dict(), Counter()
-    run(items, "a", 1, "set", 1, 2)
+    items, counter = DictState(), CounterState()
+    run(items, "a", 1, "put", 1, 2)
     run(counter, "a", 1, "add", 2)
     assert "_versions" not in state(items)
     assert state(counter) == {"_value": 2, "_by_writer": None}
@@ -179,20 +182,22 @@ def test_nan_keys_are_rejected() -> None:
     """After a snapshot, such a key could not be matched with its version."""
     for key in (float("nan"), (1, float("nan"))):
         with pytest.raises(UsageError, match="NaN"):
-            run(create(Set), "a", 1, "add", key)
+            run(create(SetState), "a", 1, "add", key)
 
 
 def test_changes_to_different_keys_survive_a_partition() -> None:
     peers = [f"10.0.0.{number}:7000" for number in (1, 2, 3)]
     cluster = Cluster(3, daemons=False)
-    replicas: dict[int, Dict] = {}
+    replicas: dict[int, Any] = {}
 
     async def member(_: object, number: int) -> None:
         listen = peers[number - 1]
-        async with unisono.embedded("shop", listen=listen, peers=peers, key_file="unused") as node:
+        async with unisono.embedded(
+            "shop", listen=listen, peers=peers, key_file="unused", in_memory=True
+        ) as node:
             with pytest.raises(UsageError, match="Queue"):
-                await node.replicated("jobs", Queue, writes="always")
-            replicas[number] = await node.replicated("items", Dict, writes="always")
+                await node.mirror("jobs", unisono.Queue, writes="always")
+            replicas[number] = await node.mirror("items", unisono.Dict, writes="always")
             await asyncio.sleep(3600)
 
     async def main() -> list[dict[str, str]]:

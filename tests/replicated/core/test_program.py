@@ -5,7 +5,7 @@ from enum import Enum
 from typing import Any
 
 from tests.support.cases import in_one_test
-from unisono.replicated import Replicated, command
+from unisono import Replicated, command
 from unisono.replicated._state.program import describe_program, find_difference
 
 SOURCE = """

@@ -21,13 +21,13 @@ from unittest.mock import patch
 from uuid import UUID
 
 from msgspec import msgpack
-from msgspec.structs import replace
 
 import unisono
 from tests.ais.wire.formats import describe
 from tests.client.remote.simulation import Members
 from tests.client.remote.test_fuzzing import Fuzzer
-from unisono.replicated import Counter, Dict, Put, Queue, Set, StoreStatus
+from unisono import Counter, Dict, Put, Queue, Set
+from unisono.admin import StoreStatus
 from unisono.replicated._client.remote import wire
 from unisono.replicated._levels import LEVELS
 from unisono.replicated._log import driver, envelope
@@ -38,11 +38,19 @@ from unisono.replicated._log.protocol.transfer import Trailer
 from unisono.replicated._log.storage import database, records
 from unisono.replicated._log.storage.maintenance import read_logs
 from unisono.replicated._server.admin import socket_protocol
-from unisono.replicated._state import catalog_snapshot, operations, results
-from unisono.replicated._state.builtin_types import BUILTIN_TYPES, describe_commands
+from unisono.replicated._state import (
+    catalog_snapshot,
+    class_feed,
+    operations,
+    outcomes,
+    requests,
+    results,
+)
+from unisono.replicated._state.builtin_types import BUILTIN_TYPES, describe_commands, find_type
 from unisono.replicated._state.catalog import Catalog
 from unisono.replicated._state.history import Step
 from unisono.replicated._state.key_encoding import encode_key
+from unisono.replicated._state.leases import LeaseRecord
 from unisono.replicated._state.lock_table import Row
 from unisono.replicated._state.object_state import ObjectState
 from unisono.replicated._state.plain_values import encode_plain
@@ -70,9 +78,15 @@ def describe_layouts() -> list[str]:
     layouts = describe(
         *(messages.Message, Trailer, read_index.CheckView, read_index.ViewOk),
         *(wire.FromClient, wire.FromMember, socket_protocol.Request, StoreStatus),
-        *(operations.Operation, operations.ClientOperation, operations.SetQuota),
-        *(operations.AtQuota, catalog_snapshot.Header, ObjectState, Step, Row),
-        *(records.Manifest, SnapshotHeader),
+        *(operations.Operation, operations.LeaseOperation, operations.SetQuota),
+        *(operations.Request, LeaseRecord, catalog_snapshot.Header, ObjectState, Step, Row),
+        *(
+            records.Manifest,
+            SnapshotHeader,
+            class_feed.Cursor,
+            class_feed.ImageCursor,
+            class_feed.Page,
+        ),
     )
     return [versions, *database.SCHEMA, *layouts]
 
@@ -81,7 +95,8 @@ def describe_encodings(level: int) -> list[str]:
     """Return what must stay the same for as long as `level` is supported."""
     fingerprints = [
         f"{name} version {cls._version}: {command}({', '.join(map(str, parameters))})"
-        for name, cls in BUILTIN_TYPES.items()
+        for name in BUILTIN_TYPES
+        if (cls := find_type(name, level))
         for command, parameters in describe_commands(name, level).items()
     ]
     return [
@@ -99,11 +114,25 @@ def without_error_texts() -> Iterator[None]:
 
     def pack_type(result: Any) -> list[Any]:
         return (
-            [type(result.error).__name__, []] if type(result) is results.Failure else pack(result)
+            [type(result.error).__name__, []] if type(result) is outcomes.Failure else pack(result)
         )
 
-    with patch.object(results, "_pack", pack_type):
+    def encode_type(error: Exception) -> bytes:
+        return type(error).__name__.encode()
+
+    with (
+        patch.object(results, "_pack", pack_type),
+        patch.object(outcomes, "encode_error", encode_type),
+        patch.object(requests, "encode_error", encode_type),
+    ):
         yield
+
+
+def apply_entry(catalog: Catalog, entry: Entry) -> None:
+    if entry.client:
+        catalog.apply(entry)
+    else:
+        catalog.start_view(entry.index, decode_view_record(entry.data))
 
 
 def execute(log: Sequence[Entry]) -> tuple[list[str], list[bytes]]:
@@ -111,11 +140,8 @@ def execute(log: Sequence[Entry]) -> tuple[list[str], list[bytes]]:
     catalog, digests = Catalog(), []
     with without_error_texts():
         for entry in log:
-            if entry.client:
-                catalog.apply(entry)
-            else:
-                catalog.start_view(entry.index, decode_view_record(entry.data))
-            if not entry.index % (len(log) // DIGESTS):
+            apply_entry(catalog, entry)
+            if not entry.index % (len(log) // DIGESTS or 1):
                 digest = sha256(b"".join(catalog.snapshot())).hexdigest()[:16]
                 digests.append(f"{entry.index}: {digest}, {catalog.used_bytes} bytes")
         return digests, [*catalog.snapshot()]
@@ -131,8 +157,6 @@ def generate_log() -> list[Entry]:
         apply(catalog, entry)
 
     def record_view(catalog: Catalog, index: int, view: Any) -> None:
-        configuration = replace(view.configuration, level=LEVELS.high)
-        view = replace(view, configuration=configuration)
         log.append(Entry(index, b"", b"", index, (0, 0), msgpack.encode(view)))
         start_view(catalog, index, view)
 
@@ -147,7 +171,8 @@ async def _use_keys(keys: Dict) -> None:
     """Do what random operations rarely achieve."""
     await keys.set("expires", 1, ttl=1)
     await keys.set("stays", 2, ttl=100)
-    await keys.setdefault("count", 3)
+    await keys.set("count", 3, if_revision=0)
+    await keys.set("ephemeral", 3, ephemeral=True)
     await keys.increment("count")
     await keys.transaction(require={"new": 0}, put={"new": Put(4, ttl=100)}, delete=["stays"])
     await keys.transaction(require={"new": 0}, put={"refused": 5})
@@ -157,17 +182,16 @@ async def _use_cluster(members: Members, backup: Path) -> None:
     members.start()
     await members.wait_until_synced()
     members.kill(3)
-    async with unisono.client(members.addresses[0]) as client, client.lock("lock"):
-        await (await client.replicated("dict", Dict)).update(CONTENTS["dict"])
-        await (await client.replicated("set", Set)).add("member")
-        await (await client.replicated("queue", Queue)).put(b"item")
-        async with client.replicated("counter", Counter) as counter:
-            await counter.add(5)
-            await counter.latest()
-        await _use_keys(await client.replicated("keys", Dict))
+    async with unisono.connect(f"tls://{members.addresses[0]}") as client, client.lock("lock"):
+        await (await client.open("dict", Dict)).update(CONTENTS["dict"])
+        await (await client.open("set", Set)).add("member")
+        await (await client.open("queue", Queue)).put(b"item")
+        await (counter := await client.open("counter", Counter)).add(5)
+        await counter.get()
+        await _use_keys(await client.open("keys", Dict))
         members.start(3)
         await asyncio.sleep(3)
-    await members.nodes[1].store.backup(backup)
+    await members.nodes[1].admin.backup(backup)
 
 
 def collect_samples() -> dict[str, Any]:

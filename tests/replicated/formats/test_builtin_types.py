@@ -5,11 +5,12 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 from tests.replicated.core.test_catalog import ANN, NAME, Log, Replica
-from unisono.replicated import Counter, Replicated, command
+from unisono import Replicated, command
 from unisono.replicated._log.protocol.configuration import Configuration
 from unisono.replicated._log.protocol.log import Entry, Participant, ViewRecord
 from unisono.replicated._state.builtin_types import BUILTIN_TYPES, COMMANDS_ADDED
-from unisono.replicated._state.results import Failure
+from unisono.replicated._state.collection_types import CounterState
+from unisono.replicated._state.outcomes import Failure
 
 
 class Flag(Replicated, version=1):
@@ -21,13 +22,13 @@ class Flag(Replicated, version=1):
 @contextmanager
 def next_release() -> Iterator[None]:
     @command
-    def greet(_self: Counter) -> str:
+    def greet(_self: CounterState) -> str:
         return "hello"
 
     with (
-        patch.object(Counter, "greet", greet, create=True),
+        patch.object(CounterState, "greet", greet, create=True),
         patch.dict(BUILTIN_TYPES, Flag=Flag),
-        patch.dict(COMMANDS_ADDED, {2: {"Counter": "greet", "Flag": "set"}}),
+        patch.dict(COMMANDS_ADDED, {3: {"Counter": "greet", "Flag": "set"}}),
     ):
         yield
 
@@ -52,14 +53,14 @@ def test_new_command_waits_for_its_level_even_if_all_holders_have_it() -> None:
     log = Log()
     (new,) = log.replicas
     with record_entries(new) as entries:
-        log.open(ANN, Counter)
+        log.open(ANN, CounterState)
         number = log.call(ANN, ("greet",))
     (result,) = new.machine.results.get(ANN, number) or []
     assert isinstance(result, Failure)
     assert "raise-level" in str(result.error)
     assert_old_member_agrees(new, entries)
 
-    configuration = Configuration(b"cluster", (), 3, 3, False, 0, level=2)
+    configuration = Configuration(b"cluster", (), 3, 3, False, 0, level=3)
     participant = Participant((1, ANN[0]), ANN, ANN, "", False)
     with next_release():
         new.catalog.start_view(9, ViewRecord(9, configuration, (participant,), (), False))

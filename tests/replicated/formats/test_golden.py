@@ -8,9 +8,9 @@ from msgspec import convert, msgpack
 
 from tests.replicated.formats import recorder
 from tests.replicated.formats.recorder import CONTENTS, GOLDEN
-from unisono import replicated
+from unisono import admin
 from unisono.replicated._client.remote import wire
-from unisono.replicated._levels import LEVELS
+from unisono.replicated._levels import LEVELS, READABLE_LEVELS
 from unisono.replicated._log.protocol.log import Entry, decode_view_record
 from unisono.replicated._log.protocol.messages import decode_message, encode_message
 from unisono.replicated._log.storage.backup_file import read_backup_file, write_backup_file
@@ -25,6 +25,7 @@ ADVICE = (
     "release has used the current level"
 )
 SUPPORTED = range(LEVELS.low, LEVELS.high + 1)
+READABLE = range(READABLE_LEVELS.low, READABLE_LEVELS.high + 1)
 
 
 @pytest.fixture(scope="module", params=SUPPORTED)
@@ -37,7 +38,7 @@ def test_layouts_are_unchanged() -> None:
     assert recorder.describe_layouts() == recorded, ADVICE
 
 
-@pytest.mark.parametrize("level", SUPPORTED)
+@pytest.mark.parametrize("level", READABLE)
 def test_values_and_signatures_are_unchanged(level: int) -> None:
     recorded = (GOLDEN / f"encodings-{level}.txt").read_text().splitlines()
     assert recorder.describe_encodings(level) == recorded, ADVICE
@@ -72,6 +73,7 @@ def test_recorded_messages_are_encoded_as_before(samples: dict[str, Any]) -> Non
         assert wire.encode_frame(message) == frame, ADVICE
 
 
+@pytest.mark.parametrize("samples", READABLE, indirect=True)
 def test_recorded_files_are_read_and_encoded_as_before(
     samples: dict[str, Any], tmp_path: Path
 ) -> None:
@@ -79,8 +81,8 @@ def test_recorded_files_are_read_and_encoded_as_before(
     for name, data in files.items():
         (tmp_path / name).write_bytes(data)
     for path in (tmp_path, backup):
-        assert replicated.inspect_store(path).problems == (), ADVICE
-        assert {name: replicated.read_object(path, name) for name in CONTENTS} == CONTENTS, ADVICE
+        assert admin.inspect_store(path).problems == (), ADVICE
+        assert {name: admin.read_object(path, name) for name in CONTENTS} == CONTENTS, ADVICE
     manifest = find_latest([files["main.witness"]], tmp_path)
     assert manifest is not None
     assert files["main.witness"].startswith(seal(manifest)), ADVICE

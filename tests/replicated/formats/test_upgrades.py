@@ -1,4 +1,4 @@
-"""Upgrades and rollbacks under load, with a next release that also supports format level 2."""
+"""Upgrades and rollbacks under load, with a next release that also supports format level 3."""
 
 import asyncio
 from collections.abc import Callable
@@ -10,10 +10,9 @@ import pytest
 import unisono
 from tests.client.remote.simulation import Members
 from tests.replicated.admin.fleet import Fleet, simulate
-from unisono import ClusterError, CsError, StorageError, UsageError, replicated
+from unisono import ClusterError, Counter, CsError, StorageError, UsageError, admin
 from unisono._base.levels import Levels
-from unisono.replicated import Counter, Dict
-from unisono.replicated._client.remote import session
+from unisono.replicated._client.remote import channel
 from unisono.replicated._log.protocol.configuration import Reconfiguration
 from unisono.replicated._log.protocol.settings import ReplicaSettings
 from unisono.replicated._log.storage import maintenance, records
@@ -23,7 +22,7 @@ from unisono.replicated._server.admin.voters import propose
 from unisono.testing import Cluster
 
 OLD, NEXT, LATER = "1.0", "2.0", "3.0"
-LEVELS = {OLD: Levels(1, 1), NEXT: Levels(1, 2), LATER: Levels(2, 3)}
+LEVELS = {OLD: Levels(2, 2), NEXT: Levels(2, 3), LATER: Levels(3, 4)}
 PAUSE = 0.1
 
 Install = Callable[[str], None]
@@ -34,13 +33,17 @@ def install(monkeypatch: pytest.MonkeyPatch) -> Install:
     """Return a function that sets the release of the members and clients that start next."""
 
     def set_release(release: str) -> None:
-        for module in (maintenance, member, offline, records, session):
+        for module in (maintenance, offline, records):
+            monkeypatch.setattr(module, "READABLE_LEVELS", LEVELS[release])
+        for module in (member, channel):
             monkeypatch.setattr(module, "LEVELS", LEVELS[release])
-        monkeypatch.setattr(session, "VERSION", release)
+        monkeypatch.setattr(channel, "VERSION", release)
         monkeypatch.setattr(
             member,
             "ReplicaSettings",
-            lambda *arguments, **options: ReplicaSettings(*arguments, **options, release=release),
+            lambda *arguments, **options: ReplicaSettings(
+                *arguments, **options | {"oldest_level": None}, release=release
+            ),
         )
 
     set_release(OLD)
@@ -55,7 +58,7 @@ async def restart(fleet: Fleet, *numbers: int) -> None:
 
 
 async def versions(fleet: Fleet, number: int) -> tuple[int, list[str]]:
-    status = await fleet[number].status()
+    status = await fleet[number].store_status()
     return status.level, [each.release for each in status.members]
 
 
@@ -65,8 +68,8 @@ def read_files(directory: Path) -> dict[str, bytes]:
 
 async def expect_refusal(cluster: Cluster, number: int, data_dir: Path | None, text: str) -> None:
     with pytest.raises(StorageError, match=text):
-        async with unisono.connect(cluster.process(number), data_dir=data_dir, voters=3) as node:
-            await node.replicated("orders", Dict)
+        async with cluster.member(number, data_dir=data_dir, voters=3) as node:
+            await node.ready()
 
 
 @pytest.mark.long
@@ -79,11 +82,11 @@ def test_members_roll_back_until_the_level_is_raised(
         for release in (NEXT, OLD, NEXT):
             install(release)
             await restart(fleet, 1, 2, 3)
-            assert await versions(fleet, 1) == (1, [release] * 3)
-        assert (await fleet[2].raise_level()).level == 2
-        assert (await fleet[3].raise_level()).level == 2
+            assert await versions(fleet, 1) == (2, [release] * 3)
+        assert (await fleet[2].raise_level()).level == 3
+        assert (await fleet[3].raise_level()).level == 3
         await restart(fleet, 3)
-        assert await versions(fleet, 3) == (2, [NEXT] * 3)
+        assert await versions(fleet, 3) == (3, [NEXT] * 3)
 
     simulate(3, scenario, data_dir=lambda n: tmp_path / str(n) if is_durable else None, pause=PAUSE)
 
@@ -93,15 +96,15 @@ def test_level_waits_for_old_and_absent_voters(install: Install) -> None:
         await fleet.start(1, 2, 3)
         install(NEXT)
         await restart(fleet, 1, 2)
-        with pytest.raises(UsageError, match=r"from 1 to 2: node3 runs release 1\.0"):
+        with pytest.raises(UsageError, match=r"from 2 to 3: node3 runs release 1\.0"):
             await fleet[1].raise_level()
         await fleet.stop(3)
         await fleet.wait_for_writes()
         with pytest.raises(UsageError, match="node3 is not running"):
             await fleet[1].raise_level()
-        assert await versions(fleet, 1) == (1, [NEXT, NEXT, ""])
+        assert await versions(fleet, 1) == (2, [NEXT, NEXT, ""])
         await fleet[1].remove_member("node3")
-        assert (await fleet[1].raise_level()).level == 2
+        assert (await fleet[1].raise_level()).level == 3
         await fleet.check()
 
     simulate(3, scenario, pause=PAUSE)
@@ -113,22 +116,22 @@ def test_old_release_is_refused_while_the_others_keep_writing(
     async def scenario(cluster: Cluster, fleet: Fleet) -> None:
         install(NEXT)
         await fleet.start(1, 2, 3)
-        assert await versions(fleet, 1) == (2, [NEXT] * 3)
+        assert await versions(fleet, 1) == (3, [NEXT] * 3)
         await fleet[1].backup(tmp_path / "backup")
         await fleet.stop(3)
         install(OLD)
         files = read_files(tmp_path / "3")
-        by_file = r"\(release [\w.]+\) uses format level 2, but this process .* supports level 1"
+        by_file = r"\(release [\w.]+\) uses format level 3, but this process .* supports level 2"
         await expect_refusal(cluster, 3, tmp_path / "3", by_file)
         with pytest.raises(StorageError, match=by_file):
-            replicated.force_new_cluster(tmp_path / "3")
+            admin.force_new_cluster(tmp_path / "3")
         with pytest.raises(StorageError, match=by_file):
-            replicated.restore_backup(tmp_path / "backup", tmp_path / "restored")
+            admin.restore_backup(tmp_path / "backup", tmp_path / "restored")
         assert read_files(tmp_path / "3") == files
         assert not (tmp_path / "restored").exists()
-        by_peers = r"node3 \(release 1.0\) supports format level 1, .* \(release 2.0\) uses level 2"
+        by_peers = r"node3 \(release 1.0\) supports format level 2, .* \(release 2.0\) uses level 3"
         await expect_refusal(cluster, 3, tmp_path / "empty", by_peers)
-        assert replicated.inspect_store(tmp_path / "empty").status.last_index == 0
+        assert admin.inspect_store(tmp_path / "empty").status.last_index == 0
         await fleet.check()
         assert "Ignoring another replica: version mismatch: member node3" in caplog.text
 
@@ -139,18 +142,18 @@ def test_release_cannot_be_skipped(install: Install, tmp_path: Path) -> None:
     async def scenario(cluster: Cluster, fleet: Fleet) -> None:
         await fleet.start(1, 2, 3)
         await fleet.stop(3)
-        replicated.backup_store(tmp_path / "3", tmp_path / "backup")
+        admin.backup_store(tmp_path / "3", tmp_path / "backup")
         install(LATER)
         files = read_files(tmp_path / "3")
-        text = r"\(release 1.0\) uses format level 1, .* level 2 to 3. .* Run the previous release"
+        text = r"\(release 1.0\) uses format level 2, .* level 3 to 4. .* Run the previous release"
         await expect_refusal(cluster, 3, tmp_path / "3", text)
         with pytest.raises(StorageError, match=text):
-            replicated.force_new_cluster(tmp_path / "3")
+            admin.force_new_cluster(tmp_path / "3")
         with pytest.raises(StorageError, match=text):
-            replicated.restore_backup(tmp_path / "backup", tmp_path / "restored")
+            admin.restore_backup(tmp_path / "backup", tmp_path / "restored")
         assert read_files(tmp_path / "3") == files
         assert not (tmp_path / "restored").exists()
-        await expect_refusal(cluster, 3, None, "supports format level 2 to 3, .* uses level 1")
+        await expect_refusal(cluster, 3, None, "supports format level 3 to 4, .* uses level 2")
         await fleet.check()
 
     simulate(3, scenario, data_dir=lambda number: tmp_path / str(number), pause=PAUSE)
@@ -161,12 +164,12 @@ def test_object_that_merges_starts_at_the_lowest_level(install: Install) -> None
 
     async def main() -> None:
         install(NEXT)
-        async with unisono.connect(cluster.process(1), voters=1) as new:
-            first = await new.replicated("tags", replicated.Set, writes="always")
+        async with cluster.member(1, voters=1) as new:
+            first = await new.mirror("tags", unisono.Set, writes="always")
             await first.add("new")
             install(OLD)
-            async with unisono.connect(cluster.process(2), voters=1) as old:
-                second = await old.replicated("tags", replicated.Set, writes="always")
+            async with cluster.member(2, voters=1) as old:
+                second = await old.mirror("tags", unisono.Set, writes="always")
                 assert "new" in await second.latest()
 
     cluster.run(main())
@@ -179,11 +182,11 @@ def test_clients_of_both_releases_work_until_the_level_is_raised(install: Instal
     async def main() -> None:
         members.start()
         await members.wait_until_synced()
-        async with unisono.client(*members.addresses) as old:
-            visits = await old.replicated("visits", Counter)
+        async with unisono.connect(members.url) as old:
+            visits = await old.open("visits", Counter)
             install(NEXT)
-            async with unisono.client(*members.addresses) as new:
-                same = await new.replicated("visits", Counter)
+            async with unisono.connect(members.url) as new:
+                same = await new.open("visits", Counter)
                 for number in cluster.nodes:
                     calls = visits.add(), same.add()
                     members.kill(number)
@@ -191,15 +194,15 @@ def test_clients_of_both_releases_work_until_the_level_is_raised(install: Instal
                     await asyncio.gather(*calls)
                     await members.wait_until_synced()
                 assert await visits.add() == 7
-                store = members.nodes[1].store
+                store = members.nodes[1].admin
                 with pytest.raises(UsageError, match=r"clients that lack it \(1\), .* release 1.0"):
                     await store.raise_level()
                 await old.close()
-                assert (await store.raise_level()).level == 2
+                assert (await store.raise_level()).level == 3
                 assert await same.add() == 8
         install(OLD)
-        with pytest.raises(ClusterError, match=r"level 2, .* \(release 1.0\) supports level 1"):
-            await unisono.client(*members.addresses).open()
+        with pytest.raises(ClusterError, match=r"level 3, .* \(release 1.0\) supports level 2"):
+            await unisono.connect(members.url).__aenter__()
 
     cluster.run(main())
 
@@ -212,14 +215,14 @@ def test_client_that_is_overtaken_by_a_raise_stops_with_the_reason(install: Inst
     async def main() -> None:
         members.start()
         await members.wait_until_synced()
-        async with unisono.client(*members.addresses) as old:
-            visits = await old.replicated("visits", Counter)
+        async with unisono.connect(members.url) as old:
+            visits = await old.open("visits", Counter)
             driver = members.gateways[1].member.driver
             driver.core.settings = replace(driver.core.settings, levels=LEVELS[NEXT])
             driver.core.state._settings = driver.core.settings
-            await propose(driver, Reconfiguration(level=2))
-            with pytest.raises(ClusterError, match="uses format level 2") as refusal:
-                await visits.until(lambda: False)
+            await propose(driver, Reconfiguration(level=3))
+            with pytest.raises(ClusterError, match="uses format level 3") as refusal:
+                await visits.get()
             assert refusal.value.code is CsError.VERSION
 
     cluster.run(main())

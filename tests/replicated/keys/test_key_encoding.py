@@ -6,10 +6,12 @@ from uuid import UUID
 
 import pytest
 
-from tests.client.remote.simulation import Members
-from tests.replicated.core.test_catalog import ANN, Log
-from tests.replicated.keys.test_key_faults import open_items, simulate
-from unisono.replicated import Dict, Set
+from tests.replicated.keys.lab import (
+    Members,
+    Requests,
+    open_items,
+    simulate,
+)
 from unisono.replicated._state.key_encoding import decode_key, encode_key
 
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
@@ -25,23 +27,22 @@ def test_keys_round_trip_and_equal_ones_match() -> None:
 
 @pytest.mark.parametrize("key", [7, 1.5, (1, 2), UUID(int=1)], ids=str)
 def test_members_refuse_keys_that_are_not_encoded(key: Any) -> None:
-    for cls, call in (Dict, ("_set", key, b"\x01")), (Set, ("_add", key)):
-        log = Log()
-        log.open(ANN, cls)
-        log.call(ANN, call, call)
-        assert not log.replicas[0].machine.object
+    for kind, call in ("Dict", ("_put", key, b"\x01")), ("Set", ("_add", key)):
+        log = Requests()
+        assert log.call(call, call, kind=kind) == ["UsageError"] * 2
+        assert not log.catalogs[0].objects
 
 
 def test_client_uses_every_kind_of_key() -> None:
     async def work(members: Members) -> None:
         async with open_items(members) as items:
-            events = items.watch()
+            events = await items.watch()
             for key in KEYS:
                 await items.set(key, 0, ttl=60)
                 assert (await anext(events)).key == key
-            assert [*items] == KEYS
-            assert await items.increment(1.0) == items[1] == 1
+            assert sorted([repr(key) async for key, _ in items.items()]) == sorted(map(repr, KEYS))
+            assert await items.increment(1.0) == await items.get(1) == 1
             with pytest.raises(KeyError, match=r"^7$"):
-                await items.increment(7)
+                await items.increment(7, create=False)
 
     simulate(work, size=1)

@@ -1,48 +1,27 @@
 """Expiry and watches on simulated clients while members crash, restart and have wrong clocks."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from pathlib import Path
 from random import Random
 from typing import Any
 
 import pytest
 
-import unisono
-from tests.client.remote.simulation import Members
-from unisono.replicated import Compacted, Dict, KeyEvent
+from tests.replicated.keys.lab import (
+    Members,
+    open_items,
+    read_all,
+    simulate,
+)
+from unisono import Compacted, Dict, KeyEvent
 from unisono.replicated._server import key_expiry
 from unisono.replicated._state.keys.timers import Timer
-from unisono.testing import Cluster
-
-
-def simulate(
-    work: Callable[[Members], Awaitable[None]],
-    size: int = 3,
-    directory: Path | None = None,
-    seed: int = 0,
-) -> None:
-    cluster = Cluster(size, seed=seed)
-    members = Members(cluster, directory=directory)
-
-    async def main() -> None:
-        members.start()
-        await members.wait_until_synced()
-        await work(members)
-        members.kill()
-
-    cluster.run(main(), hours=0.2)
-
-
-@asynccontextmanager
-async def open_items(members: Members) -> AsyncIterator[Dict]:
-    async with unisono.client(*members.addresses) as client:
-        yield await client.replicated("items", Dict)
 
 
 def read_state(members: Members, node: int = 1) -> Any:
-    return members.gateways[node].member.catalog.export("items")
+    return members.running[node]._member.catalog.export("items")
 
 
 async def disturb(members: Members, random: Random) -> None:
@@ -83,13 +62,13 @@ def check_expiry_under_faults(seed: int) -> None:
 
     async def work(members: Members) -> None:
         now = asyncio.get_running_loop().time
-        async with open_items(members) as writer, open_items(members) as reader:
-            watching = asyncio.create_task(watch(reader.watch(), now))
+        async with open_items(members, timeout=120) as writer, open_items(members) as reader:
+            watching = asyncio.create_task(watch(await reader.watch(), now))
             faults = asyncio.create_task(disturb(members, random))
             await write(writer, now, faults)
             await faults
             await asyncio.sleep(6)
-            assert not await reader.latest()
+            assert not await reader.count()
             watching.cancel()
             with suppress(asyncio.CancelledError):
                 await watching
@@ -118,11 +97,11 @@ def test_log_is_idle_until_a_key_is_due() -> None:
         async with open_items(members) as items:
             await items.set("a", 1, ttl=20)
         await asyncio.sleep(1)
-        state = members.gateways[1].member.driver.core.state
+        state = members.running[1]._member.driver.core.state
         index = state.commit
-        await asyncio.sleep(19)
+        await asyncio.sleep(18.9)
         assert (state.commit, read_state(members)) == (index, {"a": 1})
-        await asyncio.sleep(2.5)
+        await asyncio.sleep(0.3)
         assert (state.commit, read_state(members)) == (index + 1, {})
 
     simulate(work, size=1)
@@ -175,17 +154,18 @@ def test_revisions_do_not_repeat_after_all_data_is_lost() -> None:
     async def work(members: Members) -> None:
         async with open_items(members) as items:
             await asyncio.gather(*(items.set("a", number) for number in range(50)))
-            old = items.revision
+            old = await items.revision()
         members.kill()
         await asyncio.sleep(1)
         members.start()
         async with open_items(members) as items:
-            waiting = asyncio.ensure_future(anext(items.watch("a", after=old)))
+            with pytest.raises(Compacted):  # although nothing has been written yet
+                await anext(items.watch(after=old))
             await items.set("other", 0)
             await items.set("a", 0)
-            assert items.revision > old
+            assert await items.revision() > old
             with pytest.raises(Compacted):
-                await waiting
+                await anext(items.watch("a", after=old))
 
     simulate(work, size=1)
 
@@ -195,7 +175,7 @@ def test_transaction_that_changes_nothing_returns_a_usable_revision() -> None:
         async with open_items(members) as items:
             revision = await items.transaction(require={"a": 0}, delete=["a"])
             assert revision
-            assert items.history(after=0) == []
+            assert await items.watch(after=0).poll() == []
             events = [asyncio.ensure_future(anext(items.watch(after=n))) for n in (0, revision)]
             await items.set("a", 1)
             assert [(await each).key for each in events] == ["a", "a"]
@@ -207,14 +187,32 @@ def test_watch_reports_that_the_cluster_has_lost_its_data() -> None:
     async def work(members: Members) -> None:
         async with open_items(members) as items:
             await items.set("a", 1)
-            waiting, idle = asyncio.ensure_future(anext(items.watch())), items.watch()
+            waiting, idle = asyncio.ensure_future(anext(await items.watch())), await items.watch()
             members.kill()
             members.start()
             for event in waiting, anext(idle):
                 with pytest.raises(Compacted):
                     await asyncio.wait_for(event, 30)
-            events = items.watch()
+            events = await items.watch()
             await items.set("b", 2)
             assert (await anext(events)).key == "b"
 
     simulate(work, size=1)
+
+
+def test_leased_keys_survive_an_outage_but_not_their_holder(tmp_path: Path) -> None:
+    async def work(members: Members) -> None:
+        async with members.connect(lease=4) as cluster, await cluster.grant_lease(3) as lease:
+            items = await cluster.open("items", Dict)
+            await items.set("ephemeral", 1, ephemeral=True)
+            await items.set("leased", 1, lease=lease)
+            await items.set("abandoned", 1, lease=await cluster.grant_lease(3))
+            members.kill(2, 3)
+            await asyncio.sleep(8)
+            members.start(2, 3)
+            await asyncio.sleep(8)
+            assert [*await read_all(items)] == ["ephemeral", "leased"]
+        await asyncio.sleep(0.1)
+        assert read_state(members) == {}
+
+    simulate(work, directory=tmp_path)

@@ -7,15 +7,15 @@ from typing import Any
 
 import pytest
 
-from tests.replicated.core.test_catalog import ANN, NAME, Log, Replica
-from unisono.replicated import Dict
+from tests.replicated.keys.lab import NAME, Requests, restore
+from unisono.replicated._state.catalog import Catalog
 from unisono.replicated._state.key_encoding import encode_key
 from unisono.replicated._state.keys import history, sorted_list, table
-from unisono.replicated._state.keys.commands import Commands
+from unisono.replicated._state.keys.clock import Clocked
+from unisono.replicated._state.keys.records import HEADER
 from unisono.replicated._state.keys.timers import Timer
 from unisono.replicated._state.operations import Tick
 from unisono.replicated._state.plain_values import decode, encode
-from unisono.replicated._state.results import Failure
 
 KEYS = ["a", "a/1", "a/2", "a0", "b", "b/1", encode_key(7), encode_key((1, "x"))]
 TTL_MS = 100
@@ -31,21 +31,22 @@ class Model:
         self.events: list[tuple[str, Any, Any, int]] = []
         self.keys_max: int | None = None
         self.evicts = False
-        self.timers: dict[tuple[str, Any], int | None] = {}
-        """When each key and lease was first seen by a tick."""
+        self.timers: dict[Any, int | None] = {}
+        """When each key was first seen by a tick."""
+        self.leases: set[int] = set()
 
     def revision_of(self, key: Any) -> int:
         return int(self.items[key][1]) if key in self.items else 0
 
     def set_expiry(self, key: Any, ttl_ms: int | None, lease: int | None) -> None:
-        self.timers.pop(("key", key), None)
+        self.timers.pop(key, None)
         self.items[key][3] = lease
         if ttl_ms == TTL_MS:
-            self.timers["key", key] = None
+            self.timers[key] = None
 
     def write(self, puts: dict[Any, Any], expiries: dict[Any, Any], deletes: list[Any]) -> Any:
-        if any(lease and ("lease", lease) not in self.timers for _, lease in expiries.values()):
-            return "LeaseExpired"
+        if any(lease and lease not in self.leases for _, lease in expiries.values()):
+            return "LeaseLost"
         deletes = [key for key in deletes if key in self.items]
         count = len({*self.items, *puts}) - len(deletes)
         if self.keys_max is not None and puts:
@@ -69,38 +70,33 @@ class Model:
             del self.items[key]
             self.events.append((kind, key, None, self.revision))
 
-    def end_lease(self, lease: int, kind: str) -> None:
-        del self.timers["lease", lease]
-        self.remove([key for key, item in self.items.items() if item[3] == lease], kind)
+    def end_lease(self, lease: int) -> None:
+        self.leases.remove(lease)
+        self.remove([key for key, item in self.items.items() if item[3] == lease], "expire")
 
     def tick(self, now: int) -> None:
-        due = [key for key, at in self.timers.items() if at and now > at + TTL_MS * 1.1]
+        due = [key for key, at in self.timers.items() if at and now > at + TTL_MS]
         self.timers = {key: at or now for key, at in self.timers.items()}
-        for lease in [key for kind, key in due if kind == "lease"]:
-            self.end_lease(lease, "expire")
-        self.remove([key for kind, key in due if kind == "key"], "expire")
+        self.remove(due, "expire")
 
 
 class Comparison:
     """Applies random operations to the model and to two replicas, one of which gets replaced."""
 
     def __init__(self, random: Random) -> None:
-        self.random, self.model, self.log = random, Model(), Log(2)
-        self.log.open(ANN, Dict)
+        self.random, self.model, self.log = random, Model(), Requests(2)
         self.leases = [999]
         self.now = 0
 
     def call(self, *calls: tuple[Any, ...]) -> Any:
-        number = self.log.call(ANN, *calls, received=self.log.index)
-        result = (self.log.replicas[0].machine.results.get(ANN, number) or [None])[0]
-        return type(result.error).__name__ if type(result) is Failure else result
+        return self.log.call(*calls)[0]
 
     def sample(self, count_max: int) -> list[Any]:
         return self.random.sample(KEYS, self.random.randint(0, count_max))
 
     def set_many(self) -> None:
         puts = [(self.random.choice(KEYS), self.random.randint(0, 999)) for _ in range(3)]
-        self.call(*(("_set", key, encode(value)) for key, value in puts))
+        self.call(*(("_put", key, encode(value)) for key, value in puts))
         for key, value in puts:
             self.model.write({key: value}, {}, [])
 
@@ -123,18 +119,13 @@ class Comparison:
             self.model.set_expiry(key, ttl_ms, None)
 
     def use_lease(self) -> None:
-        lease, timers = self.random.choice(self.leases[-2:]), self.model.timers
-        if ("lease", lease) not in timers:
-            assert self.call(("_renew_lease", lease)) is False
-            self.leases.append(lease := self.call(("_grant_lease", TTL_MS)))
-        elif self.random.random() < 0.3:
-            assert self.call(("_revoke_lease", lease))
-            self.model.end_lease(lease, "delete")
-            return
-        else:
-            assert self.call(("_renew_lease", lease))
-            del timers["lease", lease]
-        timers["lease", lease] = None
+        lease = self.random.choice(self.leases[-2:])
+        if lease not in self.model.leases:
+            self.leases += self.log.call(("grant", 1), kind="leases")
+            self.model.leases.add(self.leases[-1])
+        elif self.random.random() < 0.5:
+            assert self.log.call(("revoke", lease), kind="leases") == [True]
+            self.model.end_lease(lease)
 
     def delete_prefix(self) -> None:
         prefix = self.random.choice(["", "a", "a/", "b/", "c"])
@@ -151,22 +142,30 @@ class Comparison:
         self.call(("_set_limits", model.keys_max, None, model.evicts))
 
     def tick(self) -> None:
-        items = self.log.replicas[0].machine.object
-        self.now += self.random.choice([1, 60, 111])
+        items = self.log.items
+        self.now += self.random.choice([1, 60, 101])
         tick = Tick(NAME, items._tick_id, self.now, items._serial, 0)
-        self.log.append(ANN, tick)
-        self.log.append(ANN, Tick(NAME, tick.previous, self.now + 999, tick.serial, 0))  # outdated
+        self.log.append(tick)
+        self.log.append(Tick(NAME, tick.previous, self.now + 999, tick.serial, 0))  # outdated
         self.model.tick(self.now)
 
     def transfer(self) -> None:
-        donor, recipient = self.log.replicas
-        recipient.restore(donor.catalog.snapshot())
+        donor, recipient = self.log.catalogs
+        restore(recipient, donor)
 
-    def check(self, replica: Replica) -> None:
-        items, model = replica.machine.object, self.model
-        assert ([*map(encode_key, items)], items.revision) == ([*model.items], model.revision)
-        assert {encode_key(entry.key): [*entry[1:]] for entry in items.prefix("")} == model.items
-        assert [entry.key for entry in items.prefix("a")] == sorted({*KEYS[:4]} & {*model.items})
+    def check(self, catalog: Catalog) -> None:
+        items, model = catalog.read_builtin("Dict", NAME), self.model
+        assert ([*items._items], items._revision) == ([*model.items], model.revision)
+        for key, (value, revision, created, lease) in model.items.items():
+            assert items._items[key] == HEADER.pack(revision, created, lease or 0) + encode(value)
+        index = items._indexes.keys
+        assert [*index.scan("")] == [key for key in KEYS if key in model.items]
+        for prefix in "a", "a/", "b":
+            expected = [key for key in model.items if type(key) is str and key.startswith(prefix)]
+            assert [*index.scan(prefix)] == sorted(expected)
+            assert index.strings.count_prefix(prefix) == len(expected)
+        attached = {each.id for each in catalog.leases.live.values() if each.holdings}
+        assert attached == {item[3] for item in model.items.values()} - {None}
         events = {
             (kind, key, value and decode(value), revision)
             for first in items._history
@@ -180,11 +179,11 @@ class Comparison:
         steps += [self.use_lease, self.tick, self.transact] * 3
         for _ in range(STEPS):
             self.random.choice(steps)()
-            first, second = self.log.replicas
+            first, second = self.log.catalogs
             self.check(first)
             self.check(second)
-            assert first.catalog.used_bytes == second.catalog.used_bytes
-        assert [*first.catalog.snapshot()] == [*second.catalog.snapshot()]
+            assert first.used_bytes == second.used_bytes
+        assert [*first.snapshot()] == [*second.snapshot()]
 
 
 def compare(seed: int) -> None:
@@ -225,7 +224,7 @@ BUGS = {
         lambda f, self, kind, *rest: f(self, "delete", *rest),
     ),
     "outdated tick counts": _wrap(
-        Commands,
+        Clocked,
         "_advance_clock",
         lambda f, self, tick, by: f(
             self, Tick(NAME, self._tick_id, tick.clock_ms, tick.serial, 0), by
@@ -239,5 +238,5 @@ BUGS = {
 @pytest.mark.parametrize("bug", BUGS)
 def test_generator_catches_planted_bug(monkeypatch: pytest.MonkeyPatch, bug: str) -> None:
     monkeypatch.setattr(*BUGS[bug])
-    with pytest.raises((AssertionError, KeyError)):
+    with pytest.raises((AssertionError, LookupError)):
         [*map(compare, range(20))]

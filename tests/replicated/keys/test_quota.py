@@ -7,23 +7,30 @@ from typing import Any
 import pytest
 
 import unisono
-from tests.client.remote.simulation import Members, locks_in_memory  # noqa: F401  # a fixture
-from tests.replicated.core.test_catalog import ANN, BOB, NAME, Log, put
-from tests.replicated.keys.test_key_faults import simulate
+from tests.replicated.core.test_catalog import ANN, BOB, NAME, Log
+from tests.replicated.keys.lab import (
+    CLIENT,
+    MEMBER,
+    Members,
+    Requests,
+    encode_calls,
+    restore,
+    simulate,
+)
+from unisono import Dict, Put, Queue, QuotaExceeded, Replicated, Set, command
 from unisono._base.limits import KIB, MIB
-from unisono.replicated import Dict, Put, Queue, QuotaExceeded, Replicated, Set, command
-from unisono.replicated._log.protocol.configuration import Configuration
-from unisono.replicated._log.protocol.log import Entry, ViewRecord
-from unisono.replicated._state import results
+from unisono.replicated import _limits
+from unisono.replicated._state.keys.dictionary import DictState
 from unisono.replicated._state.keys.table import Table
 from unisono.replicated._state.keys.timers import Timer
 from unisono.replicated._state.memory import RESERVE_BYTES_MIN
-from unisono.replicated._state.operations import Batch, ImageChunk, SetQuota, Tick, encode_operation
-from unisono.replicated._state.plain_values import encode
+from unisono.replicated._state.operations import (
+    ImageChunk,
+    Request,
+    SetQuota,
+    encode_operation,
+)
 from unisono.replicated._state.program import find_commands
-from unisono.replicated._state.remote_clients import derive_client_id
-
-pytestmark = pytest.mark.usefixtures("locks_in_memory")
 
 BLOB = bytes(200 * KIB)
 
@@ -48,28 +55,31 @@ class Notes(Replicated):
 @pytest.mark.parametrize("cls", [Dict, Queue, Set, Notes])
 def test_client_is_refused_at_the_quota_and_can_make_room(cls: Any) -> None:
     async def work(members: Members) -> None:
-        store = members.nodes[1].store
+        store = members.running[1].admin
         await store.set_quota(MIB)
-        async with unisono.client(*members.addresses) as client:
-            spare = await client.replicated("spare", Dict)
+        async with members.connect() as client:
+            spare = await client.open("spare", Dict)
             await spare.set("ballast", BLOB * 2)
-            target = await client.replicated("target", cls)
+            target = await (client.mirror if cls is Notes else client.open)("target", cls)
             name = {Dict: "set", Queue: "put"}.get(cls, "add")
 
             async def grow(number: int) -> None:
                 arguments = [number, BLOB] if cls is Dict else [bytes([number]) + BLOB]
                 await getattr(target, name)(*arguments)
 
+            async def count() -> Any:
+                return len((await target.latest()).notes) if cls is Notes else await target.count()
+
             await grow(0)
             with pytest.raises(QuotaExceeded, match="quota is used up"):
                 await grow(1)
-            with pytest.raises(QuotaExceeded, match="cannot open 'another'"):
-                await client.replicated("another", Dict)
-            async with client.lock("still works"):
-                assert len(target.notes if cls is Notes else target) == 1
+            with pytest.raises(QuotaExceeded, match="quota is used up"):
+                await (await client.open("another", unisono.Counter)).add()
+            async with members.running[1].lock("still works"):
+                assert await count() == 1
             assert await spare.delete("ballast")
             await grow(2)
-            assert len(target.notes if cls is Notes else target) == 2
+            assert await count() == 2
         quota = await store.quota()
         assert 2 * len(BLOB) < quota.used_bytes < 2 * quota.bytes_max == 2 * MIB
 
@@ -78,14 +88,14 @@ def test_client_is_refused_at_the_quota_and_can_make_room(cls: Any) -> None:
 
 def test_own_class_can_free_memory_at_the_quota() -> None:
     async def work(members: Members) -> None:
-        store = members.nodes[1].store
-        async with unisono.client(*members.addresses) as client:
-            notes = await client.replicated("notes", Notes)
+        store = members.running[1].admin
+        async with members.connect() as client:
+            notes = await client.mirror("notes", Notes)
             for _ in range(6):
                 await notes.add(BLOB)
         await store.set_quota(MIB)
-        async with unisono.client(*members.addresses) as client:
-            notes = await client.replicated("notes", Notes)
+        async with members.connect() as client:
+            notes = await client.mirror("notes", Notes)
             for _ in range(20):  # more than the reserve holds
                 with pytest.raises(QuotaExceeded):
                     await notes.add(bytes(16 * KIB))
@@ -121,15 +131,17 @@ def test_forged_images_do_not_refill_the_reserve() -> None:
 @pytest.mark.parametrize("cls", [Queue, Set])
 def test_removing_items_frees_their_memory(cls: Any) -> None:
     async def work(members: Members) -> None:
-        node = members.nodes[1]
-        target = await node.replicated("target", cls)
-        before = (await node.store.quota()).used_bytes
-        for remove in ("take", "get") if cls is Queue else ("clear", "discard"):
-            await (target.put(BLOB) if cls is Queue else target.add(BLOB))
-            await getattr(target, remove)(*[BLOB] * (remove == "discard"))
-        await asyncio.sleep(0.1)
-        await (target.take() if cls is Queue else target.clear())  # acknowledges the results
-        assert (await node.store.quota()).used_bytes < before + 4 * KIB
+        node = members.running[1]
+        target = await node.open("target", cls)
+        before = (await node.admin.quota()).used_bytes + _limits.OBJECT_BYTES
+        if cls is Queue:
+            await target.put(BLOB)
+            async with target.reserve():
+                pass
+        for remove in () if cls is Queue else (target.clear, lambda: target.discard(BLOB)):
+            await target.add(BLOB)
+            await remove()
+        assert (await node.admin.quota()).used_bytes < before + 4 * KIB
 
     simulate(work, size=1)
 
@@ -164,12 +176,12 @@ def test_outdated_image_does_not_hide_the_history() -> None:
 
 
 def test_uncollected_results_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(results, "RESULT_BYTES_MAX", MIB)
-    log = Log()
-    log.open(ANN, Dict)
-    for _ in range(20):
-        log.call(ANN, put("a", BLOB), ("_pop", "a"))
-    assert MIB // 2 < log.replicas[0].machine.results.size <= MIB
+    monkeypatch.setattr(_limits, "RESULT_BYTES_MAX", MIB)
+    log, runs = Requests(), encode_calls(("_put", "a", BLOB), ("_pop", "a"))
+    session = log.catalogs[0].leases.sessions[CLIENT]
+    for number in range(1, 21):
+        log.append(Request(session.id, 1, number, 0, (), "Dict", NAME, runs=runs))
+    assert MIB // 2 < session.outcome_bytes <= MIB
 
 
 def test_large_deletions_are_executed_in_separate_turns(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -182,7 +194,7 @@ def test_large_deletions_are_executed_in_separate_turns(monkeypatch: pytest.Monk
         discard_all(self)
 
     async def work(members: Members) -> None:
-        dicts = [await members.nodes[1].replicated(name, Dict) for name in "abcd"]
+        dicts = [await members.running[1].open(name, Dict) for name in "abcd"]
         for each in dicts:
             await each.update(dict.fromkeys(range(500)))
         await asyncio.gather(*(each.clear() for each in dicts))
@@ -193,15 +205,14 @@ def test_large_deletions_are_executed_in_separate_turns(monkeypatch: pytest.Monk
 
 
 def test_batch_writes_a_bounded_number_of_keys() -> None:
-    log = Log()
-    log.open(ANN, Dict)
-    log.call(ANN, *(("_update", {f"{n}/{key}": b"1" for key in range(7_000)}) for n in range(3)))
-    assert len(log.replicas[0].machine.object) == 14_000
+    log = Requests()
+    log.call(*(("_update", {f"{n}/{key}": b"1" for key in range(7_000)}) for n in range(3)))
+    assert len(log.items._items) == 14_000
 
 
 def test_valid_batches_stay_within_that_bound() -> None:
     async def work(members: Members) -> None:
-        items = await members.nodes[1].replicated("items", Dict)
+        items = await members.running[1].open("items", Dict)
         short = dict.fromkeys("abcdefghijklmnopqrstuvwxyz", Put(0, ttl=0.1))
         calls = [items.transaction(put=short) for _ in range(120)]
         calls.append(items.transaction(delete=map(str, range(10_000))))
@@ -210,55 +221,45 @@ def test_valid_batches_stay_within_that_bound() -> None:
     simulate(work, size=1)
 
 
-def open_with_timer() -> tuple[Log, Any]:
-    log = Log()
-    log.open(ANN, Dict)
-    log.call(ANN, (*put("a", 1), [1_000, None]))
-    return log, log.replicas[0].machine.object
-
-
-def tick(log: Log, clock_ms: int, sender: bytes = ANN, serial: int = 2**62) -> None:
-    log.append(sender, Tick(NAME, log.replicas[0].machine.object._tick_id, clock_ms, serial, 0))
+def open_with_timer() -> tuple[Requests, Any]:
+    log = Requests()
+    log.call(("_put", "a", b"1", 1_000))
+    return log, log.items
 
 
 def test_replay_yields_after_a_large_write_and_after_a_tick() -> None:
     log, _ = open_with_timer()
-    catalog = log.replicas[0].catalog
-
-    def yields(operation: Batch | Tick) -> bool:
-        return catalog.apply(Entry(9, b"", ANN, 0, (1, 1), encode_operation(operation)))
-
     for count in 10, 3_000:
-        runs = encode([["_update", 1, [dict.fromkeys(map(str, range(count)), b"1")]]])
-        assert yields(Batch(NAME, Dict._version, count, 0, 0, 0, runs)) == (count > 10)
-    assert yields(Tick(NAME, 0, 0, 2**62, 0))
+        log.call(("_update", dict.fromkeys(map(str, range(count)), b"1")))
+        assert log.has_yielded == (count > 10)
+    log.tick(0)
+    assert log.has_yielded
 
 
 def test_only_members_advance_the_clock() -> None:
     log, items = open_with_timer()
-    for sender, keys in (derive_client_id(b"secret"), ["a"]), (BOB, []):
-        tick(log, 0, sender)
-        tick(log, 2_000, sender)
-        assert [*items] == keys
+    for sender, keys in (CLIENT, ["a"]), (MEMBER, []):
+        log.tick(0, sender)
+        log.tick(2_000, sender)
+        assert [*items._items] == keys
 
 
 def test_delayed_tick_does_not_start_a_later_timer() -> None:
     log, items = open_with_timer()
-    tick(log, 0, serial=items._serial - 1)
-    tick(log, 5_000)
+    log.tick(0, serial=items._serial - 1)
+    log.tick(5_000)
     assert Timer.decode(items._key_timers["a"]).due_ms > 6_000
 
 
 def test_recovery_skips_revisions_and_restarts_timers() -> None:
     """The lost log entries may have contained writes and renewals."""
     log, items = open_with_timer()
-    tick(log, 0)
-    view = ViewRecord(9, Configuration(b"cluster", (), 3, 3, False, 10**6), (), (), True)
-    log.replicas[0].catalog.start_view(log.index, view)
-    assert (items.revision, items._is_compacted(1), items._is_compacted(0)) == (10**6, True, True)
+    log.tick(0)
+    log.view(token_base=10**6)
+    assert (items._revision, items._is_compacted(1), items._is_compacted(0)) == (10**6, True, True)
     for clock_ms, keys in (2_000, ["a"]), (2_001, ["a"]), (3_000, ["a"]), (4_000, []):
-        tick(log, clock_ms)
-        assert [*items] == keys
+        log.tick(clock_ms)
+        assert [*items._items] == keys
 
 
 def test_malformed_arguments_leave_the_state_and_indexes_consistent() -> None:
@@ -266,21 +267,22 @@ def test_malformed_arguments_leave_the_state_and_indexes_consistent() -> None:
     junk: list[Any] = [None, -1, 2**70, 1.5, "a", b"\xc1", ["a"], {"a": 1}, {"b": b"1", "c": 1}]
     junk += [{}, {}, {"a": b"\x01"}, {"a": [None, None]}, {"a": [1]}, [5, None], (1, [2])]
     random = Random(0)
-    for name, function in find_commands(Dict).items():
+    for name, function in find_commands(DictState).items():
         for _ in range(40):
-            log.call(ANN, (name, *random.choices(junk, k=function.__code__.co_argcount - 1)))
-        assert [*items._scan("")] == sorted(key for key in items if type(key) is str)
-        scheduled = [timer for timer, _, _ in items._indexes.schedule.starting_at(())]
-        assert scheduled == sorted([*items._key_timers.values(), *items._lease_timers.values()])
-    tick(log, 0)
-    copy = Log().replicas[0]
-    copy.restore(log.replicas[0].catalog.snapshot())
-    assert [*copy.catalog.snapshot()] == [*log.replicas[0].catalog.snapshot()]
+            log.call((name, *random.choices(junk, k=function.__code__.co_argcount - 1)))
+        assert sorted(items._indexes.keys.scan(""), key=repr) == sorted(items._items, key=repr)
+        scheduled = [timer for timer, _ in items._indexes.schedule.starting_at(())]
+        assert scheduled == sorted(items._key_timers.values())
+    log.tick(0)
+    (copy,), (original,) = Requests().catalogs, log.catalogs
+    restore(copy, original)
+    assert [*copy.snapshot()] == [*original.snapshot()]
 
 
-@pytest.mark.parametrize("call", [("x" * len(BLOB),), ("_increment", BLOB, 1)], ids=["name", "key"])
+@pytest.mark.parametrize(
+    "call", [("x" * len(BLOB),), ("_add_to", BLOB, 1, None, True)], ids=["name", "key"]
+)
 def test_error_does_not_retain_a_large_request(call: tuple[Any, ...]) -> None:
-    log = Log()
-    log.open(ANN, Dict)
-    (failure,) = log.replicas[0].machine.results.get(ANN, log.call(ANN, call)) or ()
-    assert len(str(failure.error)) < KIB
+    log = Requests()
+    assert log.call(call) == ["UsageError"]
+    assert len(log.outcome) < KIB

@@ -5,17 +5,22 @@ import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 import unisono
 from tests.engine.embedded.cluster import unique_addresses
 from tests.replicated.storage.model import replace_in
-from unisono.replicated import Dict, StorageError
+from unisono import Dict, StorageError
 from unisono.replicated._log.storage import maintenance
 from unisono.testing import Cluster, Process
 
 PEERS = [f"10.0.0.{number}:7000" for number in (1, 2, 3)]
+
+
+async def read(items: Dict) -> dict[Any, Any]:
+    return {key: value async for key, value in items.items()}
 
 
 class Bank:
@@ -27,13 +32,14 @@ class Bank:
         self.accounts: dict[int, Dict] = {}
         self._processes: dict[int, Process] = {}
 
-    def embed(self, number: int, peers: list[str]) -> unisono.Node:
+    def embed(self, number: int, peers: list[str]) -> unisono.Cluster:
         listen, data_dir = PEERS[number - 1], self.root / str(number)
         return unisono.embedded("bank", listen=listen, peers=peers, key_file="k", data_dir=data_dir)
 
     async def _serve(self, process: Process) -> None:
         async with self.embed(process.node, PEERS) as node:
-            self.accounts[process.node] = await node.replicated("accounts", Dict)
+            await node.ready()
+            self.accounts[process.node] = await node.open("accounts", Dict)
             await asyncio.Event().wait()
 
     async def start(self, *numbers: int) -> None:
@@ -51,7 +57,7 @@ class Bank:
             del self.accounts[number]
 
     async def read_all(self) -> list[dict[str, str]]:
-        return [dict(await self.accounts[number].latest()) for number in (1, 2, 3)]
+        return [await read(self.accounts[number]) for number in (1, 2, 3)]
 
 
 @pytest.mark.long
@@ -104,11 +110,11 @@ def test_running_a_stale_member_alone_loses_nothing(
 
 
 @asynccontextmanager
-async def run_alone(data_dir: Path) -> AsyncIterator[tuple[Dict, Dict]]:
+async def run_alone(data_dir: Path) -> AsyncIterator[tuple[Dict, Any]]:
     (address,) = unique_addresses(1)
     async with unisono.embedded("shop", listen=address, data_dir=data_dir) as node:
-        carts = await node.replicated("carts", Dict)
-        yield carts, await node.replicated("seen", Dict, writes="always")
+        carts = await node.open("carts", Dict)
+        yield carts, await node.mirror("seen", Dict, writes="always")
 
 
 @pytest.mark.long
@@ -124,7 +130,7 @@ async def test_copy_of_a_running_member_is_complete_or_refused(tmp_path: Path) -
     await asyncio.to_thread(maintenance.restore, tmp_path / "backup", tmp_path / "restored")
     for name in ("live", "copy", "restored"):
         async with run_alone(tmp_path / name) as (carts, seen):
-            assert (dict(carts), dict(seen)) == ({"ann": 1}, {"bob": 2})
+            assert (await read(carts), dict(seen)) == ({"ann": 1}, {"bob": 2})
     with pytest.raises(StorageError, match="has lost recent writes"):
         async with run_alone(tmp_path / "part"):
             pass
@@ -140,19 +146,19 @@ async def test_salvage_also_covers_the_logs_of_mergeable_objects(tmp_path: Path)
     replace_in(database, b"balance=1000", b"balance=9000")
     await asyncio.to_thread(maintenance.force_new_cluster, tmp_path, salvage=True)
     async with run_alone(tmp_path) as (carts, seen):
-        assert (dict(carts), dict(seen)) == ({"ann": 1}, {})
+        assert (await read(carts), dict(seen)) == ({"ann": 1}, {})
 
 
 def test_directory_of_another_namespace_is_refused(tmp_path: Path) -> None:
     cluster = Cluster(1)
 
     async def program(process: Process) -> None:
-        async with unisono.connect(process, data_dir=tmp_path, namespace="shop"):
+        async with process.member(data_dir=tmp_path, namespace="shop"):
             with pytest.raises(StorageError, match="in use by a running member"):
-                async with unisono.connect(process, data_dir=tmp_path, namespace="bank"):
+                async with process.member(data_dir=tmp_path, namespace="bank"):
                     pass
         with pytest.raises(StorageError, match="the namespace that created it"):
-            async with unisono.connect(process, data_dir=tmp_path, namespace="bank"):
+            async with process.member(data_dir=tmp_path, namespace="bank"):
                 pass
 
     async def main() -> None:

@@ -52,7 +52,7 @@ class Members:
     async def running(self, *numbers: int, size: int = 3) -> AsyncIterator[None]:
         async with AsyncExitStack() as stack:
             for number in numbers:
-                node = await stack.enter_async_context(self.cluster.connect(number))
+                node = await stack.enter_async_context(self.cluster.process(number)._node())
                 self.states[number] = Words()
                 machine = _Adapter(self.states[number], None)
                 store = open_store(self.directory(number), NAME)

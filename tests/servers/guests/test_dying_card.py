@@ -49,7 +49,7 @@ import time, unisono.blocking
 deadline = time.monotonic() + {3 * TOKEN_MS // 1000}
 with unisono.blocking.connect() as node:
     while time.monotonic() < deadline:
-        peers = node.status()["daemon"]["transport"]["health"]
+        peers = node.admin.status()["daemon"]["transport"]["health"]
         if any(peer["cause"] == "lossy" for peer in peers):
             break
         time.sleep(1)

@@ -207,8 +207,8 @@ class DaemonSetup:
 
     def status(self) -> dict[str, Any]:
         """Return the daemon's status report."""
-        with unisono.blocking.connect(instance=self.instance, protocol="stream") as node:
-            return node.status()
+        with unisono.blocking.connect(self.instance, protocol="stream") as node:
+            return node.admin.status()
 
 
 class Daemon:

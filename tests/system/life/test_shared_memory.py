@@ -37,7 +37,7 @@ def run_with_broken_shm(fault: str) -> list[object]:
     for start in (setup.start, setup.start_foreground):
         daemon = start()
         recorded = len([item for item in listing.memfds() if "unisono" in item])
-        with unisono.blocking.connect(instance=setup.instance) as node, node.group("g") as group:
+        with unisono.blocking.connect(setup.instance) as node, node.group("g") as group:
             group.send(b"hello")
             events = [group.next(timeout=10), group.next(timeout=10)]
         served = any(isinstance(item, unisono.Message) for item in events)

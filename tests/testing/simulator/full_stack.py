@@ -16,9 +16,9 @@ from tests.simulation.replication.director import Director
 from tests.simulation.replication.disk import make_foreign_log
 from tests.simulation.replication.history import Request
 from tests.simulation.replication.plan import HOSTS, Action, Plan
+from unisono import LeaseLost, Queue, Set, StorageError
 from unisono._base.config.settings import RingSettings
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono.replicated import LockLost, Queue, Set, StorageError
 from unisono.replicated._log.protocol.local_state import LocalState
 from unisono.replicated._log.protocol.log import Position, ViewRecord
 from unisono.replicated._log.protocol.replica import ReplicaCore
@@ -62,7 +62,7 @@ class Application:
     """The program on one host."""
 
     def __init__(self, plan: Plan, director: Director, host: int) -> None:
-        self.jobs: asyncio.Queue[Callable[[unisono.Node], Coroutine[Any, Any, None]]]
+        self.jobs: asyncio.Queue[Callable[[unisono.Cluster], Coroutine[Any, Any, None]]]
         self.jobs = asyncio.Queue()
         self._ledger: Any
         self._catalog: Catalog
@@ -72,19 +72,17 @@ class Application:
 
     async def run(self, process: Process, data_dir: Path | None, size: int) -> None:
         try:
-            async with unisono.connect(
-                process, reconnect=True, data_dir=data_dir, voters=size
-            ) as node:
+            async with process.member(data_dir=data_dir, voters=size, timeout=None) as node:
                 await self._serve(node)
         except* StorageError as errors:
             if self.is_wanted:
                 self._director.on_refused(self._host, str(errors.exceptions[0]))
 
     def read(self) -> list[int]:
-        return [*(self._ledger if self._plan.is_mergeable else self._catalog.export("ledger"))]
+        return [*self._ledger] if self._plan.is_mergeable else _read_ledger(self._catalog)
 
-    async def _serve(self, node: unisono.Node) -> None:
-        member = await node._member()
+    async def _serve(self, node: unisono.Cluster) -> None:
+        member = node._member
         self.core, self._catalog = member.driver.core, member.catalog
         if not self._plan.is_mergeable:
             state = self.core.state
@@ -100,11 +98,11 @@ class Application:
         voters = [int(voter.name.removeprefix("node")) for voter in record.configuration.voters]
         self._director.on_view(record.number, voters)
 
-    async def _work(self, node: unisono.Node, tasks: asyncio.TaskGroup) -> None:
+    async def _work(self, node: unisono.Cluster, tasks: asyncio.TaskGroup) -> None:
         if self._plan.is_mergeable:
-            open_ledger: Any = partial(node.replicated, "ledger", Set, writes="always")
+            open_ledger: Any = partial(node.mirror, "ledger", Set, writes="always")
         else:
-            open_ledger = partial(node.replicated, "ledger", Queue)
+            open_ledger = partial(node.open, "ledger", Queue)
         self._ledger = await self._retry(open_ledger)
         while True:
             tasks.create_task((await self.jobs.get())(node))
@@ -119,10 +117,10 @@ class Application:
                     raise
                 await asyncio.sleep(1)
 
-    async def respond(self, request: Request, node: unisono.Node) -> None:
+    async def respond(self, request: Request, node: unisono.Cluster) -> None:
         try:
             token = await self._retry(partial(self._perform, node, request))
-        except (unisono.CommitUnknown, LockLost):
+        except (unisono.CommitUnknown, LeaseLost):
             if self.is_wanted:
                 self._director.on_unknown(request)
             return
@@ -131,7 +129,7 @@ class Application:
             view = self.core.state.executor.view
             self._director.on_response(request, self.read(), token, view)
 
-    async def _perform(self, node: unisono.Node, request: Request) -> int:
+    async def _perform(self, node: unisono.Cluster, request: Request) -> int:
         if request.action is Action.WRITE:
             await (self._ledger.add if self._plan.is_mergeable else self._ledger.put)(
                 request.number
@@ -140,7 +138,7 @@ class Application:
             async with node.lock("job") as lock:
                 return lock.token
         else:
-            await self._ledger.latest()
+            await (self._ledger.latest if self._plan.is_mergeable else self._ledger.count)()
         return 0
 
 
@@ -292,7 +290,11 @@ class FullStack:
                 return None
         catalog = Catalog()
         maintenance.replay(maintenance.read_logs(path)[log_name("default")], catalog)
-        return catalog.export("ledger") if b"ledger" in catalog.objects else []
+        return _read_ledger(catalog)
+
+
+def _read_ledger(catalog: Catalog) -> list[int]:
+    return catalog.export("ledger") if b"ledger" in catalog.objects else []
 
 
 def _replace_directory(target: Path, source: Path) -> None:
@@ -301,13 +303,13 @@ def _replace_directory(target: Path, source: Path) -> None:
         shutil.copytree(source, target)
 
 
-async def _reconfigure(add: list[str], remove: list[str], node: unisono.Node) -> None:
+async def _reconfigure(add: list[str], remove: list[str], node: unisono.Cluster) -> None:
     await asyncio.sleep(0.5)  # let the new members start
     with suppress(unisono.UsageError, unisono.ClusterError, StorageError, TimeoutError):
         async with asyncio.timeout(1.5):
             while add and remove:
-                await node.store.replace_member(remove.pop(), add.pop())
+                await node.admin.replace_member(remove.pop(), add.pop())
             for name in add:
-                await node.store.add_member(name)
+                await node.admin.add_member(name)
             for name in remove:
-                await node.store.remove_member(name)
+                await node.admin.remove_member(name)

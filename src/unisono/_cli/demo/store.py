@@ -62,7 +62,7 @@ class Report:
 
 
 class Store:
-    """A dictionary that `unisono.replicate` keeps identical on all nodes."""
+    """A dictionary that `unisono.replicated.replicate` keeps identical on all nodes."""
 
     def __init__(self, numbers: Mapping[int, int]) -> None:
         """Create an empty store. `numbers` maps node IDs to the numbers that the demo displays."""
@@ -92,6 +92,6 @@ class Store:
             case unisono.View(members=members):
                 report.members = sorted({self._numbers[member.node_id] for member in members})
                 report.view_changed_ns = time.monotonic_ns()
-            case unisono.Synced(received_bytes=received_bytes):
+            case unisono.replicated.Synced(received_bytes=received_bytes):
                 report.synced_ns = time.monotonic_ns()
                 report.received_bytes = received_bytes

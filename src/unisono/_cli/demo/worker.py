@@ -35,8 +35,10 @@ async def run(node_id: int, key_file: str, source: Path | None, peers: list[str]
     numbers: dict[int, int] = {node_id_of(peer): n for n, peer in enumerate(parse_peers(peers), 1)}
     store, finish = Store(numbers), asyncio.Event()
     async with (
-        unisono.embedded("demo", listen=peers[node_id - 1], peers=peers, key_file=key_file) as node,
-        unisono.replicate(node, GROUP, store, watch=store.on_event) as replica,
+        unisono.embedded(
+            "demo", listen=peers[node_id - 1], peers=peers, key_file=key_file, in_memory=True
+        ) as node,
+        unisono.replicated.replicate(node, GROUP, store, watch=store.on_event) as replica,
         asyncio.TaskGroup() as tasks,
     ):
         running = [tasks.create_task(_print_reports(store, replica))]
@@ -53,7 +55,10 @@ async def run(node_id: int, key_file: str, source: Path | None, peers: list[str]
 
 
 async def _write(
-    replica: unisono.Replica, items: Sequence[Item], report: Report, finish: asyncio.Event
+    replica: unisono.replicated.Replica,
+    items: Sequence[Item],
+    report: Report,
+    finish: asyncio.Event,
 ) -> None:
     """Write all items repeatedly until `finish` is set, always completing the current pass."""
 
@@ -80,7 +85,7 @@ async def _read_commands() -> AsyncIterator[str]:
         yield line.decode().strip()
 
 
-async def _print_reports(store: Store, replica: unisono.Replica) -> None:
+async def _print_reports(store: Store, replica: unisono.replicated.Replica) -> None:
     report = store.report
     while True:
         report.is_synced, report.keys = replica.is_synced, len(store.entries)

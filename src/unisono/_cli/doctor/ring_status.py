@@ -6,11 +6,11 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
-from unisono import blocking
 from unisono._base.errors import ConnectionLost, WireError
 from unisono._cli.doctor.ring_rules import is_reforming
 from unisono._client.daemon_status import check_ring_status, read_status
 from unisono._client.discovery import status_endpoint
+from unisono._client.sync.node import connect
 
 if TYPE_CHECKING:
     from unisono._base.status import Status
@@ -44,7 +44,7 @@ def read_ring_status(instance: Path | None) -> Status:
         return cast("Status", check_ring_status(read_status(status_endpoint(instance))))
     except (ConnectionLost, WireError):
         # The daemon is absent or busy, or denies access. The stream protocol says which.
-        with blocking.connect(instance, protocol="stream") as node:
+        with connect(instance, protocol="stream") as node:
             return cast("Status", node.status(diagnosis=True))
 
 

@@ -6,11 +6,10 @@ import sys
 from collections.abc import Mapping
 from typing import Any, Final
 
-from unisono._cli.client_command import EXIT_UNKNOWN, STATUSES, Call, add_connection
+from unisono._cli.client_command import EXIT_UNKNOWN, STATUSES, add_connection
 from unisono._linux.command import between
 from unisono._runtime.cli_arguments import CommandParser
 from unisono._runtime.printable import printable
-from unisono.replicated import Dict
 from unisono.replicated._server.admin.json_values import to_json
 
 EXIT_NO: Final = 1
@@ -25,7 +24,7 @@ def create_parser(name: str, description: str, statuses: Mapping[int, str]) -> C
         "dict",
         type=parse_text,
         metavar="DICT",
-        help="name of the Dict, as in replicated(DICT, Dict)",
+        help="name of the Dict, as in cluster.open(DICT, Dict)",
     )
     add_connection(parser)
     return parser
@@ -38,16 +37,6 @@ def parse_text(argument: str) -> str:
     except UnicodeEncodeError:
         raise argparse.ArgumentTypeError(f"expected UTF-8 text, got {argument!r}") from None
     return argument
-
-
-async def open_existing(call: Call, name: str) -> "Dict[Any, Any] | None":
-    """Open a Dict and bring it up to date. Return None, and create nothing, if there is none."""
-    session = await call.client._shared_session()
-    session.follow(name.encode())
-    await session.commit(b"")
-    if name.encode() not in session.catalog.objects:
-        return None
-    return await call.client.replicated(name, Dict)
 
 
 def format_value(value: Any) -> str:

@@ -4,6 +4,7 @@ import argparse
 from collections.abc import Sequence
 from functools import partial
 
+from unisono import Dict
 from unisono._cli.client_command import Call, run_client
 from unisono._cli.keys import common
 from unisono._runtime.cli_arguments import CommandParser
@@ -16,14 +17,16 @@ def parser() -> CommandParser:
         "Delete KEY from a replicated Dict, and wait until the change is committed.",
         {
             0: "the key was deleted; with --prefix, no such key is left",
-            common.EXIT_NO: "no such key or Dict, or the key's revision differs from --revision",
+            common.EXIT_NO: "no such key, or the key's revision differs from --revision",
             **common.WRITE_STATUSES,
         },
     )
     parser.add_argument("key", type=common.parse_text, metavar="KEY", help="the key")
     choice = parser.add_mutually_exclusive_group()
     choice.add_argument(
-        "--prefix", action="store_true", help="atomically delete all keys that start with KEY"
+        "--prefix",
+        action="store_true",
+        help="delete all keys that start with KEY; atomic for up to 2,000 keys",
     )
     choice.add_argument(
         "--revision",
@@ -41,13 +44,11 @@ def run(arguments: Sequence[str]) -> int:
 
 
 async def _delete(options: argparse.Namespace, call: Call) -> int:
-    table, key = await common.open_existing(call, options.dict), options.key
-    if table is None:
-        return common.decline("delete", options, f"there is no object named {options.dict!r}")
-    call.may_have_written = True
+    table, key = await call.client.open(options.dict, Dict), options.key
+    call.limit.reschedule(None)  # each call has a deadline, and knows whether it was sent
     if options.prefix:
         count = await table.delete_prefix(key)
-    elif not (count := int(await table.delete(key, revision=options.revision))):
+    elif not (count := int(await table.delete(key, if_revision=options.revision))):
         condition = "" if options.revision is None else f" with revision {options.revision}"
         return common.decline("delete", options, f"{options.dict!r} has no key {key!r}{condition}")
     if options.json:

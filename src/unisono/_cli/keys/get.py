@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
+from unisono import Dict
 from unisono._cli.client_command import Call, run_client
 from unisono._cli.keys import common
 from unisono._runtime.cli_arguments import CommandParser
@@ -19,7 +20,7 @@ def parser() -> CommandParser:
         "Print the value of KEY in a replicated Dict. The read is linearizable. Strings and bytes "
         "are printed as they are, and other values as JSON. With --prefix, or without KEY, print "
         "one line for each key, in sorted order, with a tab before the value.",
-        {0: "the key exists, or keys were listed", common.EXIT_NO: "no such key or Dict"},
+        {0: "the key exists, or keys were listed", common.EXIT_NO: "no such key"},
     )
     parser.add_argument("key", nargs="?", type=common.parse_text, metavar="KEY", help="the key")
     parser.add_argument("--prefix", action="store_true", help="list all keys that start with KEY")
@@ -33,22 +34,20 @@ def run(arguments: Sequence[str]) -> int:
 
 
 async def _get(options: argparse.Namespace, call: Call) -> int:
-    table = await common.open_existing(call, options.dict)
-    if table is None:
-        return common.decline("get", options, f"there is no object named {options.dict!r}")
+    table = await call.client.open(options.dict, Dict)
     call.limit.reschedule(None)  # the reader of the output may be slow
     if options.prefix or options.key is None:
-        entries = table.prefix(options.key or "")
+        entries = table.entries(options.key or "")
         if options.json:
-            records = [each._asdict() | {"ttl": table.ttl(each.key)} for each in entries]
-            common.print_record(revision=table.revision, entries=records)
+            records = [each._asdict() async for each in entries]
+            common.print_record(revision=entries.revision, entries=records)
         else:
-            for each in entries:
+            async for each in entries:
                 print(f"{common.format_value(each.key)}\t{common.format_value(each.value)}")
-    elif (entry := table.entry(options.key)) is None:
+    elif (entry := await table.entry(options.key)) is None:
         return common.decline("get", options, f"{options.dict!r} has no key {options.key!r}")
     elif options.json:
-        common.print_record(**entry._asdict(), ttl=table.ttl(entry.key))
+        common.print_record(**entry._asdict())
     else:
         _print_value(entry.value)
     return 0

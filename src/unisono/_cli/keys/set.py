@@ -8,12 +8,12 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
+from unisono import Dict
 from unisono._base.limits import MESSAGE_BYTES_MAX
 from unisono._cli.client_command import Call, run_client
 from unisono._cli.keys import common
 from unisono._linux.command import between
 from unisono._runtime.cli_arguments import CommandParser, as_bytes
-from unisono.replicated import Dict, Put
 
 
 def parser() -> CommandParser:
@@ -71,10 +71,9 @@ def _read_value(argument: str, kind: str) -> Any:
 
 
 async def _set(options: argparse.Namespace, value: Any, call: Call) -> int:
-    table, key = await call.client.replicated(options.dict, Dict), options.key
-    require = {} if options.revision is None else {key: options.revision}
-    call.may_have_written = True
-    revision = await table.transaction(require=require, put={key: Put(value, ttl=options.ttl)})
+    table, key = await call.client.open(options.dict, Dict), options.key
+    call.limit.reschedule(None)  # the call has a deadline, and knows whether it was sent
+    revision = await table.set(key, value, ttl=options.ttl, if_revision=options.revision)
     if revision is None:
         return common.decline("set", options, f"{key!r} does not have revision {options.revision}")
     if options.json:

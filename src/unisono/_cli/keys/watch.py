@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
+from unisono import Compacted, Dict, KeyEvent
 from unisono._cli.client_command import Call, run_client
 from unisono._cli.keys import common
 from unisono._linux.command import EXIT_INTERRUPTED, between
 from unisono._runtime.cli_arguments import CommandParser, report_error
-from unisono.replicated import Compacted, Dict, KeyEvent
 
 EXIT_COMPACTED: Final = 3
 POLL_SECONDS: Final = 0.25
@@ -20,8 +20,8 @@ def parser() -> CommandParser:
     """Build the argument parser."""
     parser = common.create_parser(
         "watch",
-        "Print one line for each change of KEY in a replicated Dict, which is created if "
-        "necessary: the revision, the event (put, delete or expire), the key and a new value, "
+        "Print one line for each change of KEY in a replicated Dict: "
+        "the revision, the event (put, delete or expire), the key and a new value, "
         "separated by tabs. Without KEY, watch all keys. The command fails if it has been without "
         "a majority for the time given by --timeout.",
         {
@@ -39,7 +39,10 @@ def parser() -> CommandParser:
         help="start with the changes after this revision (default: the current one)",
     )
     parser.add_argument(
-        "--count", type=between(1, 2**63, int), metavar="N", help="exit after this many changes"
+        "--count",
+        type=between(1, 2**63, int),
+        metavar="N",
+        help="exit after this many changes, and the rest of the last one's revision",
     )
     return parser
 
@@ -51,15 +54,21 @@ def run(arguments: Sequence[str]) -> int:
 
 
 async def _watch(options: argparse.Namespace, call: Call) -> int:
-    table = await call.client.replicated(options.dict, Dict)
+    table = await call.client.open(options.dict, Dict)
+    events = await table.watch(options.key or "", after=options.after)
     call.limit.reschedule(None)
-    monitor, remaining = asyncio.create_task(_limit_outages(call, options.timeout)), options.count
+    monitor, count = asyncio.create_task(_limit_outages(call, options.timeout)), 0
     try:
-        async for event in table.watch(options.key or "", after=options.after):
+        async for event in events:
             if options.prefix or options.key in (None, event.key):
                 _print_event(event, as_json=options.json)
-                if remaining is not None and not (remaining := remaining - 1):
-                    break
+                count += 1
+            if (
+                options.count
+                and count >= options.count
+                and (events.revision or 0) >= event.revision
+            ):
+                break
     except Compacted as error:
         report_error("watch", error, as_json=options.json)
         return EXIT_COMPACTED
@@ -72,7 +81,7 @@ async def _limit_outages(call: Call, seconds: float) -> None:
     """Run the command's time limit whenever the client is out of sync."""
     now = asyncio.get_running_loop().time
     while not call.limit.expired():
-        if call.client.is_synced:
+        if call.client._session.is_synced:
             call.limit.reschedule(None)
         elif call.limit.when() is None:
             call.limit.reschedule(now() + seconds)

@@ -8,21 +8,25 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.limits import NODES_MAX
+from unisono._cli.client_command import add_location
 from unisono._cli.lock import statuses
 from unisono._linux.command import between
-from unisono._runtime.cli_arguments import EXIT_USAGE, CommandParser, add_instance
-from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
+from unisono._runtime.cli_arguments import EXIT_USAGE, CommandParser
 
 SECONDS_MAX: Final = 86_400.0
+GRACE_SECONDS: Final = 2.0
+GRACE_SECONDS_MAX: Final = 180.0
+LEASE_SECONDS_MAX: Final = 100.0
+"""Together, these two fit into the longest lease of a session."""
 DESCRIPTION: Final = (
     "Acquire the cluster-wide lock NAME, run COMMAND, and release the lock when COMMAND and all of "
     "its descendants have ended. Put -- before COMMAND. The environment variables "
     "UNISONO_LOCK_NAME and UNISONO_LOCK_TOKEN hold the name and a fencing token that increases "
     "with each holder. If the lock is lost, COMMAND receives SIGTERM, and its process tree is "
     "killed before another holder starts. SIGTERM, SIGHUP, SIGINT and SIGQUIT stop COMMAND in the "
-    "same way; SIGUSR1 and SIGUSR2 are forwarded. The command is a client of `unisono member "
-    "--daemon` if that runs on this host. Otherwise, the processes that use a namespace store its "
-    "locks themselves: one is needed on every node to begin with, and on a majority after that."
+    "same way; SIGUSR1 and SIGUSR2 are forwarded. On a daemon whose host has no `unisono member "
+    "--daemon`, the command starts a member that keeps the locks in memory. A member is needed on "
+    "every node to begin with, and on a majority after that."
 )
 
 
@@ -44,12 +48,11 @@ def parser() -> CommandParser:
         },
     )
     parser.usage = "%(prog)s NAME [OPTION ...] -- COMMAND [ARGUMENT ...]"
-    parser.add_argument("name", metavar="NAME", help="name of the lock, as in node.lock(NAME)")
+    parser.add_argument("name", metavar="NAME", help="name of the lock, as in cluster.lock(NAME)")
     parser.add_argument("command", metavar="COMMAND", nargs="*", help="program and its arguments")
     _add_waiting(parser.add_argument_group("waiting"))
     _add_supervision(parser.add_argument_group("supervision"))
     _add_cluster(parser.add_argument_group("cluster"))
-    add_instance(parser)
     parser.add_argument(
         "-v", "--verbose", action="store_true", help="also report normal progress on stderr"
     )
@@ -78,12 +81,6 @@ def _add_waiting(group: argparse._ArgumentGroup) -> None:
         metavar="N",
         help="exit status if another process holds the lock (default: 1)",
     )
-    group.add_argument(
-        "--no-linger",
-        action="store_true",
-        help="exit when finished, even if the other processes then lose their majority (default: "
-        "stay until they no longer need this one)",
-    )
 
 
 def _add_supervision(group: argparse._ArgumentGroup) -> None:
@@ -96,17 +93,17 @@ def _add_supervision(group: argparse._ArgumentGroup) -> None:
     )
     group.add_argument(
         "--grace",
-        type=between(0.0, SECONDS_MAX, float),
-        default=5.0,
+        type=between(0.0, GRACE_SECONDS_MAX, float),
+        default=GRACE_SECONDS,
         metavar="SECONDS",
-        help="time between SIGTERM and SIGKILL (default: 5)",
+        help="time between SIGTERM and SIGKILL (default: %(default)g)",
     )
     group.add_argument(
         "--lease",
-        type=between(0.1, SECONDS_MAX, float),
+        type=between(0.1, LEASE_SECONDS_MAX, float),
         metavar="SECONDS",
-        help="how long COMMAND may run without a renewal of the lock (default: long enough for a "
-        "membership change, 15 to 18 for three nodes)",
+        help="how long COMMAND may run without a renewal of the lock (default: 4.8, or longer "
+        "on a ring that fails over slowly; raised to about a third of --grace)",
     )
     group.add_argument(
         "--heartbeat",
@@ -118,32 +115,7 @@ def _add_supervision(group: argparse._ArgumentGroup) -> None:
 
 
 def _add_cluster(group: argparse._ArgumentGroup) -> None:
-    group.add_argument(
-        "--peers",
-        nargs="+",
-        default=[],
-        metavar="HOST:PORT",
-        help="use no daemon, and form a cluster of the processes at these addresses",
-    )
-    group.add_argument("--listen", metavar="HOST:PORT", help="this process's entry in --peers")
-    group.add_argument(
-        "--key-file", type=Path, metavar="FILE", help="key shared by --peers; created if missing"
-    )
-    group.add_argument(
-        "--cluster", metavar="NAME", help="name of the cluster of --peers (default: lock)"
-    )
-    group.add_argument(
-        "--data-dir",
-        type=Path,
-        metavar="DIR",
-        help="store locks and tokens here, so that they survive when all processes have exited",
-    )
-    group.add_argument(
-        "--namespace",
-        default=DEFAULT_NAMESPACE,
-        metavar="NAME",
-        help=f"separates applications that share a cluster (default: {DEFAULT_NAMESPACE})",
-    )
+    add_location(group)
     group.add_argument(
         "--voters",
         type=between(1, NODES_MAX, int),
@@ -161,13 +133,8 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     if options.command or not arguments[split + 1 :]:
         command_parser.error("expected one NAME, then -- and the command to run")
     options.command = list(arguments[split + 1 :])
-    if options.peers or options.listen:
-        if options.instance or options.voters:
-            command_parser.error("--instance and --voters cannot be used with --peers or --listen")
-        if len(options.peers) > 1 and not options.key_file:
-            command_parser.error("--peers needs --key-file; the file is created if it is missing")
-    elif options.key_file or options.cluster:
-        command_parser.error("--key-file and --cluster need --peers or --listen")
+    if options.url and options.instance:
+        command_parser.error("pass either --url or --instance, not both")
     if options.no_wait and options.timeout:
         command_parser.error("--no-wait cannot be used with --timeout")
     options.no_wait = options.no_wait or options.timeout == 0

@@ -1,4 +1,4 @@
-"""The life of a `unisono lock` process: join, acquire, run the command, release and leave."""
+"""The life of a `unisono lock` process: connect, acquire, run the command and release."""
 
 import argparse
 import asyncio
@@ -8,28 +8,28 @@ import sys
 from contextlib import suppress
 from typing import Final
 
-import unisono
-from unisono._base.errors import ClusterTimeout, UnisonoError, UsageError
+from unisono._base.errors import Unavailable, UnisonoError, UsageError
 from unisono._base.ids import SECOND
+from unisono._cli.client_command import connect
 from unisono._cli.lock import statuses
 from unisono._cli.lock.signals import FORWARDED, die_from, watch_signals
-from unisono._client.aio.node import Node
+from unisono._client.aio.cluster import Cluster
 from unisono._linux import guardian
 from unisono._os.lease_host import lease_host
 from unisono._runtime.cli_arguments import EXIT_USAGE
-from unisono.replicated._client.locks import Lock
-from unisono.replicated._server.member import Member
+from unisono.replicated._client.aio.locks import Lock
+from unisono.replicated._client.holds import GRACE_SHARE_MAX
+from unisono.replicated._client.remote.writer import LEASE_SHARE
 from unisono.sam._limits import SAM_FIRST_REPORT_SECONDS
-from unisono.sam.departure import wait_until_dispensable
 from unisono.sam.driver import Driver
 from unisono.sam.locked_command import KILL_MARGIN_SECONDS, AnonymousHost, run_locked
 from unisono.sam.machine import Outcome, Policy, Reason, Restart, RestartBackoff
 from unisono.sam.process import Program
 
-_LINGER_NOTICE_SECONDS: Final = 5.0
+_RUNNING_SHARE: Final = 0.6
+"""The default `--lease`, as a share of a session. With time to stop, the lock moves within 10 s."""
 _HINT_SECONDS: Final = 3.0
-_CUT_OFF_SECONDS: Final = 2.0
-"""The timeout for each step of leaving a cluster that has just failed to respond."""
+_ROUNDING_SECONDS: Final = 0.001
 _MAJORITY_HINT: Final = (
     "locks are stored by members, not by the daemons, so keep `unisono member --daemon` running on "
     "each node, or run this command on the other nodes too"
@@ -38,7 +38,6 @@ _MAJORITY_HINT: Final = (
 
 def hold(options: argparse.Namespace) -> int:
     """Run the command while holding the lock, and return the exit status of `unisono lock`."""
-    guardian.become_subreaper()
     lease_host.set(AnonymousHost())
     holder = _Holder(options)
     status = asyncio.run(holder.run())
@@ -74,6 +73,7 @@ class _Holder:
         self.signals: set[int] = set()
         """The signals that this process has received."""
         self._options = options
+        self._grace: float = options.grace + KILL_MARGIN_SECONDS
         self._reporter = _Reporter(options)
         self._report = self._reporter.report
         self._driver: Driver | None = None
@@ -81,15 +81,13 @@ class _Holder:
         """The task to cancel if a signal arrives while no command is running."""
         self._status: int | None = None
         self._is_stopping = False
-        self._is_cut_off = False
-        """Whether the last attempt to get or keep the lock failed for lack of a majority."""
         self._was_interrupted = False
         """Whether the command has received Ctrl-C, which it may handle without exiting."""
 
     async def run(self) -> int:
         watch_signals(self._on_signal)
         logging.getLogger("unisono").addHandler(self._reporter)
-        self._interruptible = task = asyncio.create_task(self._join_and_work())
+        self._interruptible = task = asyncio.create_task(self._connect_and_work())
         try:
             await task
         except asyncio.CancelledError:
@@ -121,55 +119,33 @@ class _Holder:
             self._status = statuses.SIGNAL_BASE + number
             self._driver.stop(number)
 
-    def _create_node(self) -> Node:
-        options = self._options
-        common = {"data_dir": options.data_dir, "namespace": options.namespace}
-        if not (options.peers or options.listen):
-            return unisono.connect(
-                options.instance, reconnect=True, voters=options.voters, **common
-            )
-        return unisono.embedded(
-            options.cluster or "lock",
-            listen=options.listen,
-            peers=options.peers,
-            key_file=options.key_file,
-            **common,
-        )
-
-    async def _join_and_work(self) -> None:
-        closing = asyncio.timeout(None)
+    async def _connect_and_work(self) -> None:
+        cluster = self._connect(lease=await self._choose_lease())
+        guardian.become_subreaper()  # only now, so as not to adopt a member that was just started
         try:
-            async with closing, self._create_node() as node:
-                await self._work(node)
-                if node._cluster_member is not None:
-                    await self._prepare_to_leave(node._cluster_member)
-                if self._is_cut_off:
-                    closing.reschedule(asyncio.get_running_loop().time() + _CUT_OFF_SECONDS)
-        except TimeoutError:
-            if not closing.expired():
-                raise
+            await self._work(cluster)
+        finally:
+            await cluster.close()
 
-    async def _prepare_to_leave(self, member: Member) -> None:
-        """Stay while the others need this member, and wait until the release is committed."""
-        timeout = _CUT_OFF_SECONDS if self._is_cut_off else None
-        if not (self._options.no_linger or self._is_stopping or self._was_interrupted):
-            text = "finished, but staying until the other processes no longer need this vote"
-            loop = asyncio.get_running_loop()
-            notice = loop.call_later(_LINGER_NOTICE_SECONDS, self._report, "lingering", text)
-            try:
-                await wait_until_dispensable(member, timeout)
-            finally:
-                notice.cancel()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(timeout):
-                await member.locks.close()
+    def _connect(self, **more: float) -> Cluster:
+        return connect(self._options, may_start=True, voters=self._options.voters, **more)
 
-    async def _work(self, node: Node) -> None:
+    async def _choose_lease(self) -> float:
+        """Reach a member, and return a lease that leaves time for stopping the command."""
+        cluster = self._connect()
+        try:
+            await cluster._session.start()
+            default = cluster._session.lease_seconds * _RUNNING_SHARE
+        finally:
+            await cluster.close()
+        seconds_min = self._grace / GRACE_SHARE_MAX + _ROUNDING_SECONDS
+        return max(float(self._options.lease or default) + self._grace, seconds_min) / LEASE_SHARE
+
+    async def _work(self, cluster: Cluster) -> None:
         options, backoff, loop = self._options, RestartBackoff(), asyncio.get_running_loop()
         while True:
-            grace = options.grace + KILL_MARGIN_SECONDS
-            lock = node.lock(options.name, lease=options.lease, grace=grace)
-            if not await self._acquire(node, lock):
+            lock = cluster.lock(options.name, grace=self._grace)
+            if not await self._acquire(cluster, lock):
                 return
             started = loop.time()
             try:
@@ -181,45 +157,31 @@ class _Holder:
             self._status = None
             await asyncio.sleep(backoff.next_delay(int((loop.time() - started) * SECOND)) / SECOND)
 
-    async def _acquire(self, node: Node, lock: Lock) -> bool:
+    async def _acquire(self, cluster: Cluster, lock: Lock) -> bool:
         """Acquire the lock, or report why that failed and set the exit status."""
         options = self._options
         self._report("waiting", f"waiting for lock {options.name!r}", is_routine=True)
         loop = asyncio.get_running_loop()
-        hint = loop.call_later(_HINT_SECONDS, self._hint_at_missing_members, node)
+        hint = loop.call_later(_HINT_SECONDS, self._hint_at_missing_members, cluster)
         try:
-            with suppress(ClusterTimeout):
-                if await lock.acquire(wait=not options.no_wait, timeout=options.timeout or None):
-                    return True
+            if await lock.acquire(wait=not options.no_wait, timeout=options.timeout or None):
+                return True
+            reason = ""
+        except Unavailable as error:
+            reason = _explain(cluster) or ("" if lock._was_queued else str(error))
         finally:
             hint.cancel()
-        if not lock._was_refused and (reason := await self._explain(node)):
+        if reason:
             self._report("unavailable", f"cannot acquire lock {options.name!r}: {reason}")
-            self._status, self._is_cut_off = statuses.UNAVAILABLE, True
+            self._status = statuses.UNAVAILABLE
         else:
             self._report("conflict", f"lock {options.name!r} is held by another process")
             self._status = options.conflict_exit_code
         return False
 
-    def _hint_at_missing_members(self, node: Node) -> None:
-        member = node._cluster_member
-        if member is not None and self._needs_hint(member):
-            self._report("warning", f"still waiting: {self._explain_member(member)}")
-
-    def _needs_hint(self, member: Member) -> bool:
-        """Return True if members are missing, which healthy daemons may seem to contradict."""
-        blocked = member.driver.core.blocked
-        return blocked is not None and bool(blocked.missing) and not self._options.peers
-
-    async def _explain(self, node: Node) -> str:
-        """Return why no lock can be granted at the moment, or an empty string."""
-        if client := await node._find_client():
-            return (await client._shared_session()).explain_unavailability()
-        return self._explain_member(await node._member())
-
-    def _explain_member(self, member: Member) -> str:
-        reason = member.driver.explain_unavailability()
-        return f"{reason} ({_MAJORITY_HINT})" if reason and self._needs_hint(member) else reason
+    def _hint_at_missing_members(self, cluster: Cluster) -> None:
+        if reason := _explain(cluster):
+            self._report("warning", f"still waiting: {reason}")
 
     async def _run_command(self, lock: Lock) -> Outcome:
         options, token = self._options, lock.token
@@ -243,8 +205,7 @@ class _Holder:
     def _conclude(self, outcome: Outcome) -> bool:
         """Report how a run ended, set the exit status, and return True to queue again."""
         options = self._options
-        self._is_cut_off = outcome.reason is Reason.NO_QUORUM
-        if self._is_cut_off:
+        if outcome.reason is Reason.NO_QUORUM:
             self._report("lost", f"lost lock {options.name!r}; the command has been stopped")
             self._status, policies = statuses.LOST, {"on-loss", "on-failure", "always"}
         elif outcome.reason is Reason.SILENT:
@@ -259,3 +220,10 @@ class _Holder:
             return False
         is_final = self._is_stopping or self._was_interrupted or outcome.reason is Reason.GAVE_UP
         return options.restart in policies and not is_final
+
+
+def _explain(cluster: Cluster) -> str:
+    """Return why no lock can be granted at the moment, or an empty string."""
+    reason = cluster._session.explain_unavailability()
+    # Healthy daemons may seem to contradict a lack of members.
+    return f"{reason} ({_MAJORITY_HINT})" if reason and cluster._route.node else reason

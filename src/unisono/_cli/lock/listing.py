@@ -11,7 +11,7 @@ from unisono._runtime.cli_arguments import CommandParser, report_error
 from unisono._runtime.printable import printable
 
 if TYPE_CHECKING:
-    from unisono.replicated import LockHolder, LockInfo
+    from unisono.replicated._client.lock_info import LockHolder, LockInfo
 
 EXIT_NOT_HELD: Final = 1
 
@@ -23,7 +23,7 @@ def parser() -> CommandParser:
         "List the locks and semaphores whose names start with NAME, one per line: the name, the "
         "mode, the holders as NODE:PID and the number of waiters, separated by tabs. With --break, "
         "tell the holders of the lock NAME that they have lost it. The next holder starts once "
-        "they have stopped, or their leases and grace periods are over.",
+        "they have stopped, or their leases are over.",
         {
             0: "the locks were listed, or the lock was broken",
             EXIT_NOT_HELD: "the lock to break has no holder",
@@ -56,7 +56,7 @@ def run(arguments: Sequence[str]) -> int:
 
 async def _break(options: argparse.Namespace, call: client_command.Call) -> int:
     call.may_have_written = True
-    if not await call.client.break_lock(options.name, force=options.force):
+    if not await call.client.admin.break_lock(options.name, force=options.force):
         report_error("locks", f"lock {options.name!r} has no holder", as_json=options.json)
         return EXIT_NOT_HELD
     if options.json:
@@ -65,7 +65,7 @@ async def _break(options: argparse.Namespace, call: client_command.Call) -> int:
 
 
 async def _list(options: argparse.Namespace, call: client_command.Call) -> int:
-    locks = await call.client.locks(options.name or "")
+    locks = await call.client.admin.locks(options.name or "")
     call.limit.reschedule(None)  # the reader of the output may be slow
     if options.json:
         print(json.dumps({"locks": [*map(_to_record, locks)]}))
@@ -78,9 +78,11 @@ async def _list(options: argparse.Namespace, call: client_command.Call) -> int:
 
 
 def _describe(holder: "LockHolder") -> str:
-    return f"{holder.member.node_id}:{holder.member.pid}" + "(broken)" * holder.is_broken
+    return f"{holder.node_id}:{holder.pid}" + "(broken)" * holder.is_broken
 
 
 def _to_record(info: "LockInfo") -> dict[str, object]:
-    holders = [each._asdict() | {"member": each.member._asdict()} for each in info.holders]
+    from unisono.replicated._server.admin.json_values import to_json
+
+    holders = [each._asdict() | {"value": json.loads(to_json(each.value))} for each in info.holders]
     return info._asdict() | {"holders": holders}

@@ -26,7 +26,7 @@ _BOOLEANS: Final = {"1": True, "true": True, "yes": True, "0": False, "false": F
 DESCRIPTION: Final = (
     "Run a member that stores replicated objects and locks, and serves them to clients. Without "
     "options, it is a single node for development: it keeps its data in memory, and listens on a "
-    "private Unix socket that unisono.client() finds by itself. Every option can also be set in "
+    "private Unix socket whose URL is a plain `unix:`. Every option can also be set in "
     f"the environment, as in {VARIABLE_PREFIX}DATA_DIR for --data-dir; separate the items of a "
     "list with commas or spaces. UNISONO_KEY may hold the key in place of --key-file."
 )
@@ -54,6 +54,9 @@ def parser() -> CommandParser:
         help="use the ring of the local daemon, and serve the programs that connect to that daemon",
     )
     add_instance(daemon)
+    daemon.add_argument(
+        "--private", action="store_true", default=None, help="serve only the addresses in --serve"
+    )
     _add_data(parser.add_argument_group("data"))
     _add_clients(parser.add_argument_group("clients"))
     parser.add_argument(
@@ -104,8 +107,13 @@ def _add_cluster(group: argparse._ArgumentGroup) -> None:
 
 
 def _add_data(group: argparse._ArgumentGroup) -> None:
+    group.add_argument("--data-dir", type=Path, metavar="DIR", help="store the data here")
     group.add_argument(
-        "--data-dir", type=Path, metavar="DIR", help="store the data here (default: in memory)"
+        "--in-memory",
+        action="store_true",
+        default=None,
+        help="accept that the data is at risk whenever a majority restarts; several members need "
+        "either this or --data-dir",
     )
     group.add_argument(
         "--namespace",
@@ -156,7 +164,7 @@ def _add_clients(group: argparse._ArgumentGroup) -> None:
         "--exit-when-idle",
         type=between(0.0, SECONDS_MAX, float),
         metavar="SECONDS",
-        help="exit once no client has been connected for this long",
+        help="exit once no client has been connected to any member for this long",
     )
 
 
@@ -190,14 +198,24 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> argparse.
                 "an access list needs --key-file with --daemon: without a key, any user of the "
                 "daemon can run a replica"
             )
-    elif options.instance:
-        command_parser.error("--instance needs --daemon")
+    elif options.instance or options.private:
+        command_parser.error(f"--{'private' if options.private else 'instance'} needs --daemon")
+    elif (options.name or "").startswith(("daemon:", "/")):
+        command_parser.error(f"--name {options.name} looks like a daemon's URL: use --daemon")
     elif (options.size or len(options.peers)) > 1 and not has_key:
         command_parser.error("a cluster with several members needs --key-file or UNISONO_KEY")
+    _check_storage(command_parser, options)
     for name, value in DEFAULTS.items():
         if getattr(options, name) is None:
             setattr(options, name, value)
     return options
+
+
+def _check_storage(command_parser: CommandParser, options: argparse.Namespace) -> None:
+    if options.data_dir and options.in_memory:
+        command_parser.error("pass either --data-dir or --in-memory, not both")
+    if (options.size or len(options.peers)) > 1 and not (options.data_dir or options.in_memory):
+        command_parser.error("a cluster with several members needs --data-dir, or else --in-memory")
 
 
 def _read_variable(

@@ -11,7 +11,7 @@ def parser() -> CommandParser:
     """Build the argument parser."""
     parser = CommandParser(
         "ready",
-        "Wait until a member commits an empty operation, which proves that it is in contact with a "
+        "Wait until a member commits an operation, which proves that it is in contact with a "
         "majority and that writes succeed. To check one particular member, give only its address.",
         {
             0: "the member is ready; with --live, it has answered",
@@ -34,7 +34,7 @@ def run(arguments: Sequence[str]) -> int:
 
     async def check(call: Call) -> int:
         if not options.live:
-            await (await call.client._shared_session()).commit(b"")
+            await call.client.lease.renew()  # opening a session takes a commit
         state = "live" if options.live else "ready"
         print(json.dumps({"state": state}) if options.json else state)
         return 0

@@ -16,24 +16,22 @@ import unisono
 import unisono._client.cmap_settings  # now, because an upgrade may replace it before its first use
 from unisono._base.errors import StorageError, UnisonoError, UsageError
 from unisono._cli.http_server import Server
+from unisono._cli.member.demand import wait_until_unneeded
 from unisono._cli.member.health import Health
 from unisono._cli.member.output import announce, start_logging
-from unisono._cli.member.sealed import SealedHost
-from unisono._client.aio.node import Node
 from unisono._client.discovery import find_instance, member_socket
-from unisono._linux.cluster_key import choose_key
+from unisono._client.url import DAEMON, format_url, private_socket
 from unisono._linux.listen_socket import UNIX, Listener
 from unisono._linux.notify import Notifier
 from unisono._linux.process import raise_descriptor_limit
 from unisono._linux.qb.endpoint import check_instance_directory, make_instance_directory
 from unisono._runtime.cli_arguments import EXIT_FAILED, EXIT_REFUSED, EXIT_USAGE
-from unisono.replicated._client.remote.default_address import private_socket
-from unisono.replicated._client.session import LOG
+from unisono.replicated._log.driver import LOG
 from unisono.replicated._log.storage.records import is_io_error
 from unisono.replicated._server.admin.requests import execute_request
 from unisono.replicated._server.admin.socket_server import AdminServer
-from unisono.replicated._server.gateway.access import read_cluster_key
 from unisono.replicated._server.gateway.server import Gateway
+from unisono.replicated._server.member import Member
 from unisono.replicated._state.replicated_object import Replicated
 
 POLL_SECONDS: Final = 0.25
@@ -82,7 +80,7 @@ class _Service:
         self._classes = classes
         self._notifier = Notifier(os.environ)
         self._addresses, self._python_call = _choose_addresses(options)
-        self._node = self._create_node()
+        self._cluster = self._create_member()
         self._is_stopping = False
 
     async def run(self) -> None:
@@ -98,25 +96,17 @@ class _Service:
             self._is_stopping = True
             task.cancel()
 
-    def _create_node(self) -> Node:
+    def _create_member(self) -> unisono.Cluster:
         options = self._options
-        common = {name: getattr(options, name) for name in ("data_dir", "namespace", "timeout")}
+        names = ["data_dir", "in_memory", "key_file", "namespace", "timeout"]
+        if not options.daemon:
+            names += ["listen", "advertise", "peers", "size", "failover_timeout"]
+        given = {name: getattr(options, name) for name in names}
         if options.daemon:
-            node = unisono.connect(options.instance, reconnect=True, voters=options.size, **common)
-            key = read_cluster_key(options.key_file) if options.key_file else choose_key(None, None)
-            if key:
-                node._member_host = SealedHost(node, key)
-            return node
-        return unisono.embedded(
-            options.name,
-            listen=options.listen,
-            advertise=options.advertise,
-            peers=options.peers,
-            size=options.size,
-            key_file=options.key_file,
-            failover_timeout=options.failover_timeout,
-            **common,
-        )
+            return unisono.embedded(
+                find_instance(options.instance) or DAEMON, voters=options.size, **given
+            )
+        return unisono.embedded(options.name, **given)
 
     async def _serve(self) -> None:
         options = self._options
@@ -124,8 +114,8 @@ class _Service:
             probe = None
             if options.probe:
                 probe = stack.enter_context(closing(Listener(options.probe, is_public=True)))
-            node = await stack.enter_async_context(self._node)
-            serving = node.serve(
+            cluster = await stack.enter_async_context(self._cluster)
+            serving = cluster.admin.serve(
                 *self._addresses,
                 users=options.allow_user or (),
                 groups=options.allow_group or (),
@@ -142,7 +132,7 @@ class _Service:
             url = probe.display_address if probe else ""
             announce(self._addresses, self._python_call, store, url, as_json=options.json)
             try:
-                await self._work(node, gateway, probe)
+                await self._work(gateway, probe)
             except* UnisonoError as errors:
                 # The tasks wrap the replica's error, whose type decides the exit status.
                 cause = gateway.member.session.error
@@ -154,21 +144,27 @@ class _Service:
                 self._notifier.stopping()
         raise failure
 
-    async def _work(self, node: Node, gateway: Gateway, probe: Listener | None) -> None:
+    async def _work(self, gateway: Gateway, probe: Listener | None) -> None:
         health = Health(gateway.member.session)
         health.unopened.update(self._classes)
         async with asyncio.TaskGroup() as tasks, AsyncExitStack() as stack:
-            hosts = [_host(node, name, cls, health) for name, cls in self._classes.items()]
+            hosts = [
+                _host(gateway.member, name, cls, health) for name, cls in self._classes.items()
+            ]
             for job in (health.run(), *hosts):
                 stack.callback(tasks.create_task(job).cancel)
             if probe is not None:
                 stack.callback(Server(probe.socket, health.respond, tasks).close)
-            await self._supervise(gateway, health)
+            stack.callback(tasks.create_task(self._supervise(gateway, health)).cancel)
+            if (seconds := self._options.exit_when_idle) is None:
+                await asyncio.Event().wait()
+            await wait_until_unneeded(self._cluster._node, gateway, seconds)
+            LOG.info("Exiting: no client has been connected for %g s", seconds)
 
     async def _supervise(self, gateway: Gateway, health: Health) -> None:
-        """Keep the service manager informed. Return when idle, or raise if the replica fails."""
+        """Keep the service manager informed, and raise if the replica fails."""
         session, notifier = gateway.member.session, self._notifier
-        idle_seconds_max, status = self._options.exit_when_idle, "starting"
+        status = "starting"
         # Waiting for a majority would block `systemctl start` on the first node.
         notifier.ready(status)
         while not session.has_ended:
@@ -177,19 +173,14 @@ class _Service:
             if notifier.watchdog_seconds is not None:
                 notifier.alive()
             await asyncio.sleep(POLL_SECONDS)
-            if idle_seconds_max is not None and gateway.idle_seconds > idle_seconds_max:
-                LOG.info("Exiting: no client has been connected for %g s", idle_seconds_max)
-                return
         raise UnisonoError(f"the replica has failed: {session.error}")
 
 
-async def _host(node: Node, name: str, cls: type[Replicated], health: Health) -> None:
-    """Keep an object open until the node is closed. Raises UnisonoError if the object fails."""
-    opening, ended = node.replicated(name, cls), asyncio.Event()
-    opening.on_end = ended.set
-    await opening
+async def _host(member: Member, name: str, cls: type[Replicated], health: Health) -> None:
+    """Host an object until the member stops. Raises UnisonoError if the object fails."""
+    handle = await member.hosts.host(name.encode(), cls)
     health.unopened.remove(name)
-    await ended.wait()
+    await handle.ended.wait()
     raise UnisonoError(f"the hosted object {name!r} has failed")
 
 
@@ -200,7 +191,7 @@ def _is_local(address: str) -> bool:
 def _choose_addresses(options: argparse.Namespace) -> tuple[list[str], str]:
     """Return where to serve clients, and the Python expression that connects to the member."""
     addresses: list[str] = options.serve or []
-    if options.daemon:
+    if options.daemon and not options.private:
         instance = find_instance(options.instance)
         path = member_socket(instance, options.namespace)
         if instance is None:
@@ -208,11 +199,11 @@ def _choose_addresses(options: argparse.Namespace) -> tuple[list[str], str]:
         return [*dict.fromkeys([f"{UNIX}{path}", *addresses])], "unisono.connect()"
     if addresses:
         credentials = "" if _is_local(addresses[0]) else ", credentials=FILE"
-        return addresses, f"unisono.client({addresses[0]!r}{credentials})"
+        return addresses, f"unisono.connect({format_url(addresses[:1])!r}{credentials})"
     path = private_socket()
     path.parent.mkdir(mode=0o700, exist_ok=True)
     check_instance_directory(path.parent)
-    return [f"{UNIX}{path}"], "unisono.client()"
+    return [f"{UNIX}{path}"], f"unisono.connect({UNIX!r})"
 
 
 @contextmanager

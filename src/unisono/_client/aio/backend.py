@@ -52,9 +52,9 @@ class QbConnection:
 
     __slots__ = (
         "__weakref__",
-        "_is_awaiting_reply",
         "_client",
         "_descriptors",
+        "_is_awaiting_reply",
         "_is_flush_scheduled",
         "_is_paused",
         "_reference",

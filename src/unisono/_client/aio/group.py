@@ -75,7 +75,7 @@ class GroupOwner(Protocol):
 class Group:
     """A closed process group whose members all receive the same messages in the same order.
 
-    Create a group with `Node.group`, and join it with `async with` or `join`. Iterating over it
+    Create a group with `Cluster.group`, and join it with `async with` or `join`. Iterating over it
     yields `Message`, `View`, `Ring` and `Gap` events.
 
     Several tasks may send concurrently, but only one should receive. Keep receiving while you send:
@@ -85,7 +85,7 @@ class Group:
     This class is not thread-safe. Use it only from the event loop that joined the group.
 
     Example:
-        >>> async with node.group("orders") as group:
+        >>> async with cluster.group("orders") as group:
         ...     await group.send(b"hello")
         ...     async for event in group:
         ...         if isinstance(event, unisono.Message):
@@ -102,11 +102,11 @@ class Group:
         "_me",
         "_name",
         "_node",
-        "_reconnect_lock",
-        "_rings",
-        "_ring_probe",
-        "_unread",
         "_on_lost",  # only with an event loop
+        "_reconnect_lock",
+        "_ring_probe",
+        "_rings",
+        "_unread",
     )
 
     def __init__(self, node: GroupOwner, name: bytes, *, rings: bool) -> None:
@@ -511,7 +511,7 @@ class RingProbe:
     ordered. Anything ordered between two probes on the same ring was ordered on that ring too.
     """
 
-    __slots__ = ("_group", "_is_joined", "_ring", "_lock")
+    __slots__ = ("_group", "_is_joined", "_lock", "_ring")
 
     def __init__(self, node: GroupOwner) -> None:
         self._group = Group(node, b"unisono/commit/%d" % next(_PROBE_NUMBERS), rings=True)

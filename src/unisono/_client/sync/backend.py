@@ -350,7 +350,7 @@ class StreamConnection(Connection, SocketDriver[StreamCore]):
 class QbConnection(Connection):
     """A blocking connection to the libqb CPG service."""
 
-    __slots__ = ("_is_awaiting_reply", "_client", "core")
+    __slots__ = ("_client", "_is_awaiting_reply", "core")
     core: CpgCore
 
     def __init__(self, client: qb_client.QbClient) -> None:

@@ -1,4 +1,4 @@
-# Generated from src/unisono/_client/aio/group.py by tools/generate_blocking.py.
+# Generated from ../aio/group.py by tools/generate_blocking.py.
 """Process groups: joining, sending, and receiving events in total order."""
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class GroupOwner(Protocol):
 class Group:
     """A closed process group whose members all receive the same messages in the same order.
 
-    Create a group with `Node.group`, and join it with `with` or `join`. Iterating over it
+    Create a group with `Cluster.group`, and join it with `with` or `join`. Iterating over it
     yields `Message`, `View`, `Ring` and `Gap` events.
 
     Several threads may send concurrently, but only one should receive. Keep receiving while you
@@ -87,7 +87,7 @@ class Group:
     This class is thread-safe.
 
     Example:
-        >>> with node.group("orders") as group:
+        >>> with cluster.group("orders") as group:
         ...     group.send(b"hello")
         ...     for event in group:
         ...         if isinstance(event, unisono.Message):
@@ -105,8 +105,8 @@ class Group:
         "_name",
         "_node",
         "_reconnect_lock",
-        "_rings",
         "_ring_probe",
+        "_rings",
         "_unread",
     )
 
@@ -499,7 +499,7 @@ class RingProbe:
     ordered. Anything ordered between two probes on the same ring was ordered on that ring too.
     """
 
-    __slots__ = ("_group", "_is_joined", "_ring", "_lock")
+    __slots__ = ("_group", "_is_joined", "_lock", "_ring")
 
     def __init__(self, node: GroupOwner) -> None:
         self._group = Group(node, b"unisono/commit/%d" % next(_PROBE_NUMBERS), rings=True)

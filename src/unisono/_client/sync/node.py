@@ -1,5 +1,5 @@
-# Generated from src/unisono/_client/aio/node.py by tools/generate_blocking.py.
-"""`Node`, the application's handle on the local daemon."""
+# Generated from ../aio/node.py by tools/generate_blocking.py.
+"""`Node`, a process's connection to the ring."""
 
 from __future__ import annotations
 
@@ -24,31 +24,32 @@ TIMEOUT_SECONDS: Final = 15.0
 Query: TypeAlias = Callable[[Core], int]
 
 
-# -- the node --------------------------------------------------------------------------------------
+def connect(
+    instance: str | os.PathLike[str] | None = None,
+    *,
+    protocol: str = "auto",
+    reconnect: bool = False,
+    timeout: float = TIMEOUT_SECONDS,
+) -> Node:
+    """Create a node for the local daemon. Unlike `unisono.connect`, it has no store client."""
+    return Node(instance, protocol=protocol, reconnect=reconnect, timeout=timeout)
 
 
 class Node:
-    """A connection to the local daemon, through which groups and replicated objects are opened.
+    """A connection to the local daemon, through which groups are joined.
 
-    Create a node with `connect` or `embedded`, and open it with `with`. Leaving the block
-    closes everything that was opened through the node.
+    Leaving its `with` block closes those groups too.
 
     This class is thread-safe.
-
-    Example:
-        >>> with blocking.connect() as node, node.group("orders") as group:
-        ...     members = node.members("orders")
-        >>> members == (group.me,)
-        True
     """
 
     __slots__ = (
         "_connection",
         "_directory",
-        "_protocol",
-        "_reconnect_lock",
         "_groups",
+        "_protocol",
         "_reconnect",
+        "_reconnect_lock",
         "_timeout",
     )
 
@@ -89,12 +90,17 @@ class Node:
             ClusterTimeout: If the daemon does not respond within the node's timeout.
             ClusterError: With code ACCESS, SECURITY or VERSION if the handshake fails, or TRY_AGAIN
                 if the daemon is still not ready when the timeout expires.
-            StorageError: If the node has a data directory that cannot be used.
             UsageError: If the node is already open.
         """
         if self._connection is not None:
             raise UsageError("the node is already open")
         self._connection = self._open_connection(now() + self._timeout)
+
+    def ensure_open(self) -> None:
+        """Open the node, unless it is open already."""
+        with self._reconnect_lock:
+            if self._connection is None:
+                self.open()
 
     def close(self) -> None:
         """Close the connection and every group that is still joined. This is idempotent."""
@@ -165,23 +171,6 @@ class Node:
             raise WireError(f"the daemon's status is not valid JSON: {reason}") from reason
         return dict(status)
 
-    def metrics(self) -> str:
-        """Return the daemon's metrics in the Prometheus text format.
-
-        Raises:
-            ClusterError: For the same reasons as `status`.
-            UsageError: If the node is not open, or the prometheus-client package is not installed.
-        """
-        try:
-            from unisono._client.metrics.exposition import expose
-        except ImportError:
-            raise UsageError(
-                "metrics() requires the prometheus-client package: install it with pip"
-            ) from None
-        from unisono._client.metrics.metric_table import measure_status
-
-        return expose(measure_status(self.status()))[0].decode()
-
     def _open_connection(self, deadline: float) -> Connection:
         """Open another connection to the daemon and complete the handshake. Each group has one."""
         connection, self._protocol = open_session(self._directory, self._protocol, deadline)
@@ -190,7 +179,7 @@ class Node:
     @property
     def _control_connection(self) -> Connection:
         if self._connection is None:
-            raise UsageError("the node is not open: use `with` or call open() first")
+            raise UsageError("the connection is not open: use it in an `with` block")
         return self._connection
 
     def _query(self, query: Query) -> tuple[Connection, Response]:

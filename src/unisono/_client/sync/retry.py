@@ -1,4 +1,4 @@
-# Generated from src/unisono/_client/aio/retry.py by tools/generate_blocking.py.
+# Generated from ../aio/retry.py by tools/generate_blocking.py.
 """The retry loop shared by all clients."""
 
 from collections.abc import Callable

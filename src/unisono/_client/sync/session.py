@@ -1,4 +1,4 @@
-# Generated from src/unisono/_client/aio/session.py by tools/generate_blocking.py.
+# Generated from ../aio/session.py by tools/generate_blocking.py.
 """Connecting to the local daemon, and waiting for its replies."""
 
 from collections.abc import Callable

@@ -24,7 +24,7 @@ ROUTE_PROBE_ADDRESSES: Final = {socket.AF_INET: "192.0.2.1", socket.AF_INET6: "2
 class NameResolver:
     """A resolver for a fixed set of peers. Call `close` when done."""
 
-    __slots__ = ("_pending", "_calls", "_names", "_numeric")
+    __slots__ = ("_calls", "_names", "_numeric", "_pending")
 
     def __init__(self, peers: Iterable[Peer]) -> None:
         self._names = [peer for peer in peers if peer.is_name]

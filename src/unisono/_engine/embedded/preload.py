@@ -13,12 +13,10 @@ from unisono._runtime.blocking_calls import BlockingCalls, TooManyCalls
 
 MEMBER_MODULES: Final = (
     "unisono._engine.driver.secure_network",
+    "unisono.replicated._client.aio.classes",
     "unisono.replicated._server.admin.live",
-    "unisono.replicated._client.barriers",
-    "unisono.replicated._client.elections",
-    "unisono.replicated._client.lock_admin",
+    "unisono.replicated._server.gateway.server",
     "unisono.replicated._server.member",
-    "unisono.replicated._client.objects",
 )
 """The modules that every member may need."""
 STORAGE_MODULES: Final = (

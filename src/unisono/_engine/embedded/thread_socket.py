@@ -30,7 +30,7 @@ def open_thread_socket(member: Socket) -> socket.socket:
 class _Pump:
     """A one-way copier between two sockets."""
 
-    __slots__ = ("_close", "_pending", "_source", "_buffer", "_target")
+    __slots__ = ("_buffer", "_close", "_pending", "_source", "_target")
 
     def __init__(self, source: Socket, target: Socket, close: Callable[[], None]) -> None:
         self._source = source

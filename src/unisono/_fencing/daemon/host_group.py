@@ -20,6 +20,7 @@ from unisono._base.errors import ClusterError, CommitUnknown, StorageError, Usag
 from unisono._base.ids import SECOND, Nanos
 from unisono._base.levels import Levels
 from unisono._base.values import Reason
+from unisono._client.aio.node import Node, connect
 from unisono._client.quorum_watch import QuorumWatch
 from unisono._fencing.core.backend import DISCARD, Outcome
 from unisono._fencing.core.cluster import Cluster, Job, QueryJob, RejectJob
@@ -47,7 +48,9 @@ from unisono.replicated._log import (
     BufferedReceiver,
     Entry,
     ReplicaDriver,
+    Synced,
     ViewRecord,
+    Waiting,
     create_driver,
 )
 
@@ -260,7 +263,7 @@ class HostGroup:
         """Participate in the group until `stop` is called, reconnecting when necessary."""
         while not self._is_stopping.is_set():
             try:
-                async with unisono.connect(instance, reconnect=True) as node:
+                async with connect(instance, reconnect=True) as node:
                     await self._join(node, instance)
             except* ClusterError as errors:
                 reason = f"cannot connect to the cluster daemon: {errors.exceptions[0]}"
@@ -268,7 +271,7 @@ class HostGroup:
             except* (StorageError, CommitUnknown, UsageError) as errors:
                 await self._pause(f"the replica stopped: {errors.exceptions[0]}", REJOIN_SECONDS)
 
-    async def _join(self, node: unisono.Node, instance: Any) -> None:
+    async def _join(self, node: Node, instance: Any) -> None:
         roster = self.cluster.roster
         sealed = self._sealed = SealedHosts(node, self._keys, self.log)
         async with exchange_versions(sealed, self._settings.group, roster, self._on_versions):
@@ -348,13 +351,13 @@ class HostGroup:
             finally:
                 self._replica = self._tasks = self._quorum = None
 
-    async def _read_node_list(self, node: unisono.Node, instance: Any) -> None:
+    async def _read_node_list(self, node: Node, instance: Any) -> None:
         configuration = await read_voters(node, instance)
         self.cluster.configured, self.cluster.may_have_quorum_device = configuration
         self.cluster.roster.expect(self.cluster.expected_nodes)
         self._check_provider(self._has_provider)
 
-    async def _follow_node_list(self, node: unisono.Node, instance: Any) -> None:
+    async def _follow_node_list(self, node: Node, instance: Any) -> None:
         while True:
             await asyncio.sleep(NODE_LIST_SECONDS)
             with suppress(ClusterError):
@@ -457,14 +460,14 @@ class HostGroup:
             case unisono.Gap():
                 self.cluster.on_gap(self.wall_time())
                 self._error = "the connection to the cluster daemon was lost"
-            case unisono.Waiting(nodes=nodes):
+            case Waiting(nodes=nodes):
                 self._error = (
                     f"waiting for {nodes} more hosts to join; to start without a host that is "
                     "down, lower cluster.hosts and restart the daemons; hosts that run "
                     "fence_virtd also need cluster.fence_virtd_group"
                 )
                 self._missing = nodes
-            case unisono.Synced():
+            case Synced():
                 self.cluster.on_synced()
                 self._error, self._missing = "", 0
         self._notify(is_change=True)

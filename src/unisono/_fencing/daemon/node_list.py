@@ -5,8 +5,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, TypeVar
 
-import unisono
 from unisono._base.errors import ClusterError, CsError
+from unisono._client.aio.node import Node
 from unisono._client.cmap_settings import read_node_addresses
 from unisono._client.nodelist import node_addresses
 from unisono._client.service import Service, ServiceError
@@ -14,7 +14,7 @@ from unisono._client.service import Service, ServiceError
 _Result = TypeVar("_Result")
 
 
-async def read_voters(node: unisono.Node, instance: Any) -> tuple[frozenset[int], bool]:
+async def read_voters(node: Node, instance: Any) -> tuple[frozenset[int], bool]:
     """Return the IDs in the node list, and whether there may be a quorum device.
 
     Assuming a device costs nothing with Corosync, which keeps its quorum while a ring is forming.

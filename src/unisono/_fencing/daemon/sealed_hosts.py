@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 import unisono
+from unisono._client.aio.node import Node
 from unisono._fencing.daemon.host_keys import HostKeys
 from unisono._os.entropy import random_bytes
 from unisono._runtime.sealed.group import SealedGroup, SealedNode, describe_exclusion
@@ -20,7 +21,7 @@ PURPOSE: Final = b"unisono-fenced group "
 class SealedHosts(SealedNode):
     """One connection to the ring daemon, and what it has seen of unauthenticated processes."""
 
-    def __init__(self, node: unisono.Node, keys: HostKeys, log: Callable[[str], None]) -> None:
+    def __init__(self, node: Node, keys: HostKeys, log: Callable[[str], None]) -> None:
         super().__init__(node)
         self.keys = keys
         self.log = log

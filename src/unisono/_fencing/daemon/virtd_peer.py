@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import unisono
 from unisono._base.errors import ClusterError, UsageError
+from unisono._client.aio.node import connect
 from unisono._fencing.core.backend import Backend, Outcome, Result
 from unisono._fencing.core.operations import Listing
 from unisono._fencing.core.virtd_hosts import Job, VirtdHosts
@@ -80,7 +81,7 @@ class VirtdPeer:
         while True:
             try:
                 # Reconnecting transparently would carry requests and replies across missed views.
-                async with unisono.connect(instance) as node:
+                async with connect(instance) as node:
                     first_sequence = secrets.randbelow(FIRST_SEQUENCE_MAX) + 1
                     self._hosts = VirtdHosts(node.node_id, first_sequence)
                     async with node.group(self._name) as self._group, asyncio.TaskGroup() as tasks:

@@ -7,10 +7,11 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Any, Final, Self
 
-import unisono
 from unisono._base.errors import ClusterError, UsageError, WireError
 from unisono._base.ids import NodeId, Pid
 from unisono._base.values import Batch, BatchEvent, Gap, Member, Reason, Ring, View
+from unisono._client.aio.group import Group
+from unisono._client.aio.node import Node
 from unisono._runtime.limits import SEALED_AUTH_TIMEOUT_SECONDS
 from unisono._runtime.sealed.group_seal import Process
 from unisono._runtime.sealed.proven_members import ProvenView
@@ -24,7 +25,7 @@ NAMED_PROCESSES_MAX: Final = 8
 class SealedNode:
     """A replica's node, with no channel that bypasses the seal. Subclasses add `group`."""
 
-    def __init__(self, node: unisono.Node) -> None:
+    def __init__(self, node: Node) -> None:
         self.node = node
 
     @property
@@ -46,7 +47,7 @@ class SealedGroup(ABC):
     added again once it has authenticated.
     """
 
-    def __init__(self, group: unisono.Group) -> None:
+    def __init__(self, group: Group) -> None:
         self._group = group
         group._is_replica = True
         self._on_lost: Callable[[], object] = lambda: None

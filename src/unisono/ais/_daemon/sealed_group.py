@@ -15,6 +15,7 @@ from unisono._base.errors import WireError
 from unisono._base.lease_timing import FAILURE_DETECTION_SECONDS, default_lease
 from unisono._base.levels import Levels
 from unisono._base.values import Batch, Reason, Ring, View
+from unisono._client.aio.node import Node
 from unisono._client.quorum_watch import QuorumWatch
 from unisono._os.entropy import random_bytes
 from unisono._runtime.sealed.group import SealedGroup, SealedNode, describe_exclusion
@@ -36,11 +37,11 @@ QUORUM_WAIT_SECONDS: Final = 2.0
 
 
 class AisNode(SealedNode):
-    """A wrapper around `unisono.Node` whose groups are sealed, for use by a replica."""
+    """A wrapper around a `Node` whose groups are sealed, for use by a replica."""
 
     def __init__(
         self,
-        node: unisono.Node,
+        node: Node,
         secrets: Sequence[bytes],
         booted: int,
         record_boot_time: Callable[[int, int], None],

@@ -13,12 +13,12 @@ from socket import socket
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
-import unisono
-import unisono._client.cmap_settings  # now, because an upgrade may replace it before its first use
+import unisono._client.cmap_settings  # noqa: F401  an upgrade may replace it before its first use
 from unisono._base.crypto.hashing import hmac_sha256
 from unisono._base.errors import ClusterError, ConfigError, CsError
 from unisono._base.limits import LOG_WINDOW_SECONDS
 from unisono._base.version import VERSION
+from unisono._client.aio.node import Node, connect
 from unisono._linux.peer import maps_all_uids
 from unisono._os.wall_clock import wall_time
 from unisono._runtime.blocking_calls import BlockingCalls
@@ -139,7 +139,7 @@ class AisService:
     async def _try_to_serve(self) -> None:
         """Serve clients, or return if the ring daemon is not ready or stops during start-up."""
         try:
-            async with unisono.connect(self._instance, reconnect=True) as node:
+            async with connect(self._instance, reconnect=True) as node:
                 await self._check_protocol(node)
                 await self._check_ring(node)
                 await self._run_replica(node)
@@ -152,7 +152,7 @@ class AisService:
                 self._log(Level.WARNING, f"Waiting for the ring daemon: {error}")
             self._problem = problem
 
-    async def _check_protocol(self, node: unisono.Node) -> None:
+    async def _check_protocol(self, node: Node) -> None:
         """Give a starting unisonod time to open its stream socket, which is faster than libqb."""
         if node.protocol != "qb" or not await self._calls.run(
             self._host.is_unisonod, self._instance
@@ -163,7 +163,7 @@ class AisService:
             raise ClusterError(CsError.TRY_AGAIN, "unisonod has not opened its stream socket yet")
         self._log(Level.WARNING, "The stream socket of unisonod does not answer; using libqb")
 
-    async def _check_ring(self, node: unisono.Node) -> None:
+    async def _check_ring(self, node: Node) -> None:
         status = await node.status() if node.protocol == "stream" else None
         nodes = await self._calls.run(self._host.read_nodes, self._instance)
         if len(nodes) < 2:
@@ -180,7 +180,7 @@ class AisService:
                 "yes"
             )
 
-    async def _run_replica(self, node: unisono.Node) -> None:
+    async def _run_replica(self, node: Node) -> None:
         settings, ident = self._settings, node.node_id
         self._audit = AuditLog(ident)
         read_nodes = partial(self._host.read_nodes, self._instance)

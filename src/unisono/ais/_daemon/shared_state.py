@@ -72,7 +72,9 @@ from unisono.replicated._log import (
     Position,
     ReplicaDriver,
     SnapshotReceiver,
+    Synced,
     ViewRecord,
+    Waiting,
     create_driver,
     open_store,
 )
@@ -517,10 +519,10 @@ class SharedState:
                 self._suspend_service(NO_QUORUM)
             case unisono.Gap():
                 self._suspend_service(RING_LOST)
-            case unisono.Waiting(nodes=missing, reason=reason):
+            case Waiting(nodes=missing, reason=reason):
                 self._suspend_service(TOO_FEW_DAEMONS if missing else NO_STATE)
                 self._log(Level.NOTICE, f"Waiting for other daemons: {self._add_hint(reason)}")
-            case unisono.Synced(copied_to=copied_to) if copied_to:
+            case Synced(copied_to=copied_to) if copied_to:
                 self._log(Level.INFO, f"Transferred the state to {len(copied_to)} daemons")
 
     def on_ring_status(self, is_available: bool) -> None:

@@ -13,9 +13,9 @@ def translated() -> Iterator[None]:
     """Raise a `ToozError` in place of any `UnisonoError` from the block."""
     try:
         yield
-    except blocking.ClusterTimeout as error:
+    except (blocking.Unavailable, blocking.CommitUnknown) as error:
         raise coordination.OperationTimedOut(str(error), cause=error) from error
-    except blocking.ConnectionLost as error:
+    except (blocking.ConnectionLost, blocking.PermissionDenied) as error:
         raise coordination.ToozConnectionError(str(error), cause=error) from error
     except blocking.UnisonoError as error:
         raise coordination.ToozError(str(error), cause=error) from error

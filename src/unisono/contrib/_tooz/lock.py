@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from contextvars import copy_context
+from typing import NamedTuple
 
 from tooz import locking, utils
 
@@ -16,7 +17,7 @@ from unisono.contrib._tooz.errors import translated
 class _Hold(NamedTuple):
     """One successful call of `acquire`. Nested shared holds have the same `lock`."""
 
-    lock: Any
+    lock: blocking.Lock
     is_shared: bool
     thread: int
 
@@ -25,10 +26,13 @@ class Lock(locking.Lock):
     """A cluster-wide lock, which the client renews in the background. It is thread-safe.
 
     As with `threading.Lock`, an exclusive `acquire` waits even if this object holds the lock.
+
+    It fences no writes, because it belongs to no thread and tooz's callers expect no `LeaseLost`.
+    The fence is therefore created in a context that is then discarded.
     """
 
     def __init__(
-        self, name: bytes, key: str, client: Callable[[], blocking.Client], request_seconds: float
+        self, name: bytes, key: str, client: Callable[[], blocking.Cluster], request_seconds: float
     ) -> None:
         super().__init__(name)
         self._key = key
@@ -55,9 +59,9 @@ class Lock(locking.Lock):
         with translated():
             lock = self._client().lock(self._key, shared=shared)
             try:
-                if not lock.acquire(wait=waits, timeout=seconds):
+                if not copy_context().run(lock.acquire, wait=waits, timeout=seconds):
                     return False
-            except unisono.ClusterTimeout:
+            except unisono.Unavailable:
                 return False
         with self._mutex:
             self._holds.append(_Hold(lock, shared, threading.get_ident()))
@@ -90,8 +94,9 @@ class Lock(locking.Lock):
 
     def break_(self) -> bool:
         """Take the lock from all its holders immediately, and return whether there were any."""
-        with translated(), blocking.timeout(self._request_seconds):
-            return self._client().break_lock(self._key, force=True)
+        client = self._client()
+        with translated(), client.unfenced(), blocking.timeout(self._request_seconds):
+            return client.admin.break_lock(self._key, force=True)
 
     def _share_again(self) -> bool:
         """Count another use of a shared hold, since a new request would queue behind writers."""

@@ -32,7 +32,7 @@ class Partitioner(partitioner.Partitioner):
         coordinator.watch_join_group(group_id, self._refresh)
         coordinator.watch_leave_group(group_id, self._refresh)
         update_hooks.append(self._refresh)
-        self._refresh()
+        self._set_members(coordinator.get_members_with_capabilities(group_id).get())
 
     def stop(self) -> None:
         """Stop following the group."""
@@ -41,9 +41,12 @@ class Partitioner(partitioner.Partitioner):
         self._update_hooks.remove(self._refresh)
 
     def _refresh(self, event: object = None) -> None:
+        self._set_members(self._read_members())
+
+    def _set_members(self, members: dict[bytes, Any]) -> None:
         weights = {
             member: capabilities.get("weight", 1) if isinstance(capabilities, dict) else 1
-            for member, capabilities in self._read_members().items()
+            for member, capabilities in members.items()
         }
         for member, weight in [*self.ring.nodes.items()]:
             if weights.get(member) != weight:  # adding it again would keep its old points

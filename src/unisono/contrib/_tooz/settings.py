@@ -10,6 +10,8 @@ from urllib.parse import SplitResult, unquote
 
 from tooz import coordination, utils
 
+from unisono.contrib._common import to_url
+
 MEMBERSHIP_SECONDS: Final = 30.0
 REQUEST_SECONDS: Final = 15.0
 
@@ -17,7 +19,7 @@ REQUEST_SECONDS: Final = 15.0
 class Settings(NamedTuple):
     """The settings of a coordinator, as described in docs/how-to/tooz.md."""
 
-    members: list[str]
+    url: str | None
     credentials: str | None
     name: str
     membership_seconds: float
@@ -29,7 +31,7 @@ def read_settings(url: SplitResult, options: Mapping[str, Any]) -> Settings:
     last = utils.collapse(dict(options))
     timeout = _read_seconds(last, "timeout", MEMBERSHIP_SECONDS)
     return Settings(
-        members=[*filter(None, url.netloc.split(",")), *options.get("member", ())],
+        url=to_url([*url.netloc.split(","), *options.get("member", ())]),
         credentials=last.get("credentials"),
         name=unquote(url.path.strip("/")) or "tooz",
         membership_seconds=_read_seconds(last, "membership_timeout", timeout),

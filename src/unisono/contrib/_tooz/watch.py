@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Any, Literal, NamedTuple
 
-from unisono import replicated
+from unisono import blocking
+from unisono.contrib._common import read_snapshot
 
 
 class Change(NamedTuple):
@@ -19,39 +20,44 @@ class Change(NamedTuple):
 class GroupWatch:
     """A cursor over the changes of the keys with a prefix, starting when it is created."""
 
-    def __init__(self, entries: Any, prefix: str) -> None:
+    def __init__(self, entries: blocking.Dict[str, Any], prefix: str) -> None:
         self._entries = entries
         self._prefix = prefix
-        self._revision, present = self._snapshot()
-        self._keys = {entry.key for entry in present}
+        self.values: dict[str, Any] = {}
+        """The keys and their values as of the last poll."""
+        self._restart()
+
+    def _restart(self) -> list[blocking.Entry[str, Any]]:
+        self._revision, present = read_snapshot(self._entries, self._prefix)
+        self._events = self._entries.watch(self._prefix, after=self._revision)
+        self.values = {key: entry.value for key, entry in present.items()}
+        return [*present.values()]
 
     def poll(self) -> list[Change]:
-        """Return the changes that the local replica has applied since the last call, in order."""
-        entries = self._entries
+        """Return the changes since the last call, in order. A call that fails loses none."""
         try:
-            self._revision, events = entries.until(  # evaluated between two commands
-                lambda: (entries.revision, entries.history(self._prefix, after=self._revision))
-            )
-        except replicated.Compacted:
+            events = self._events.poll()
+        except blocking.Compacted:
             return self._compare()
         changes = []
         for event in events:
             kind: Literal["join", "leave", "update"]
             if event.kind == "put":
-                kind = "update" if event.key in self._keys else "join"
-                self._keys.add(event.key)
+                kind = "update" if event.key in self.values else "join"
+                self.values[event.key] = event.value
             else:
                 kind = "leave"
-                self._keys.discard(event.key)
+                self.values.pop(event.key, None)
+            self._revision = event.revision
             changes.append(Change(kind, event.key, event.value, event.revision))
         return changes
 
     def _compare(self) -> list[Change]:
         """Return the net changes. A key's creation revision reveals that it was gone meanwhile."""
-        seen = self._revision
-        self._revision, present = self._snapshot()
+        seen, known = self._revision, self.values.keys()
+        present = self._restart()
         stayed = {entry.key for entry in present if entry.created <= seen}
-        changes = [Change("leave", key, None, seen) for key in sorted(self._keys - stayed)]
+        changes = [Change("leave", key, None, seen) for key in sorted(known - stayed)]
         changes += [
             Change(
                 "update" if entry.key in stayed else "join", entry.key, entry.value, entry.revision
@@ -59,10 +65,4 @@ class GroupWatch:
             for entry in present
             if entry.revision > seen
         ]
-        self._keys = {entry.key for entry in present}
         return changes
-
-    def _snapshot(self) -> tuple[int, list[replicated.Entry[str, Any]]]:
-        entries = self._entries
-        revision, present = entries.until(lambda: (entries.revision, entries.prefix(self._prefix)))
-        return revision, present

@@ -16,8 +16,8 @@ from unisono._base.errors import CommitUnknown, UnisonoError
 from unisono.replicated._client.session import Session
 from unisono.replicated._limits import HISTORY_BYTES_MIN, STEPS_PER_VOTE_MAX
 from unisono.replicated._state.catalog_object import CatalogObject
+from unisono.replicated._state.leases import is_remote
 from unisono.replicated._state.operations import Vote, encode_operation
-from unisono.replicated._state.remote_clients import is_remote
 
 VOTE_INTERVAL_SECONDS: Final = 0.1
 """The minimum time between ballots, unless a reader is waiting for one."""

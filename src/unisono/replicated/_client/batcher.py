@@ -1,4 +1,4 @@
-"""Batches the commands of one open object and delivers their results.
+"""Batches a replica's read barriers, and the commands of a `writes="always"` object.
 
 Commands submitted in the same event loop iteration are sent together. While the maximum number of
 batches is in flight, the next batch keeps growing.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
 from concurrent.futures import Future as ThreadFuture
 from functools import partial
 from threading import get_ident
@@ -19,7 +20,6 @@ from unisono._base.errors import (
     CsError,
     Diverged,
     UsageError,
-    WireError,
 )
 from unisono._os.entropy import random_bytes
 from unisono._os.wall_clock import wall_time
@@ -27,17 +27,15 @@ from unisono.replicated._client.command_future import CommandFuture
 from unisono.replicated._client.session import Session
 from unisono.replicated._limits import (
     BATCHES_IN_FLIGHT_MAX,
-    CLIENT_ITEMS_PER_BATCH_MAX,
+    COMMANDS_PER_BATCH_MAX,
     COMMANDS_WAITING_MAX,
 )
 from unisono.replicated._state.calls import Call, Deferred
 from unisono.replicated._state.command_batch import CommandBatch, Run
 from unisono.replicated._state.command_machine import CommandMachine
-from unisono.replicated._state.decoding_cost import check_client_batch
 from unisono.replicated._state.operations import Batch, encode_operation
+from unisono.replicated._state.outcomes import Failure
 from unisono.replicated._state.plain_values import ATOMS, copy_plain, encode
-from unisono.replicated._state.remote_clients import is_remote
-from unisono.replicated._state.results import Failure
 
 Futures: TypeAlias = "list[asyncio.Future[Any]]"
 
@@ -57,7 +55,6 @@ class Batcher:
         self._session = session
         self._name = name
         self._machine = machine
-        self._batch_size_max = machine.batch_size_max(session.client)
         self._loop = asyncio.get_running_loop()
         self._thread = get_ident()
         self._batches: deque[CommandBatch] = deque()
@@ -99,14 +96,14 @@ class Batcher:
         if self.error is not None:
             raise self.error.with_traceback(None)
         if get_ident() != self._thread:  # cheaper than get_running_loop()
-            return self._submit_from_thread(name, arguments)
+            return submit_from_thread(self._loop, self.submit, name, arguments)
         if self._count >= COMMANDS_WAITING_MAX:
             message = (
                 f"too many queued commands (maximum {COMMANDS_WAITING_MAX}): await some "
                 "before sending more"
             )
             raise ClusterError(CsError.QUEUE_FULL, message)
-        batch = CommandBatch(min(self._batch_size_max, COMMANDS_WAITING_MAX - self._count))
+        batch = CommandBatch(min(COMMANDS_PER_BATCH_MAX, COMMANDS_WAITING_MAX - self._count))
         future: Any = CommandFuture(loop=self._loop)
         is_full = batch.add(name, arguments, future)
         self._batches.append(batch)
@@ -119,17 +116,6 @@ class Batcher:
             else:
                 self._schedule_flush()
         return future  # type: ignore[no-any-return]  # a coroutine by protocol, not by descent
-
-    def _submit_from_thread(self, name: str, arguments: tuple[Any, ...]) -> Call[Any]:
-        """Pass a command to the object's loop. Any loop can await the result."""
-        arguments = tuple(map(copy_plain, arguments))
-
-        async def submit() -> Any:
-            return await self.submit(name, arguments)
-
-        if self._loop.is_closed():
-            raise UsageError("the event loop that opened the object has been closed")
-        return Deferred(_wait_for_thread, asyncio.run_coroutine_threadsafe(submit(), self._loop))
 
     def _close_batch(self) -> None:
         if self._open is not None:
@@ -202,9 +188,6 @@ class Batcher:
         if runs:
             version, seed = self._machine.cls._version, int.from_bytes(random_bytes(SEED_BYTES))
             data = encode(runs)
-            # No byte counts as more than two items, so a small batch is always within the limits.
-            if 2 * len(data) > CLIENT_ITEMS_PER_BATCH_MAX and is_remote(self._session.client):
-                _check_size(data)
             batch = Batch(self._name, version, number, self._received, wall_time(), seed, data)
             self._session.submit((encode_operation(batch),), on_done)
         self._in_flight[number] = commands, barriers
@@ -236,12 +219,21 @@ class Batcher:
             self._schedule_flush()
 
 
-def _check_size(runs: bytes) -> None:
-    """Raise ClusterError for a batch that would make the member disconnect this client."""
-    try:
-        check_client_batch(runs)
-    except WireError as error:
-        raise ClusterError(CsError.TOO_BIG, str(error)) from None
+def submit_from_thread(
+    loop: asyncio.AbstractEventLoop,
+    submit: Callable[[str, tuple[Any, ...]], Call[Any]],
+    name: str,
+    arguments: tuple[Any, ...],
+) -> Call[Any]:
+    """Pass a command to the object's loop. Any loop can await the result."""
+    arguments = tuple(map(copy_plain, arguments))
+
+    async def run() -> Any:
+        return await submit(name, arguments)
+
+    if loop.is_closed():
+        raise UsageError("the event loop that opened the object has been closed")
+    return Deferred(_wait_for_thread, asyncio.run_coroutine_threadsafe(run(), loop))
 
 
 async def _wait_for_thread(future: ThreadFuture[Any]) -> Any:

@@ -1,4 +1,4 @@
-"""The local handle on an open object, which connects it to a `Session`."""
+"""A replica of one object in this process, as run by a host or a mirror."""
 
 from __future__ import annotations
 
@@ -13,16 +13,15 @@ from unisono._base.values import Gap, Ring, View
 from unisono.replicated._client.auditor import Auditor
 from unisono.replicated._client.batcher import Batcher, fail_all, raise_in
 from unisono.replicated._client.change_stream import ChangeStream
-from unisono.replicated._client.key_services import KeyServices
 from unisono.replicated._client.session import CLOSED, LOG, Session
-from unisono.replicated._log.events import Synced, Waiting, Watch
+from unisono.replicated._log.events import Synced, Waiting
 from unisono.replicated._log.pacing import run_in_slices
 from unisono.replicated._state.builtin_types import list_commands
 from unisono.replicated._state.calls import Call
 from unisono.replicated._state.catalog import is_builtin
 from unisono.replicated._state.catalog_object import CatalogObject
+from unisono.replicated._state.class_tickets import Ticket
 from unisono.replicated._state.command_machine import CommandMachine
-from unisono.replicated._state.keys.dictionary import Dict
 from unisono.replicated._state.operations import (
     Close,
     Open,
@@ -31,12 +30,10 @@ from unisono.replicated._state.operations import (
     encode_operation,
 )
 from unisono.replicated._state.program import decode_program, describe_program
-from unisono.replicated._state.remote_clients import is_remote
 from unisono.replicated._state.replicated_object import (
     QUOTA_MESSAGE,
     Change,
     Replicated,
-    set_failure,
 )
 
 S = TypeVar("S", bound=Replicated)
@@ -52,18 +49,16 @@ CLOSE_SECONDS_MAX: Final = 2.0
 class Handle(Generic[S]):
     """An open object's link to the cluster. It implements `replicated_object.Driver`."""
 
-    def __init__(self, session: Session, name: bytes, cls: type[S], watch: Watch | None) -> None:
+    def __init__(self, session: Session, name: bytes, cls: type[S]) -> None:
         self.ended = asyncio.Event()
         self.on_end: Callable[[], object] = lambda: None
         self.error: BaseException | None = None
         """The reason why calls are rejected, if they are."""
         self.submit: Callable[[str, tuple[Any, ...]], Call[Any]]
         self.session = session
-        self.key_services: KeyServices | None = None
         self._name = name
         self._label = repr(name.decode(errors="backslashreplace"))
         self._cls = cls
-        self._watch = watch
         self._program = describe_program(cls, is_merged=session.is_mergeable)
         self._target: CatalogObject | None = None
         self._machine: CommandMachine[S] | None = None
@@ -80,8 +75,7 @@ class Handle(Generic[S]):
         """Create or join the object, and return it once it is up to date."""
         session = self.session
         session.subscribe(self)
-        session.follow(self._name)
-        if is_remote(session.client) or not is_builtin(self._cls):
+        if not is_builtin(self._cls):
             await session.commit(b"")
         while (target := await self._prepare(verify_replay=verify_replay)) is None:
             pass
@@ -130,16 +124,14 @@ class Handle(Generic[S]):
         target, client = self.session.catalog.objects.get(self._name), self.session.client
         if target is None:
             return False
-        if is_remote(client) and target.state.is_builtin:  # it only has to exist
-            return target.state.program.version == self._cls._version
         return self._has_registered and target.state.holders.get(client) == self._program
 
     def _raise_if_refused(self) -> None:
-        self._raise_if_failed()
+        self.raise_if_failed()
         if self._name in self.session.refused:
             self.session.refused.remove(self._name)
             raise QuotaExceeded(f"cannot open {self._label}: {QUOTA_MESSAGE}")
-        level, name = self.session.catalog.level, self._cls.__name__
+        level, name = self.session.catalog.level, self._cls._stored_name
         if level and is_builtin(self._cls) and not list_commands(name, level):
             raise UsageError(
                 f"cannot open {self._label}: the cluster's format level {level} has no {name}: "
@@ -191,7 +183,7 @@ class Handle(Generic[S]):
         """Ask the other members for a later image. Return False if none of them answers."""
         assert target.history is not None
         request = RequestImage(self._name, target.history.position)
-        await self.session.commit(encode_operation(request))
+        await self._commit_step(encode_operation(request))
         idle_polls, progress = 0, target.state.image_bytes
         while target.state.is_image_requested:
             if self._has_older_holders(target) or progress != target.state.image_bytes:
@@ -210,9 +202,6 @@ class Handle(Generic[S]):
         if target.history is not None:
             self._auditor = Auditor(self.session, target, self.wait_until)
         machine.object._link.driver = self
-        set_failure(machine.object, None)
-        if isinstance(machine.object, Dict):
-            self.key_services = KeyServices(machine.object, target, self._raise_if_failed)
         self.on_status()
         opened: S = machine.object
         return opened
@@ -221,7 +210,7 @@ class Handle(Generic[S]):
 
     async def settle(self) -> None:
         """Finish pending commands, and leave an image that any later release can open."""
-        if self._batcher is None or not self.is_synced:
+        if self._batcher is None or not self.is_synced or self.session.lacks_majority:
             return
         with suppress(TimeoutError, UnisonoError):
             async with asyncio.timeout(CLOSE_SECONDS_MAX):
@@ -230,7 +219,7 @@ class Handle(Generic[S]):
                     await self._auditor.finish()
 
     def end(self, failure: BaseException | None = None) -> None:
-        """Close the handle. If it has failed, reads of the object raise `failure` too."""
+        """Close the handle. Further calls raise `failure`, if there is one."""
         if self.ended.is_set():
             return
         self.ended.set()
@@ -242,30 +231,26 @@ class Handle(Generic[S]):
             self._target.detach(session.client)
         if (self._has_registered or self._batcher is not None) and not session.is_stopping:
             session.submit((encode_operation(Close(self._name)),), lambda _: None)
-        session.unfollow(self._name)
-        self._reject(failure or UsageError(CLOSED), blocks_reads=failure is not None)
+        self._reject(failure or UsageError(CLOSED))
         self.on_end()
 
-    def _reject(self, error: BaseException, *, blocks_reads: bool) -> None:
+    def _reject(self, error: BaseException) -> None:
         self.error = error
         if self._batcher is not None:
             self._batcher.reject(error)
-        if blocks_reads and self._machine is not None:
-            set_failure(self._machine.object, error)
         fail_all([future for _, future in self._conditions], error)
         for reader in self._readers:
             reader.end(error)
-        if self.key_services is not None:
-            self.key_services.watches.wake_all()
 
     def disown(self) -> None:
         """Reject further calls in a forked child."""
-        message = "the object belongs to the parent process: open a new node after fork()"
+        message = "the object belongs to the parent process: open it again after fork()"
         self.error = UsageError(message)
         if self._batcher is not None:
             self._batcher.error = self.error
 
-    def _raise_if_failed(self) -> None:
+    def raise_if_failed(self) -> None:
+        """Raise the reason why the replica cannot be used, if there is one."""
         if self.error is not None:
             raise self.error.with_traceback(None)
 
@@ -281,13 +266,8 @@ class Handle(Generic[S]):
         self.end(error)
 
     def on_event(self, event: View | Ring | Gap | Synced | Waiting) -> None:
-        """Pass an event to the application."""
-        if self._watch is not None and not self.ended.is_set():
-            try:
-                self._watch(event)
-            except Exception as error:  # noqa: BLE001  # the other objects are not affected
-                self._fail(error)
-        self.on_applied()  # conditions may also depend on events
+        """Resume any duty that was waiting for the replica to be in sync."""
+        self.on_applied()
 
     def on_status(self) -> None:
         """Follow the health of the session."""
@@ -298,14 +278,12 @@ class Handle(Generic[S]):
             self.end(session.error if session.has_failed else None)
         elif session.error is not None:
             if self.error is None:
-                # The application never learns the outcome of its pending commands, so whatever
-                # they reserve has to be given up.
+                # The other holders must not wait for this one's votes and images.
                 self._submit_registration(encode_operation(Close(self._name)))
-            self._reject(session.error, blocks_reads=True)
+            self._reject(session.error)
         elif batcher is not None and self._machine is not None and session.is_synced:
             if self.error is not None:  # the disk has recovered, and the replica has caught up
                 self.error = batcher.error = None
-                set_failure(self._machine.object, None)
             self._register_again()
         self.on_applied()
 
@@ -333,8 +311,6 @@ class Handle(Generic[S]):
         """Evaluate the conditions that tasks are waiting for."""
         if self._auditor is not None:
             self._auditor.poll()
-        if self.key_services is not None and self.error is None:
-            self.key_services.poll()
         for condition, future in self._conditions:
             if future.done():
                 continue
@@ -351,16 +327,44 @@ class Handle(Generic[S]):
         """Whether the replica is healthy and takes part in a view."""
         return self.error is None and self.session.is_synced
 
+    @property
+    def machine(self) -> CommandMachine[S]:
+        """The machine, once the object is open."""
+        assert self._machine is not None
+        return self._machine
+
+    @property
+    def is_verified(self) -> bool:
+        """Whether the holders have agreed on the effects of all commands so far."""
+        assert self._target is not None
+        return self._target.state.verified >= self._target.state.written
+
+    def can_redeem(self, ticket: Ticket) -> bool:
+        """Return True if the replica is healthy and has executed a call."""
+        catalog = self.session.catalog
+        is_same_log = ticket.lineage == catalog.token_base and self._name in catalog.objects
+        return self.error is None and is_same_log and ticket.position <= self.machine.position
+
+    def redeem(self, ticket: Ticket) -> Any:
+        """Return an executed call's result or `Failure`. Raises CommitUnknown if it has expired."""
+        results = self.machine.results.get(ticket.client, ticket.position)
+        return None if results is None else results[ticket.offset]
+
     async def catch_up(self) -> None:
         """Wait until the replica has applied, and verified, all commands committed so far."""
         assert self._batcher is not None
         await self._batcher.barrier()
-        if self._auditor is not None:
+        await self.verify()
+
+    async def verify(self) -> None:
+        """Wait for the verdict on the commands applied so far. Raises Diverged if it differs."""
+        self.raise_if_failed()
+        if self._auditor is not None and not self.is_verified:
             await self._auditor.verify()
 
     async def wait_until(self, condition: Callable[[], Any]) -> Any:
         """Wait until `condition()` is true for the local replica, and return its value."""
-        self._raise_if_failed()
+        self.raise_if_failed()
         if found := condition():
             return found
         entry = condition, asyncio.get_running_loop().create_future()
@@ -372,7 +376,7 @@ class Handle(Generic[S]):
 
     def changes(self) -> ChangeStream:
         """Return an iterator over the commands applied from now on."""
-        self._raise_if_failed()
+        self.raise_if_failed()
         assert self._machine is not None
         reader = ChangeStream()
         self._readers.add(reader)
@@ -380,8 +384,6 @@ class Handle(Generic[S]):
         return reader
 
     def _on_changes(self, changes: list[Change]) -> None:
-        if self.error is None and self._machine is not None:
-            changes = [*map(self._machine.object._describe_change, changes)]
         for reader in self._readers:
             reader.add(changes)
         if not self._readers and self._machine is not None:

@@ -1,22 +1,25 @@
-"""The errors that locks, semaphores, elections and barriers have in common."""
+"""The validation of the arguments of locks and barriers."""
 
-from unisono._base.errors import ClusterError, CsError, UsageError
+from typing import Final
+
+from unisono._base.errors import UsageError
 from unisono.replicated import _limits as limits
-from unisono.replicated._client.leases import Request
-from unisono.replicated._state.lock_messages import Cause
+from unisono.replicated._client.remote.wire import NAME_BYTES_MAX
+from unisono.replicated._state.values import encode_value
+
+KIND: Final = "locks"
 
 
 def check_name(name: object) -> str:
     """Return `name` as a plain string. Raises UsageError if it is not a valid name."""
     if not isinstance(name, str):
         raise UsageError(f"name must be a string, got {name!r}")
-    if len(name) > limits.LOCK_NAME_CHARS_MAX:
-        message = f"name too long: {len(name)} characters (maximum {limits.LOCK_NAME_CHARS_MAX})"
-        raise UsageError(message)
     try:
-        name.encode()
+        size = len(name.encode())
     except UnicodeEncodeError:
         raise UsageError(f"name must be valid Unicode, got {name!r}") from None
+    if size > NAME_BYTES_MAX:
+        raise UsageError(f"name too long: {size} bytes (maximum {NAME_BYTES_MAX})")
     return str.__str__(name)
 
 
@@ -27,34 +30,19 @@ def check_count(argument: str, count: object) -> int:
     return int(count)
 
 
-def check_timing(*, lease: object, grace: object, ttl: object = None) -> None:
-    """Raise UsageError if a duration is out of range."""
-    most = limits.LEASE_SECONDS_MAX
-    for argument, value in (("ttl", ttl), ("lease", lease)):
-        if value is not None and not (isinstance(value, int | float) and 0 < value <= most):
-            raise UsageError(
-                f"{argument} must be a positive number of seconds or None, got {value!r}"
-            )
-    if not (isinstance(grace, int | float) and 0 <= grace <= most):
-        raise UsageError(f"grace must be a non-negative number of seconds, got {grace!r}")
+def check_seconds(argument: str, value: object, *, may_be_zero: bool = True) -> float | None:
+    """Return a duration or None. Raises UsageError if it is neither."""
+    if value is None:
+        return None
+    if isinstance(value, int | float) and (value > 0 or (may_be_zero and value == 0)):
+        return min(value, limits.TTL_SECONDS_MAX)
+    sign = "non-negative" if may_be_zero else "positive"
+    raise UsageError(f"{argument} must be a {sign} number of seconds or None, got {value!r}")
 
 
-def raise_if_rejected(request: Request, argument: str, count: int) -> None:
-    """Raise an error if repeating a request for `count` permits or parties would not help."""
-    request.coordinator.raise_if_stopped()
-    if (removal := request.removal) is None:
-        return
-    if removal.cause is Cause.MISMATCH:
-        name = request.name.partition("/")[2]
-        raise UsageError(
-            f"{name!r} is in use with {argument}={removal.permits}, not {count}: all of its users "
-            "must pass the same number"
-        )
-    if removal.cause is Cause.LEASE_TOO_LONG:
-        raise UsageError(
-            f"lease plus grace must be at most {limits.REMOTE_LEASE_SECONDS_MAX:g} seconds in a "
-            "remote client: a short lease is enough, because it is renewed in the background"
-        )
-    if removal.cause is Cause.FULL:
-        message = "the lock table has no room for more requests of this client: release some"
-        raise ClusterError(CsError.QUEUE_FULL, message)
+def check_value(value: object) -> bytes:
+    """Encode a holder's value. Raises UsageError if that is impossible or it is too large."""
+    data, size_max = encode_value(value), limits.LOCK_VALUE_BYTES_MAX
+    if len(data) > size_max:
+        raise UsageError(f"value too large: {len(data)} bytes (maximum {size_max})")
+    return data

@@ -1,4 +1,4 @@
-"""The arguments of `connect` and `embedded` that concern replicated objects and locks."""
+"""The arguments of `embedded` and `shared` that concern the replicated log."""
 
 import os
 from pathlib import Path
@@ -9,6 +9,8 @@ from unisono._base.limits import NODES_MAX
 
 DEFAULT_NAMESPACE: Final = "default"
 NAMESPACE_BYTES_MAX: Final = 64
+IDLE_SECONDS: Final = 60.0
+"""How long a member that its clients have started outlives them. It covers a deployment."""
 
 
 class MemberOptions(NamedTuple):
@@ -17,8 +19,6 @@ class MemberOptions(NamedTuple):
     data_dir: Path | None = None
     namespace: str = DEFAULT_NAMESPACE
     voters: int | None = None
-    joins_on_open: bool = False
-    """Whether the node becomes a member when it opens, rather than on first use."""
 
 
 def parse_member_options(
@@ -36,4 +36,15 @@ def parse_member_options(
     if data_dir is not None and not os.fspath(data_dir):
         raise UsageError("data_dir must not be empty: pass a directory, or None for memory only")
     directory = None if data_dir is None else Path(data_dir).absolute()
-    return MemberOptions(directory, namespace, voters, directory is not None or voters is not None)
+    return MemberOptions(directory, namespace, voters)
+
+
+def check_storage(members: int, data_dir: Path | None, *, in_memory: bool) -> None:
+    """Raise UsageError unless the caller has chosen where a cluster of this size keeps its data."""
+    if data_dir is not None and in_memory:
+        raise UsageError("pass either `data_dir` or `in_memory=True`, not both")
+    if members > 1 and data_dir is None and not in_memory:
+        raise UsageError(
+            f"a cluster of {members} members needs `data_dir` (--data-dir), or else "
+            "`in_memory=True` (--in-memory) if its data may be lost whenever a majority restarts"
+        )

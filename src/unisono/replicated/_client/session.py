@@ -1,6 +1,6 @@
 """A catalog and the means of keeping it up to date: everything that an object handle needs.
 
-A member's session runs a replica of the log. That of a remote client talks to a member.
+A member's session runs a replica of the log. That of a mirror follows one object through a member.
 """
 
 from __future__ import annotations
@@ -21,14 +21,13 @@ from unisono.replicated._log.events import Synced, Waiting
 from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._log.protocol.snapshot import cut_into_chunks
 from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.lock_messages import Notification
 from unisono.replicated._state.operations import ImageChunk, encode_operation
 
 LOG: Final = logging.getLogger("unisono")
 STALL_WARNING_SECONDS: Final = 5.0
 """How long open objects wait for a view before the reason is logged."""
 IMAGE_CHUNK_BYTES: Final = 256 * KIB
-CLOSED: Final = "the object or its node was closed"
+CLOSED: Final = "the object or its cluster was closed"
 
 Submit: TypeAlias = Callable[[tuple[bytes, ...], CommitCallback], None]
 
@@ -82,11 +81,6 @@ class Session(ABC):
         """Whether it is known that no operation can be committed for the time being."""
 
     @property
-    def may_outlive_locks(self) -> bool:
-        """Whether the cluster could forget a lock while this process goes on using it."""
-        return False
-
-    @property
     @abstractmethod
     def is_full(self) -> bool:
         """Whether the caller should hold back further operations."""
@@ -96,26 +90,9 @@ class Session(ABC):
     def is_stopping(self) -> bool:
         """Whether `submit` would raise. The reason follows with `has_ended`."""
 
-    @property
-    @abstractmethod
-    def node_id(self) -> int:
-        """The ID of the node through which operations enter the log."""
-
     @abstractmethod
     def explain_unavailability(self) -> str:
         """Return why operations cannot be committed, or an empty string if they can."""
-
-    @abstractmethod
-    def follow(self, name: bytes) -> None:
-        """Keep an object up to date in `catalog`, starting before the next commit returns."""
-
-    @abstractmethod
-    def unfollow(self, name: bytes) -> None:
-        """Undo `follow`."""
-
-    @abstractmethod
-    def listen_to_locks(self, listener: Callable[[Notification], object]) -> None:
-        """Pass `listener` the lock table's notifications for this process."""
 
     @abstractmethod
     async def close(self) -> None:
@@ -136,9 +113,9 @@ class Session(ABC):
         """The reason why the session has stopped or is suspended."""
         return self._end_reason
 
+    @abstractmethod
     def read(self, callback: CommitCallback) -> None:
-        """Call `callback` once everything committed anywhere or submitted here has run here."""
-        self.submit((b"",), callback)
+        """Call `callback` once everything that has been committed anywhere has run here."""
 
     async def commit(self, operation: bytes) -> None:
         """Submit an operation and wait until it has been executed here. It may be empty."""

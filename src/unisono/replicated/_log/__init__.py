@@ -11,6 +11,7 @@ from unisono._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
     from unisono.replicated._log.driver import ReplicaDriver
+    from unisono.replicated._log.events import Synced, Waiting
     from unisono.replicated._log.protocol.configuration import ProcessId
     from unisono.replicated._log.protocol.executor import SnapshotReceiver, StateMachine
     from unisono.replicated._log.protocol.log import Entry, Position, ViewRecord
@@ -22,6 +23,7 @@ else:  # remote clients import parts of this package, and must not load the stor
         globals(),
         {
             "unisono.replicated._log.driver": ("ReplicaDriver",),
+            "unisono.replicated._log.events": ("Synced", "Waiting"),
             "unisono.replicated._log.protocol.configuration": ("ProcessId",),
             "unisono.replicated._log.protocol.executor": ("SnapshotReceiver", "StateMachine"),
             "unisono.replicated._log.protocol.log": ("Entry", "Position", "ViewRecord"),
@@ -39,7 +41,9 @@ __all__ = [
     "ReplicaDriver",
     "SnapshotReceiver",
     "StateMachine",
+    "Synced",
     "ViewRecord",
+    "Waiting",
     "create_driver",
     "describe_cluster",
     "open_store",

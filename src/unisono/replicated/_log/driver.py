@@ -43,7 +43,7 @@ CLOSE_SECONDS_MAX: Final = 30.0
 """How long shutdown waits for the disk. Everything that was acknowledged is already on it."""
 KEY_MISSING: Final = (
     "the members of this namespace have a key, and this replica has none: give a member the same "
-    "--key-file, or restart a program without `data_dir` and `voters` while its node's member runs"
+    "--key-file, or let the program be a client of its node's member"
 )
 
 
@@ -337,7 +337,8 @@ class ReplicaDriver:
     async def _load(self, store: Store, contents: Contents) -> None:
         if metadata := contents.metadata:
             self.stored_release = metadata.release
-            check_level(metadata.level, self.core.settings.levels, store.location, metadata.release)
+            levels = self.core.settings.readable_levels
+            check_level(metadata.level, levels, store.location, metadata.release)
         await run_in_slices(self.core.state.load(contents))
         self._check_contents(contents, store.location)
 

@@ -10,11 +10,11 @@ class Synced(NamedTuple):
     """A `watch` event: the local replica has joined a view and accepts operations.
 
     Example:
-        >>> events = []
-        >>> await node.replicated("seen", replicated.Set, watch=events.append)
-        Set(...)
-        >>> [event for event in events if isinstance(event, unisono.Synced)]
-        [Synced(copied_to=(), received_bytes=0)]
+        >>> def watch(event):
+        ...     if isinstance(event, replicated.Synced):
+        ...         print("ready after a transfer of", event.received_bytes, "bytes")
+        >>> watch(replicated.Synced(copied_to=(), received_bytes=512))
+        ready after a transfer of 512 bytes
     """
 
     copied_to: tuple[tuple[int, int], ...]
@@ -28,9 +28,9 @@ class Waiting(NamedTuple):
 
     Example:
         >>> def watch(event):
-        ...     if isinstance(event, unisono.Waiting):
+        ...     if isinstance(event, replicated.Waiting):
         ...         print(f"waiting for {event.nodes} more nodes")
-        >>> watch(unisono.Waiting(nodes=2, reason="a new cluster needs all 3 members"))
+        >>> watch(replicated.Waiting(nodes=2, reason="a new cluster needs all 3 members"))
         waiting for 2 more nodes
     """
 

@@ -1,12 +1,12 @@
 """The interfaces through which replicas use a node and its process groups.
 
-`unisono.Node` and `unisono.Group` implement all of them. The AIS daemon implements `GroupProvider`
-and `OrderedGroup` with a group that authenticates its members.
+The client's `Node` and `unisono.Group` implement all of them. The AIS daemon implements
+`GroupProvider` and `OrderedGroup` with a group that authenticates its members.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from typing import Protocol, TypeAlias, runtime_checkable
+from typing import Any, Protocol, TypeAlias, runtime_checkable
 
 from unisono._base.values import BatchEvent, Member
 from unisono.replicated._log.protocol.storage import Contents, Transaction
@@ -103,10 +103,21 @@ class OpenObject(Protocol):
         ...
 
 
+class RingUser(Protocol):
+    """The part of `unisono.Cluster` that `replicate` needs."""
+
+    @property
+    def _node(self) -> GroupProvider: ...
+
+
 class MemberHost(GroupProvider, Protocol):
     """The part of a node that replicated objects and locks need."""
 
-    async def _failure_detection_seconds(self) -> float:
+    async def status(self, *, diagnosis: bool = False) -> dict[str, Any]:
+        """Return the status of the ring."""
+        ...
+
+    async def _exclusion_seconds(self) -> float:
         """Return the time after which the ring removes a silent node, or 0 if it is unknown."""
         ...
 

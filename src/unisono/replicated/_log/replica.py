@@ -11,7 +11,7 @@ from unisono._base.ids import NodeId, Pid
 from unisono._base.values import Member
 from unisono.replicated._log.driver import ReplicaDriver
 from unisono.replicated._log.events import Watch
-from unisono.replicated._log.interfaces import GroupProvider, Store
+from unisono.replicated._log.interfaces import GroupProvider, RingUser, Store
 from unisono.replicated._log.protocol.executor import StateMachine
 from unisono.replicated._log.protocol.log import Entry, ViewRecord
 from unisono.replicated._log.protocol.settings import ReplicaSettings
@@ -34,7 +34,7 @@ class State(Protocol):
 
 @asynccontextmanager
 async def replicate(
-    node: GroupProvider,
+    cluster: RingUser,
     name: str | bytes,
     state: State,
     *,
@@ -44,14 +44,14 @@ async def replicate(
 ) -> AsyncGenerator[Replica, None]:
     """Replicate a state machine among all processes that use the same name.
 
-    Use this with `async with`, on a node connected with `reconnect=True`. The block is entered
+    Use this with `async with`, on a connection with `reconnect=True`. The block is entered
     immediately; `Replica.commit` waits until the replica is in sync.
 
     A new state starts only once there is a replica on every node. Afterwards, a majority of them is
     enough.
 
     Args:
-        node: An open node.
+        cluster: An open connection to a daemon, or an embedded member.
         name: The name of the process group.
         state: The local state, which must start out equal in all replicas. It needs three methods:
             `apply(operation)` changes it deterministically, `snapshot()` returns it as an iterable
@@ -69,7 +69,7 @@ async def replicate(
         ConnectionLost: If the connection to the daemon is lost and not restored.
         StorageError: If the local state belongs to another cluster than that of the other replicas.
     """
-    machine = _Adapter(state, merge)
+    node, machine = cluster._node, _Adapter(state, merge)
     is_mergeable = merge is not None
     driver = await create_driver(
         node,
@@ -173,7 +173,7 @@ class Replica:
         ...     def restore(self, records):
         ...         self[:] = records
         >>> log = Log()
-        >>> async with unisono.replicate(node, "log", log) as replica:
+        >>> async with replicated.replicate(cluster, "log", log) as replica:
         ...     await replica.commit(b"first", b"second")
         >>> log
         [b'first', b'second']

@@ -21,7 +21,8 @@ class StoreMember:
     """A member of the cluster that holds the replicated objects and locks.
 
     Example:
-        >>> [(each.name, each.role, each.state) for each in await node.store.members()]
+        >>> await cluster.ready()
+        >>> [(each.name, each.role, each.state) for each in await cluster.admin.members()]
         [('node1', 'voter', 'present')]
     """
 
@@ -48,7 +49,8 @@ class StoreStatus:
     """The state of the cluster, as one member sees it.
 
     Example:
-        >>> status = await node.store.status()
+        >>> await cluster.ready()
+        >>> status = await cluster.admin.store_status()
         >>> status.is_available, status.voters
         (True, ('node1',))
     """
@@ -79,7 +81,7 @@ class StoreStatus:
     disconnected, by reason. It is empty unless the member serves clients."""
     level: int = 0
     """The format level in use, or 0 until the cluster has been created. Any release that supports
-    it can join. See `StoreAdmin.raise_level`."""
+    it can join. See `Admin.raise_level`."""
     mismatches: tuple[str, ...] = ()
     """Why each running process with an incompatible version is left out."""
 

@@ -1,4 +1,4 @@
-"""Advancing the logical clocks of the `Dict` objects, which every member does.
+"""Advancing the logical clocks of the `Dict` and `Queue` objects, which every member does.
 
 `unisono.replicated._state.keys.timers` explains why nothing expires early. A member measures time
 from the moment at which it executed the last tick, which is after that tick was created. If the
@@ -9,6 +9,7 @@ each time. The members wait in the order of the view, and so the same one usuall
 from __future__ import annotations
 
 import asyncio
+from itertools import islice
 from math import inf
 from typing import Any, Final
 
@@ -17,7 +18,7 @@ from unisono._os.wall_clock import wall_time
 from unisono.replicated._client.session import Session
 from unisono.replicated._limits import CLOCK_CHECKPOINT_SECONDS
 from unisono.replicated._state.catalog_object import CatalogObject
-from unisono.replicated._state.keys.dictionary import Dict
+from unisono.replicated._state.keys.clock import Clocked
 from unisono.replicated._state.keys.timers import Schedule
 from unisono.replicated._state.operations import Tick, encode_operation
 
@@ -34,7 +35,7 @@ FIRST_CHECKPOINT_SECONDS: Final = 5.0
 
 
 class KeyExpiry:
-    """Keeps a `_Clock` for each `Dict` that has had timers."""
+    """Keeps a `_Clock` for each object that has had timers."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -49,10 +50,20 @@ class KeyExpiry:
         for clock in self._clocks.values():
             clock.cancel()
 
+    def estimate_ms(self, name: bytes) -> float:
+        """Return the current logical time of an object that has timers."""
+        clock = self._clocks.get(name)
+        return 0 if clock is None else clock.estimate_ms()
+
+    async def advance(self, seconds: float) -> None:
+        """Skip time, and wait for the timers that become due. This is for tests with one member."""
+        for clock in [*self._clocks.values()]:
+            await clock.advance(seconds)
+
     def _on_changed(self, target: CatalogObject) -> None:
         assert target.machine is not None
         clock = self._clocks.get(target.state.name)
-        if clock is not None and clock.target is not target:
+        if clock is not None and (clock.target, clock.machine) != (target, target.machine):
             self._clocks.pop(target.state.name).cancel()
             clock = None
         if clock is None and target.machine.object._link.indexes.schedule:
@@ -67,7 +78,7 @@ class KeyExpiry:
         for clock in self._clocks.values():
             clock.on_view()
         for target in objects.values():
-            if target.machine is not None and target.machine.cls is Dict:
+            if target.machine is not None and issubclass(target.machine.cls, Clocked):
                 self._on_changed(target)
 
 
@@ -76,16 +87,15 @@ class _Clock:
 
     def __init__(self, session: Session, target: CatalogObject) -> None:
         assert target.machine is not None
-        self.target = target
+        self.target, self.machine = target, target.machine
         self._session = session
         self._now = lease_host.get().now
         self._object = target.machine.object
         self._state: dict[str, Any] = vars(self._object)
-        """The object's attributes, which remain readable if the local handle on it has failed."""
         self._replacements = target.replacements
         self._tick_id = self._state["_tick_id"]
         self._ticked_at = self._now()
-        self._origin = self._ticked_at - self._state["_clock_ms"] / 1000
+        self._origin: float = self._ticked_at - self._state["_clock_ms"] / 1000
         """The local time that corresponds to logical time 0."""
         self._sent: Tick | None = None
         self._serial_seen = 0
@@ -97,6 +107,23 @@ class _Clock:
         self._checkpoint_at = self._ticked_at + self._checkpoint_seconds
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due = inf
+
+    def estimate_ms(self) -> float:
+        """Return the value that a tick would give the logical clock now."""
+        return (self._now() - self._origin) * 1000
+
+    async def advance(self, seconds: float) -> None:
+        """Start the timers that have been set, skip time, and wait until none is overdue."""
+        schedule, serial = self._object._link.indexes.schedule, self._state["_serial"]
+        while any(
+            x.serial <= serial for x, *_ in islice(schedule.list_timers(is_started=False), 1)
+        ):
+            await asyncio.sleep(TICK_SECONDS_MIN / 10)
+        self._origin -= seconds
+        self.poll()
+        now_ms = self.estimate_ms()
+        while any(x.due_ms <= now_ms for x, *_ in islice(schedule.list_timers(is_started=True), 1)):
+            await asyncio.sleep(TICK_SECONDS_MIN / 10)
 
     def on_view(self) -> None:
         """Arrange a checkpoint, so that the members that have joined learn the time."""
@@ -164,7 +191,7 @@ class _Clock:
         if not is_due or not session.is_synced or session.is_stopping:
             self.poll()
             return
-        state, clock_ms = self._state, int((self._now() - self._origin) * 1000)
+        state, clock_ms = self._state, int(self.estimate_ms())
         clock_ms = max(clock_ms, state["_clock_ms"])
         name = self.target.state.name
         self._sent = Tick(name, self._tick_id, clock_ms, state["_serial"], wall_time())

@@ -1,27 +1,44 @@
-"""The other side of a lease: deciding when a silent holder can no longer be using its locks."""
+"""The members' side of a lease: deciding when a silent holder can no longer be using it.
+
+Mutual exclusion rests on four rules (Gray and Cheriton, 1989), none of which compares two clocks:
+
+1. A holder counts from the time at which it *sent* its last confirmed renewal.
+2. It uses a grant only while that count leaves it a grace period in which to stop.
+3. Members count from the time at which they *saw* the renewal, which is later, and stretch the
+   lease by the bound on clock rates.
+4. Their expiry takes effect only if the log has no later renewal.
+
+Expiring later is always safe, so members do not count time in which the holder could not renew.
+"""
 
 import asyncio
-from collections import deque
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from functools import partial
 from heapq import heapify, heappop, heappush
+from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from unisono._base.limits import GRACE_SECONDS
+from unisono._base.errors import CommitUnknown
 from unisono._linux.process_table import process_table
 from unisono._os.lease_host import ProcessIdentity, lease_host
-from unisono.replicated._client.leases import CLOCK_RATE_RATIO_MAX, TIMER_SECONDS_MIN
-from unisono.replicated._client.lock_channel import LockChannel
-from unisono.replicated._client.session import Session
-from unisono.replicated._limits import TICKETS_PER_STEP_MAX
+from unisono.replicated._limits import CLOCK_RATE_RATIO_MAX, LEASES_PER_ENTRY_MAX
 from unisono.replicated._server.lease_horizon import LeaseHorizon
-from unisono.replicated._state.lock_messages import EndDelay, Evict, Expire
-from unisono.replicated._state.lock_records import Key, SessionRecord
-from unisono.replicated._state.lock_table import Observer
-from unisono.replicated._state.remote_clients import is_remote
+from unisono.replicated._server.member_session import MemberSession
+from unisono.replicated._state.leases import LeaseRecord, Observer
+from unisono.replicated._state.operations import EndDelay, Evict, Expire, encode_operation
 
+TICK_SECONDS: Final = 0.25
+STEP_SECONDS_MAX: Final = 0.4
+"""The most that counts of the time between two ticks. For the rest, this member was stalled."""
+OUTAGE_SECONDS: Final = 1.0
+"""The time without a majority after which all countdowns start again."""
+REPRIEVE_SECONDS: Final = 2.0
+"""The time left after a view change, before which the ring may have been stuck unnoticed."""
+REPRIEVES_MAX: Final = 3
+"""How often one countdown is extended like that, so that a flapping member cannot stop it."""
+TIMER_SECONDS_MIN: Final = 0.001
 EXIT_POLL_SECONDS: Final = 0.1
 """The interval between checks whether an absent member on this host has exited."""
 CLIENT_EXIT_POLLS_SECONDS: Final = (0.01, 0.05, 0.25, 1.0, 4.0)
@@ -32,58 +49,52 @@ STALE_COUNTDOWNS_MAX: Final = 1_024
 class _Countdown(NamedTuple):
     renewed_at: int
     due: float
-
-
-class _Neighbour(NamedTuple):
-    """A member whose origin has this host's scope."""
-
-    node: int
-    pid: int
-    was_seen_running: bool
+    reprieves: int = 0
 
 
 class LeaseExpiry(Observer):
-    """Expires silent sessions and ends lock delays. Every member runs one, and no remote client.
+    """Ends silent leases and lock delays. Every member runs one.
 
-    A countdown starts when this member first sees a renewal, which is after the holder sent it.
     Countdowns are not stored or transferred, so a member that has restarted begins afresh.
     A renewal leaves the heap alone: an entry that comes up too early is pushed again.
     """
 
-    def __init__(self, session: Session, query_lease: Callable[[], Awaitable[float]]) -> None:
-        """Start watching the table. `query_lease` returns the default lease."""
+    def __init__(self, session: MemberSession, default_seconds: float) -> None:
+        """Start watching the table. `default_seconds` is the length of a default session."""
+        self.connected: dict[int, int] = {}
+        """The attempt of each session whose client is connected to this member."""
         self._session = session
-        self._table = session.catalog.locks
-        self._channel = LockChannel(session)
-        self._query_lease = query_lease
+        self._catalog = session.catalog
+        self._table = session.catalog.leases
+        self._default_seconds = default_seconds
         self._loop = asyncio.get_running_loop()
         self._now = lease_host.get().now
         self._scope = lease_host.get().identify().scope
         self._processes = process_table.get()
-        self._countdowns: dict[Key, _Countdown] = {}
-        self._heap: list[tuple[float, Key]] = []
-        """One entry for each countdown."""
-        self._removals: deque[Expire | Evict] = deque()
-        self._removing = 0
-        """The number of tickets whose removal is in flight."""
-        self._neighbours: dict[bytes, _Neighbour] = {}
-        self._timers: dict[object, asyncio.TimerHandle] = {}
+        self._clock, self._read_at = 0.0, self._now()
+        self._paused_at: float | None = self._now()
+        self._countdowns: dict[int, _Countdown] = {}
+        self._heap: list[tuple[float, int]] = []
+        self._overdue: dict[int, _Countdown] = {}
+        self._is_expiring = self._is_tick_due = False
+        self._neighbours: dict[int, bool] = {}
+        """The sessions in members' processes on this host, and whether each was seen running."""
+        self._timers: dict[Hashable, asyncio.TimerHandle] = {}
         self._delay = 0, 0.0
         """The log index of the last lock delay, and when this member first saw it."""
-        self._delay_task: asyncio.Task[None] | None = None
         self._horizon: LeaseHorizon | None = None
         self._is_closed = False
         self._table.observer = self
         session.on_synced.append(self._poll_neighbours)
+        session.on_synced.append(self._pass_on_bequest)
         session.on_ended.append(self.close)
+        session.subscribe(self)
 
     def close(self) -> None:
         """Stop all countdowns."""
         self._is_closed, self._table.observer = True, Observer()
         for timer in self._timers.values():
             timer.cancel()
-        if self._delay_task is not None:
-            self._delay_task.cancel()
 
     @contextmanager
     def record_horizon(self, path: Path) -> Iterator[None]:
@@ -94,128 +105,235 @@ class LeaseExpiry(Observer):
             finally:
                 self._horizon = None
 
-    def _set_timer(self, key: object, seconds: float, callback: Callable[[], object]) -> None:
+    def _set_timer(self, key: Hashable, seconds: float, callback: Callable[[], object]) -> None:
         if timer := self._timers.pop(key, None):
             timer.cancel()
         if not (self._is_closed or self._session.is_stopping):
             self._timers[key] = self._loop.call_later(max(seconds, TIMER_SECONDS_MIN), callback)
 
-    # -- sessions ----------------------------------------------------------------------------------
+    def _submit(
+        self, operation: object, callback: Callable[[CommitUnknown | None], object] = bool
+    ) -> None:
+        if not self._session.is_stopping:
+            self._session.submit((encode_operation(operation),), callback)
 
-    def on_renewal(self, session: SessionRecord) -> None:
-        """Restart a session's countdown."""
-        key = session.client, session.number
-        due = self._now() + session.seconds * CLOCK_RATE_RATIO_MAX
-        if self._horizon is not None and is_remote(session.client):
-            self._horizon.extend(due)
-        is_new = key not in self._countdowns
-        self._countdowns[key] = _Countdown(session.renewed_at, due)
-        if is_new:
-            heappush(self._heap, (due, key))
-            self._note_origin(session)
-            if len(self._heap) > 2 * len(self._table.sessions) + STALE_COUNTDOWNS_MAX:
-                self._discard_stale_countdowns()
-            if self._heap[0][1] == key:
-                self._set_timer("sessions", due - self._now(), self._expire_sessions)
+    # -- the clock ---------------------------------------------------------------------------------
+
+    def _read_clock(self) -> float:
+        """Return the time in which holders could renew. It never runs faster than the host's."""
+        now = self._now()
+        if self._paused_at is None:
+            self._clock += min(now - self._read_at, STEP_SECONDS_MAX)
+        self._read_at = now
+        return self._clock
+
+    def on_event(self, event: object) -> None:
+        """Ignore an event of the session."""
+
+    def on_status(self) -> None:
+        """Stop the clock while there is no majority."""
+        self._read_clock()
+        if not self._session.is_synced:
+            self._paused_at = self._read_at if self._paused_at is None else self._paused_at
+        elif self._paused_at is not None:
+            if self._read_at - self._paused_at > OUTAGE_SECONDS:
+                for lease in self._table.live.values():
+                    self._restart(lease)
+            self._paused_at = None
+            self._tick_soon()
+
+    async def advance(self, seconds: float) -> None:
+        """Skip time for the leases that outlive their processes. This is for tests."""
+        for number, countdown in self._countdowns.items():
+            if not self._table.live[number].client:
+                self._countdowns[number] = countdown._replace(due=countdown.due - seconds)
+        self._rebuild_heap()
+        self._tick()
+        while self._overdue or self._table.ending:
+            await asyncio.sleep(TIMER_SECONDS_MIN)
+            self._tick()
+
+    # -- countdowns --------------------------------------------------------------------------------
+
+    def on_renewal(self, lease: LeaseRecord) -> None:
+        """Restart a lease's countdown."""
+        self._restart(lease)
+        if self._horizon is not None:
+            self._horizon.cover(lease)
+        if lease.origin is not None and lease.id not in self._neighbours:
+            self._note_neighbour(lease.id, ProcessIdentity(*lease.origin))
+
+    def on_attached(self, lease: LeaseRecord) -> None:
+        """Start counting for a session that has been left alone because it held nothing."""
+        if lease.id not in self._countdowns and lease.id not in self._overdue:
+            self._restart(lease)
+        if self._horizon is not None:
+            self._horizon.cover(lease)
+
+    def on_ended(self, lease: LeaseRecord) -> None:
+        """Discard a countdown, and see to any holdings that this entry leaves."""
+        for index in (self._countdowns, self._overdue, self._neighbours):
+            index.pop(lease.id, None)
+        self._catalog.wake(("lease ended", lease.id))
+        if len(self._heap) > 2 * len(self._countdowns) + STALE_COUNTDOWNS_MAX:
+            self._rebuild_heap()
+        if len(self._table.ending) == 1:
+            self._tick_soon()
 
     def on_reset(self) -> None:
         """Bring the countdowns up to date with the table."""
-        for key, session in self._table.sessions.items():
-            countdown = self._countdowns.get(key)
-            if countdown is None or countdown.renewed_at != session.renewed_at:
-                self.on_renewal(session)
-        began_at = self._table.counters.delayed_at
+        previous, now = self._countdowns | self._overdue, self._read_clock()
+        self._countdowns, self._overdue = {}, {}
+        for lease in self._table.live.values():
+            old = previous.get(lease.id)
+            earliest = now + min(REPRIEVE_SECONDS, lease.seconds)
+            if old is None or old.renewed_at != lease.renewed_at:
+                self.on_renewal(lease)
+            elif old.due < earliest and old.reprieves < REPRIEVES_MAX:
+                self._countdowns[lease.id] = _Countdown(old.renewed_at, earliest, old.reprieves + 1)
+            else:
+                self._countdowns[lease.id] = old
+        self._rebuild_heap()
+        self._tick_soon()
+        began_at = self._catalog.locks.counters.delayed_at
         if began_at and began_at != self._delay[0]:
             self._delay = began_at, self._now()
-            if self._delay_task is None or self._delay_task.done():
-                self._delay_task = self._loop.create_task(self._wait_out_delay())
+            self._check_delay_soon(None)
 
-    def _discard_stale_countdowns(self) -> None:
-        sessions = self._table.sessions
-        self._countdowns = {key: each for key, each in self._countdowns.items() if key in sessions}
-        self._heap = [entry for entry in self._heap if entry[1] in sessions]
+    def _restart(self, lease: LeaseRecord) -> None:
+        seconds = lease.seconds * CLOCK_RATE_RATIO_MAX
+        due = self._read_clock() + seconds
+        if lease.id not in self._countdowns:
+            self._overdue.pop(lease.id, None)
+            heappush(self._heap, (due, lease.id))
+            if self._heap[0][1] == lease.id:
+                self._tick_soon()
+        self._countdowns[lease.id] = _Countdown(lease.renewed_at, due)
+
+    def _rebuild_heap(self) -> None:
+        self._heap = [(each.due, number) for number, each in self._countdowns.items()]
         heapify(self._heap)
 
-    def _expire_sessions(self) -> None:
-        heap, now = self._heap, self._now()
-        while heap and heap[0][0] <= now:
-            _, key = heappop(heap)
-            renewed_at, due = self._countdowns[key]
-            if key in self._table.sessions and due > now:
-                heappush(heap, (due, key))
-                continue
-            del self._countdowns[key]
-            if key in self._table.sessions:
-                self._submit(Expire(*key, renewed_at))
+    def _tick_soon(self) -> None:
+        """Bring the next tick forward. A stream of new sessions must not keep postponing it."""
+        if not self._is_tick_due:
+            self._is_tick_due = True
+            self._set_timer("tick", 0, self._tick)
+
+    def _tick(self) -> None:
+        self._is_tick_due = False
+        if self._paused_at is not None:
+            return
+        heap, now = self._heap, self._read_clock()
+        for _ in range(LEASES_PER_ENTRY_MAX):
+            if not heap or heap[0][0] > now:
+                break
+            self._check(heappop(heap)[1], now)
+        self._expire()
         if heap:
-            self._set_timer("sessions", heap[0][0] - now, self._expire_sessions)
+            self._set_timer("tick", min(heap[0][0] - now, TICK_SECONDS), self._tick)
 
-    def _submit(self, command: Expire | Evict) -> None:
-        self._removals.append(command)
-        self._send_removals()
+    def _check(self, number: int, now: float) -> None:
+        if (countdown := self._countdowns.get(number)) is None:
+            return
+        if countdown.due > now:
+            heappush(self._heap, (countdown.due, number))
+            return
+        del self._countdowns[number]
+        if not self._is_left_alone(self._table.live[number]):
+            self._overdue[number] = countdown
 
-    def _send_removals(self) -> None:
+    def _is_left_alone(self, lease: LeaseRecord) -> bool:
+        """Return True for a session that holds nothing, if its client may still be connected."""
+        if lease.holdings or lease.opened:
+            return False
+        if lease.gateway == self._session.client:
+            return lease.id in self.connected
+        return lease.gateway in self._catalog.participants
+
+    def _expire(self) -> None:
         """Keep only one step's work in flight, since many clients may fall silent at once."""
-        while self._removals and self._removing < TICKETS_PER_STEP_MAX:
-            command = self._removals.popleft()
-            if not self._session.is_stopping and (count := len(self._table.find_expired(command))):
-                self._removing += count
-                self._channel.send(command, partial(self._on_removed, command, count))
+        if not self._is_expiring and (self._overdue or self._table.ending):
+            self._is_expiring = True
+            first = islice(self._overdue.items(), LEASES_PER_ENTRY_MAX)
+            leases = tuple((number, each.renewed_at) for number, each in first)
+            self._submit(Expire(self._catalog.view_index, leases), self._on_expired)
 
-    def _on_removed(self, command: Expire | Evict, count: int, _is_committed: bool) -> None:
-        self._removing -= count
-        self._submit(command)  # in case tickets are left
+    def _on_expired(self, _unknown: CommitUnknown | None) -> None:
+        self._is_expiring = False
+        self._tick_soon()
 
-    async def _wait_out_delay(self) -> None:
+    # -- the lock delay ----------------------------------------------------------------------------
+
+    def _pass_on_bequest(self) -> None:
+        """Log what this member knows of the locks of level 1, while their delay lasts."""
+        bequest, self._catalog.bequest = self._catalog.bequest, None
+        if bequest is not None and self._catalog.locks.counters.delayed_at:
+            self._submit(bequest)
+
+    def _check_delay_soon(self, _unknown: CommitUnknown | None) -> None:
+        self._set_timer("delay", 0, self._check_delay)
+
+    def _check_delay(self) -> None:
         """End the lock delay once it outlasts the leases that lost entries may have granted."""
-        seconds_min = await self._query_lease() + GRACE_SECONDS
-        while (counters := self._table.counters).delayed_at and not self._session.is_stopping:
-            began_at, seen_at = self._delay
-            seconds = max(counters.seconds_max, seconds_min) * CLOCK_RATE_RATIO_MAX
-            due = seen_at + (counters.delay_seconds or seconds)
-            if due > self._now():
-                await asyncio.sleep(max(due - self._now(), TIMER_SECONDS_MIN))
-            else:
-                await self._channel.commit(EndDelay(began_at, counters.seconds_max))
+        counters, (began_at, seen_at) = self._catalog.locks.counters, self._delay
+        if not counters.delayed_at:
+            return
+        seconds = max(counters.seconds_max, self._default_seconds) * CLOCK_RATE_RATIO_MAX
+        remaining = seen_at + (counters.delay_seconds or seconds) - self._now()
+        if remaining > 0:
+            self._set_timer("delay", remaining, self._check_delay)
+        elif not self._session.is_synced:
+            self._set_timer("delay", TICK_SECONDS, self._check_delay)
+        else:
+            self._submit(EndDelay(began_at, counters.seconds_max), self._check_delay_soon)
 
     # -- processes on this host --------------------------------------------------------------------
 
-    def _note_origin(self, session: SessionRecord) -> None:
-        origin = ProcessIdentity(*session.origin)
-        if self._scope and origin.scope == self._scope and session.client not in self._neighbours:
-            is_running = self._processes.is_running(origin)
-            self._neighbours[session.client] = _Neighbour(session.node, origin.pid, is_running)
+    def _note_neighbour(self, session: int, origin: ProcessIdentity) -> None:
+        if self._scope and origin.scope == self._scope:
+            self._neighbours[session] = self._processes.is_running(origin)
 
     def _poll_neighbours(self) -> None:
-        """Evict the members that have left the view and exited.
+        """Evict the sessions of members that have left the view and exited.
 
         The scope alone is not proof that a process ID refers to this host's processes, because VMs
         cloned from a running one share its boot ID.
         """
-        for client, neighbour in [*self._neighbours.items()]:
-            is_local = neighbour.was_seen_running or neighbour.node == self._session.node_id
-            if client in self._session.catalog.participants:
+        for number, was_seen_running in [*self._neighbours.items()]:
+            lease = self._table.find(number)
+            if lease is not None and lease.gateway in self._catalog.participants:
                 continue
-            if not is_local or client not in self._table.accounts:
-                del self._neighbours[client]
-            elif self._processes.has_exited(neighbour.pid):
-                del self._neighbours[client]
-                self._submit(Evict(client))
+            if lease is None or lease.origin is None:
+                del self._neighbours[number]
+            elif not (was_seen_running or lease.process[0] == self._session.node_id):
+                continue
+            elif self._processes.has_exited(lease.origin[1]):
+                del self._neighbours[number]
+                self._submit(Evict(number))
             else:
                 self._set_timer("neighbours", EXIT_POLL_SECONDS, self._poll_neighbours)
 
-    def on_client_lost(self, client: bytes, scope: str, pid: int) -> None:
-        """Evict a remote client if its process has exited, or does so within a few seconds.
+    def on_client_lost(self, session: int, attempt: int, scope: str, pid: int) -> None:
+        """Start counting for a disconnected client, and evict it if its process exits soon.
 
         The client must have named the same `pid` as the kernel, or that may be the ID of a proxy.
         """
-        if scope and scope == self._scope:
-            self._poll_client(client, pid, CLIENT_EXIT_POLLS_SECONDS)
-
-    def _poll_client(self, client: bytes, pid: int, pauses: Sequence[float]) -> None:
-        if client in self._table.accounts and self._processes.has_exited(pid):
-            self._submit(Evict(client))
-        elif pauses:  # its last requests may still be in flight
-            self._set_timer(client, pauses[0], lambda: self._poll_client(client, pid, pauses[1:]))
+        if self.connected.get(session) != attempt:
             return
-        self._timers.pop(client, None)
+        del self.connected[session]
+        if (lease := self._table.find(session)) and not (lease.holdings or lease.opened):
+            self._restart(lease)
+        if scope and scope == self._scope:
+            self._poll_client(session, pid, CLIENT_EXIT_POLLS_SECONDS)
+
+    def _poll_client(self, session: int, pid: int, pauses: Sequence[float]) -> None:
+        if timer := self._timers.pop(session, None):
+            timer.cancel()
+        if session not in self._table.live:
+            return
+        if self._processes.has_exited(pid):
+            self._submit(Evict(session))
+        elif pauses:
+            poll = partial(self._poll_client, session, pid, pauses[1:])
+            self._set_timer(session, pauses[0], poll)

@@ -19,12 +19,11 @@ from unisono._base.errors import ConfigError
 from unisono._os.exhaustion import EXHAUSTED
 from unisono._os.lease_host import lease_host
 from unisono._os.process_identity import boot_id
-from unisono.replicated._client.leases import CLOCK_RATE_RATIO_MAX
-from unisono.replicated._client.lock_channel import LockChannel
-from unisono.replicated._client.session import LOG, Session
-from unisono.replicated._limits import REMOTE_LEASE_SECONDS_MAX
-from unisono.replicated._state.lock_messages import Inherit
-from unisono.replicated._state.remote_clients import is_remote
+from unisono.replicated._limits import CLOCK_RATE_RATIO_MAX, REMOTE_LEASE_SECONDS_MAX
+from unisono.replicated._log.driver import LOG
+from unisono.replicated._server.member_session import MemberSession
+from unisono.replicated._state.leases import LOCK_TABLE, LeaseRecord
+from unisono.replicated._state.operations import Inherit, encode_operation
 
 SLACK_SECONDS: Final = 1.0
 SLACK_TOKENS: Final = 1_000_000
@@ -44,10 +43,15 @@ class _Record(NamedTuple):
     token: int = 0
 
 
+def _may_outlive_table(lease: LeaseRecord) -> bool:
+    """Return True if a lease has tickets, and its holder is not in a member's process."""
+    return LOCK_TABLE in lease.holdings and lease.origin is None
+
+
 class LeaseHorizon:
     """Passes the predecessor's record on to the lock table, and keeps one for the successor."""
 
-    def __init__(self, session: Session, path: Path) -> None:
+    def __init__(self, session: MemberSession, path: Path) -> None:
         """Read the file. Create this before the member accepts clients, and `close` it later.
 
         Raises:
@@ -61,7 +65,6 @@ class LeaseHorizon:
         self._descriptor = -1
         self._has_warned = False
         self._timer: asyncio.TimerHandle | None = None
-        self._channel = LockChannel(session)
         self._inherited = self._record = self._read()
         if self._inherited.token:
             self._hand_over(is_committed=False)
@@ -74,8 +77,11 @@ class LeaseHorizon:
         if self._descriptor >= 0:
             os.close(self._descriptor)
 
-    def extend(self, ends_at: float) -> None:
+    def cover(self, lease: LeaseRecord) -> None:
         """Make sure that the record covers a lease that has just been renewed."""
+        if not _may_outlive_table(lease):
+            return
+        ends_at = self._now() + lease.seconds * CLOCK_RATE_RATIO_MAX
         record, token = self._record, self._table.next_token
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(SLACK_SECONDS, self._on_timer)
@@ -87,7 +93,8 @@ class LeaseHorizon:
         if not (is_committed or self._session.is_stopping):
             _, cluster, ends_at, token = self._inherited
             seconds = max(ends_at - self._now(), 0.0)
-            self._channel.send(Inherit(cluster, seconds, token), self._hand_over)
+            operation = encode_operation(Inherit(cluster, seconds, token))
+            self._session.submit((operation,), lambda unknown: self._hand_over(unknown is None))
         elif self._is_delaying and self._table.counters.delayed_at:
             LOG.warning(
                 "The cluster has restarted without its data while clients were using locks: "
@@ -106,7 +113,8 @@ class LeaseHorizon:
 
     def _clear_if_unused(self) -> None:
         table = self._table  # during a lock delay, it does not know all holders
-        if self._timer and not (table.counters.delayed_at or any(map(is_remote, table.accounts))):
+        leases = self._session.catalog.leases.sessions.values()
+        if self._timer and not (table.counters.delayed_at or any(map(_may_outlive_table, leases))):
             self._timer.cancel()
             self._timer = None
             self._write(0.0, self._table.next_token)

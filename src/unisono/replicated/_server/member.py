@@ -2,26 +2,39 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
+from math import ceil, inf
 from pathlib import Path
 from typing import Final
 
+from unisono._base.errors import UnisonoError
 from unisono._base.inline_calls import run_inline
+from unisono._base.lease_timing import FAILURE_DETECTION_SECONDS, default_lease
 from unisono._base.limits import GROUP_NAME_BYTES_MAX, REPLICA_GROUP_PREFIX
-from unisono.replicated._client.lock_client import LockClient
-from unisono.replicated._levels import LEVELS
+from unisono.replicated._levels import FIRST_LEVEL, LEVELS, NO_LEVEL
+from unisono.replicated._limits import REMOTE_LEASE_SECONDS_MAX
 from unisono.replicated._log.driver import LOG, ReplicaDriver
 from unisono.replicated._log.interfaces import MemberHost
 from unisono.replicated._log.protocol.settings import ReplicaSettings
+from unisono.replicated._server.changes import Changes
+from unisono.replicated._server.hosts import Hosts
 from unisono.replicated._server.key_expiry import KeyExpiry
+from unisono.replicated._server.key_watches import Watches
 from unisono.replicated._server.lease_expiry import LeaseExpiry
 from unisono.replicated._server.member_session import MemberSession, Service
-from unisono.replicated._server.orphans import OrphanReaper
+from unisono.replicated._server.submitter import Submitter
 from unisono.replicated._state.catalog import Catalog
 from unisono.replicated._state.replicated_object import Replicated
 
+LEASE_SECONDS: Final = 10.0
+_SESSION_SHARE: Final = 0.8
+"""The part of its `lease` for which a client asks, so that its work moves within the whole."""
+_HOLDER_SHARE: Final = 0.7
+"""The part for which it keeps its locks without a renewal."""
 _HASH_BYTES: Final = 16
 
 
@@ -43,16 +56,22 @@ class Member:
         self.data_dir = data_dir
         self.namespace = namespace
         self.session: MemberSession
-        self.locks: LockClient
+        self.submitter: Submitter
+        self.changes = Changes()
+        self.hosts = Hosts()
         self.expiry: LeaseExpiry
-        self.orphans: OrphanReaper
+        self.lease_seconds = LEASE_SECONDS
+        """The default for a client's `lease`."""
+        self.key_watches: dict[bytes, Watches] = {}
         self.mergeable_sessions: dict[bytes, MemberSession] = {}
         """The replicas of the open `writes="always"` objects, by log name."""
         self.count_clients: Callable[[], dict[str, int]] = dict
         """Returns the counters of the remote clients that this member serves."""
-        self._key_expiry: KeyExpiry
+        self.key_expiry: KeyExpiry
         self._node = node
         self._name = ""
+        self._has_synced = False
+        self._searches_until = inf
 
     @property
     def driver(self) -> ReplicaDriver:
@@ -63,6 +82,17 @@ class Member:
     def catalog(self) -> Catalog:
         """The objects in the shared log."""
         return self.session.catalog
+
+    @property
+    def level(self) -> int:
+        """The format level that clients must support, once that is known."""
+        return self.catalog.level if self.catalog.level > FIRST_LEVEL else NO_LEVEL
+
+    @property
+    def lacks_majority(self) -> bool:
+        """Whether no view can start. A new member first gets some time to find the others."""
+        is_known = self._has_synced or asyncio.get_running_loop().time() >= self._searches_until
+        return is_known and self.session.lacks_majority
 
     @property
     def drivers(self) -> dict[bytes, ReplicaDriver]:
@@ -76,26 +106,34 @@ class Member:
         mergeable = self.mergeable_sessions.values()
         return [self.catalog, *(each.catalog for each in mergeable if not each.has_ended)]
 
-    async def failure_detection_seconds(self) -> float:
-        """Return the time after which the ring removes a silent node, or 0 if it is unknown."""
-        return await self._node._failure_detection_seconds()
-
     async def start(self, voters: int | None) -> None:
         """Load the store and join the group, without waiting for the other members."""
         self._name = await self._node._member_name()
         size = voters or await self._node._count_nodes()
+        self.lease_seconds = await self._choose_lease()
         log = log_name(self.namespace)
         self.session = self._create_session(log, size, None)
-        self.locks = LockClient(self.session, self.failure_detection_seconds)
-        self.expiry = LeaseExpiry(self.session, self.locks.query_lease)
-        self.orphans = OrphanReaper(self.session)
-        self._key_expiry = KeyExpiry(self.session)
+        self.catalog.on_wake = self.changes.wake
+        self.session.on_synced.append(self._on_synced)
+        self.submitter = Submitter(self.session)
+        self.expiry = LeaseExpiry(self.session, self.lease_seconds * _SESSION_SHARE)
+        self.key_expiry = KeyExpiry(self.session)
+        self.hosts.start(self.session)
         await self.session.start(self._node, log, self._create_admin_socket())
-        self.locks.on_started()
+        self._searches_until = asyncio.get_running_loop().time() + self.lease_seconds
 
-    def change_host(self, node: MemberHost) -> None:
-        """Continue on another node, after the previous one has closed `locks`."""
-        self._node = node
+    def _on_synced(self) -> None:
+        self._has_synced = True
+
+    async def _choose_lease(self) -> float:
+        """Return a lease with which holders keep their locks while the ring replaces a node."""
+        seconds = FAILURE_DETECTION_SECONDS
+        # Over libqb, the query needs a new connection and may need a new thread (RuntimeError).
+        with suppress(UnisonoError, OSError, RuntimeError):
+            async with asyncio.timeout(FAILURE_DETECTION_SECONDS):
+                seconds = await self._node._exclusion_seconds() or seconds
+        needed = ceil(default_lease(seconds) / _HOLDER_SHARE)
+        return min(max(LEASE_SECONDS, float(needed)), REMOTE_LEASE_SECONDS_MAX)
 
     def _create_admin_socket(self) -> Service | None:
         if self.data_dir is None or run_inline.get():  # simulations have no real sockets
@@ -137,12 +175,13 @@ class Member:
             is_mergeable=mergeable_class is not None,
             has_safe_delivery=self._node.protocol != "qb",
             levels=LEVELS,
+            oldest_level=FIRST_LEVEL,
         )
         return MemberSession(settings, Catalog(mergeable_class), store)
 
     async def close(self) -> None:
         """Leave all groups and close the store."""
-        self.orphans.close()
-        self._key_expiry.close()
+        await self.hosts.close()
+        self.key_expiry.close()
         for session in (*self.mergeable_sessions.values(), self.session):
             await session.close()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from typing import TypeAlias
 
@@ -16,7 +15,6 @@ from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._log.protocol.settings import ReplicaSettings
 from unisono.replicated._state.catalog import Catalog
 from unisono.replicated._state.history import History
-from unisono.replicated._state.lock_messages import Notification
 
 Service: TypeAlias = AbstractAsyncContextManager[None]
 
@@ -71,16 +69,6 @@ class MemberSession(Session):
     def read(self, callback: CommitCallback) -> None:
         """Call `callback` once everything committed anywhere or submitted here has run here."""
         self.driver.read(callback)
-
-    def follow(self, name: bytes) -> None:
-        """Do nothing, since a member has all objects."""
-
-    def unfollow(self, name: bytes) -> None:
-        """Do nothing, since a member has all objects."""
-
-    def listen_to_locks(self, listener: Callable[[Notification], object]) -> None:
-        """Pass `listener` the lock table's notifications for this process."""
-        self.catalog.locks.listeners[self.client] = listener
 
     def _on_status(self) -> None:
         if self.is_stopping:

@@ -1,4 +1,4 @@
-"""The arguments of `Node.serve`."""
+"""The arguments of `Admin.serve`."""
 
 from __future__ import annotations
 

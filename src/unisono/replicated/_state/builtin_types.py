@@ -1,18 +1,21 @@
 """The built-in types, and the commands that they have at each format level.
 
-Every member and mirror executes these types, whether or not it has opened the object. A new command
-therefore cannot be enabled as soon as all holders have it, as it is for an application's class.
+Every member executes these types. A new command therefore cannot be enabled as soon as all holders
+have it, as it is for an application's class.
 """
 
 from typing import Final
 
-from unisono.replicated._state.collection_types import Counter, Queue, Set
-from unisono.replicated._state.keys.dictionary import Dict
-from unisono.replicated._state.program import Parameter, decode_program, describe_program
+from unisono.replicated._levels import FIRST_LEVEL
+from unisono.replicated._state.collection_types import CounterState, SetState
+from unisono.replicated._state.job_queue import QueueState
+from unisono.replicated._state.keys.dictionary import DictState
+from unisono.replicated._state.level1 import job_queue, keys
+from unisono.replicated._state.program import Parameter, Program, decode_program, describe_program
 from unisono.replicated._state.replicated_object import Replicated
 
 BUILTIN_TYPES: Final[dict[str, type[Replicated]]] = {
-    cls.__name__: cls for cls in (Counter, Dict, Queue, Set)
+    cls._stored_name: cls for cls in (CounterState, DictState, QueueState, SetState)
 }
 COMMANDS_ADDED: Final[dict[int, dict[str, str]]] = {
     1: {
@@ -24,17 +27,44 @@ COMMANDS_ADDED: Final[dict[int, dict[str, str]]] = {
         "Queue": "_finish_taken _put _release_taken _reserve _take finish release",
         "Set": "_add _discard clear",
     },
+    2: {
+        "Counter": "add",
+        "Dict": (
+            "_add_to _clear _delete _delete_prefix _evict _expire _pop _put _set_limits "
+            "_transaction _update"
+        ),
+        "Queue": "_discard _fail _finish _put _release _reserve _retry",
+        "Set": "_add _discard clear",
+    },
 }
-"""The commands that each level adds to each type. One that is not listed is never executed."""
+"""The commands that each level adds to each type. One that is not listed is never executed.
+
+Level 2 starts afresh: it has none of the commands of level 1 that it does not list.
+"""
+_LEVEL_1_TYPES: Final[dict[str, type[Replicated]]] = {**keys.TYPES, **job_queue.TYPES}
+
+
+def find_type(type_name: str, level: int) -> type[Replicated] | None:
+    """Return the class that executes a type at `level`."""
+    former = _LEVEL_1_TYPES.get(type_name) if level == FIRST_LEVEL else None
+    return former or BUILTIN_TYPES.get(type_name)
 
 
 def list_commands(type_name: str, level: int) -> tuple[str, ...]:
     """Return a type's commands at `level`, sorted. There are none if the type is newer."""
-    lists = (added.get(type_name, "") for since, added in COMMANDS_ADDED.items() if since <= level)
-    return tuple(sorted(" ".join(lists).split()))
+    first = min(level, FIRST_LEVEL + 1)
+    levels = (added for since, added in COMMANDS_ADDED.items() if first <= since <= level)
+    return tuple(sorted(" ".join(added.get(type_name, "") for added in levels).split()))
 
 
 def describe_commands(type_name: str, level: int) -> dict[str, tuple[Parameter, ...]]:
     """Return the signatures of a type's commands at `level`."""
-    signatures = decode_program(describe_program(BUILTIN_TYPES[type_name])).commands
+    cls = find_type(type_name, level)
+    assert cls is not None
+    signatures = decode_program(describe_program(cls)).commands
     return {name: signatures[name] for name in list_commands(type_name, level)}
+
+
+def describe_builtin(type_name: str, *, is_merged: bool = False) -> Program:
+    """Return the fingerprint that is stored with an object. The level determines its commands."""
+    return Program(type_name, BUILTIN_TYPES[type_name]._version, is_merged, {})

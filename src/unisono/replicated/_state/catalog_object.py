@@ -11,18 +11,18 @@ from typing import Any, Final, Protocol
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from unisono._base.errors import Diverged, QuotaExceeded, UsageError, WireError
+from unisono._base.errors import Diverged, UsageError, WireError
+from unisono.replicated._levels import FIRST_LEVEL
 from unisono.replicated._limits import OBJECT_BYTES
 from unisono.replicated._log.protocol.log import Entry
 from unisono.replicated._log.protocol.snapshot import RecordAssembler
-from unisono.replicated._state.command_batch import split_runs
-from unisono.replicated._state.command_machine import CommandMachine, decode_runs
+from unisono.replicated._state.command_machine import CommandMachine
 from unisono.replicated._state.history import Calls, Departure, History, Step
+from unisono.replicated._state.leases import is_remote
 from unisono.replicated._state.object_state import ObjectState
 from unisono.replicated._state.operations import Batch, ImageChunk
 from unisono.replicated._state.program import describe_program
-from unisono.replicated._state.replicated_object import QUOTA_MESSAGE, Replicated
-from unisono.replicated._state.results import Failure
+from unisono.replicated._state.replicated_object import Replicated
 
 STEP_OVERHEAD_BYTES: Final = 400
 """The approximate memory that a step occupies besides its commands."""
@@ -71,6 +71,11 @@ class CatalogObject:
         assert self.machine is not None
         return size + self.machine.measure()
 
+    def count_change(self) -> None:
+        """Record an operation or a view, of which mirrors have to learn."""
+        if self.history is not None and self.state.level > FIRST_LEVEL:
+            self.state.changes += 1
+
     def claim_reserve(self, size: int) -> bool:
         """Return True if `size` more bytes fit at the quota. May ask for an image."""
         state, growth = self.state, STEP_OVERHEAD_BYTES + size
@@ -108,9 +113,9 @@ class CatalogObject:
         if batch.version != state.program.version:
             return
         if is_full and not self.claim_reserve(len(batch.runs)):
-            self._refuse_batch(entry.client, batch)
             return
-        if entry.client not in state.writers:
+        is_session = state.level > FIRST_LEVEL and is_remote(entry.client)
+        if not is_session and entry.client not in state.writers:
             state.writers.append(entry.client)
         state.position = state.written = state.position + 1
         state.step_bytes += len(batch.runs)
@@ -118,14 +123,6 @@ class CatalogObject:
         self.execute(
             Calls(state.position, entry.index, token_base, writer, entry.client, batch, is_full)
         )
-
-    def _refuse_batch(self, client: bytes, batch: Batch) -> None:
-        """Fail a user class's commands without adding to its history."""
-        if self.machine is not None:
-            failures = [
-                Failure(QuotaExceeded(QUOTA_MESSAGE)) for _ in split_runs(decode_runs(batch.runs))
-            ]
-            self.machine.results.add(client, batch.number, batch.received, failures)
 
     def remove(self, clients: Set[bytes], index: int, token_base: int) -> None:
         """Remove `clients` from the holders and the writers."""

@@ -11,16 +11,17 @@ from unisono._base.errors import StorageError, WireError
 from unisono._base.levels import Levels, describe_mismatch
 from unisono.replicated._levels import FIRST_LEVEL
 from unisono.replicated._log.protocol.configuration import ProcessId
-from unisono.replicated._state.builtin_types import BUILTIN_TYPES
+from unisono.replicated._state.builtin_types import find_type
 from unisono.replicated._state.catalog_object import CatalogObject
 from unisono.replicated._state.command_machine import (
     CommandMachine,
     Loader,
 )
 from unisono.replicated._state.history import History, Step, decode_step
+from unisono.replicated._state.leases import LeaseRecord, decode_lease
+from unisono.replicated._state.level1.clients import ClientRow, Level1Clients
 from unisono.replicated._state.lock_table import Row, decode_rows
 from unisono.replicated._state.object_state import ObjectState
-from unisono.replicated._state.remote_clients import RemoteClient
 from unisono.replicated._state.replicated_object import Replicated
 
 FORMAT: Final = 2
@@ -31,6 +32,7 @@ OBJECT_TAG: Final = b"O"
 IMAGE_TAG: Final = b"I"
 STEP_TAG: Final = b"S"
 LOCKS_TAG: Final = b"L"
+LEASE_TAG: Final = b"E"
 
 
 class _Format(Struct, frozen=True, array_like=True):
@@ -41,9 +43,11 @@ class Header(_Format, frozen=True):
     token_base: int
     clients: dict[bytes, ProcessId]
     participants: tuple[bytes, ...]
-    remote_clients: dict[bytes, RemoteClient] = {}
+    level1_clients: dict[bytes, ClientRow] = {}
     quota_bytes: int | None = None
     level: int = FIRST_LEVEL
+    view_index: int = 0
+    last_lease: int = 0
 
 
 class CatalogReceiver:
@@ -55,15 +59,17 @@ class CatalogReceiver:
 
     def __init__(
         self,
-        install: Callable[[Header, dict[bytes, CatalogObject], list[Row]], None],
+        install: Callable[["CatalogReceiver"], None],
         classes: dict[bytes, type[Replicated]],
     ) -> None:
         self._install = install
         self._classes = classes
-        self._replay: _Replay | None = None
-        self._header = Header(FORMAT, 0, {}, ())
+        self._replay: Replay | None = None
+        self.header = Header(FORMAT, 0, {}, ())
         self.objects: dict[bytes, CatalogObject] = {}
-        self._locks: list[Row] = []
+        self.locks: list[Row] = []
+        self.leases: list[LeaseRecord] = []
+        self.level1 = Level1Clients({})
         self._history: History | None = None
         self._image: Loader | list[bytes] = []
 
@@ -83,15 +89,24 @@ class CatalogReceiver:
                     self._replay.feed(step)
             elif tag == OBJECT_TAG:
                 self._begin_object(*msgpack.decode(body, type=tuple[ObjectState, int]))
-            elif tag == LOCKS_TAG:
-                self._locks += decode_rows(body)
-            elif tag == HEADER_TAG:
-                _check_format(msgpack.decode(body, type=_Format).format)
-                self._header = msgpack.decode(body, type=Header)
             else:
-                raise WireError(f"unexpected snapshot record of type {tag!r}")
-        except DecodeError as error:
+                self._add_table(tag, body)
+        except (DecodeError, UnicodeDecodeError) as error:
             raise WireError(f"malformed snapshot record: {error}") from error
+
+    def _add_table(self, tag: bytes, body: bytes) -> None:
+        if tag == LEASE_TAG:
+            self.leases.append(decode_lease(body))
+        elif tag == LOCKS_TAG and self.header.level == FIRST_LEVEL:
+            self.level1.load_locks(body)
+        elif tag == LOCKS_TAG:
+            self.locks += decode_rows(body)
+        elif tag == HEADER_TAG:
+            _check_format(msgpack.decode(body, type=_Format).format)
+            self.header = msgpack.decode(body, type=Header)
+            self.level1.rows = self.header.level1_clients
+        else:
+            raise WireError(f"unexpected snapshot record of type {tag!r}")
 
     def _begin_object(self, state: ObjectState, image_position: int) -> None:
         machine = create_builtin(state)
@@ -102,14 +117,14 @@ class CatalogReceiver:
             self._image, self._history = machine.load(), None
         target = self.objects[state.name] = CatalogObject(state, machine, self._history)
         cls = None if machine else self._classes.get(state.name)
-        self._replay = _Replay(target, cls) if cls and cls.__name__ == state.program.name else None
+        self._replay = Replay(target, cls) if cls and cls.__name__ == state.program.name else None
 
     def finish(self) -> None:
         """Install the objects."""
-        self._install(self._header, self.objects, self._locks)
+        self._install(self)
 
 
-class _Replay:
+class Replay:
     """Fills in `CatalogObject.replayed`, or leaves it None if the application's code fails.
 
     `CatalogObject.become` then replays the history itself, and reports the error.
@@ -145,7 +160,7 @@ def _check_format(found: int) -> None:
 
 
 def create_builtin(state: ObjectState) -> CommandMachine[Any] | None:
-    cls = BUILTIN_TYPES.get(state.program.name) if state.is_builtin else None
+    cls = find_type(state.program.name, state.level) if state.is_builtin else None
     if cls is None:
         return None
     return CommandMachine(cls, is_verified=False, is_mergeable=state.program.is_merged)

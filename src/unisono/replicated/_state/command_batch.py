@@ -52,19 +52,7 @@ class CommandBatch:
         Raises:
             UsageError: If an argument is not a plain value. The batch is then unchanged.
         """
-        size = COMMAND_BYTES
-        for each in arguments:
-            kind = type(each)
-            if kind is str or kind is bytes:
-                size += len(each) // STRING_DISCOUNT
-            elif kind not in ATOMS:
-                entries = sum([len(argument) for argument in arguments if type(argument) is dict])
-                arguments = tuple([Raw(encode_plain(argument)) for argument in arguments])
-                size = COMMAND_BYTES + sum(map(len, arguments)) + DICT_ENTRY_BYTES * entries
-                if size > SMALL_BYTES:
-                    for encoded in arguments:
-                        check_written(bytes(encoded))
-                break
+        arguments, size = capture(arguments)
         width = len(arguments)
         if name != self._name or width != self._width:
             self._name, self._width, self._arguments = name, width, []
@@ -79,6 +67,41 @@ class CommandBatch:
         """Yield each call as the runs of a batch of its own, together with its waiter."""
         for (name, arguments), waiting in zip(split_runs(self.runs), self.waiting, strict=True):
             yield [[name, len(arguments), [*arguments] or [None]]], waiting
+
+
+def capture(arguments: tuple[Any, ...]) -> tuple[tuple[Any, ...], int]:
+    """Return arguments that can no longer change, and what they count for in a batch.
+
+    Raises:
+        UsageError: If an argument is not a plain value.
+    """
+    size = COMMAND_BYTES
+    for each in arguments:
+        kind = type(each)
+        if kind is str or kind is bytes:
+            size += len(each) // STRING_DISCOUNT
+        elif kind not in ATOMS:
+            break
+    else:
+        return arguments, size
+    entries = sum([len(argument) for argument in arguments if type(argument) is dict])
+    arguments = tuple([Raw(encode_plain(argument)) for argument in arguments])
+    size = COMMAND_BYTES + sum(map(len, arguments)) + DICT_ENTRY_BYTES * entries
+    if size > SMALL_BYTES:
+        for encoded in arguments:
+            check_written(bytes(encoded))
+    return arguments, size
+
+
+def join_runs(calls: Iterable[tuple[str, tuple[Any, ...]]]) -> list[Run]:
+    """Return the runs for a sequence of command names and captured arguments."""
+    runs: list[Run] = []
+    run: Run = ["", -1]
+    for name, arguments in calls:
+        if name != run[0] or len(arguments) != run[1]:
+            runs.append(run := [name, len(arguments), []])
+        run[2] += arguments or (None,)
+    return runs
 
 
 def check_runs(runs: Any, calls_max: int = COMMANDS_PER_BATCH_MAX) -> list[Run]:

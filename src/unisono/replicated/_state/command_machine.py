@@ -22,8 +22,10 @@ from unisono.replicated._state.history import (
     Step,
     Verdict,
 )
+from unisono.replicated._state.leases import NO_LEASES, is_remote
 from unisono.replicated._state.memory import measure_growth
 from unisono.replicated._state.operations import Tick
+from unisono.replicated._state.outcomes import Failure
 from unisono.replicated._state.plain_values import (
     ATOMS,
     are_atom_types,
@@ -36,19 +38,20 @@ from unisono.replicated._state.plain_values import (
     pack,
 )
 from unisono.replicated._state.program import decode_program, describe_program, find_commands
-from unisono.replicated._state.remote_clients import is_remote
 from unisono.replicated._state.replicated_object import (
     TOGETHER_ATTRIBUTE,
     Change,
     CommandContext,
     Replicated,
 )
-from unisono.replicated._state.results import Failure, Results
+from unisono.replicated._state.results import Results
 from unisono.replicated._state.tracked_values import DictImage, TrackedDict
 
 S = TypeVar("S", bound=Replicated)
 
 DESCRIPTION_CHARS_MAX: Final = 200
+BATCH_GROWTH_BYTES_MAX: Final = 32 * 2**20
+"""More than one batch can add to a built-in object."""
 
 
 class CommandMachine(Generic[S]):
@@ -62,6 +65,8 @@ class CommandMachine(Generic[S]):
             self.object._enable_merging()
         self.position = 0
         self.results = Results()
+        self.leases = NO_LEASES
+        """The lease table, which the catalog sets for a built-in type."""
         self.on_changes: Callable[[list[Change]], object] | None = None
         """Called with the successful commands of each batch."""
         self.forked_by = b""
@@ -97,7 +102,7 @@ class CommandMachine(Generic[S]):
             self._run_batch(step, trace)
         elif type(step) is Departure:
             names = frozenset(client.hex() for client in step.remaining)
-            self._run_hook(step.index, step.token_base, trace, lambda obj: obj._on_members(names))
+            self.run_hook(step.index, step.token_base, trace, lambda obj: obj._on_members(names))
         elif type(step) is Enable:
             self._enable({name: _format(each) for name, each in step.commands.items()})
         self.position = step.position
@@ -118,14 +123,14 @@ class CommandMachine(Generic[S]):
     def start_view(self, index: int, view: ViewRecord) -> None:
         """Pass a view record to the object."""
         token_base = view.configuration.token_base
-        self._run_hook(index, token_base, [], lambda obj: obj._on_view(index, view))
+        self.run_hook(index, token_base, [], lambda obj: obj._on_view(index, view))
 
     def tick(self, tick: Tick, member: bytes, index: int, token_base: int) -> None:
         """Advance the clock of a `Dict`."""
         target: Any = self.object
         expired: list[Any] = []
         name = member.hex()
-        self._run_hook(
+        self.run_hook(
             index, token_base, [], lambda _: expired.extend(target._advance_clock(tick, name))
         )
         if expired and self.on_changes is not None:
@@ -151,9 +156,10 @@ class CommandMachine(Generic[S]):
         bulk = {name: getattr(getattr(self.cls, name), TOGETHER_ATTRIBUTE, None) for name in own}
         self._bulk_commands = {name: each for name in self._commands if (each := bulk[name])}
 
-    def _run_hook(
+    def run_hook(
         self, index: int, token_base: int, trace: list[Any], hook: Callable[[S], object]
     ) -> None:
+        """Let `hook` change the object, as a command could."""
         self._begin(CommandContext((0, 0), "", 0, 0, index, token_base), trace)
         try:
             hook(self.object)
@@ -162,7 +168,7 @@ class CommandMachine(Generic[S]):
 
     def _begin(self, context: CommandContext, trace: list[Any]) -> None:
         link = self._link
-        link.context = context
+        link.context, context.leases = context, self.leases
         link.journal.open()
         link.journal.trace = trace
 
@@ -170,6 +176,32 @@ class CommandMachine(Generic[S]):
         link = self._link
         link.journal.close()
         link.context = link.random = None
+
+    def run_commands(self, context: CommandContext, runs: list[Run], trace: list[Any]) -> list[Any]:
+        """Execute commands, and return a result or a `Failure` for each."""
+        results: list[Any] = []
+        self._begin(context, trace)
+        try:
+            if context.room_bytes is not None and context.room_bytes < BATCH_GROWTH_BYTES_MAX:
+                self._run_near_quota(context.room_bytes, runs, trace, results)
+                return results
+            for name, width, arguments in runs:
+                if self._must_not_grow or not self._run_in_bulk(name, width, arguments, results):
+                    self._run_each(name, split_run(width, arguments), trace, results)
+        finally:
+            self._end()
+        return results
+
+    def _run_near_quota(self, room: int, runs: list[Run], trace: list[Any], out: list[Any]) -> None:
+        """Check the quota before each command of a built-in type, as if it had been sent alone."""
+        measure = partial(self.cls._measure, vars(self.object))
+        context, size_max = self.object._context, measure() + room
+        empty = copy_plain(vars(self.object)) if context.creation_bytes else None
+        for name, arguments in split_runs(runs):
+            context.is_full = measure() >= size_max
+            self._run_each(name, [arguments], trace, out)
+            if context.creation_bytes and vars(self.object) != empty:
+                size_max, context.creation_bytes = size_max - context.creation_bytes, 0
 
     def _run_batch(self, step: Calls, trace: list[Any]) -> None:
         batch = step.batch
@@ -184,14 +216,7 @@ class CommandMachine(Generic[S]):
             batch.number,
             step.is_full,
         )
-        results: list[Any] = []
-        self._begin(context, trace)
-        try:
-            for name, width, arguments in runs:
-                if self._must_not_grow or not self._run_in_bulk(name, width, arguments, results):
-                    self._run_each(name, split_run(width, arguments), trace, results)
-        finally:
-            self._end()
+        results = self.run_commands(context, runs, trace)
         self.results.add(step.client, batch.number, batch.received, results)
         if self.on_changes is not None:
             self.on_changes(
@@ -322,7 +347,7 @@ class CommandMachine(Generic[S]):
 
     def merge(self, other: "CommandMachine[S]", position: int) -> None:
         """Absorb another partition's replica with the class's `merge`, and move to `position`."""
-        self._run_hook(0, 0, [], lambda obj: obj.merge(other.object))  # type: ignore[attr-defined]  # checked on opening
+        self.run_hook(0, 0, [], lambda obj: obj.merge(other.object))  # type: ignore[attr-defined]  # checked on opening
         self.position = position
         self.results.merge(other.results)
         self._unverified.clear()

@@ -7,7 +7,7 @@ the same steps, whether or not they have the object's class.
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, Self, TypeAlias
+from typing import Any, Final, Self, TypeAlias
 
 from msgspec import Struct, msgpack
 
@@ -76,6 +76,8 @@ class History:
     """The position of the image."""
     read_image: Callable[[], Iterator[bytes]]
     steps: list[Step] = field(default_factory=list)
+    reader: Any = None
+    """The `ImageReader` from which mirrors download the image, once one has asked for it."""
 
     @classmethod
     def from_records(cls, position: int, records: Sequence[bytes]) -> Self:

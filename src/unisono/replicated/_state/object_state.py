@@ -14,6 +14,7 @@ from unisono.replicated._levels import FIRST_LEVEL
 from unisono.replicated._limits import HISTORY_BYTES_MIN, RELEASES_BYTES_MAX
 from unisono.replicated._state.builtin_types import describe_commands, list_commands
 from unisono.replicated._state.history import DIGEST_BYTES, Enable, Verdict
+from unisono.replicated._state.leases import is_remote
 from unisono.replicated._state.memory import Footprint
 from unisono.replicated._state.operations import Vote
 from unisono.replicated._state.program import (
@@ -22,7 +23,6 @@ from unisono.replicated._state.program import (
     find_difference,
     list_common_commands,
 )
-from unisono.replicated._state.remote_clients import is_remote
 
 
 class ObjectState(Struct, array_like=True):
@@ -57,6 +57,8 @@ class ObjectState(Struct, array_like=True):
     """The size of `program` and of the holders' fingerprints."""
     level: int = FIRST_LEVEL
     """The format level, which determines the commands of a built-in type."""
+    changes: int = 0
+    """The number of operations and views that a user class has seen since level 2."""
 
     def advance(self) -> int:
         """Return the position of a new step."""

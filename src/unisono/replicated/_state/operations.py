@@ -4,9 +4,6 @@ from typing import Final, TypeAlias
 
 from msgspec import Struct, msgpack
 
-from unisono.replicated._levels import FIRST_LEVEL
-from unisono.replicated._state.lock_messages import Commands
-
 
 class _Operation(Struct, frozen=True, array_like=True, gc=False):
     name: bytes
@@ -85,54 +82,81 @@ class SetQuota(Struct, frozen=True, array_like=True, gc=False, tag=12):
     bytes_max: int
 
 
-class AtQuota(Struct, frozen=True, array_like=True, gc=False, tag=13):
-    """In a feed, an operation that found the quota used up, which a mirror cannot tell itself."""
-
-    data: bytes
+class _Record(Struct, frozen=True, array_like=True, gc=False):
+    pass
 
 
-class Locking(_Operation, frozen=True, tag=20):
-    """Commands for the lock table, which has no name."""
+class Request(_Record, frozen=True, tag=30):
+    """A client's `Write`. The member adds the session, the time and the seed."""
 
-    commands: Commands
-
-
-class _OnBehalf(Struct, frozen=True, array_like=True, gc=False):
-    client: bytes
-    """The remote client for which a member has submitted the operation."""
+    lease: int
     attempt: int
-    """The number of the client's connection, which increases each time that it reconnects."""
-
-
-class Attach(_OnBehalf, frozen=True, tag=8):
-    """Start or resume a remote client's session, and fence its earlier connections."""
-
-    pid: int
-    level_max: int = FIRST_LEVEL
-    """The highest format level that the client supports."""
-    release: str = ""
-
-
-class Detach(_OnBehalf, frozen=True, tag=9):
-    """Close the objects of a remote client that has gone."""
-
-    is_final: bool
-    """Whether the client has said that it will not return, so that its session can be discarded."""
-
-
-class Forward(_OnBehalf, frozen=True, tag=10):
-    """A request of a remote client."""
-
     number: int
-    data: bytes
-    """An encoded `Operation`, or empty for a read barrier."""
+    received: int
+    fences: tuple[int, ...] = ()
+    kind: str = ""
+    name: bytes = b""
+    version: int | None = None
+    time_ns: int = 0
+    seed: int = 0
+    runs: bytes = b""
+    refusal: bytes = b""
+    """The encoded error, if the member has refused the write. It still uses up its number."""
 
 
-Operation: TypeAlias = (
-    Batch | Open | Close | Vote | RequestImage | ImageChunk | Override | Tick | Locking
-)
-ClientOperation: TypeAlias = Attach | Detach | Forward
+class Connect(_Record, frozen=True, tag=31):
+    """Start a session if `lease` is 0. Otherwise resume it, and fence its earlier connections."""
+
+    client: bytes
+    lease: int
+    attempt: int
+    seconds: float
+    pid: int = 0
+    identity: str = ""
+    level_max: int = 0
+    release: str = ""
+    origin: tuple[str, int, int] | None = None
+
+
+class Renewal(_Record, frozen=True, tag=32):
+    """Renew the leases that still exist."""
+
+    leases: tuple[int, ...]
+
+
+class Expire(_Record, frozen=True, tag=33):
+    """End leases unless the log has a later view or renewal. In any case, remove some holdings."""
+
+    view_index: int
+    leases: tuple[tuple[int, int], ...]
+    """The ID of each lease, and the log index of its last renewal."""
+
+
+class Evict(_Record, frozen=True, tag=34):
+    """End a session whose process has exited."""
+
+    session: int
+
+
+class EndDelay(_Record, frozen=True, tag=35):
+    """Resume grants, if this is the lock delay that is now in force."""
+
+    began_at: int
+    seconds: float
+
+
+class Inherit(_Record, frozen=True, tag=36):
+    """Respect the locks and tokens of a predecessor, unless `cluster` is this very cluster."""
+
+    cluster: bytes
+    seconds: float
+    """How much longer its holders may be running."""
+    token: int
+
+
+Operation: TypeAlias = Batch | Open | Close | Vote | RequestImage | ImageChunk | Override | Tick
+LeaseOperation: TypeAlias = Connect | Renewal | Expire | Evict | EndDelay | Inherit
 
 encode_operation: Final = msgpack.Encoder().encode
 decode_operation: Final = msgpack.Decoder(Operation).decode
-decode_entry: Final = msgpack.Decoder(Operation | ClientOperation | SetQuota | AtQuota).decode
+decode_entry: Final = msgpack.Decoder(Request | Operation | LeaseOperation | SetQuota).decode

@@ -61,7 +61,7 @@ class Program(Struct, frozen=True, array_like=True):
 def describe_program(kind: type[Replicated], *, is_merged: bool = False) -> bytes:
     """Return the encoded fingerprint of a class."""
     commands = {name: _describe_parameters(each) for name, each in find_commands(kind).items()}
-    return msgpack.encode(Program(kind.__name__, kind._version, is_merged, commands))
+    return msgpack.encode(Program(kind._stored_name, kind._version, is_merged, commands))
 
 
 def decode_program(program: bytes) -> Program:
@@ -117,12 +117,13 @@ def find_difference(program: bytes, other: bytes) -> str:
         return ""
     try:
         stored, local = decode_program(program), decode_program(other)
-        return _compare_classes(stored, local) or _compare_commands(stored, local)
+        return compare_classes(stored, local) or _compare_commands(stored, local)
     except WireError:
         return "this name is used by something that is not a replicated object: choose another name"
 
 
-def _compare_classes(stored: Program, local: Program) -> str:
+def compare_classes(stored: Program, local: Program) -> str:
+    """Explain how the names, modes or versions of two classes differ, or return ""."""
     if stored.name != local.name:
         return f"this name is used for a {stored.name}, not a {local.name}: choose another name"
     if stored.is_merged != local.is_merged:

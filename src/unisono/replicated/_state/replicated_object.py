@@ -1,30 +1,42 @@
-"""The base class and decorator for replicated objects.
+"""The base class and decorators for replicated objects.
 
 Commands run in every replica in the same order. To keep them deterministic, the time, the random
 seed and the writer's identity are sent along with their arguments. `command_machine` executes
-commands, and `unisono.replicated._client.objects` sends them.
+commands, and `unisono.replicated._client.class_calls` sends them.
 """
 
 from __future__ import annotations
 
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from functools import cache, cached_property, wraps
+from functools import cached_property, wraps
 from itertools import islice
 from random import Random
-from typing import Any, ClassVar, Concatenate, Final, ParamSpec, Protocol, Self, TypeVar, cast
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    ClassVar,
+    Concatenate,
+    Final,
+    ParamSpec,
+    Protocol,
+    Self,
+    TypeVar,
+    cast,
+)
 
 from unisono._base.errors import QuotaExceeded, UsageError
 from unisono._base.event import event
 from unisono._base.ids import SECOND
-from unisono.replicated._log.protocol.configuration import ProcessId
-from unisono.replicated._log.protocol.log import ViewRecord
 from unisono.replicated._state.arguments import find_schemas, flatten_arguments
 from unisono.replicated._state.calls import Call, Command
+from unisono.replicated._state.leases import NO_LEASES, ObjectLeases
 from unisono.replicated._state.plain_values import ATOMS, copy_plain
 from unisono.replicated._state.structured import Schema
 from unisono.replicated._state.tracked_values import ABSENT, Journal
-from unisono.replicated._state.values import UNTYPED, Codec
+
+if TYPE_CHECKING:
+    from unisono.replicated._log.protocol.log import ViewRecord
 
 S = TypeVar("S", bound="Replicated")
 P = ParamSpec("P")
@@ -33,14 +45,15 @@ C = TypeVar("C", bound=Callable[..., Awaitable[Any]])
 
 COMMAND_ATTRIBUTE: Final = "_unisono_command"
 """The attribute of a command wrapper that holds the undecorated function."""
+QUERY_ATTRIBUTE: Final = "_unisono_query"
+"""The attribute that marks a function as a query."""
 TOGETHER_ATTRIBUTE: Final = "_unisono_together"
 """The attribute of a command wrapper that holds its bulk implementation."""
 ITEMS_SHOWN_MAX: Final = 10
 QUOTA_MESSAGE: Final = (
     "the cluster's memory quota is used up: delete data, or raise it with `unisono store quota`"
 )
-_ALWAYS_READABLE: Final = frozenset({"_driver", "_link", "is_synced"})
-_NOT_OPEN: Final = "the object is not open: use `await node.replicated(name, {})`"
+_NOT_OPEN: Final = "the object is not open: use `await cluster.open(name, {})`"
 
 
 @event
@@ -54,7 +67,14 @@ class Change:
         writer: The node ID and process ID of the caller, or None for a state transfer.
 
     Example:
-        >>> visits = await node.replicated("visits", replicated.Counter)
+        >>> class Visits(unisono.Replicated):
+        ...     total = 0
+        ...
+        ...     @unisono.command
+        ...     def add(self, count):
+        ...         self.total += count
+        ...         return self.total
+        >>> visits = await cluster.mirror("mirrored visits", Visits)
         >>> changes = visits.changes()
         >>> await visits.add(2)
         2
@@ -65,14 +85,14 @@ class Change:
     command: str
     arguments: tuple[Any, ...] = ()
     result: Any = None
-    writer: ProcessId | None = None
+    writer: tuple[int, int] | None = None
 
 
 @event
 class CommandContext:
     """The deterministic inputs that accompany a command's arguments."""
 
-    writer: ProcessId
+    writer: tuple[int, int]
     writer_name: str
     """The writer's client ID in hex, which is new each time its member starts."""
     time_ns: int
@@ -85,6 +105,14 @@ class CommandContext:
     """The number of the batch, which increases with each one that the writer sends."""
     is_full: bool = False
     """Whether the memory quota was used up when the batch began."""
+    lease: int = 0
+    """The ID of the caller's session, or 0 if it has none."""
+    leases: ObjectLeases = NO_LEASES
+    """The lease table. Only built-in types may use it."""
+    room_bytes: int | None = None
+    """What was left of the memory quota when the batch began, if there is a quota."""
+    creation_bytes: int = 0
+    """What a built-in object that does not exist yet is charged once a command changes it."""
     keys_named: int = 0
     """The number of keys that the batch has passed to a `Dict` so far."""
     keys_swept: int = 0
@@ -93,9 +121,6 @@ class CommandContext:
 
 class Driver(Protocol):
     """The interface through which an open object reaches its replica group."""
-
-    key_services: Any
-    """The `KeyServices` of a `Dict`."""
 
     @property
     def is_synced(self) -> bool:
@@ -118,31 +143,20 @@ class Link:
     """An object's runtime attachments, which are not part of its replicated state."""
 
     __slots__ = (
-        "codec",
         "context",
         "driver",
-        "failure",
         "indexes",
         "journal",
-        "key_codec",
         "random",
-        "type_arguments",
     )
 
     def __init__(self) -> None:
         self.journal = Journal()
         self.driver: Driver | None = None
         self.context: CommandContext | None = None
-        self.failure: BaseException | None = None
         self.random: Random | None = None
         self.indexes: Any = None
         """What a `Dict` derives from its state. Its `load` method sees the items of an image."""
-        self.type_arguments: tuple[Any, ...] = ()
-        """`(str, Session)` for `Dict[str, Session]`. They are local: commands may not use them."""
-        self.key_codec: Codec = UNTYPED
-        """The codec of a built-in type's first type argument."""
-        self.codec: Codec = UNTYPED
-        """The codec of a built-in type's last type argument."""
 
 
 def command(
@@ -153,9 +167,9 @@ def command(
     A command must be deterministic. It may use the object, its arguments, `self.now`, `self.random`
     and `self.writer`, but not clocks, files, string hashes or set iteration order.
 
-    Calling a command, from any thread, submits it and returns a coroutine for its return value. If
-    the method raises, its changes are rolled back and only the caller sees the exception. A
-    cancelled call may still be applied.
+    Calling a command submits it and returns a coroutine for its return value. If the method raises,
+    its changes are rolled back and only the caller sees the exception. A call that is cancelled
+    after it has been sent may still be applied.
 
     Arguments and the result are plain values. An argument may also be a dataclass, a pydantic model
     or another record, or an enum member, if the parameter's annotation names its class.
@@ -170,36 +184,71 @@ def command(
         UsageError: If `function` is a coroutine function or has keyword-only parameters.
     """
     name = function.__name__
-    signature = inspect.signature(function)
-    parameters = signature.parameters.values()
-    if inspect.iscoroutinefunction(function):
-        raise UsageError(
-            f"command {name} cannot be a coroutine function: use `def`, not `async def`"
-        )
-    if any(each.kind in (each.KEYWORD_ONLY, each.VAR_KEYWORD) for each in parameters):
-        raise UsageError(f"command {name} cannot have keyword-only parameters or **kwargs")
-
-    schemas: dict[int, Schema] | None = None  # the annotations may name classes defined later
+    _check_method("command", function)
+    flatten = create_flattener(function)
 
     @wraps(function)
     def submit(self: S, *arguments: Any, **kwargs: Any) -> Call[R]:
-        nonlocal schemas
         link = self._link
         if link.context is not None:
             hint = "move the shared code into a method without @command"
             raise UsageError(f"cannot call command {name} from another command: {hint}")
         if link.driver is None:
             raise UsageError(_NOT_OPEN.format(type(self).__name__))
-        if kwargs:
-            arguments = _to_positional(signature.bind(self, *arguments, **kwargs))[1:]
-        if schemas is None:
-            schemas = find_schemas(function)
-        if schemas:
-            arguments = flatten_arguments(schemas, arguments)
-        return link.driver.submit(name, arguments)
+        return link.driver.submit(name, flatten(arguments, kwargs))
 
     setattr(submit, COMMAND_ATTRIBUTE, function)
     return cast("Command[P, R]", submit)
+
+
+def query(function: Callable[Concatenate[S, P], R]) -> Command[P, R]:
+    """Mark a read-only method as a query, which a member that hosts the class runs for its clients.
+
+    A query is awaited like a command, and is linearizable, also on a mirror. It runs in only one
+    replica, so it need not be deterministic. It cannot change the object. Its arguments and result
+    follow the rules of `command`. The object's own methods call it directly, without `await`.
+
+    Args:
+        function: A synchronous method without keyword-only parameters.
+
+    Returns:
+        The marked method.
+
+    Raises:
+        UsageError: If `function` is a coroutine function or has keyword-only parameters.
+    """
+    _check_method("query", function)
+    setattr(function, QUERY_ATTRIBUTE, True)
+    return cast("Command[P, R]", function)
+
+
+def _check_method(role: str, function: Callable[..., Any]) -> None:
+    label = f"{role} {function.__name__}"
+    parameters = inspect.signature(function).parameters.values()
+    if inspect.iscoroutinefunction(function):
+        raise UsageError(f"{label} cannot be a coroutine function: use `def`, not `async def`")
+    if any(each.kind in (each.KEYWORD_ONLY, each.VAR_KEYWORD) for each in parameters):
+        raise UsageError(f"{label} cannot have keyword-only parameters or **kwargs")
+    if hasattr(function, COMMAND_ATTRIBUTE) or hasattr(function, QUERY_ATTRIBUTE):
+        raise UsageError(f"{label} is marked twice: use either @command or @query")
+
+
+def create_flattener(
+    function: Callable[..., Any],
+) -> Callable[[tuple[Any, ...], dict[str, Any]], tuple[Any, ...]]:
+    """Return a function that puts a call's arguments into the form in which they are sent."""
+    signature = inspect.signature(function)
+    schemas: dict[int, Schema] | None = None  # the annotations may name classes defined later
+
+    def flatten(arguments: tuple[Any, ...], keywords: dict[str, Any]) -> tuple[Any, ...]:
+        nonlocal schemas
+        if keywords:
+            arguments = _to_positional(signature.bind(None, *arguments, **keywords))[1:]
+        if schemas is None:
+            schemas = find_schemas(function)
+        return flatten_arguments(schemas, arguments) if schemas else arguments
+
+    return flatten
 
 
 def _to_positional(bound: inspect.BoundArguments) -> tuple[Any, ...]:
@@ -227,49 +276,57 @@ def together(function: Callable[..., list[Any] | None]) -> Callable[[C], C]:
 
 
 class Replicated:
-    """The base class for objects that have an identical replica in each process.
+    """The base class for an application's own replicated objects.
 
     A subclass keeps its state in attributes that hold plain values: None, bool, int, float, str,
     bytes, dates and times, UUID, Decimal, and lists, tuples and dicts of these. Only methods marked
-    with `command` may change them; other methods read the local replica. `__init__` takes no
-    arguments. Open the object with `Node.replicated`, and read it only on that node's event loop.
+    with `command` may change them. `__init__` takes no arguments.
+
+    `Cluster.open` returns a proxy for an object that the members host. It offers the commands, and
+    the methods marked with `query`. `Cluster.mirror` keeps a replica in this process, and also
+    offers the attributes, the other methods, and `latest`, `until`, `changes` and `close_mirror`.
 
     Processes can share an object if they agree on the class name, the declared version and the
     signatures of the commands that they have in common. A new command becomes available once every
-    process that has the object open knows it. To change a signature, stop all processes and raise
+    host and mirror of the object has it. To change a signature, stop all processes and raise
     the version, as in `class Stock(Replicated, version=2)`. For `writes="always"`, define
     `merge(self, other)` to absorb another partition's changes.
 
-    If the local replica fails, `is_synced` becomes False, and reads and commands raise the reason:
-    `Diverged`, `StorageError` or `ConnectionLost`. An object that was closed can still be read.
-
     Besides its own exceptions, any command can raise `UsageError` if an argument is not a plain
-    value or the object is closed, `ClusterError` with code TOO_BIG or QUEUE_FULL, and
-    `CommitUnknown` if its outcome cannot be determined.
+    value, `ClusterError` with code TOO_BIG or QUEUE_FULL, `QuotaExceeded`, `LeaseLost` inside a
+    lock that has moved, `Unavailable` if it was not applied, and `CommitUnknown` if it may have
+    been. A replica whose commands had other effects than elsewhere raises `Diverged`.
 
     Example:
-        >>> class Seats(replicated.Replicated):
+        >>> class Seats(unisono.Replicated):
         ...     def __init__(self):
         ...         self.free = 10
         ...
-        ...     @replicated.command
+        ...     @unisono.command
         ...     def book(self, count):
         ...         if count > self.free:
         ...             raise ValueError("sold out")
         ...         self.free -= count
-        >>> seats = await node.replicated("seats", Seats)
+        ...
+        ...     @unisono.query
+        ...     def count_free(self):
+        ...         return self.free
+        >>> seats = await cluster.open("seats", Seats)
         >>> await seats.book(4)
-        >>> seats.free
+        >>> await seats.count_free()
         6
     """
 
     __slots__ = ("__dict__", "__weakref__", "_link")
     _version: ClassVar[int | None] = None
+    _stored_name: ClassVar[str] = "Replicated"
     _link: Link
 
-    def __init_subclass__(cls, *, version: int | None = None, **kwargs: Any) -> None:
+    def __init_subclass__(
+        cls, *, version: int | None = None, stored_name: str = "", **kwargs: Any
+    ) -> None:
         super().__init_subclass__(**kwargs)
-        cls._version = version
+        cls._version, cls._stored_name = version, stored_name or cls.__name__
         for name in dir(cls):
             if isinstance(inspect.getattr_static(cls, name, None), cached_property):
                 raise UsageError(
@@ -330,7 +387,7 @@ class Replicated:
         return link.random
 
     @property
-    def writer(self) -> ProcessId:
+    def writer(self) -> tuple[int, int]:
         """The node ID and process ID of the command's caller. Available only in commands."""
         return self._context.writer
 
@@ -349,6 +406,14 @@ class Replicated:
     def _on_view(self, index: int, view: ViewRecord) -> None:
         """Handle a view record, before `_on_members`. Only built-in types receive this call."""
 
+    def _has_lease(self, lease: int) -> bool:  # for overrides
+        """Return True if anything in a built-in object is attached to `lease`."""
+        return False
+
+    def _end_lease(self, lease: int, count_max: int) -> int:  # for overrides
+        """Remove up to `count_max` holdings of an ended lease, and return how many there were."""
+        return 0
+
     @staticmethod
     def _measure(attributes: Mapping[str, Any]) -> int:  # for overrides
         """Return the approximate memory of a built-in type's attributes, in constant time."""
@@ -359,15 +424,11 @@ class Replicated:
         if growth > 0 and self._context.is_full:
             raise QuotaExceeded(QUOTA_MESSAGE)
 
-    def _describe_change(self, change: Change) -> Change:
-        """Return a command in the form in which `changes` reports it."""
-        return change
-
-    # -- outside commands --------------------------------------------------------------------------
+    # -- on a mirror -------------------------------------------------------------------------------
 
     @property
     def is_synced(self) -> bool:
-        """Whether the replica is in sync and quorate. While it is not, commands are queued."""
+        """Whether the replica is healthy, and its member has a majority."""
         return self._driver.is_synced
 
     async def latest(self) -> Self:
@@ -381,6 +442,7 @@ class Replicated:
 
         Raises:
             Diverged: If one of those commands had other effects here than in the other replicas.
+            Unavailable: If that cannot be confirmed before the deadline.
             UsageError: If the object is not open, or belongs to another event loop.
         """
         await self._driver.catch_up()
@@ -411,38 +473,25 @@ class Replicated:
         """
         return self._driver.changes()
 
+    async def close_mirror(self) -> None:
+        """Stop following the object, as leaving `async with mirror` or closing the cluster does.
+
+        Raises:
+            UsageError: If this is not the result of `Cluster.mirror`.
+        """
+        raise UsageError("only the result of `cluster.mirror` can be closed")
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_error: object) -> None:
+        await self.close_mirror()
+
     @property
     def _driver(self) -> Driver:
         if self._link.driver is None:
             raise UsageError(_NOT_OPEN.format(type(self).__name__))
         return self._link.driver
-
-
-def set_failure(target: Replicated, error: BaseException | None) -> None:
-    """Make all reads of `target` raise `error`, or work again if it is None.
-
-    The object changes its class for as long as it has failed, so healthy reads cost nothing extra.
-    """
-    link = target._link
-    cls = type(target) if link.failure is None else type(target).__mro__[1]
-    link.failure = error
-    object.__setattr__(target, "__class__", cls if error is None else _failed_class(cls))
-
-
-@cache
-def _failed_class(cls: type[Replicated]) -> type[Replicated]:
-    def get_attribute(self: Replicated, name: str) -> Any:
-        link = object.__getattribute__(self, "_link")
-        # Committed commands still run, because a built-in object is part of the member's state.
-        if link.context is None and name not in _ALWAYS_READABLE and not name.startswith("__"):
-            raise link.failure.with_traceback(None)
-        return object.__getattribute__(self, name)
-
-    def describe(self: Replicated) -> str:
-        return f"<{cls.__name__}, failed: {self._link.failure}>"
-
-    namespace = {"__slots__": (), "__getattribute__": get_attribute, "__repr__": describe}
-    return type(cls.__name__, (cls,), namespace)
 
 
 def _shorten(value: Any) -> str:

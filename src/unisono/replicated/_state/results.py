@@ -6,7 +6,7 @@ A caller that was disconnected while its commands ran therefore gets them with t
 import builtins
 import sys
 from collections.abc import Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from unisono._base import errors
 from unisono._base.errors import CommitUnknown, UnisonoError, UsageError
@@ -15,6 +15,7 @@ from unisono.replicated._limits import (
     RESULT_BYTES_MAX,
     WRITERS_REMEMBERED_MAX,
 )
+from unisono.replicated._state.outcomes import Failure
 from unisono.replicated._state.plain_values import pack
 
 _SMALL_TYPES: Final = frozenset({type(None), bool, int, float})
@@ -23,12 +24,6 @@ _RESULT_BYTES: Final = 32
 _FAILURE_BYTES: Final = 512
 _BATCHES_PER_CLIENT_MAX: Final = 2 * COMMANDS_PER_BATCH_MAX
 """More than a client has in flight, even if it sends the commands of a batch one by one."""
-
-
-class Failure(NamedTuple):
-    """The result of a command that raised an exception."""
-
-    error: Exception
 
 
 class Results:

@@ -101,6 +101,13 @@ def _to_key(schema: Schema, value: Any) -> Any:
 UNTYPED: Final = Codec()
 
 
+def create_codecs(type_arguments: tuple[Any, ...], count: int) -> list[Codec]:
+    """Return the codecs of a type with `count` parameters. Raises UsageError."""
+    if len(type_arguments) not in (0, count):
+        raise UsageError(f"expected {count} type arguments, got {len(type_arguments)}")
+    return [*map(Codec, type_arguments)] or [UNTYPED] * count
+
+
 def value_encoder(type_: Any = Any) -> Callable[[Any], bytes]:
     """Return a function that validates a value against `type_` and encodes it."""
     return Codec(type_).encode

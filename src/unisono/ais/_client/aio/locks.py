@@ -6,7 +6,7 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Final, Self
 
-from unisono._base.errors import ClusterError, CsError, LockLost, UsageError
+from unisono._base.errors import ClusterError, CsError, LeaseLost, UsageError
 from unisono._os.loss_guard import LossGuard  # only with an event loop
 from unisono.ais._client.aio.backend import now
 from unisono.ais._client.aio.link import Link
@@ -120,7 +120,7 @@ class Lock:
 
     Use it with `async with`. Waiters acquire the lock in FIFO order, and it is released if the
     holder's session or node goes away. If the lock may have been lost, because the daemon has
-    disconnected or the node has lost quorum, the block ends with `LockLost`. In the asyncio API,
+    disconnected or the node has lost quorum, the block ends with `LeaseLost`. In the asyncio API,
     the block is also cancelled; a thread cannot be, so it should call `check` regularly.
 
     The locks of a node that is partitioned or hangs pass on five seconds after its exclusion. A
@@ -272,7 +272,7 @@ class Lock:
         """Confirm with the cluster that the lock is still held.
 
         Raises:
-            LockLost: If another client may hold the lock by now, or the cluster does not respond.
+            LeaseLost: If another client may hold the lock by now, or the cluster does not respond.
             UsageError: If the lock has not been acquired.
         """
         self._require_acquired()
@@ -299,8 +299,8 @@ class Lock:
         if not self._lock_id:
             raise UsageError(f"lock {self._label!r} is not held: acquire it first")
 
-    def _lost_error(self, reason: ClusterError) -> LockLost:
-        return LockLost(f"lost lock {self._label!r}: {reason}")
+    def _lost_error(self, reason: ClusterError) -> LeaseLost:
+        return LeaseLost(f"lost lock {self._label!r}: {reason}")
 
     async def wanted(self, timeout: float | None = None) -> wire.LockWanted:
         """Wait until another client requests this lock.

@@ -1,4 +1,4 @@
-# Generated from src/unisono/ais/_client/aio/checkpoints.py by tools/generate_blocking.py.
+# Generated from ../aio/checkpoints.py by tools/generate_blocking.py.
 """The client side of the checkpoint service (CKPT)."""
 
 from __future__ import annotations

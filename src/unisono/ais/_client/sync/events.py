@@ -1,4 +1,4 @@
-# Generated from src/unisono/ais/_client/aio/events.py by tools/generate_blocking.py.
+# Generated from ../aio/events.py by tools/generate_blocking.py.
 """The client side of the event service (EVT)."""
 
 from __future__ import annotations

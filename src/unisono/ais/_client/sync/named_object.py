@@ -1,4 +1,4 @@
-# Generated from src/unisono/ais/_client/aio/named_object.py by tools/generate_blocking.py.
+# Generated from ../aio/named_object.py by tools/generate_blocking.py.
 """The base class of the AIS objects that a session can open."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# Generated from src/unisono/ais/_client/aio/notices.py by tools/generate_blocking.py.
+# Generated from ../aio/notices.py by tools/generate_blocking.py.
 """Streams of notifications from the daemon."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# Generated from src/unisono/ais/_client/aio/queues.py by tools/generate_blocking.py.
+# Generated from ../aio/queues.py by tools/generate_blocking.py.
 """The client side of the message service (MSG): queues and queue groups."""
 
 from __future__ import annotations

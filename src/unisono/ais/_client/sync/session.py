@@ -1,4 +1,4 @@
-# Generated from src/unisono/ais/_client/aio/session.py by tools/generate_blocking.py.
+# Generated from ../aio/session.py by tools/generate_blocking.py.
 """The AIS session, through which an application opens all other objects."""
 
 from __future__ import annotations

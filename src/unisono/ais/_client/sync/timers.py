@@ -1,4 +1,4 @@
-# Generated from src/unisono/ais/_client/aio/timers.py by tools/generate_blocking.py.
+# Generated from ../aio/timers.py by tools/generate_blocking.py.
 """Process-local timers (TMR), which need no daemon."""
 
 from __future__ import annotations

@@ -1,40 +1,87 @@
-"""Opening an authenticated stream to a member. The simulator substitutes its own `dialer`."""
+"""Opening an authenticated stream to a member without blocking, for either driver.
+
+The simulator substitutes its own `dialer`.
+"""
 
 from __future__ import annotations
 
-import asyncio
 import os
 import socket
-import ssl
 import stat
 import sys
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import ExitStack
+import time
+from collections.abc import Awaitable, Callable, Generator, Sequence
+from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
+from math import inf
 from pathlib import Path
 from struct import Struct
-from typing import Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
 
-from unisono._base.errors import ClusterError, ConfigError, CsError, UsageError
-from unisono._base.ring_interface import Buffer
-from unisono._os.watched_socket import Socket, WatchedSocket
+from unisono._base.errors import ConfigError, PermissionDenied, UsageError
+from unisono._os import native
 from unisono.replicated._client.remote.addresses import TcpAddress, parse_address
-from unisono.replicated._client.remote.tls import (
-    ACCEPTED,
-    TlsStream,
-    check_context,
-    load_credentials,
-)
 
-Credentials: TypeAlias = str | os.PathLike[str] | ssl.SSLContext
-Dial: TypeAlias = Callable[[str], Awaitable[Socket]]
-"""Connects to an address. Raises OSError, ConfigError, or ClusterError if authentication fails."""
+if TYPE_CHECKING:
+    import ssl
+
+    from unisono._base.ring_interface import Buffer
+    from unisono._os.watched_socket import RawSocket, Socket
+
+T = TypeVar("T")
+Credentials: TypeAlias = "str | os.PathLike[str] | ssl.SSLContext"
+Dial: TypeAlias = Callable[[str], Awaitable["Socket"]]
+"""Connects to an address. Raises OSError, or another error if trying again will not help."""
 
 dialer: Final[ContextVar[Dial | None]] = ContextVar("unisono_dialer", default=None)
-NEXT_ADDRESS_SECONDS: Final = 1.0
-"""How long to wait for one address of a host that has others."""
+REFRESH_SECONDS: Final = 0.05
+"""How long to wait for the resolver if a name's earlier addresses are known."""
+POLL_SECONDS_MIN: Final = 0.0005
+POLL_SECONDS_MAX: Final = 0.02
 _UCRED: Final = Struct("=iII")
+
+
+class Wait(NamedTuple):
+    """What a dial is waiting for: a socket, or else some time. It may be resumed early."""
+
+    stream: socket.socket | None
+    is_writing: bool = False
+    seconds: float = inf
+
+
+Steps: TypeAlias = Generator[Wait, None, T]
+
+
+class Job:
+    """A blocking call in a thread of its own, since the application's pool may be full."""
+
+    def __init__(self, work: Callable[[], Any]) -> None:
+        self._outcome: tuple[Any, Exception | None] | None = None
+        self._pid = os.getpid()
+        native.start_thread(partial(self._run, work), "unisono-dial")
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the call has yet to return in this process."""
+        return self._outcome is None and self._pid == os.getpid()
+
+    def _run(self, work: Callable[[], Any]) -> None:
+        try:
+            self._outcome = work(), None
+        except Exception as error:  # noqa: BLE001  # re-raised by `wait`
+            self._outcome = None, error
+
+    def wait(self, seconds: float = inf) -> Steps[Any]:
+        """Return the result of the call, or raise its exception or TimeoutError."""
+        began_at = time.monotonic()
+        while self._outcome is None:
+            if (waited := time.monotonic() - began_at) >= seconds:
+                raise TimeoutError
+            yield Wait(None, seconds=min(POLL_SECONDS_MIN + waited / 4, POLL_SECONDS_MAX))
+        if (error := self._outcome[1]) is not None:
+            raise error
+        return self._outcome[0]
 
 
 class PlainStream:
@@ -49,18 +96,24 @@ class PlainStream:
         return self._stream.send(pieces[0], flags)
 
 
-class Dialer:
-    """The `Dial` for real sockets."""
+class BaseDialer:
+    """The credentials of a client, and the addresses to which its members' names have resolved."""
+
+    _may_read_files = True
+    """Whether the calling thread may wait for the disk."""
 
     def __init__(self, credentials: Credentials | None, member_uid: int | None) -> None:
-        if isinstance(credentials, ssl.SSLContext):
-            check_context(credentials)
-        elif credentials is not None:
+        if isinstance(credentials, str | os.PathLike):
             credentials = Path(credentials).absolute()
+        elif credentials is not None:
+            from unisono.replicated._client.remote.tls import check_context
+
+            check_context(credentials)
         self._credentials = credentials
         self._member_uid = member_uid
-        self._turns: dict[TcpAddress, int] = {}
-        """How many addresses of each host have been tried, so that the next attempt moves on."""
+        self._resolved: dict[str, Sequence[Any]] = {}
+        self._jobs: dict[str, Job] = {}
+        self._offset = int.from_bytes(os.urandom(2))
 
     def check(self, address: str) -> None:
         """Raise UsageError if `address` is malformed or cannot be used."""
@@ -73,27 +126,68 @@ class Dialer:
                 "credentials NAME`, and pass it as `credentials`"
             )
 
-    async def __call__(self, address: str) -> Socket:
-        """Connect to a member, and authenticate it."""
-        if (simulated := dialer.get()) is not None:
-            return await simulated(address)
-        target = parse_address(address)
-        return self._dial_unix(target) if isinstance(target, str) else await self._dial_tcp(target)
+    def count(self, address: str) -> int:
+        """Return the number of members that are known to be behind an address."""
+        return len(self._resolved.get(address, ())) or 1
 
-    def _dial_unix(self, path: str) -> Socket:
-        with ExitStack() as stack:
-            stream = stack.enter_context(socket.socket(socket.AF_UNIX))
-            stream.setblocking(False)
-            try:
-                # A Unix socket connects immediately or not at all. asyncio would take the EAGAIN
-                # of a full backlog for a connection in progress.
-                stream.connect(path)
-            except PermissionError as error:
-                remedy = "the member has to admit this user, and its directory must be accessible"
-                raise ClusterError(CsError.ACCESS, f"permission denied: {remedy}") from error
-            self._check_owner(_find_owner(stream, Path(path)), Path(path).parent)
-            stack.pop_all()
-        return WatchedSocket(PlainStream(stream))
+    def connect(self, address: str, turn: int, opened: list[socket.socket]) -> Steps[RawSocket]:
+        """Connect to a member, and authenticate it. The caller closes the `opened` sockets."""
+        target = parse_address(address)
+        if isinstance(target, str):
+            return self._connect_unix(target, _create_socket(socket.AF_UNIX, opened))
+        from unisono.replicated._client.remote import tls
+
+        context: Any = self._credentials
+        if isinstance(context, Path):  # the file may have been replaced
+            load = partial(tls.load_credentials, context)
+            context = load() if self._may_read_files else (yield from Job(load).wait())
+        candidates = yield from self._resolve(address, target)
+        family, *_, peer = candidates[(self._offset + os.getpid() + turn) % len(candidates)]
+        stream = _create_socket(family, opened)
+        yield from _connect_tcp(stream, peer)
+        secured = tls.TlsStream(stream, context, target.host)
+        for is_writing in secured.authenticate():
+            yield Wait(stream, is_writing)
+        return secured
+
+    def _share_job(self, address: str, work: Callable[[], Any]) -> Job:
+        """Start a job, unless one is still running for this address."""
+        if address not in self._jobs or not self._jobs[address].is_running:
+            self._jobs[address] = Job(work)
+        return self._jobs[address]
+
+    def _resolve(self, address: str, target: TcpAddress) -> Steps[Sequence[Any]]:
+        family = socket.AF_INET6 if ":" in target.host else socket.AF_INET
+        try:
+            socket.inet_pton(family, target.host)
+        except OSError:
+            job = self._share_job(address, partial(self._look_up, address, target))
+        else:
+            return [(family, tuple(target))]
+        try:
+            yield from job.wait(REFRESH_SECONDS if address in self._resolved else inf)
+        except OSError:
+            if address not in self._resolved:
+                raise
+        return self._resolved[address]
+
+    def _look_up(self, address: str, target: TcpAddress) -> None:
+        try:
+            found = native.original("socket", "getaddrinfo")(*target, type=socket.SOCK_STREAM)
+        except UnicodeError as error:
+            raise ConfigError(f"invalid host name {target.host!r}") from error
+        if not found:
+            raise OSError(f"{target.host} has no address")
+        self._resolved[address] = sorted({*found})
+
+    def _connect_unix(self, path: str, stream: socket.socket) -> RawSocket:
+        try:
+            stream.connect(path)  # a Unix socket connects immediately or not at all
+        except PermissionError as error:
+            remedy = "the member has to admit this user, and its directory must be accessible"
+            raise PermissionDenied(f"permission denied: {remedy}") from error
+        self._check_owner(_find_owner(stream, Path(path)), Path(path).parent)
+        return PlainStream(stream)
 
     def _check_owner(self, uid: int, directory: Path) -> None:
         """Refuse a socket that any local user could have put in the member's place."""
@@ -103,43 +197,7 @@ class Dialer:
             is_trusted = uid in {0, os.geteuid()} or not directory.stat().st_mode & stat.S_IWOTH
         if not is_trusted:
             remedy = f"pass member_uid={uid} if that is the member's user"
-            raise ClusterError(CsError.SECURITY, f"the socket belongs to user {uid}: {remedy}")
-
-    async def _dial_tcp(self, target: TcpAddress) -> Socket:
-        context, candidates = await asyncio.to_thread(self._prepare, target)
-        stream = await self._connect(target, candidates)
-        with ExitStack() as stack:
-            stack.enter_context(stream)
-            tls = TlsStream(stream, context, target.host)
-            watched = WatchedSocket(tls)
-            stack.callback(watched.close)
-            await _authenticate(tls, watched)
-            stack.pop_all()
-        return watched
-
-    def _prepare(self, target: TcpAddress) -> tuple[ssl.SSLContext, Sequence[Any]]:
-        """Read the credentials and resolve the host, either of which may have changed."""
-        context = self._credentials
-        assert context is not None
-        if not isinstance(context, ssl.SSLContext):
-            context = load_credentials(context)
-        try:
-            return context, sorted(socket.getaddrinfo(*target, type=socket.SOCK_STREAM))
-        except UnicodeError as error:
-            raise ConfigError(f"invalid host name {target.host!r}") from error
-
-    async def _connect(self, target: TcpAddress, candidates: Sequence[Any]) -> socket.socket:
-        for remaining in range(len(candidates), 0, -1):
-            turn = self._turns.get(target, 0)
-            self._turns[target] = turn + 1
-            family, *_, address = candidates[turn % len(candidates)]
-            try:
-                async with asyncio.timeout(NEXT_ADDRESS_SECONDS if remaining > 1 else None):
-                    return await _connect_to(family, address)
-            except OSError:
-                if remaining == 1:
-                    raise
-        raise OSError(f"{target.host} has no address")
+            raise PermissionDenied(f"the socket belongs to user {uid}: {remedy}")
 
 
 def _find_owner(stream: socket.socket, path: Path) -> int:
@@ -150,43 +208,20 @@ def _find_owner(stream: socket.socket, path: Path) -> int:
     return int(_UCRED.unpack(stream.getsockopt(socket.SOL_SOCKET, option, _UCRED.size))[1])
 
 
-async def _connect_to(family: int, address: Any) -> socket.socket:
-    with ExitStack() as stack:
-        stream = stack.enter_context(socket.socket(family))
-        stream.setblocking(False)
-        stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        await asyncio.get_running_loop().sock_connect(stream, address)
-        stack.pop_all()
-    return stream
+def _create_socket(family: int, opened: list[socket.socket]) -> socket.socket:
+    """Create a non-blocking socket, and add it to `opened`."""
+    opened.append(native.original("socket", "socket")(family))  # gevent's belongs to one thread
+    opened[-1].setblocking(False)
+    return opened[-1]
 
 
-async def _authenticate(tls: TlsStream, watched: Socket) -> None:
-    greeting = memoryview(bytearray(len(ACCEPTED)))
-    try:
-        await _complete(tls, watched, tls.handshake)
-        await _complete(tls, watched, partial(tls.recv_into, greeting))
-    except ssl.SSLCertVerificationError as error:
-        problem = f"cannot verify the member ({error.verify_message})"
-        remedy = "the credentials may be those of another cluster"
-        raise ClusterError(CsError.SECURITY, f"{problem}: {remedy}") from error
-    except ssl.SSLError as error:
-        reason = (error.reason or str(error)).lower().replace("_", " ")
-        raise ClusterError(CsError.SECURITY, f"the TLS handshake failed: {reason}") from error
-    if bytes(greeting) != ACCEPTED:
-        raise ConnectionError("the connection was not accepted")
-
-
-async def _complete(tls: TlsStream, watched: Socket, step: Callable[[], object]) -> None:
-    """Repeat `step` until it does not block."""
-    ready = asyncio.Event()
-    while True:
-        try:
-            step()
-        except BlockingIOError:
-            watch = watched.watch_writable if tls.is_write_blocked else watched.watch_readable
-        else:
+def _connect_tcp(stream: socket.socket, peer: Any) -> Steps[None]:
+    stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    with suppress(BlockingIOError):
+        stream.connect(peer)
+    while not (code := stream.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)):
+        with suppress(OSError):
+            stream.getpeername()
             return
-        ready.clear()
-        watch(ready.set)
-        await ready.wait()
-        watch(None)
+        yield Wait(stream, is_writing=True)
+    raise OSError(code, os.strerror(code))

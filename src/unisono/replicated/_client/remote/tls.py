@@ -4,23 +4,27 @@ OpenSSL works on memory buffers. Given the descriptor, it would keep reading for
 sent records without data, such as key updates, and so could hold the event loop.
 """
 
+from __future__ import annotations
+
 import os
 import socket
 import ssl
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from unisono._base.errors import ConfigError, UsageError
+from unisono._base.errors import ConfigError, PermissionDenied, UsageError
 from unisono._base.limits import KIB
-from unisono._base.ring_interface import Buffer
-from unisono.replicated._client.remote.link import SEND_FLAGS
+
+if TYPE_CHECKING:
+    from unisono._base.ring_interface import Buffer
 
 ACCEPTED: Final = b"\x01"
 """The member's first byte. In TLS 1.3, a client's handshake ends before it has been verified."""
 READ_BYTES: Final = 32 * KIB
 RECORD_BYTES_MAX: Final = 16 * KIB
 WRITE_BYTES: Final = 64 * KIB
+SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 
 
 class TlsStream:
@@ -73,6 +77,29 @@ class TlsStream:
             raise
         self._flush()
 
+    def authenticate(self) -> Iterator[bool]:
+        """Do a client's handshake, and yield `is_write_blocked` whenever it has to wait."""
+        greeting = memoryview(bytearray(len(ACCEPTED)))
+        try:
+            yield from self._complete(self.handshake)
+            yield from self._complete(lambda: self.recv_into(greeting))
+        except ssl.SSLCertVerificationError as error:
+            problem = f"cannot verify the member ({error.verify_message})"
+            remedy = "the credentials may be those of another cluster"
+            raise PermissionDenied(f"{problem}: {remedy}") from error
+        except ssl.SSLError as error:
+            reason = (error.reason or str(error)).lower().replace("_", " ")
+            raise PermissionDenied(f"the TLS handshake failed: {reason}") from error
+        if bytes(greeting) != ACCEPTED:
+            raise ConnectionError("the connection was not accepted")
+
+    def _complete(self, step: Callable[[], object]) -> Iterator[bool]:
+        while True:
+            with suppress(BlockingIOError):
+                step()
+                return
+            yield self.is_write_blocked
+
     def recv_into(self, buffer: memoryview, /) -> int:
         """Read once. Only a buffer of `READ_BYTES + RECORD_BYTES_MAX` leaves nothing behind."""
         is_open, count = self._fill(), 0
@@ -120,6 +147,10 @@ def create_context(*, is_server: bool) -> ssl.SSLContext:
 
 def check_context(context: ssl.SSLContext) -> None:
     """Raise UsageError unless an application's own context authenticates the peer."""
+    if not isinstance(context, ssl.SSLContext):
+        raise UsageError(
+            f"invalid credentials ({type(context).__name__}): expected a path or SSLContext"
+        )
     if context.verify_mode is not ssl.CERT_REQUIRED:
         raise UsageError("the TLS context must verify its peer: set verify_mode=ssl.CERT_REQUIRED")
 

@@ -1,9 +1,10 @@
-"""The protocol between a remote client and a member: length-prefixed MessagePack messages.
+"""The protocol between a client and a member: length-prefixed MessagePack messages.
 
-The client sends `Hello`. The member answers with its `Status`, commits the client's session, and
-sends `Welcome`. The client then subscribes to its objects, and resends the requests that the
-session has not executed. Everything that the member sends is in log order, so an `Ack` follows the
-snapshots and entries that precede its request.
+The client sends `Hello`, and the member answers with its `Status`. After that, each request has an
+`id` and gets one `Reply` or `Failed`, in any order. Only `Status` and `Refusal` are pushed. A
+client that has to wait for something sends a `Read` that the member answers later.
+
+`unisono.replicated._state.outcomes` encodes the values and errors in the replies.
 """
 
 from typing import Annotated, Final, TypeAlias
@@ -12,24 +13,29 @@ from msgspec import DecodeError, Meta, Struct, msgpack
 
 from unisono._base.errors import CsError, WireError
 from unisono._base.levels import RELEASE_CHARS_MAX, Levels
-from unisono._base.limits import KIB, MIB
-from unisono.replicated._log.protocol import client
-from unisono.replicated._log.protocol.log import Entry, ViewRecord
-from unisono.replicated._state.lock_messages import Notification
+from unisono._base.limits import CPG_ATOMIC_BYTES_MAX, KIB, MIB
+from unisono.replicated._limits import RESULT_BYTES_MAX, WRITES_UNACKNOWLEDGED_MAX
 
-VERSION: Final = 2
+VERSION: Final = 3
 """It changes only if nothing else will do. New messages belong to a new format level instead."""
 LENGTH_BYTES: Final = 4
 FRAME_BYTES_MAX: Final = MIB + 4 * KIB
+"""Maximum size of a frame from a client."""
+REPLY_FRAME_BYTES_MAX: Final = RESULT_BYTES_MAX + MIB
+"""Maximum size of a frame from a member. A batch of small commands may return large values."""
 NAME_BYTES_MAX: Final = KIB
-OPERATION_BYTES_MAX: Final = client.OPERATION_BYTES_MAX - 128
-"""The maximum size of a client's operation, which leaves room for the member to wrap it."""
+FENCES_MAX: Final = 256
+OPERATION_BYTES_MAX: Final = CPG_ATOMIC_BYTES_MAX - 4 * KIB
+"""Maximum size of `Write.runs` and `Read.arguments`, which leaves room for the other fields."""
 SECRET_BYTES: Final = 32
-SUBSCRIPTIONS_MAX: Final = 4_096
-"""Maximum number of objects that one client has open."""
+WRITE_WINDOW: Final = WRITES_UNACKNOWLEDGED_MAX
+"""How far `Write.number` may be ahead of `Write.received` before results are discarded."""
 
 Name: TypeAlias = Annotated[bytes, Meta(max_length=NAME_BYTES_MAX)]
-Number: TypeAlias = Annotated[int, Meta(ge=1, lt=2**63 - 1)]
+Word: TypeAlias = Annotated[str, Meta(max_length=128)]
+Number: TypeAlias = Annotated[int, Meta(ge=0, lt=2**63 - 1)]
+Secret: TypeAlias = Annotated[bytes, Meta(min_length=SECRET_BYTES, max_length=SECRET_BYTES)]
+Payload: TypeAlias = Annotated[bytes, Meta(max_length=OPERATION_BYTES_MAX)]
 
 
 class _Message(Struct, frozen=True, array_like=True, gc=False):
@@ -43,48 +49,98 @@ class Hello(_Message, frozen=True, tag=1):
     """The first message. Later versions may only append fields to it."""
 
     version: int
-    secret: Annotated[bytes, Meta(min_length=SECRET_BYTES, max_length=SECRET_BYTES)]
-    """The proof that the session is this client's own."""
-    attempt: Number
+    secret: Secret
+    """Unused, like `attempt`. Version 2 needs both in order to decode and refuse this message."""
+    attempt: Annotated[int, Meta(ge=1, lt=2**63 - 1)]
     pid: Annotated[int, Meta(ge=0, lt=2**32)]
-    scope: Annotated[str, Meta(max_length=128)]
-    """Where `pid` is valid, if the client's locks may be released as soon as it has exited."""
+    scope: Word
+    """Where `pid` is valid, if the client's lease may end as soon as it has exited."""
     levels: Levels
-    """The format levels at which the client can execute operations on its mirrors."""
+    """The format levels that the client supports."""
     release: Annotated[str, Meta(max_length=RELEASE_CHARS_MAX)]
 
 
-class Subscribe(_Message, frozen=True, tag=2):
-    """Asks for a snapshot of an object, and for the entries that follow it."""
+class Read(_Message, frozen=True, tag=2):
+    """A query, which is answered after a read barrier. It needs no session.
 
+    It sees the effects of the writes that precede it on the same connection.
+    """
+
+    id: Number
+    kind: Word
     name: Name
+    method: Word
+    arguments: Payload
+    """`encode_plain` of a list."""
 
 
-class Unsubscribe(_Message, frozen=True, tag=3):
-    """Ends a subscription."""
+class Cancel(_Message, frozen=True, tag=3):
+    """Withdraws the `Read` of this ID. It has no reply, and the read may or may not get one."""
 
-    name: Name
+    id: Number
 
 
-class Submit(_Message, frozen=True, tag=4):
-    """An operation, or a read barrier if `data` is empty."""
+class Write(_Message, frozen=True, tag=4):
+    """Commands in this connection's session. The reply is for `decode_results`.
 
+    `Failed` applies to all of the commands, and uses up the number too. A number that has already
+    been executed gets its original reply. With the defaults, a write only uses up its number.
+    """
+
+    id: Number
     number: Number
-    data: Annotated[bytes, Meta(max_length=OPERATION_BYTES_MAX)]
+    """Counts from 1 in each session."""
+    received: Number
+    """The number up to which the client no longer needs the results."""
+    fences: Annotated[tuple[Number, ...], Meta(max_length=FENCES_MAX)] = ()
+    """Fencing tokens. The write fails with LeaseLost unless each is that of a current grant."""
+    kind: Word = ""
+    name: Name = b""
+    version: Annotated[int, Meta(ge=-(2**63), lt=2**63 - 1)] | None = None
+    """The version of an application's class."""
+    runs: Payload = b""
 
 
 class Ping(_Message, frozen=True, tag=5):
-    """Asks for a `Status`."""
+    """Asks for a reply of None, which needs no majority."""
+
+    id: Number
 
 
-class Goodbye(_Message, frozen=True, tag=6):
-    """Ends the session."""
+class OpenSession(_Message, frozen=True, tag=6):
+    """Starts a session on this connection, as attempt 0. The reply is the ID of its lease."""
+
+    id: Number
+    secret: Secret
+    """New for each try."""
+    seconds: float
 
 
-class Read(_Message, frozen=True, tag=7):
-    """A read barrier that is not part of the session, so that it need not enter the log."""
+class Resume(_Message, frozen=True, tag=7):
+    """Moves a session to this connection, and fences its earlier connections.
 
-    number: Number
+    The reply is the number of the last write that was executed, or None if the session has ended.
+    As with `OpenSession`, writes must wait for the reply.
+    """
+
+    id: Number
+    lease: Number
+    secret: Secret
+    attempt: Number
+    """Higher with each try."""
+
+
+class Renew(_Message, frozen=True, tag=8):
+    """Renews a lease, on any connection. One that carries nothing else never waits behind data.
+
+    The reply is None if the lease has ended. Otherwise it lists `[kind, number]` for each holding
+    that has been broken or taken away.
+    """
+
+    id: Number
+    lease: Number
+    secret: Annotated[bytes, Meta(max_length=SECRET_BYTES)] = b""
+    """Only a session needs it."""
 
 
 # -- from the member -------------------------------------------------------------------------------
@@ -98,7 +154,7 @@ class Refusal(_Message, frozen=True, tag=11):
 
 
 class Status(_Message, frozen=True, tag=12):
-    """The member's health. It is also sent whenever that changes."""
+    """The member's health. It is also sent when that changes, and while requests are throttled."""
 
     node_id: int
     failure_detection_seconds: float
@@ -109,68 +165,37 @@ class Status(_Message, frozen=True, tag=12):
     namespace: str
     is_durable: bool
     """Whether the voters have data directories. It is final once the member has joined them."""
-
-
-class Welcome(_Message, frozen=True, tag=13):
-    """The client's session, now that none of its earlier connections can add to it."""
-
-    number: int
-    registered: int
     cluster: bytes
-    """The random ID of the cluster, which changes if that is created again."""
+    """The random ID of the cluster, which is valid if there is no `problem`."""
+    lease_seconds: float
+    """The default for `connect(lease=)`."""
+    is_stopping: bool = False
+    """Whether the member is finishing its requests in order to stop. Send new ones elsewhere."""
 
 
-class SnapshotChunk(_Message, frozen=True, tag=14):
-    """The next bytes of an object's snapshot, or none after the last of them."""
+class Reply(_Message, frozen=True, tag=13):
+    """The outcome of a request."""
 
-    name: bytes
-    data: bytes
-
-
-class Applied(_Message, frozen=True, tag=15):
-    """An entry that concerns a subscribed object."""
-
-    name: bytes
-    entry: Entry
-
-
-class ViewStarted(_Message, frozen=True, tag=16):
-    """A view record."""
-
+    id: int
     index: int
-    view: ViewRecord
+    """The log index up to which the member had executed when it answered."""
+    value: bytes
+    """For `decode_results` after a `Write`, and otherwise for `decode_value`."""
 
 
-class Ack(_Message, frozen=True, tag=17):
-    """The client's requests up to `number` have been executed."""
+class Failed(_Message, frozen=True, tag=14):
+    """The failure of a request."""
 
-    number: int
-
-
-class ReadOk(_Message, frozen=True, tag=18):
-    """The entries that were committed before the `Read` of this number have been sent."""
-
-    number: int
-
-
-class LockNotification(_Message, frozen=True, tag=30):
-    """A notification of the lock table. The client's `Standing` precedes the `Welcome`."""
-
-    content: Notification
+    id: int
+    error: bytes
+    """For `decode_error`."""
+    has_session_ended: bool = False
+    """Whether a `Write` found no session. The error is then Unavailable if this transmission of
+    the write was certainly not executed, and otherwise CommitUnknown."""
 
 
-FromClient: TypeAlias = Hello | Read | Subscribe | Unsubscribe | Submit | Ping | Goodbye
-FromMember: TypeAlias = (
-    Refusal
-    | Status
-    | Welcome
-    | SnapshotChunk
-    | Applied
-    | ViewStarted
-    | Ack
-    | ReadOk
-    | LockNotification
-)
+FromClient: TypeAlias = Hello | Read | Cancel | Write | Ping | OpenSession | Resume | Renew
+FromMember: TypeAlias = Refusal | Status | Reply | Failed
 
 _encode: Final = msgpack.Encoder().encode
 _FROM_CLIENT: Final = msgpack.Decoder(FromClient)

@@ -17,20 +17,24 @@ VARIABLE: Final = "UNISONO_RUNTIME_DIR"
 TEMPORARY: Final = Path("/tmp")  # noqa: S108  # see `_claim_temporary`
 PATH_BYTES_MAX: Final = 80
 """Leaves room for file names, since the path of a Unix socket has at most 107 bytes."""
+_PREFIX_CHARS: Final = len("daemon")
 _REMEDY: Final = f"set {VARIABLE} to a private directory with a short path"
 
 
-def member_directory(name: str) -> Path:
+def member_directory(name: str, instance: Path | None = None) -> Path:
     """Return the directory of the cluster `name`, creating it if necessary.
 
     The location does not depend on HOME, TMPDIR or XDG_RUNTIME_DIR, which differ between a service,
-    a cron job and a shell of the same user.
+    a cron job and a shell of the same user. The directory of a daemon's `instance` is preferred if
+    it belongs to the user, so that nothing is left behind when that is deleted.
 
     Raises:
         ConfigError: If the directory cannot be created, or other users could tamper with it.
     """
     try:
-        if chosen := os.environ.get(VARIABLE):
+        if instance is not None and _is_suitable(instance := instance.resolve(), name):
+            directory = instance / _file_name(name, "", _PREFIX_CHARS)
+        elif chosen := os.environ.get(VARIABLE):
             # Whoever owns a symbolic link could redirect it after the checks below.
             directory = Path(os.path.realpath(chosen)) / _file_name(name, "")
         else:  # hosts may share a home directory
@@ -44,12 +48,17 @@ def member_directory(name: str) -> Path:
         if not (_is_private(directory) and _protects_entries(directory.parent)):
             raise ConfigError(f"other users can access or replace {directory}: {_REMEDY}")
     except OSError as error:
-        raise ConfigError(f"cannot create {error.filename}: {error.strerror}; {_REMEDY}") from error
+        raise ConfigError(f"cannot use {error.filename}: {error.strerror}; {_REMEDY}") from error
     return directory
 
 
-def _file_name(name: str, host: str) -> str:
-    readable = re.sub(r"\W", "_", name, flags=re.ASCII)[:16]
+def _is_suitable(instance: Path, name: str) -> bool:
+    fits = len(bytes(instance / _file_name(name, "", _PREFIX_CHARS))) <= PATH_BYTES_MAX
+    return instance.stat().st_uid == os.geteuid() and _protects_entries(instance) and fits
+
+
+def _file_name(name: str, host: str, chars: int = 16) -> str:
+    readable = re.sub(r"\W", "_", name, flags=re.ASCII)[:chars]
     return f"{readable}-{hashlib.sha256(repr((name, host)).encode()).hexdigest()[:8]}"
 
 

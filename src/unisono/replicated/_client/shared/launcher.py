@@ -1,35 +1,40 @@
-"""Connecting to the shared member, and starting or replacing it first if necessary.
+"""Finding the shared member, and starting or replacing it if necessary.
 
 Whichever process gets the flock(2) on the lock file starts the member, which inherits the lock as
 its standard input and holds it until it exits. The file's two lines describe that member: its
 settings, and its process ID.
 """
 
-import asyncio
 import fcntl
 import json
+import logging
 import os
 import signal
 import socket
+import time
+import weakref
 from contextlib import closing, suppress
+from functools import cached_property, partial
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
-from unisono._base.errors import ConfigError
+from unisono._base.errors import ConfigError, UsageError
+from unisono._base.inline_calls import run_inline
 from unisono._base.limits import KIB, MIB
 from unisono._linux.credentials import peer_credentials
 from unisono._os import forks
-from unisono._os.native import original
-from unisono._os.watched_socket import Socket
-from unisono.replicated._client.remote.dial import Dialer
-from unisono.replicated._client.session import LOG
+from unisono._os.native import original, start_thread
+from unisono.replicated._client.shared.directory import member_directory
 from unisono.replicated._client.shared.settings import Settings
 
+LOG: Final = logging.getLogger("unisono.replicated")
 LOG_BYTES_MAX: Final = MIB
 """A larger log is renamed when a member starts, replacing the previous one."""
 YIELD_SECONDS: Final = 5.0
 """How long a process leaves the restart of the member to those of a later generation."""
-REAP_POLL_SECONDS: Final = 0.01
+POLL_SECONDS: Final = 0.5
+"""The interval of supervision. Each check also counts as a visit by a client."""
+RETRY_SECONDS: Final = 10.0
 _DETACH: Final = (
     "import os, subprocess, sys\n"
     "member = subprocess.Popen(sys.argv[1:], cwd='/', close_fds=True)\n"
@@ -70,36 +75,66 @@ class _LockFile:
 class Launcher:
     """One client's part in keeping the shared member running."""
 
-    def __init__(self, settings: Settings, directory: Path) -> None:
-        self.address = f"unix:{directory}/member.sock"
-        self.log = directory / "member.log"
-        self._lock_path = directory / "member.lock"
-        self._wanted_path = directory / "generation"
-        """Holds the generation of the last process that has started or stopped a member."""
+    def __init__(self, settings: Settings, instance: Path | None = None) -> None:
         self._settings = settings
-        self._dial = Dialer(None, os.geteuid())
+        self._instance = instance
         self._has_seen_start = False
         self._yield_until: float | None = None
 
-    async def connect(self) -> Socket:
-        """Connect to the member, or else take the next step towards having one.
+    @cached_property
+    def _directory(self) -> Path:
+        return member_directory(self._settings.name, self._instance)
+
+    @property
+    def address(self) -> str:
+        """The address at which the member serves its clients."""
+        return f"unix:{self._directory}/member.sock"
+
+    @property
+    def log(self) -> Path:
+        """The member's log file."""
+        return self._directory / "member.log"
+
+    @property
+    def _lock_path(self) -> Path:
+        return self._directory / "member.lock"
+
+    @property
+    def _wanted_path(self) -> Path:
+        """Holds the generation of the last process that has started or stopped a member."""
+        return self._directory / "generation"
+
+    def find(self) -> str:
+        """Return the member's address, or else take the next step towards having a member.
 
         Raises:
             OSError: If the caller should try again later.
             ConfigError: If the member has failed to start, or runs with other settings.
         """
-        try:
-            stream = await self._dial(self.address)
-        except (FileNotFoundError, ConnectionRefusedError):
-            await self._start()
-            raise ConnectionRefusedError(f"the member is starting; see {self.log}") from None
+        if run_inline.get():
+            raise UsageError(
+                "shared() starts a real process, which a simulation cannot reach: use connect()"
+            )
+        if not self.is_listening():
+            self._start()
+            raise ConnectionRefusedError(f"the member is starting; see {self.log}")
         self._has_seen_start, self._yield_until = False, None
+        self._check_member()
+        return self.address
+
+    def is_listening(self) -> bool:
+        """Return True if the member accepts connections."""
         try:
-            self._check_member()
-        except BaseException:
-            stream.close()
-            raise
-        return stream
+            self._ask_for_pid()
+        except (FileNotFoundError, ConnectionRefusedError):
+            return False
+        return True
+
+    def _ask_for_pid(self) -> int:
+        with socket.socket(socket.AF_UNIX) as stream:
+            stream.setblocking(False)
+            stream.connect(self.address.removeprefix("unix:"))
+            return peer_credentials(stream).pid
 
     def _should_yield(self) -> bool:
         try:
@@ -107,7 +142,7 @@ class Launcher:
                 return False
         except (FileNotFoundError, ValueError):
             return False
-        now = asyncio.get_running_loop().time()
+        now = time.monotonic()
         self._yield_until = self._yield_until or now + YIELD_SECONDS
         return now < self._yield_until
 
@@ -119,17 +154,20 @@ class Launcher:
             self._stop_member()
             raise ConnectionRefusedError(f"the previous member (pid {record.pid}) is stopping")
         if record.generation == own.generation and record.settings != own.describe():
+            remedy = (
+                "stop"
+                if "--daemon" in own.flags
+                else f"pass generation={own.generation + 1} to replace"
+            )
             raise ConfigError(
                 f"the shared member {own.name!r} (pid {record.pid}) is running with other "
                 f"settings: {_compare(record.settings, own.describe())}. Use the same arguments in "
-                f"all processes, or pass generation={own.generation + 1} to replace the member"
+                f"all processes, or {remedy} the member"
             )
 
     def _stop_member(self) -> None:
         """Ask an older member to exit. The recorded process ID may be of another PID namespace."""
-        with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as stream:
-            stream.connect(self.address.removeprefix("unix:"))
-            pid = peer_credentials(stream).pid
+        pid = self._ask_for_pid()
         record = self._read_record()  # another process may have replaced the member meanwhile
         if record is None or record.generation >= self._settings.generation:
             return
@@ -149,17 +187,20 @@ class Launcher:
         except (FileNotFoundError, ValueError):  # it is being written
             return None
 
-    async def _start(self) -> None:
+    def _start(self) -> None:
         with closing(_LockFile(self._lock_path)) as lock:
             has_seen_start, self._has_seen_start = self._has_seen_start, True
-            if not lock.try_lock() or self._should_yield():
+            if not lock.try_lock():
+                return
+            if self._should_yield():
+                self._has_seen_start = False  # a newer generation's failure is not this client's
                 return
             if has_seen_start and (reason := self._find_failure()):
                 self._has_seen_start = False
                 name = self._settings.name
                 raise ConfigError(f"cannot start the member {name!r}: {reason} (see {self.log})")
             pid = self._spawn(lock.descriptor)
-        await _reap(pid)
+        start_thread(partial(_reap, pid), "unisono-launcher")
 
     def _find_failure(self) -> str:
         """Return the error with which the last member has exited, if that was its last line."""
@@ -196,6 +237,35 @@ class Launcher:
         return pid
 
 
+class _Client(Protocol):
+    @property
+    def is_closed(self) -> bool: ...
+
+
+def supervise(settings: Settings, client: _Client) -> None:
+    """Keep the member running until `client` is closed or dropped, even if it makes no calls."""
+    launcher, reference = Launcher(settings), weakref.ref(client)
+
+    def check() -> float:
+        try:
+            launcher.find()
+        except ConfigError as error:
+            LOG.warning("%s", error)
+            return RETRY_SECONDS
+        except OSError:  # the member is starting
+            pass
+        return POLL_SECONDS
+
+    def run(seconds: float) -> None:
+        sleep(seconds)
+        while not getattr(reference(), "is_closed", True):
+            sleep(check())
+
+    sleep = original("time", "sleep")
+    # The first check runs here, because a server may fork as soon as this returns.
+    start_thread(partial(run, check()), "unisono-launcher")
+
+
 def _compare(running: dict[str, str], own: dict[str, str]) -> str:
     return ", ".join(
         f"{name} is {running.get(name, 'unset')} there and {own.get(name, 'unset')} here"
@@ -204,14 +274,7 @@ def _compare(running: dict[str, str], own: dict[str, str]) -> str:
     )
 
 
-async def _reap(pid: int) -> None:
+def _reap(pid: int) -> None:
     """Wait for the intermediate process, which exits as soon as it has started the member."""
-    waitpid = original("os", "waitpid")
     with suppress(ChildProcessError):  # servers reap all of their children
-        try:
-            while not waitpid(pid, os.WNOHANG)[0]:
-                await asyncio.sleep(REAP_POLL_SECONDS)
-        except asyncio.CancelledError:
-            with suppress(ChildProcessError):
-                waitpid(pid, 0)
-            raise
+        original("os", "waitpid")(pid, 0)

@@ -8,13 +8,16 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from unisono._base.errors import UsageError
+
+IDLE_SECONDS_MAX: Final = 86_400
 KEY_VARIABLE: Final = "UNISONO_KEY"
 _WITHHELD: Final = ("UNISONO_MEMBER_", KEY_VARIABLE, "NOTIFY_SOCKET", "WATCHDOG_", "LISTEN_")
 """Variables that would change the member's options, or make it speak for the caller's service."""
 
 
 class Settings(NamedTuple):
-    """The arguments of `unisono.shared`."""
+    """How to start a member on demand."""
 
     name: str
     options: Mapping[str, str]
@@ -22,7 +25,8 @@ class Settings(NamedTuple):
     key: bytes
     generation: int
     idle_timeout: float
-    timeout: float
+    flags: tuple[str, ...] = ()
+    """Further arguments, which are not compared."""
 
     def describe(self) -> dict[str, str]:
         """Return the settings that must agree, with a digest in place of the key."""
@@ -31,15 +35,9 @@ class Settings(NamedTuple):
 
     def command(self, address: str) -> list[str]:
         """Return the command line of the member, which contains no secrets."""
-        options = {
-            "name": self.name,
-            **self.options,
-            "serve": address,
-            "exit_when_idle": self.idle_timeout,
-            "timeout": self.timeout,
-        }
+        options = {**self.options, "serve": address, "exit_when_idle": self.idle_timeout}
         words = [f"--{name.replace('_', '-')}={value}" for name, value in options.items()]
-        return [_find_interpreter(), "-P", "-m", "unisono", "member", *words]
+        return [_find_interpreter(), "-P", "-m", "unisono", "member", *self.flags, *words]
 
     def environment(self) -> dict[str, str]:
         """Return the member's environment, in which it finds the same modules as this process."""
@@ -50,6 +48,23 @@ class Settings(NamedTuple):
             key = self.key if is_text else b"base64:" + base64.b64encode(self.key)
             variables[KEY_VARIABLE] = os.fsdecode(key)
         return variables
+
+
+def create_settings(
+    name: str, given: Mapping[str, object], key: bytes | str | None, generation: int, idle: float
+) -> Settings:
+    """Return the settings for the arguments of `unisono.shared`. Raises UsageError."""
+    options = {option: str(value) for option, value in given.items() if value is not None}
+    if key is not None and "key_file" in options:
+        raise UsageError("pass either `key` or `key_file`, not both")
+    if not 1 <= idle <= IDLE_SECONDS_MAX:
+        raise UsageError(f"idle_timeout must be between 1 and {IDLE_SECONDS_MAX} s, got {idle}")
+    if type(generation) is not int:
+        raise UsageError(f"generation must be an integer, got {generation!r}")
+    if key is None and "key_file" not in options:
+        key = os.environ.get(KEY_VARIABLE)
+    flags = (f"--name={name}", *(() if "data_dir" in options else ("--in-memory",)))
+    return Settings(name, options, os.fsencode(key or b""), generation, idle, flags)
 
 
 def _find_interpreter() -> str:

@@ -67,3 +67,10 @@ class ReplicaSettings:
     levels: Levels = _FIRST_LEVEL_ONLY
     """The format levels of the state machine. One that has its own versioning keeps the default."""
     release: str = VERSION
+    oldest_level: int | None = None
+    """The lowest level that the state machine can replay and convert, if that is below `levels`."""
+
+    @property
+    def readable_levels(self) -> Levels:
+        """The format levels that the replica's log may contain."""
+        return Levels(self.oldest_level or self.levels.low, self.levels.high)

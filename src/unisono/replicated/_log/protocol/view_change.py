@@ -11,6 +11,8 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Final
 
+from msgspec import structs
+
 from unisono.replicated._log.protocol.bootstrap import plan_bootstrap
 from unisono.replicated._log.protocol.configuration import (
     Configuration,
@@ -21,6 +23,7 @@ from unisono.replicated._log.protocol.configuration import (
 from unisono.replicated._log.protocol.log import Participant, ViewRecord
 from unisono.replicated._log.protocol.messages import MEMBER_ID_BYTES, DoViewChange, StartView
 from unisono.replicated._log.protocol.negotiation import (
+    carry_over,
     choose_level,
     find_incompatible,
     raise_level,
@@ -83,10 +86,11 @@ class ViewChange:
         if isinstance(plan, Blocked):
             reasons = plan.reason, *find_incompatible(reports, level).values()
             return plan._replace(reason="; ".join(reasons))
-        rejected |= find_incompatible(reports, plan.configuration.level)
+        level = carry_over(plan.configuration.level, reports)
+        rejected |= find_incompatible(reports, level)
         if not is_mergeable:
             rejected |= find_rejected(reports, plan.configuration)
-        configuration = plan.configuration
+        configuration = structs.replace(plan.configuration, level=level)
         if is_complete:
             admitted = [report for process, report in reports.items() if process not in rejected]
             configuration = raise_level(configuration, admitted, proposal.request)
@@ -166,7 +170,8 @@ def _plan_cluster(
     if not known:
         return NO_INTACT_LOG
     latest = max(known, key=rank).configurations[-1]
-    rejected = find_rejected(reports, latest) | find_incompatible(reports, latest.level)
+    level = carry_over(latest.level, reports)
+    rejected = find_rejected(reports, latest) | find_incompatible(reports, level)
     members = {process: report for process, report in reports.items() if process not in rejected}
     donor = find_donor({process: each for process, each in members.items() if each in known})
     if donor is None:

@@ -15,7 +15,7 @@ from unisono.replicated._log.status import StoreStatus, describe_cluster
 from unisono.replicated._server.admin.voters import RETRY_SECONDS, propose
 from unisono.replicated._server.admin.waiting import catch_up, observe
 from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.remote_clients import RemoteClient
+from unisono.replicated._state.leases import LeaseRecord
 
 
 async def raise_level(driver: ReplicaDriver, shared: Catalog) -> None:
@@ -33,7 +33,7 @@ async def raise_level(driver: ReplicaDriver, shared: Catalog) -> None:
         if status.level >= level:
             return
         if status.is_available and driver.core.reconfiguration is None:
-            if obstacles := _list_obstacles(level, status, shared.remote_clients.rows.values()):
+            if obstacles := _list_obstacles(level, status, shared.leases.sessions.values()):
                 raise UsageError(
                     f"cannot raise the format level from {status.level} to {level}: "
                     f"{'; '.join(obstacles)}"
@@ -43,16 +43,16 @@ async def raise_level(driver: ReplicaDriver, shared: Catalog) -> None:
             await asyncio.sleep(RETRY_SECONDS)  # for example, another primary has won
 
 
-def _list_obstacles(level: int, status: StoreStatus, clients: Iterable[RemoteClient]) -> list[str]:
+def _list_obstacles(level: int, status: StoreStatus, clients: Iterable[LeaseRecord]) -> list[str]:
     obstacles = [*status.mismatches]
     for member in status.members:
         if member.levels is None:
             obstacles.append(f"{member.name} is not running, so start or remove it")
         elif member.levels[1] < level:
             obstacles.append(f"{member.name} runs release {member.release}, so upgrade it")
-    if old := [each for each in clients if each.gateway and each.level_max < level]:
+    if old := [each for each in clients if each.level_max < level]:
         obstacles.append(
             f"upgrade the connected clients that lack it ({len(old)}), such as process "
-            f"{old[0].pid} with release {clean_release(old[0].release)}"
+            f"{old[0].process[1]} with release {clean_release(old[0].release)}"
         )
     return obstacles

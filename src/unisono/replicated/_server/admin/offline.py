@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from unisono._base.errors import StorageError, UsageError, WireError
-from unisono.replicated._levels import LEVELS
+from unisono.replicated._levels import READABLE_LEVELS
 from unisono.replicated._log.protocol.negotiation import check_level
 from unisono.replicated._log.protocol.storage import Contents
 from unisono.replicated._log.status import StoreMember, StoreStatus
@@ -27,9 +27,10 @@ class StoreReport:
     """What a data directory or a backup contains.
 
     Example:
-        >>> carts = await node.replicated("carts", replicated.Dict)
-        >>> await node.store.backup("shop.backup")
-        >>> report = replicated.inspect_store("shop.backup")
+        >>> carts = await cluster.open("carts", unisono.Dict)
+        >>> revision = await carts.set("42", ["apple"])
+        >>> await cluster.admin.backup("shop.backup")
+        >>> report = unisono.admin.inspect_store("shop.backup")
         >>> report.problems, report.status.voters, [each.name for each in report.objects]
         ((), ('node1',), ['carts'])
     """
@@ -115,7 +116,7 @@ def export_object(catalogs: Iterable[Catalog], name: str) -> Any:
 def backup_store(data_dir: StrPath, file: StrPath, *, progress: Progress | None = None) -> None:
     """Back up a data directory as it is, whether or not its member is running.
 
-    The backup lacks any writes that this member has missed. Prefer `StoreAdmin.backup` while the
+    The backup lacks any writes that this member has missed. Prefer `Admin.backup` while the
     cluster has a majority.
 
     Args:
@@ -172,7 +173,7 @@ def _replay(name: bytes, contents: Contents, progress: Progress | None) -> Catal
         raise UsageError(NO_OBJECTS)
     if metadata := contents.metadata:
         label = f"log {name.decode(errors='replace')!r}"
-        check_level(metadata.level, LEVELS, label, metadata.release)
+        check_level(metadata.level, READABLE_LEVELS, label, metadata.release)
     catalog = Catalog()
     try:
         maintenance.replay(contents, catalog, progress)

@@ -14,7 +14,8 @@ class MemoryQuota(NamedTuple):
     """The memory that a cluster's objects occupy on each member, and the limit for it.
 
     Example:
-        >>> quota = await node.store.quota()
+        >>> await cluster.ready()
+        >>> quota = await cluster.admin.quota()
         >>> quota.bytes_max, quota.used_bytes < quota.bytes_max
         (1073741824, True)
     """

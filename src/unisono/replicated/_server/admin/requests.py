@@ -23,11 +23,7 @@ from unisono.replicated._server.admin.waiting import time_limit
 
 async def execute_request(member: Member, request: Request) -> object:
     """Return the result of a request, which is never None."""
-
-    async def get_member() -> Member:
-        return member
-
-    admin = StoreAdmin(get_member)
+    admin = StoreAdmin(member)
     match request:
         case GetStatus():
             return await admin.status()

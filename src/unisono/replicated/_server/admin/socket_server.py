@@ -58,7 +58,8 @@ class AdminServer:
     async def run(self) -> AsyncGenerator[None, None]:
         """Serve for the duration of the block. A socket that cannot be created is only logged."""
         path = self._data_dir / SOCKET_NAME
-        self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+        self._listener = socket.socket(socket.AF_UNIX)
+        self._listener.setblocking(False)
         self._acceptor = Acceptor(self._listener, self._on_accept)
         forks.watch(self)
         with self._listener:

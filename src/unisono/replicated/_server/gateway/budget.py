@@ -2,9 +2,16 @@
 
 import asyncio
 from collections.abc import Callable, Hashable
+from math import inf
 from typing import Final, NamedTuple
 
 CALLBACKS_PER_TURN_MAX: Final = 16
+LONE_RATE: Final = 0.75
+"""The share for work that no other client competes with. The rest is left to the ring."""
+LONE_BURST_PART: Final = 0.2
+"""The last part of a burst. Only there is such work cheaper, so that bursts stay short."""
+QUIET_SECONDS: Final = 1.0
+"""For how long after its last request a client counts as competing."""
 
 
 class Share(NamedTuple):
@@ -13,6 +20,25 @@ class Share(NamedTuple):
     rate: float
     """CPU seconds per second."""
     burst_seconds: float
+
+
+class Activity:
+    """Tells whether only one party has been making requests."""
+
+    def __init__(self) -> None:
+        self._now = asyncio.get_running_loop().time
+        self._last: Budget | None = None
+        self._last_at = self._other_at = -inf
+
+    def record(self, party: "Budget") -> None:
+        """Note a request."""
+        if party is not self._last:
+            self._last, self._other_at = party, self._last_at
+        self._last_at = self._now()
+
+    def is_alone(self, party: "Budget") -> bool:
+        """Return True if all recent requests are from `party`."""
+        return party is self._last and self._now() - self._other_at > QUIET_SECONDS
 
 
 class Budget:
@@ -44,9 +70,12 @@ class Budget:
         """Whether a new budget would be the same as this one."""
         return not self.is_contended and self._refill() >= self._share.burst_seconds
 
-    def charge(self, seconds: float) -> None:
-        """Record work that has been done."""
-        self._balance = self._refill() - seconds
+    def charge(self, seconds: float, activity: Activity | None = None) -> None:
+        """Record work that has been done. It counts for less if `activity` shows no competitor."""
+        balance, (rate, burst) = self._refill(), self._share
+        if activity and balance - seconds < burst * LONE_BURST_PART and activity.is_alone(self):
+            seconds *= rate / LONE_RATE
+        self._balance = balance - seconds
 
     def set_held(self, *, is_held: bool) -> None:
         """Suspend or resume the turns."""

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections import Counter, deque
 from collections.abc import Collection, Iterator
 from typing import Generic, Protocol, TypeVar
 
-from unisono.replicated._limits import REMOTE_GRACE_SECONDS
 from unisono.replicated._server.gateway import limits
 from unisono.replicated._server.gateway.budget import Budget
 
@@ -15,15 +12,9 @@ from unisono.replicated._server.gateway.budget import Budget
 class Buffered(Protocol):
     """What `find_memory_hogs` needs of a connection."""
 
-    names: set[bytes]
-
     @property
-    def own_bytes(self) -> int:
-        """The memory that is held for this client alone."""
-
-    @property
-    def stalled_bytes(self) -> int:
-        """The size of the changes that the client has not read."""
+    def buffered_bytes(self) -> int:
+        """The memory that is held for this client."""
 
 
 C = TypeVar("C", bound=Buffered)
@@ -32,36 +23,29 @@ C = TypeVar("C", bound=Buffered)
 class Identity(Generic[C]):
     """The connections that have authenticated under one name."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, *, is_privileged: bool = False) -> None:
         self.name = name
+        self.is_privileged = is_privileged
+        """Whether these clients are in the member's own process, and so are not throttled."""
         self.connections: dict[C, None] = {}
         """Oldest first."""
         self.budget = Budget(limits.IDENTITY_SHARE)
-        self.large_snapshots = Budget(limits.SNAPSHOT_SHARE)
-        """Held while too many connections are loading large objects. It is never charged."""
-        self.subscriptions = 0
-        self._loading: set[C] = set()
-        self._bytes_in_flight = 0
-        self._expiries: deque[float] = deque(maxlen=limits.SESSIONS_GUARANTEED)
-        """When the sessions that were left without a goodbye will be detached."""
+        self.renewal_budget = Budget(limits.RENEWAL_SHARE)
+        """The budget of the connections that carry no data."""
+        self.poll_bytes = 0
+        """The approximate memory of the long polls."""
+        self._bytes_in_flight = self._renewals = 0
 
     @property
-    def sessions(self) -> int:
-        """The number of rows of the session table that these clients keep from being reused."""
-        now = asyncio.get_running_loop().time()
-        while self._expiries and self._expiries[0] < now:
-            self._expiries.popleft()
-        return len(self.connections) + len(self._expiries)
+    def is_unused(self) -> bool:
+        """Whether a new account would be the same as this one."""
+        is_active = self.connections or self._bytes_in_flight or self._renewals
+        return not is_active and self.budget.is_unused and self.renewal_budget.is_unused
 
-    def on_abandoned(self) -> None:
-        """Count a session that outlives its connection."""
-        self._expiries.append(asyncio.get_running_loop().time() + REMOTE_GRACE_SECONDS)
-
-    def set_loading(self, connection: C, *, is_loading: bool) -> None:
-        """Record whether a connection has an unfinished snapshot of a large object."""
-        if is_loading is not (connection in self._loading):
-            self._loading ^= {connection}
-            self.large_snapshots.set_held(is_held=len(self._loading) >= limits.LARGE_SNAPSHOTS_MAX)
+    def add_renewals(self, count: int) -> None:
+        """Count uncommitted renewals. `count` may be negative."""
+        self._renewals += count
+        self.renewal_budget.set_held(is_held=self._renewals >= limits.IDENTITY_RENEWALS_MAX)
 
     def add_in_flight(self, size: int) -> None:
         """Count uncommitted requests, behind which all others queue. `size` may be negative."""
@@ -71,15 +55,9 @@ class Identity(Generic[C]):
 
 def find_memory_hogs(identities: Collection[Identity[C]]) -> Iterator[C]:
     """Yield the connections to close, starting with the largest of the largest identity."""
-    connections = [each for identity in identities for each in identity.connections]
-    if sum(each.own_bytes + each.stalled_bytes for each in connections) <= limits.BUFFER_BYTES_MAX:
+    sizes = {each: each.buffered_bytes for identity in identities for each in identity.connections}
+    if sum(sizes.values()) <= limits.BUFFER_BYTES_MAX:
         return
-    # Clients that follow the same objects share the frames in their backlogs.
-    topics = {each: frozenset(each.names) for each in connections if each.stalled_bytes}
-    sharers = Counter(topics.values())
-    sizes = {each: each.own_bytes for each in connections}
-    for each, names in topics.items():
-        sizes[each] += each.stalled_bytes // sharers[names]
     queues = {each: sorted(each.connections, key=sizes.__getitem__) for each in identities}
     totals = {each: sum(map(sizes.__getitem__, queue)) for each, queue in queues.items()}
     while sum(totals.values()) > limits.BUFFER_BYTES_MAX:

@@ -14,10 +14,6 @@ REVOCATION_POLL_SECONDS: Final = 1.0
 
 # -- requests --------------------------------------------------------------------------------------
 CONNECTIONS_MAX: Final = 4_096
-IDENTITY_SUBSCRIPTIONS_MAX: Final = 262_144
-"""Maximum number of open objects of all clients with one identity. Each takes up to 1.5 KiB."""
-SESSIONS_GUARANTEED: Final = 1_024
-"""The sessions that one identity may have on a member once half of the session table is in use."""
 SESSION_SECONDS: Final = 0.0005
 """The CPU time that is charged for committing the start and the end of a session."""
 IMAGE_SECONDS_PER_BYTE: Final = 4e-8
@@ -37,30 +33,35 @@ CONNECTION_SHARE: Final = Share(0.25, 0.05)
 """The CPU time for reading and executing one client's requests."""
 IDENTITY_SHARE: Final = Share(0.5, 0.5)
 """The same for all clients with one identity, which reconnecting does not reset."""
+RENEWAL_SHARE: Final = Share(0.25, 0.25)
+"""The separate share for an identity's connections that only renew leases."""
+IDENTITY_RENEWALS_MAX: Final = 16_384
 HELLO_SECONDS_MAX: Final = 5.0
 SILENCE_SECONDS_MAX: Final = 30.0
-"""How long a client may neither send nor read before it is disconnected."""
+"""How long a client may pause in the middle of a request or a reply."""
+IDLE_SECONDS_MAX: Final = 600.0
+"""How long a client on another host, which may have vanished, may be silent between requests."""
+
+# -- reads -----------------------------------------------------------------------------------------
+READS_IN_FLIGHT_MAX: Final = 64
+"""Number of a client's unanswered reads and renewals, not counting long polls."""
+READ_OVERHEAD_BYTES: Final = 512
+TURN_SECONDS: Final = 0.002
+"""The CPU time after which a client's remaining reads wait for another turn."""
+IDENTITY_POLL_BYTES_MAX: Final = 256 * MIB
+"""The memory for the long polls of all clients with one identity, which is enough for 50,000."""
+POLL_OVERHEAD_BYTES: Final = 4 * KIB
+DECODED_BYTES_PER_BYTE: Final = 16
+CANCELS_PER_TURN_MAX: Final = 256
+FAN_OUT_SHARE: Final = Share(0.25, 0.02)
+"""The CPU time for the long polls that changes have woken."""
 
 # -- output ----------------------------------------------------------------------------------------
-BACKLOG_BYTES_MAX: Final = 32 * MIB
-"""How far a client may fall behind. It is then disconnected, and starts over from snapshots."""
-FRAME_OVERHEAD_BYTES: Final = 48
-"""The memory that a queued frame takes besides its contents."""
-REFERENCE_BYTES: Final = 8
-"""The part of that which the clients that share a frame do not share."""
+WRITE_BYTES: Final = 64 * KIB
+"""Size of a client's unsent replies above which the member takes no more of its requests."""
+BACKLOG_BYTES_MAX: Final = 64 * MIB
+"""The size at which it is disconnected. Only requests that had already started can lead to that."""
 BUFFER_BYTES_MAX: Final = 256 * MIB
 """The memory for all clients that are not reading, or have not finished sending a frame."""
-SNAPSHOT_BYTES: Final = 4 * MIB
-"""What an unfinished snapshot is assumed to keep in memory."""
-LARGE_OBJECT_BYTES: Final = MIB
-LARGE_SNAPSHOTS_MAX: Final = 16
-"""Maximum number of one identity's unfinished snapshots of large objects. Further ones wait.
-
-Each holds a list of the object's keys, and adds a copy-on-write step to every change.
-"""
-WRITE_BYTES: Final = 64 * KIB
-"""How much is written to one client at a time."""
-FAN_OUT_SHARE: Final = Share(0.25, 0.002)
-"""The CPU time for sending changes to the clients that are not waiting for a response."""
-SNAPSHOT_SHARE: Final = Share(0.25, 0.01)
-"""The CPU time for encoding and sending snapshots."""
+DRAIN_SECONDS_MAX: Final = 2.0
+"""How long a member that is stopping waits for its clients' requests."""

@@ -21,32 +21,21 @@ from unisono._os import forks
 from unisono._os.watched_socket import Socket, WatchedSocket
 from unisono.replicated._client.remote.addresses import TcpAddress, parse_address
 from unisono.replicated._client.remote.tls import check_context
-from unisono.replicated._client.session import LOG
+from unisono.replicated._log.driver import LOG
 from unisono.replicated._server.gateway import access, limits
 from unisono.replicated._server.gateway.handshakes import Handshakes
 from unisono.replicated._server.gateway.server import Gateway
-from unisono.replicated._server.member import Member
 from unisono.replicated._server.serve_options import ServeOptions
 
 Listen: TypeAlias = Callable[[Gateway, ServeOptions], AbstractAsyncContextManager[None]]
 listener: Final[ContextVar[Listen | None]] = ContextVar("unisono_listener", default=None)
 
 
-@asynccontextmanager
-async def serve(
-    member: Member, cluster_name: str, options: ServeOptions
-) -> AsyncGenerator[Gateway, None]:
-    """Accept clients for the duration of the block."""
+def listen(gateway: Gateway, options: ServeOptions) -> AbstractAsyncContextManager[None]:
+    """Pass new clients to `gateway` for the duration of a block."""
     if not [*map(parse_address, options.addresses)]:
         raise UsageError("no address given: pass unix:PATH or HOST:PORT")
-    seconds = await member.failure_detection_seconds()
-    if isinstance(previous := member.catalog.feed, Gateway):
-        if not previous.is_internal:
-            raise UsageError("this node already serves clients: pass all addresses in one call")
-        previous.close()
-    with closing(Gateway(member, cluster_name, seconds)) as gateway:
-        async with (listener.get() or _listen)(gateway, options):
-            yield gateway
+    return (listener.get() or _listen)(gateway, options)
 
 
 @asynccontextmanager

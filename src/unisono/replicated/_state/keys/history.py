@@ -25,6 +25,7 @@ class EventGroup(NamedTuple):
 
     first: int
     last: int
+    size: int
     removal: Kind
     removed: list[Any]
     keys: list[Any]
@@ -112,13 +113,15 @@ class Revisioned(ObservedRemoveMap):
 
     def _is_compacted(self, after: int) -> bool:
         """Return True if some of the events that follow revision `after` are no longer known."""
+        if after > self._revision:  # the cluster has lost the state that the caller has seen
+            return True
         return after < self._compacted and not (after <= FIRST_REVISION and self._has_all_events)
 
     def _require_history(self, after: int) -> None:
         if self._is_compacted(after):
             raise Compacted(
-                f"the changes after revision {after} are no longer available (the history starts "
-                f"after {self._compacted}): read the keys again, and watch from there"
+                f"the changes after revision {after} are no longer available (the history goes "
+                f"from {self._compacted} to {self._revision}): read the keys, and watch again"
             )
 
     def _find_group(self, after: int) -> int:
@@ -131,4 +134,5 @@ class Revisioned(ObservedRemoveMap):
     def _read_group(self, first: int) -> EventGroup:
         group = self._history[first]
         last = first + int.from_bytes(group[:_SPAN_BYTES]) - 1
-        return EventGroup(first, last, *decode_unchecked(memoryview(group)[_SPAN_BYTES:]))
+        size = len(group) + _GROUP_OVERHEAD_BYTES
+        return EventGroup(first, last, size, *decode_unchecked(memoryview(group)[_SPAN_BYTES:]))

@@ -7,7 +7,12 @@ from struct import Struct
 from typing import Any, Final
 
 from unisono._base.errors import UsageError
-from unisono.replicated._limits import KEY_BYTES_MAX, TTL_SECONDS_MAX
+from unisono.replicated._limits import (
+    KEY_BYTES_MAX,
+    KEYS_PER_COMMAND_MAX,
+    KEYS_PER_STEP_MAX,
+    TTL_SECONDS_MAX,
+)
 from unisono.replicated._state.key_encoding import StoredKey, check_stored_key
 
 HEADER: Final = Struct("<QQQ")
@@ -19,6 +24,8 @@ KEY_OVERHEAD_BYTES: Final = 160
 """The approximate memory that a key occupies besides its own bytes and its record."""
 NO_EXPIRY: Final = -1
 """The TTL that removes a key's expiry."""
+SESSION_LEASE: Final = -1
+"""Stands for the lease of the session that has sent the command."""
 
 
 def measure_key(key: StoredKey) -> int:
@@ -53,3 +60,20 @@ def validate_ttl(ttl_ms: object, low: int = NO_EXPIRY) -> None:
 def has_prefix(key: object, prefix: str) -> bool:
     """Return True if reads, deletions and watches of `prefix` include `key`."""
     return not prefix or (type(key) is str and key.startswith(prefix))
+
+
+def check_prefix(prefix: str) -> str:
+    """Return `prefix`. Raises UsageError if it is not a string that a key could start with."""
+    if type(prefix) is not str:
+        raise UsageError(f"prefix must be a str, got {type(prefix).__name__}")
+    validate_key(prefix)
+    return prefix
+
+
+def check_key_count(count: int, expiries: int = 0) -> None:
+    """Raise UsageError if a call names too many keys."""
+    if count > KEYS_PER_COMMAND_MAX:
+        raise UsageError(f"too many keys in one call: {count} (maximum {KEYS_PER_COMMAND_MAX})")
+    if expiries > KEYS_PER_STEP_MAX:
+        limit = f"maximum {KEYS_PER_STEP_MAX}"
+        raise UsageError(f"too many keys with an expiry in one call: {expiries} ({limit})")

@@ -1,6 +1,6 @@
 """The records that the methods of `Dict` take and return."""
 
-from typing import Generic, Literal, NamedTuple
+from typing import Generic, Literal, NamedTuple, Protocol
 
 from unisono.replicated._state.values import K, V
 
@@ -9,10 +9,10 @@ class Entry(NamedTuple, Generic[K, V]):
     """A key of a `Dict` with its value and metadata.
 
     Example:
-        >>> stock = await node.replicated("stock", replicated.Dict)
-        >>> await stock.set("apples", 3)
-        >>> stock.entry("apples")
-        Entry(key='apples', value=3, revision=..., created=..., lease=None)
+        >>> stock = await cluster.open("stock", unisono.Dict)
+        >>> revision = await stock.set("apples", 3)
+        >>> await stock.entry("apples")
+        Entry(key='apples', value=3, revision=..., created=..., lease=None, ttl=None)
     """
 
     key: K
@@ -24,22 +24,24 @@ class Entry(NamedTuple, Generic[K, V]):
     created: int
     """The revision that created it."""
     lease: int | None
-    """The lease with which it expires, if any."""
+    """The ID of the lease with which it expires, if any."""
+    ttl: float | None
+    """An estimate of the seconds until it expires, or None if it has no TTL of its own."""
 
 
 class KeyEvent(NamedTuple, Generic[K, V]):
     """A change of one key, as yielded by `Dict.watch`.
 
     Example:
-        >>> stock = await node.replicated("stock", replicated.Dict)
-        >>> events = stock.watch()
-        >>> await stock.set("apples", 3)
+        >>> stock = await cluster.open("stock", unisono.Dict)
+        >>> events = await stock.watch()
+        >>> revision = await stock.set("apples", 3)
         >>> await anext(events)
         KeyEvent(kind='put', key='apples', value=3, revision=...)
     """
 
     kind: Literal["put", "delete", "expire"]
-    """What has happened. An eviction and the revocation of a lease count as deletions."""
+    """What has happened. An eviction counts as a deletion, and the end of a lease as expiry."""
     key: K
     """The key."""
     value: V | None
@@ -48,13 +50,25 @@ class KeyEvent(NamedTuple, Generic[K, V]):
     """The revision of the change. All events of a transaction have the same one."""
 
 
+class AnyLease(Protocol):
+    """A `Lease` of either API."""
+
+    @property
+    def id(self) -> int:
+        """The lease's ID."""
+
+    @property
+    def is_session(self) -> bool:
+        """Whether it is the lease of a connection."""
+
+
 class Put(NamedTuple, Generic[V]):
     """A value together with its expiry, for `Dict.transaction`.
 
     Example:
-        >>> carts = await node.replicated("carts", replicated.Dict)
-        >>> revision = await carts.transaction(put={"42": replicated.Put(["tea"], ttl=60)})
-        >>> round(carts.ttl("42"), -1)
+        >>> carts = await cluster.open("carts", unisono.Dict)
+        >>> revision = await carts.transaction(put={"42": unisono.Put(["tea"], ttl=60)})
+        >>> round((await carts.entry("42")).ttl, -1)
         60.0
     """
 
@@ -62,5 +76,7 @@ class Put(NamedTuple, Generic[V]):
     """The value."""
     ttl: float | None = None
     """The time to live, as in `Dict.set`."""
-    lease: int | None = None
+    lease: AnyLease | int | None = None
     """The lease, as in `Dict.set`."""
+    ephemeral: bool = False
+    """Whether the key goes with the lease of the connection, as in `Dict.set`."""

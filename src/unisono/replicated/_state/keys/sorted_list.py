@@ -3,9 +3,10 @@
 It is a list of short sorted lists, that is, a B+ tree of height two.
 """
 
-from bisect import bisect_left, insort
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator
-from itertools import chain, islice
+from itertools import chain, islice, takewhile
+from operator import itemgetter
 from typing import Any, Final
 
 BLOCK_ITEMS_MAX: Final = 1_024
@@ -48,3 +49,44 @@ class SortedList:
         block = self._blocks[number]
         later = chain.from_iterable(islice(self._blocks, number + 1, None))
         return chain(islice(block, bisect_left(block, low), None), later)
+
+    def count_prefix(self, prefix: str) -> int:
+        """Return the number of items that start with `prefix`, without visiting them."""
+        head, blocks = itemgetter(slice(len(prefix))), self._blocks
+        first = bisect_left(self._bounds, prefix)
+        last = bisect_right(self._bounds, prefix, key=head)
+        end = sum(map(len, blocks[first:last])) + bisect_right(blocks[last], prefix, key=head)
+        return end - bisect_left(blocks[first], prefix)
+
+
+class SortedKeys:
+    """Stored keys in the order of a scan: first the strings, then the encodings of all others."""
+
+    __slots__ = ("_others", "strings")
+
+    def __init__(self) -> None:
+        self.strings = SortedList()
+        self._others = SortedList()
+
+    def add(self, key: str | bytes) -> None:
+        """Insert a key that is absent."""
+        (self.strings if type(key) is str else self._others).add(key)
+
+    def remove(self, key: str | bytes) -> None:
+        """Remove a key that is present."""
+        (self.strings if type(key) is str else self._others).remove(key)
+
+    def load(self, attribute: str, keys: list[Any], _values: list[Any]) -> None:
+        """Add items that have been loaded from an image."""
+        if attribute == "_items":
+            for key in keys:
+                self.add(key)
+
+    def scan(self, prefix: str, start: str | bytes = "") -> Iterator[Any]:
+        """Iterate over the keys from `start` on that have `prefix`. All have the empty one."""
+        if isinstance(start, bytes):
+            return iter(()) if prefix else self._others.starting_at(start)
+        strings = self.strings.starting_at(max(prefix, start))
+        if prefix:
+            return takewhile(lambda key: key.startswith(prefix), strings)
+        return chain(strings, self._others.starting_at(b""))

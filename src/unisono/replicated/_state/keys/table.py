@@ -6,59 +6,54 @@ therefore validated completely, including against hostile arguments, before any 
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import islice, takewhile
+from itertools import islice
 from typing import Any, Final, Self, TypeAlias, cast
 
-from unisono._base.errors import LeaseExpired, QuotaExceeded, UsageError
+from unisono._base.errors import QuotaExceeded, UsageError
 from unisono.replicated._limits import KEYS_PER_COMMAND_MAX, KEYS_PER_STEP_MAX
+from unisono.replicated._state.keys.clock import Clocked, TimerIndexes
 from unisono.replicated._state.keys.history import Kind, Revisioned
 from unisono.replicated._state.keys.records import (
     HEADER,
     HEADER_BYTES,
     KEY_OVERHEAD_BYTES,
     NO_EXPIRY,
-    has_prefix,
+    SESSION_LEASE,
     measure,
     measure_key,
     validate_key,
     validate_number,
     validate_ttl,
 )
-from unisono.replicated._state.keys.sorted_list import SortedList
-from unisono.replicated._state.keys.timers import TIMER_BYTES, Schedule, Timer
+from unisono.replicated._state.keys.sorted_list import SortedKeys
+from unisono.replicated._state.keys.timers import TIMER_BYTES
 
 Expiry: TypeAlias = Sequence[int | None]
 """A TTL in milliseconds and a lease, of which exactly one is None."""
 
 LEASE_BYTES: Final = 400
-"""The approximate memory that a lease occupies besides its timer."""
+"""The approximate memory that a lease occupies in each `Dict` in which it has keys."""
 _EVICTION_CANDIDATES: Final = 512
 
 
-class Indexes:
+class Indexes(TimerIndexes):
     """What each replica derives from the state."""
 
-    __slots__ = ("keys", "oldest", "schedule")
+    __slots__ = ("keys", "oldest")
 
     def __init__(self) -> None:
-        self.keys = SortedList()
-        """The keys that are strings."""
-        self.schedule = Schedule()
+        super().__init__()
+        self.keys = SortedKeys()
         self.oldest: dict[Any, None] = {}
         """The first few keys. A Python dict is slow to find its first key after many deletions."""
 
     def load(self, attribute: str, keys: list[Any], values: list[Any]) -> None:
         """Add items that have been loaded from an image."""
-        if attribute == "_items":
-            for key in keys:
-                if type(key) is str:
-                    self.keys.add(key)
-        elif attribute in ("_key_timers", "_lease_timers"):
-            for key, timer in zip(keys, values, strict=True):
-                self.schedule.add((timer, attribute == "_lease_timers", key))
+        super().load(attribute, keys, values)
+        self.keys.load(attribute, keys, values)
 
 
-class Table(Revisioned):
+class Table(Clocked, Revisioned):
     """The state of a `Dict`. `_items` maps each key to its record, oldest key first."""
 
     def __init__(self) -> None:
@@ -70,25 +65,16 @@ class Table(Revisioned):
         self._evicts = False
         self._leases: dict[int, dict[Any, None]] = {}
         """The keys of each lease."""
-        self._key_timers: dict[Any, bytes] = {}
-        self._lease_timers: dict[int, bytes] = {}
-        self._serial = 0
-        """The last number that was given to a timer or a lease."""
 
     @staticmethod
     def _measure(attributes: Mapping[str, Any]) -> int:
-        timers = len(attributes["_key_timers"]) + len(attributes["_lease_timers"])
+        timers = len(attributes["_key_timers"])
         overhead = TIMER_BYTES * timers + LEASE_BYTES * len(attributes["_leases"])
         return cast("int", attributes["_item_bytes"] + attributes["_history_bytes"] + overhead)
 
     @property
     def _indexes(self) -> Indexes:
         return cast("Indexes", self._link.indexes)
-
-    def _scan(self, prefix: str, start: str = "") -> Iterator[str]:
-        """Iterate in order over the string keys from `start` on that have `prefix`."""
-        keys = self._indexes.keys.starting_at(max(prefix, start))
-        return takewhile(lambda key: has_prefix(key, prefix), keys)
 
     def _revision_of(self, key: Any) -> int:
         record = self._items.get(key)
@@ -145,11 +131,11 @@ class Table(Revisioned):
                 continue
             if ttl_ms is not None:
                 raise UsageError("a key can have a ttl or a lease, but not both")
-            validate_number("lease", lease, 1)
-            if lease not in self._leases:
-                raise LeaseExpired(f"lease {lease} has expired or been revoked: grant a new one")
-            joining[lease] += key not in self._leases[lease]
-            if joining[lease] + len(self._leases[lease]) > KEYS_PER_STEP_MAX:
+            validate_number("lease", lease, SESSION_LEASE)
+            number = self._claim_lease(lease)
+            keys = self._leases.get(number, ())
+            joining[number] += key not in keys
+            if joining[number] + len(keys) > KEYS_PER_STEP_MAX:
                 raise QuotaExceeded(f"too many keys on one lease (maximum {KEYS_PER_STEP_MAX})")
 
     def _store(self, key: Any, value: bytes, revision: int, expiry: Expiry | None) -> int:
@@ -161,8 +147,7 @@ class Table(Revisioned):
         self._items[key] = record = HEADER.pack(revision, created, lease) + value
         if old is not None:
             return len(record) - len(old)
-        if type(key) is str:
-            self._indexes.keys.add(key)
+        self._indexes.keys.add(key)
         return measure(key, record)
 
     def _discard(self, key: Any) -> int:
@@ -170,8 +155,7 @@ class Table(Revisioned):
         self._change_expiry(key, self._lease_of(key), (NO_EXPIRY, None))
         indexes = self._indexes
         indexes.oldest.pop(key, None)
-        if type(key) is str:
-            indexes.keys.remove(key)
+        indexes.keys.remove(key)
         return measure(key, self._items.pop(key))
 
     def _discard_all(self) -> None:
@@ -182,10 +166,8 @@ class Table(Revisioned):
         self._forget_history(self._next_revision())
         self._remove_all()
         self._item_bytes, self._key_timers = 0, {}
-        for lease in [lease for lease, keys in self._leases.items() if keys]:
-            self._leases[lease] = {}
         self._link.indexes = Indexes()
-        self._indexes.load("_lease_timers", [*self._lease_timers], [*self._lease_timers.values()])
+        self._leave_all_leases()
 
     def merge(self, other: Self) -> None:
         """Absorb another partition's changes. Called automatically when partitions merge.
@@ -198,35 +180,48 @@ class Table(Revisioned):
         self._link.indexes = Indexes()
         self._indexes.load("_items", [*self._items], [])
 
-    # -- timers ------------------------------------------------------------------------------------
+    # -- expiry ------------------------------------------------------------------------------------
 
     def _change_expiry(self, key: Any, old_lease: int, expiry: Expiry) -> int:
         """Replace a key's timer or lease, and return its new lease or 0."""
         ttl_ms, lease = expiry
         if old_lease:
-            del self._leases[old_lease][key]
+            self._leave_lease(old_lease, key)
         if lease:
+            lease = self._claim_lease(lease)
+            if lease not in self._leases:
+                self._leases[lease] = {}
             self._leases[lease][key] = None
-        has_timer = ttl_ms is not None and ttl_ms != NO_EXPIRY
-        self._set_timer(key, self._new_timer(ttl_ms or 0) if has_timer else None, is_lease=False)
+        self._set_timer(key, None if ttl_ms == NO_EXPIRY else ttl_ms)
         return lease or 0
 
-    def _new_timer(self, ttl_ms: int) -> Timer:
-        self._serial = max(self._serial, self._context.token_base) + 1
-        return Timer(0, self._serial, ttl_ms)
+    def _claim_lease(self, lease: int) -> int:
+        """Return the ID of a lease that is about to get a key. Raises LeaseLost."""
+        context = self._context
+        context.leases.attach(lease := context.lease if lease == SESSION_LEASE else lease)
+        return lease
 
-    def _set_timer(self, key: Any, timer: Timer | None, *, is_lease: bool) -> None:
-        timers = self._lease_timers if is_lease else self._key_timers
-        if key in timers:
-            self._indexes.schedule.remove((timers.pop(key),))
-        if timer is not None:
-            timers[key] = data = timer.encode()
-            self._indexes.schedule.add((data, is_lease, key))
+    def _leave_lease(self, lease: int, key: Any) -> None:
+        del self._leases[lease][key]
+        if not self._leases[lease]:
+            del self._leases[lease]
+            self._context.leases.detach(lease)
 
-    def _end_lease(self, lease: int, removal: Kind) -> None:
-        self._commit({}, {}, [*self._leases[lease]], removal)
-        self._set_timer(lease, None, is_lease=True)
-        del self._leases[lease]
+    def _leave_all_leases(self) -> None:
+        for lease in self._leases:
+            self._context.leases.detach(lease)
+        self._leases = {}
+
+    def _has_lease(self, lease: int) -> bool:
+        return lease in self._leases
+
+    def _end_lease(self, lease: int, count_max: int) -> int:  # an override
+        """Remove all keys of a lease in one revision. Their number is limited when they are set."""
+        self._on_due(keys := [*self._leases.get(lease, ())])
+        return min(len(keys), count_max)
+
+    def _on_due(self, keys: list[Any]) -> None:
+        self._commit({}, {}, keys, "expire")
 
     # -- quotas ------------------------------------------------------------------------------------
 

@@ -1,4 +1,4 @@
-"""The timers of a `Dict`'s keys and leases, and the logical clock that they run on.
+"""The timers of a `Dict`'s keys and a `Queue`'s jobs, and the logical clock that they run on.
 
 Replicas read no clock. The logical clock advances when a member submits a `Tick`, by no more than
 the time that the member's monotonic clock has measured since the previous tick was created. Time in
@@ -17,13 +17,12 @@ from unisono.replicated._state.keys.sorted_list import SortedList
 
 TIMER_BYTES: Final = 300
 """The approximate memory that a timer occupies."""
-MARGIN_MS: Final = 5_000
 _LAYOUT: Final = Struct(">QQQ")
 """Big-endian, so that encoded timers sort like decoded ones."""
 
 
 class Timer(NamedTuple):
-    """The expiry of a key or a lease."""
+    """The expiry of a key."""
 
     due_ms: int
     """The logical time at which it runs out, or 0 if it is unstarted."""
@@ -42,8 +41,8 @@ class Timer(NamedTuple):
 
     @property
     def margin_ms(self) -> int:
-        """The allowance for clocks that run fast: 10% up to `MARGIN_MS`, and at least 0.1%."""
-        return 1 + max(min(self.ttl_ms // 10, MARGIN_MS), self.ttl_ms // 1000)
+        """The allowance for clocks that run fast: 0.1%, which is twice NTP's maximum slew."""
+        return 1 + self.ttl_ms // 1000
 
     def started(self, clock_ms: int) -> Self:
         """Return this timer as it is when it starts at `clock_ms`."""
@@ -57,14 +56,14 @@ class Timer(NamedTuple):
 
 
 class Schedule(SortedList):
-    """Items of `(encoded timer, is_lease, key or lease)`. Unstarted timers come first."""
+    """Items of `(encoded timer, key)`. Unstarted timers come first."""
 
     __slots__ = ()
 
-    def list_timers(self, *, is_started: bool) -> Iterator[tuple[Timer, bool, Any]]:
+    def list_timers(self, *, is_started: bool) -> Iterator[tuple[Timer, Any]]:
         """Iterate over the started or the unstarted timers, in the order in which they are due."""
-        for data, is_lease, key in self.starting_at((Timer(int(is_started), 0, 0).encode(),)):
+        for data, key in self.starting_at((Timer(int(is_started), 0, 0).encode(),)):
             timer = Timer.decode(data)
             if timer.due_ms and not is_started:
                 return
-            yield timer, is_lease, key
+            yield timer, key

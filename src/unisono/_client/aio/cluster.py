@@ -1,0 +1,374 @@
+"""`Cluster`, the application's handle on a cluster."""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager
+from math import inf
+from typing import TYPE_CHECKING, Any, Final, Literal, Self, TypeVar, get_args, get_origin, overload
+
+from unisono._base.errors import UsageError
+from unisono._client.aio.admin import Admin
+from unisono.replicated._client import fences
+from unisono.replicated._client.aio.barriers import Barrier
+from unisono.replicated._client.aio.collection_types import Counter, Set
+from unisono.replicated._client.aio.dictionary import Dict
+from unisono.replicated._client.aio.job_queue import Queue
+from unisono.replicated._client.aio.lease import Lease, grant_lease
+from unisono.replicated._client.aio.locks import Lock
+
+if TYPE_CHECKING:
+    from unisono._client.aio.group import Group
+    from unisono._client.aio.node import Node
+    from unisono._client.aio.route import Route
+    from unisono.replicated._client.aio.key_mirror import DictMirror
+    from unisono.replicated._client.aio.session import Session
+    from unisono.replicated._client.merged_types import MergedCounter, MergedDict, MergedSet
+    from unisono.replicated._server.member import Member
+    from unisono.replicated._state.replicated_object import Replicated
+
+K = TypeVar("K")
+T = TypeVar("T")
+R = TypeVar("R", bound="Replicated")
+
+_BUILTINS: Final[dict[str, Any]] = {"Dict": Dict, "Set": Set, "Counter": Counter, "Queue": Queue}
+
+
+class Cluster:
+    """A connection to a cluster, through which objects, locks and groups are used.
+
+    Create one with `connect`, `shared` or `embedded`. `async with` connects immediately, without
+    waiting for a majority, and closes the connection at the end of the block. Outside of a block,
+    the first call connects; only an embedded member needs the block.
+
+    Members answer every read, so it is linearizable. If a member fails, calls continue on another
+    one, and each write takes effect at most once. A call that runs out of time raises `Unavailable`
+    if it has had no effect, and `CommitUnknown` if it may have.
+
+    This class is not thread-safe. Use it only from one event loop.
+
+    Example:
+        >>> stock = await cluster.open("stock", unisono.Dict[str, int])
+        >>> async with cluster.lock("delivery"):
+        ...     revision = await stock.set("apples", await stock.get("apples", 0) + 3)
+        >>> await stock.get("apples")
+        3
+    """
+
+    def __init__(self, route: Route) -> None:
+        self._route = route
+        self._is_entered = False
+
+    def __repr__(self) -> str:
+        return f"<Cluster through {self._route.destination.label}>"
+
+    async def __aenter__(self) -> Self:
+        if self._is_entered:
+            raise UsageError("the connection is already open in another `async with` block")
+        self._is_entered = True
+        try:
+            await self._route.open()
+        except BaseException:
+            await self.close()
+            raise
+        return self
+
+    async def __aexit__(self, *_exception: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Give up all locks, ephemeral keys and reserved jobs, and disconnect. This is idempotent.
+
+        Everything that was opened through this connection becomes unusable. An embedded member
+        leaves the cluster.
+        """
+        try:
+            await self._route.close()
+        finally:
+            self._is_entered = False
+
+    async def ready(self, timeout: float | None = None) -> None:
+        """Wait until a member reports that it has a majority.
+
+        Args:
+            timeout: Maximum time to wait, in seconds. None waits indefinitely.
+
+        Raises:
+            Unavailable: If the time runs out. The message gives the reason.
+        """
+        await self._session.ready(timeout)
+
+    # -- objects -----------------------------------------------------------------------------------
+
+    async def open(self, name: str, kind: type[T], *, verify_replay: bool = True) -> T:
+        """Return a handle on an object. It holds no data and need not be closed.
+
+        For the built-in types this performs no I/O. An object that does not exist reads as empty,
+        and the first write creates it.
+
+        Args:
+            name: The name of the object.
+            kind: `Dict`, `Set`, `Counter` or `Queue`, with or without type arguments as in
+                `Dict[str, Session]`, or a subclass of `Replicated` that the members host. An
+                embedded member hosts the classes that it opens.
+            verify_replay: Whether an embedded member raises `Diverged` if replaying the stored
+                commands of a class has other effects than they had originally. Pass False once to
+                accept the new effects.
+
+        Returns:
+            The handle.
+
+        Raises:
+            UsageError: If an argument is invalid. Using the handle raises it if the name belongs
+                to an object of another type.
+            Diverged: If the replay fails as described above.
+        """
+        handle: T
+        if (builtin := _find_builtin(kind)) is not None:
+            _check_subclass(builtin)
+            handle = builtin(self._session, name, _find_type_arguments(kind))
+        else:
+            handle = await self._route.open_class(name, kind, verify_replay=verify_replay)
+        return handle
+
+    @overload
+    async def mirror(
+        self,
+        name: str,
+        kind: type[R],
+        *,
+        max_staleness: float | None = 5,
+        writes: Literal["majority", "always"] = "majority",
+        verify_replay: bool = True,
+    ) -> R: ...
+
+    @overload
+    async def mirror(
+        self, name: str, kind: type[Dict[K, T]], *, max_staleness: float | None = 5
+    ) -> DictMirror[K, T]: ...
+
+    # -- only with an event loop -------------------------------------------------------------------
+
+    @overload
+    async def mirror(
+        self, name: str, kind: type[Dict[K, T]], *, writes: Literal["always"]
+    ) -> MergedDict[K, T]: ...
+
+    @overload
+    async def mirror(
+        self, name: str, kind: type[Set[K]], *, writes: Literal["always"]
+    ) -> MergedSet[K]: ...
+
+    @overload
+    async def mirror(
+        self, name: str, kind: type[Counter], *, writes: Literal["always"]
+    ) -> MergedCounter: ...
+
+    # -- mirrors of any type -----------------------------------------------------------------------
+
+    @overload
+    async def mirror(self, name: str, kind: type[Any], *, writes: Literal["always"]) -> Any: ...
+
+    async def mirror(
+        self,
+        name: str,
+        kind: type[Any],
+        *,
+        max_staleness: float | None = 5,
+        writes: Literal["majority", "always"] = "majority",
+        verify_replay: bool = True,
+    ) -> Any:
+        """Keep a copy of an object in this process, for reads that involve no member.
+
+        The call returns when the copy is current. The copy then follows the cluster until it or the
+        connection is closed.
+
+        Args:
+            name: The name of the object.
+            kind: `Dict`, or a subclass of `Replicated`, which no member needs to host. With
+                `writes="always"`, it may also be `Set` or `Counter`.
+            max_staleness: How far the copy may be behind, in seconds, before reading it raises
+                `Unavailable`. None sets no limit.
+            writes: With "always", every partition accepts writes, and the copies are merged when
+                partitions meet. That needs `embedded`, and a class with a `merge` method. The two
+                modes have separate objects, even under the same name.
+            verify_replay: Whether to raise `Diverged` if replaying stored commands has other
+                effects than they had originally. Pass False once to accept the new effects.
+
+        Returns:
+            The copy.
+
+        Raises:
+            Unavailable: If the copy cannot be brought up to date in time.
+            UsageError: If an argument is invalid, or the class is incompatible with the object.
+            Diverged: If the replay fails as described above.
+        """
+        if writes != "majority" or _find_builtin(kind) is None:
+            return await self._route.open_mirror(
+                name, kind, max_staleness=max_staleness, writes=writes, verify_replay=verify_replay
+            )
+        handle = await self.open(name, kind)
+        if not hasattr(handle, "mirror"):
+            raise UsageError(f"a {type(handle).__name__} cannot be mirrored: use open()")
+        return await handle.mirror(max_staleness=inf if max_staleness is None else max_staleness)
+
+    # -- coordination ------------------------------------------------------------------------------
+
+    def lock(
+        self,
+        name: str,
+        *,
+        permits: int = 1,
+        shared: bool = False,
+        value: object = None,
+        ttl: float | None = None,
+        grace: float | None = None,
+        timeout: float | None = None,
+    ) -> Lock:
+        """Create a cluster-wide lock, to be acquired with `async with`.
+
+        Writes in the block carry the lock's fencing token, and raise `LeaseLost` once the lock has
+        moved. A leader is the holder of a lock, and a semaphore is a lock with several permits.
+
+        Args:
+            name: The name of the lock.
+            permits: The maximum number of simultaneous holders, on which all users must agree.
+            shared: Whether to hold the lock together with other shared holders. Requests are
+                granted in FIFO order, so a waiting exclusive request holds up later shared ones.
+            value: What `Lock.holders` reports about this holder, such as its address.
+            ttl: Maximum time for which the lock may be held, in seconds. None means no limit.
+            grace: The time that a holder has to stop after it has lost the lock, in seconds. It is
+                part of the connection's lease, and defaults to a tenth of it.
+            timeout: Maximum time to wait for the lock, in seconds. None waits indefinitely.
+
+        Returns:
+            The lock, not yet acquired.
+
+        Raises:
+            UsageError: If an argument is out of range.
+        """
+        return Lock(
+            self._session,
+            name,
+            permits=permits,
+            shared=shared,
+            value=value,
+            ttl=ttl,
+            grace=grace,
+            timeout=timeout,
+        )
+
+    def barrier(self, name: str, parties: int) -> Barrier:
+        """Create a cluster-wide barrier.
+
+        Args:
+            name: The name of the barrier.
+            parties: The number of callers that must be waiting before all of them proceed.
+
+        Returns:
+            The barrier. Call its `wait` method to wait for the other parties.
+        """
+        return Barrier(self._session, name, parties)
+
+    def fenced(self, token: int) -> AbstractContextManager[None]:
+        """Make the writes in a `with` block depend on a lock that is held elsewhere.
+
+        Use this in a new thread or another process that works for the holder. The writes raise
+        `LeaseLost` unless the token is still that of a current holder.
+
+        Args:
+            token: The `Lock.token` of the holder.
+
+        Returns:
+            A context manager.
+
+        Raises:
+            UsageError: On entering the block, if `token` is not a positive integer.
+        """
+        return fences.fenced(self._session, token)
+
+    def unfenced(self) -> AbstractContextManager[None]:
+        """Return a context manager in which writes do not depend on the enclosing locks."""
+        return fences.unfenced()
+
+    @property
+    def lease(self) -> Lease:
+        """The connection's lease, to which its locks, ephemeral keys and reserved jobs belong."""
+        return Lease(self._session)
+
+    async def grant_lease(self, ttl: float) -> Lease:
+        """Create a lease that outlives this connection, for keys that expire together.
+
+        Args:
+            ttl: How long the lease lasts after each renewal, in seconds.
+
+        Returns:
+            The lease. `async with` keeps it renewed.
+
+        Raises:
+            Unavailable: If no majority could be reached in time.
+            CommitUnknown: If a lease may have been created. It then expires unused.
+            UsageError: If `ttl` is out of range.
+        """
+        return await grant_lease(self._session, ttl)
+
+    def group(self, name: str | bytes, *, rings: bool = False) -> Group:
+        """Create a handle on a process group, without joining it yet.
+
+        Args:
+            name: The name of the group, at most 128 bytes long. A string is encoded as UTF-8.
+            rings: Whether the group also delivers a `Ring` event when the set of nodes changes.
+
+        Returns:
+            The group. Join it with `async with` or `Group.join`.
+
+        Raises:
+            UsageError: Unless this is a connection to a daemon or an embedded member.
+        """
+        return self._node.group(name, rings=rings)
+
+    @property
+    def admin(self) -> Admin:
+        """The interface for inspecting and managing the cluster."""
+        return Admin(self._route)
+
+    @property
+    def _session(self) -> Session:
+        return self._route.session
+
+    @property
+    def _node(self) -> Node:
+        return self.admin._node
+
+    @property
+    def _member(self) -> Member:
+        if (member := self._route.member) is None:
+            raise UsageError(self._route.destination.explain_missing_member())
+        return member
+
+
+def _check_subclass(cls: type) -> None:
+    """Raise UsageError if a built-in type has been given commands, which no member would run."""
+    if cls in _BUILTINS.values():
+        return
+    from unisono.replicated._state.replicated_object import COMMAND_ATTRIBUTE
+
+    if any(hasattr(getattr(cls, name, None), COMMAND_ATTRIBUTE) for name in dir(cls)):
+        raise UsageError(
+            f"{cls.__name__} cannot add commands to a built-in type: derive it from Replicated, "
+            "and copy any stored data from `unisono store show` to a new name"
+        )
+
+
+def _find_type_arguments(kind: object) -> tuple[Any, ...]:
+    """Return the arguments of `Queue[Job]`, or of a class that derives from it."""
+    bases = [each for each in getattr(kind, "__orig_bases__", ()) if _find_builtin(each)]
+    return get_args(kind) or (_find_type_arguments(bases[0]) if bases else ())
+
+
+def _find_builtin(kind: object) -> Any:
+    """Return this API's class for a built-in type of either API, or None."""
+    cls = get_origin(kind) or kind
+    if isinstance(cls, type) and issubclass(cls, (*_BUILTINS.values(),)):
+        return cls
+    is_ours = isinstance(cls, type) and cls.__module__.startswith("unisono.replicated._client.")
+    return _BUILTINS.get(getattr(cls, "__name__", "")) if is_ours else None

@@ -1,0 +1,100 @@
+"""What a `Cluster` is connected to. `sync.route` is the counterpart for threads."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from typing import TYPE_CHECKING, Any
+
+from unisono._base.errors import UsageError
+from unisono.replicated._client.aio.dial import Dialer
+from unisono.replicated._client.aio.session import Session
+
+if TYPE_CHECKING:
+    from unisono._client.aio.node import Node
+    from unisono._client.destination import Destination
+    from unisono.replicated._server.member import Member
+    from unisono.replicated._server.serve_options import ServeOptions
+
+
+class Route:
+    """A session with the members, and a connection to the ring if there is one."""
+
+    def __init__(self, destination: Destination, node: Node | None = None) -> None:
+        self.destination = destination
+        self.node = node
+        self.member: Member | None = None
+        """The member in this process, while there is one."""
+        self._dialer = Dialer(destination.credentials, destination.member_uid)
+        self.has_classes = False
+        self.session = self._create_session()
+
+    def _create_session(self) -> Session:
+        to = self.destination
+        for address in to.addresses:
+            self._dialer.check(address)
+        dial = self._dialer if to.addresses else self._dial
+        addresses = to.addresses or (to.label,)
+        session = Session(
+            addresses, dial, timeout=to.timeout, lease=to.lease, namespace=to.namespace
+        )
+        to.on_session(session)
+        return session
+
+    async def _dial(self, _label: str) -> Any:
+        from unisono._client.daemon_member import daemon_dialer
+
+        to = self.destination
+        if to.daemon is not None and (simulated := daemon_dialer.get()) is not None:
+            return await simulated(to.daemon)
+        assert to.find is not None
+        return await self._dialer(to.find())
+
+    async def open(self) -> None:
+        """Connect to the daemon, or else to a member."""
+        if self.session.is_closed:
+            self.session = self._create_session()
+        await self._connect()
+
+    async def _connect(self) -> None:
+        # A program that only uses groups needs no member.
+        await (self.session.start() if self.node is None else self.node.ensure_open())
+
+    async def close(self) -> None:
+        """Close the session and then the connection to the ring."""
+        async with AsyncExitStack() as stack:
+            stack.push_async_callback(self._disconnect)
+            stack.push_async_callback(self.session.close)
+            if self.has_classes:
+                from unisono.replicated._client.aio.classes import close_classes
+
+                await close_classes(self.session)
+
+    async def _disconnect(self) -> None:
+        if self.node is not None:
+            self.node.close()
+
+    async def open_class(self, name: str, cls: Any, **options: Any) -> Any:
+        """Return a proxy for an object of a hosted class."""
+        from unisono.replicated._client.aio.classes import open_class
+
+        self.has_classes = True
+        return await open_class(self.session, name, cls, member=self.member, **options)
+
+    async def open_mirror(self, name: str, cls: Any, **options: Any) -> Any:
+        """Return a local copy of an object."""
+        from unisono.replicated._client.aio.classes import open_mirror
+
+        self.has_classes = True
+        return await open_mirror(self.session, name, cls, member=self.member, **options)
+
+    async def prepare_metrics(self) -> None:
+        """Do what must precede the import of the metrics."""
+
+    async def call_member(self, work: Callable[[Member], Any]) -> Any:
+        """Await `work` on the event loop of the member in this process."""
+        raise UsageError(self.destination.explain_missing_member())
+
+    def serve(self, options: ServeOptions) -> AbstractAsyncContextManager[Any]:
+        """Let the member in this process accept other clients during a block."""
+        raise UsageError(self.destination.explain_missing_member())

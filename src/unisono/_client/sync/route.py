@@ -1,0 +1,151 @@
+"""What a blocking `Cluster` is connected to. `aio.route` is the counterpart for asyncio.
+
+Only embedded members and mirrors of user-defined classes need an event loop, which runs in a
+background thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager, ExitStack, suppress
+from typing import TYPE_CHECKING, Any
+
+from unisono._base.errors import ConnectionLost, UsageError
+from unisono._os import forks, native
+from unisono.replicated._client.sync.dial import Dial, Dialer
+from unisono.replicated._client.sync.session import Session
+
+if TYPE_CHECKING:
+    import socket
+
+    from unisono._client.aio.route import Route as AsyncRoute
+    from unisono._client.destination import Destination
+    from unisono._client.sync.node import Node
+    from unisono._os.loop_thread import LoopThread
+    from unisono._os.watched_socket import RawSocket
+    from unisono.replicated._client.aio.session import Session as AsyncSession
+    from unisono.replicated._client.remote.dial import Steps
+    from unisono.replicated._server.member import Member
+    from unisono.replicated._server.serve_options import ServeOptions
+
+
+class _FindingDialer(Dialer):
+    def __init__(self, find: Callable[[], str], member_uid: int | None) -> None:
+        super().__init__(None, member_uid)
+        self._find = find
+
+    def connect(self, address: str, turn: int, opened: list[socket.socket]) -> Steps[RawSocket]:
+        return (yield from super().connect(self._find(), turn, opened))
+
+
+class Route:
+    """A session with the members, and a connection to the ring if there is one."""
+
+    def __init__(self, destination: Destination, node: Node | None = None) -> None:
+        self.destination = destination
+        self.node = node
+        self._background: tuple[LoopThread, AsyncRoute] | None = None
+        self._start_lock = native.new_rlock()
+        self.session = self._create_session()
+
+    @property
+    def member(self) -> Member | None:
+        """The member in this process, while there is one. It belongs to the background loop."""
+        return None if self._background is None else self._background[1].member
+
+    def _create_session(self) -> Session:
+        to = self.destination
+        addresses = to.addresses or (to.label,)
+        session = Session(
+            addresses,
+            self._create_dial(),
+            timeout=to.timeout,
+            lease=to.lease,
+            namespace=to.namespace,
+        )
+        to.on_session(session)
+        return session
+
+    def _create_dial(self) -> Dial:
+        to = self.destination
+        if to.find is not None:
+            return _FindingDialer(to.find, to.member_uid)
+        dialer = Dialer(to.credentials, to.member_uid)
+        for address in to.addresses:
+            dialer.check(address)
+        return dialer
+
+    def open(self) -> None:
+        """Connect to the daemon, or else to a member."""
+        if self.session.is_closed:
+            self.session = self._create_session()
+        self._connect()
+
+    def _connect(self) -> None:
+        if self.node is None:
+            self.session.start()
+        else:  # a program that only uses groups needs no member
+            self.node.ensure_open()
+
+    def close(self) -> None:
+        """Close the session, the connection to the ring and the background loop."""
+        with ExitStack() as stack:
+            stack.callback(self._stop_background)
+            if self.node is not None:
+                stack.callback(self.node.close)
+            self.session.close()
+
+    def disown(self) -> None:
+        """Replace the lock in a forked child, where the thread that holds it does not exist."""
+        self._start_lock = native.new_rlock()
+
+    def open_class(self, name: str, cls: Any, **options: Any) -> Any:
+        """Return a proxy for an object of a hosted class."""
+        from unisono.replicated._client.sync.classes import open_class
+
+        background = self._use_background if self.destination.is_embedded else None
+        return open_class(self.session, name, cls, background=background, **options)
+
+    def open_mirror(self, name: str, cls: Any, **options: Any) -> Any:
+        """Return a local copy of an object."""
+        from unisono.replicated._client.sync.classes import open_mirror
+
+        return open_mirror(self.session, name, cls, background=self._use_background, **options)
+
+    def call_member(self, work: Callable[[Member], Any]) -> Any:
+        """Await `work` on the event loop of the member in this process."""
+        raise UsageError(self.destination.explain_missing_member())
+
+    def serve(self, options: ServeOptions) -> AbstractContextManager[Any]:
+        """Let the member in this process accept other clients during a block."""
+        raise UsageError(self.destination.explain_missing_member())
+
+    def _use_background(self) -> tuple[LoopThread, AsyncSession, Member | None]:
+        loop, route = self._get_background()
+        route.has_classes = True
+        return loop, route.session, route.member
+
+    def _get_background(self) -> tuple[LoopThread, AsyncRoute]:
+        from unisono._client.aio.route import Route as AsyncRoute
+        from unisono._os.loop_thread import LoopThread
+
+        forks.watch(self)
+        with self._start_lock:
+            if self.session.is_closed:
+                raise UsageError("the connection to the cluster has been closed")
+            if self._background is None or self._background[0].is_forked:
+                route = AsyncRoute(self.destination)
+                self._background = LoopThread(route.close), route
+                self.session.before_call = self._background[0].check_may_wait
+            return self._background
+
+    def _stop_background(self) -> None:
+        with self._start_lock:
+            background, self._background = self._background, None
+        if background is not None:
+            loop, route = background
+            try:
+                with suppress(ConnectionLost):  # in a forked child there is nothing to close
+                    loop.run(route.close)
+            finally:
+                loop.close()

@@ -1,0 +1,182 @@
+"""A member of the store in this process, together with an ordinary client of it."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from collections.abc import AsyncGenerator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, closing
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from unisono._base.errors import (
+    ClusterError,
+    ConnectionLost,
+    CsError,
+    PermissionDenied,
+    StorageError,
+    UsageError,
+)
+from unisono._client.aio.node import Node
+from unisono._client.aio.route import Route
+from unisono._client.destination import Destination
+from unisono._engine.embedded.node import EmbeddedNode
+from unisono._engine.embedded.preload import (
+    GATEWAY_MODULES,
+    MEMBER_MODULES,
+    METRICS_MODULES,
+    STORAGE_MODULES,
+    preload,
+)
+from unisono._os.watched_socket import Socket, WatchedSocket
+from unisono.replicated._client.member_options import MemberOptions, check_storage
+from unisono.replicated._server.serve_options import ServeOptions
+
+if TYPE_CHECKING:
+    from unisono.replicated._log.interfaces import MemberHost
+    from unisono.replicated._server.gateway.server import Gateway
+    from unisono.replicated._server.member import Member
+    from unisono.replicated._state.replicated_object import Replicated
+
+
+class StoreSpec(NamedTuple):
+    """The arguments of `embedded` that concern the store rather than the ring."""
+
+    options: MemberOptions
+    in_memory: bool
+    classes: tuple[type[Replicated], ...]
+    serve: ServeOptions
+    """The addresses to serve from the start, and the cluster's key."""
+
+
+class EmbeddedRoute(Route):
+    """Runs the member while it is open."""
+
+    node: Node
+
+    def __init__(self, destination: Destination, node: Node, spec: StoreSpec) -> None:
+        super().__init__(destination, node)
+        self._spec = spec
+        self._stack = AsyncExitStack()
+        self._owner_pid = 0
+        self._gateway: Gateway
+        self._is_serving = False
+
+    async def _connect(self) -> None:
+        """Start the member. Its client connects at the first call."""
+        spec, node = self._spec, self.node
+        await preload(*MEMBER_MODULES, *(STORAGE_MODULES if spec.options.data_dir else ()))
+        self._owner_pid = os.getpid()
+        await self._stack.enter_async_context(node)
+        member = await self._start_member()
+        self._stack.push_async_callback(member.close)
+        for cls in spec.classes:
+            member.hosts.add_class(cls)
+        self._gateway = self._stack.enter_context(closing(await self._create_gateway(member)))
+        if spec.serve.addresses:
+            await self._stack.enter_async_context(self._serve(member, spec.serve))
+        self.member = member
+
+    async def _start_member(self) -> Member:
+        from unisono.replicated._server.member import Member
+
+        data_dir, namespace, voters = self._spec.options
+        size = voters or await self.node._count_nodes()
+        check_storage(size, data_dir, in_memory=self._spec.in_memory)
+        member = Member(await self._create_host(), data_dir, namespace)
+        try:
+            await member.start(size)
+        except ClusterError as error:
+            if error.code is not CsError.EXIST:
+                raise
+            raise UsageError(
+                f"this process already runs a member of the namespace {namespace!r} on this "
+                "daemon: share that connection, or let it serve a socket for connect()"
+            ) from error
+        return member
+
+    async def _create_host(self) -> MemberHost:
+        """Seal the log on a daemon's ring, which other users can join, if there is a key."""
+        key, key_file = self._spec.serve.key, self._spec.serve.key_file
+        if isinstance(self.node, EmbeddedNode) or not (key or key_file):
+            return self.node
+        from unisono._engine.embedded.sealed import SealedHost
+        from unisono.replicated._server.gateway.access import read_cluster_key
+
+        if key is None:
+            key = await asyncio.to_thread(read_cluster_key, Path(key_file or ""))
+        return SealedHost(self.node, key, self._spec.options.namespace)
+
+    async def _disconnect(self) -> None:
+        self.member = None
+        if self._owner_pid == os.getpid():  # after a fork, the member belongs to the parent
+            await self._stack.pop_all().aclose()
+
+    @property
+    def _running(self) -> Member:
+        if self.member is None:
+            raise UsageError(self.destination.explain_missing_member())
+        if self._owner_pid != os.getpid():
+            raise UsageError("the member belongs to the parent process: use shared() after fork()")
+        return self.member
+
+    async def _create_gateway(self, member: Member) -> Gateway:
+        from unisono.replicated._server.gateway.server import Gateway
+
+        seconds = await self.node._failure_detection_seconds()
+        return Gateway(member, await self.node._cluster_name(), seconds)
+
+    def _check_member(self) -> None:
+        """Raise the error that has stopped the member, since its client has no other to turn to."""
+        session = self._running.session
+        error = session.error
+        if isinstance(error, ClusterError) and error.code is CsError.ACCESS:
+            raise PermissionDenied(str(error)) from error
+        if isinstance(error, StorageError):
+            raise StorageError(str(error)) from error
+        if error is not None or session.has_ended:
+            raise ConnectionLost(f"it has stopped: {error or 'its ring is closed'}") from error
+
+    async def _dial(self, _label: str) -> Socket:
+        self._check_member()
+        return self._gateway.dial()
+
+    async def accept(self, stream: socket.socket) -> None:
+        """Serve a client in another thread through a duplicate of `stream`."""
+        self._check_member()
+        self._gateway.accept_own(WatchedSocket(stream.dup()))
+
+    async def prepare_metrics(self) -> None:
+        """Import the metrics in a thread, because the ring must not wait."""
+        await preload(*METRICS_MODULES)
+
+    async def call_member(self, work: Callable[[Member], Any]) -> Any:
+        """Await `work` with the member."""
+        return await work(self._running)
+
+    @asynccontextmanager
+    async def serve(self, options: ServeOptions) -> AsyncGenerator[Gateway, None]:
+        """Accept other clients during a block, and finish their requests at its end."""
+        async with self._serve(self._running, options) as gateway:
+            yield gateway
+
+    @asynccontextmanager
+    async def _serve(self, member: Member, options: ServeOptions) -> AsyncGenerator[Gateway, None]:
+        await preload(*GATEWAY_MODULES)
+        from unisono.replicated._server.gateway.listeners import listen
+
+        if self._is_serving:
+            raise UsageError("this member already serves clients: pass all addresses in one call")
+        if options.key_file is None:
+            options = options._replace(key_file=self._spec.serve.key_file, key=self._spec.serve.key)
+        self._is_serving = True
+        try:
+            async with AsyncExitStack() as stack:
+                gateway = stack.enter_context(closing(await self._create_gateway(member)))
+                member.count_clients = gateway.count_clients
+                await stack.enter_async_context(listen(gateway, options))
+                stack.push_async_callback(gateway.drain)
+                yield gateway
+        finally:
+            self._is_serving, member.count_clients = False, dict

@@ -1,0 +1,59 @@
+"""Keeps a daemon's other users out of the log of the members on its ring."""
+
+import os
+from contextlib import AbstractAsyncContextManager
+from typing import Any, Final
+
+from unisono._client.aio.group import Group
+from unisono._client.aio.node import Node
+from unisono._os.entropy import random_bytes
+from unisono._runtime.sealed.group import SealedGroup, SealedNode, describe_exclusion
+from unisono._runtime.sealed.group_seal import Process
+from unisono._runtime.sealed.sealed_members import SealedMembers
+from unisono.replicated._log.driver import LOG
+from unisono.replicated._log.envelope import SEALED_HELLO
+from unisono.replicated._log.interfaces import OrderedGroup
+from unisono.replicated._server.member import log_name
+
+PURPOSE: Final = b"unisono member group "
+"""Followed by the group's name, this separates its keys from all other uses of the key file."""
+
+
+class SealedHost(SealedNode):
+    """A node whose replica accepts only peers that have the cluster's key."""
+
+    def __init__(self, node: Node, key: bytes, namespace: str) -> None:
+        super().__init__(node)
+        self._namespace = namespace
+        self._key = key
+
+    async def _exclusion_seconds(self) -> float:
+        return await self.node._exclusion_seconds()
+
+    async def status(self, *, diagnosis: bool = False) -> dict[str, Any]:
+        """Return the status of the ring."""
+        return await self.node.status(diagnosis=diagnosis)
+
+    def group(self, name: str | bytes, *, rings: bool) -> AbstractAsyncContextManager[OrderedGroup]:
+        """Return a log's group, without joining it."""
+        group = self.node.group(name, rings=rings)
+        if name != log_name(self._namespace):
+            return group  # every user of a `writes="always"` object is one of its replicas
+        return _MembersGroup(group, self._key, PURPOSE + os.fsencode(name))
+
+
+class _MembersGroup(SealedGroup):
+    def __init__(self, group: Group, key: bytes, purpose: bytes) -> None:
+        super().__init__(group)
+        self._key = key
+        self._purpose = purpose
+        self._reported: frozenset[Process] = frozenset()
+
+    def _create_protocol(self) -> SealedMembers:
+        return SealedMembers([self._key], self._purpose, self.me, random_bytes, hello=SEALED_HELLO)
+
+    def _on_excluded(self, processes: frozenset[Process]) -> None:
+        if new := processes - self._reported:
+            hint = "all members need the same --key-file, and release 0.3.0 or later"
+            LOG.warning("%s; %s", describe_exclusion(new), hint)
+        self._reported = processes

@@ -1,0 +1,55 @@
+"""Functions on data directories and backups, and the results of `Cluster.admin`."""
+
+from typing import TYPE_CHECKING
+
+from unisono._base.lazy import lazy_exports
+
+if TYPE_CHECKING:
+    from unisono._client.aio.admin import Admin
+    from unisono.replicated._client.lock_info import LockHolder, LockInfo
+    from unisono.replicated._log.status import StoreMember, StoreStatus
+    from unisono.replicated._server.admin.offline import (
+        StoreReport,
+        backup_store,
+        force_new_cluster,
+        inspect_store,
+        read_object,
+        restore_backup,
+    )
+    from unisono.replicated._server.admin.quota import MemoryQuota
+    from unisono.replicated._state.catalog import ObjectInfo
+else:
+    __getattr__, __dir__ = lazy_exports(
+        globals(),
+        {
+            "unisono._client.aio.admin": ("Admin",),
+            "unisono.replicated._client.lock_info": ("LockHolder", "LockInfo"),
+            "unisono.replicated._log.status": ("StoreMember", "StoreStatus"),
+            "unisono.replicated._server.admin.offline": (
+                "StoreReport",
+                "backup_store",
+                "force_new_cluster",
+                "inspect_store",
+                "read_object",
+                "restore_backup",
+            ),
+            "unisono.replicated._server.admin.quota": ("MemoryQuota",),
+            "unisono.replicated._state.catalog": ("ObjectInfo",),
+        },
+    )
+
+__all__ = [
+    "Admin",
+    "LockHolder",
+    "LockInfo",
+    "MemoryQuota",
+    "ObjectInfo",
+    "StoreMember",
+    "StoreReport",
+    "StoreStatus",
+    "backup_store",
+    "force_new_cluster",
+    "inspect_store",
+    "read_object",
+    "restore_backup",
+]

@@ -1,0 +1,244 @@
+"""Runs the core of a client on an event loop, to which it binds at the first call."""
+
+from __future__ import annotations
+
+import asyncio
+import weakref
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+from contextvars import Context
+from functools import partial
+from math import inf
+from threading import get_ident
+from typing import Any, Final
+
+from unisono._base.errors import UsageError
+from unisono._os import leaks
+from unisono.replicated._client.aio.dial import Dialer
+from unisono.replicated._client.command_future import CommandFuture
+from unisono.replicated._client.deadlines import context_without_deadline
+from unisono.replicated._client.remote.channel import Channel
+from unisono.replicated._client.remote.driver import (
+    TIMER_SECONDS_MIN,
+    BaseDriver,
+    T,
+    Ts,
+    create_decoder,
+)
+from unisono.replicated._client.remote.link import Link
+from unisono.replicated._client.remote.requests import Command, Condition, Query
+from unisono.replicated._state.calls import Call, Deferred
+
+_OTHER_LOOP: Final = (
+    "the connection belongs to another event loop: from other threads, use "
+    "`asyncio.run_coroutine_threadsafe()` with the loop that opened it"
+)
+_FORKED: Final = "the event loop belongs to the parent process: start a new one after fork()"
+_FOREIGN: Final = object()
+"""Stands in for the future of a call that another thread has made."""
+
+
+class _Connection:
+    """A `Transport`."""
+
+    def __init__(self, driver: Driver, channel: Channel, dial: Any, context: Context) -> None:
+        self._driver, self._channel = driver, channel
+        self._link: Link | None = None
+        self._is_closed = False
+        self.task = driver._loop.create_task(self._open(dial), context=context)
+
+    async def _open(self, dial: Any) -> None:
+        target = self._channel.target
+        try:
+            stream = await (dial(*target) if isinstance(dial, Dialer) else dial(target.address))
+        except Exception as error:  # noqa: BLE001  # the channel retries it, or passes it on
+            self._report(self._channel.on_failure, error)
+            return
+        if self._is_closed:
+            stream.close()
+            return
+        self._link = Link(stream, self._on_input, self._on_closed, meter=self._on_event)
+        self._link.core.decoder = create_decoder()
+        self._report(self._channel.on_connected)
+
+    def _report(self, event: Callable[[*Ts], None], *arguments: *Ts) -> None:
+        if not self._is_closed:
+            self._driver.core.on_event(self._channel)
+            self._driver.step(event, *arguments)
+
+    def _on_event(self, work: Callable[[], object]) -> None:
+        assert self._link is not None
+        unsent_bytes = self._link.core.unsent_bytes
+        work()
+        if self._link.core.unsent_bytes < unsent_bytes:
+            self._channel.on_progress()
+
+    def _on_input(self) -> None:
+        assert self._link is not None
+        self._report(self._channel.on_input, self._link.core.decoder)
+
+    def _on_closed(self, reason: str) -> None:
+        self._report(self._channel.on_failure, OSError(reason))
+
+    def send(self, frame: bytes) -> None:
+        assert self._link is not None
+        self._link.core.queue(frame)
+
+    def flush(self) -> None:
+        if self._link is not None and self._link.core.unsent_bytes:
+            self._link.flush()
+
+    def close(self) -> None:
+        self._is_closed = True
+        if self._link is not None:
+            self._link.close("the client has disconnected")
+        elif not self.task.get_loop().is_closed():
+            self.task.cancel()
+
+
+class Driver(BaseDriver):
+    """Sends a lone call at once, and the further calls of a loop iteration together."""
+
+    mutex: AbstractContextManager[object] = nullcontext()
+    """Excludes callbacks, which on an event loop takes nothing."""
+    _is_dormant = False
+    _loop: asyncio.AbstractEventLoop
+    _parents_loop: asyncio.AbstractEventLoop | None = None
+
+    def disown(self) -> None:
+        """Start over in a forked child, which must leave the parent's loop alone."""
+        if self._thread:
+            self._parents_loop = self._loop
+        super().disown()
+
+    def _lacks_own_loop(self) -> bool:
+        """Return True in a forked child that has not started an event loop."""
+        if self._thread or self._parents_loop is None:
+            return False
+        return asyncio._get_running_loop() in (None, self._parents_loop)
+
+    def _reset(self) -> None:
+        super()._reset()
+        self._thread = 0
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_due = inf
+        self._is_flush_scheduled = self._is_timer_weak = False
+        self._dials: set[asyncio.Task[None]] = set()
+
+    def _is_on_loop(self) -> bool:
+        """Return whether the caller is on the client's loop. A closed loop is replaced."""
+        if self._thread == get_ident() and self._loop.is_running():
+            return True
+        if self._thread and not self._loop.is_closed():
+            return False
+        if self._lacks_own_loop():
+            raise UsageError(_FORKED)
+        try:
+            self._loop = asyncio.get_running_loop()
+        except RuntimeError:
+            raise UsageError("no event loop is running: use unisono.blocking instead") from None
+        if self._thread:
+            self.core.repair()
+        self._thread, self._context = get_ident(), context_without_deadline()
+        self._timer_due, self._is_flush_scheduled, self._dials = inf, False, set()
+        return True
+
+    def _create_waiter(self) -> Any:
+        return CommandFuture(loop=self._loop) if self._is_on_loop() else _FOREIGN
+
+    def _call(self, request: Command | Query | Condition) -> Call[Any]:
+        future: Any = request.waiter
+        if future is _FOREIGN:
+            return self._call_from_thread(request)
+        core = self.core
+        if isinstance(request, Query) and request.waits:
+            future.add_done_callback(lambda _: self.step(core.withdraw, request))
+        if self._is_flush_scheduled:
+            core.submit(request)
+        else:
+            self._submit(request)
+        return future  # type: ignore[no-any-return]  # a coroutine by protocol, not by descent
+
+    def _submit(self, request: Command | Query | Condition) -> None:
+        """Accept a request without waiting for it, and leave time for others to join its batch."""
+        core = self.core
+        others = core.backlog if isinstance(request, Query) else core.writer.queue
+        is_crowded = others or core.writer.sent or core.writer.expects_crowd
+        may_defer = is_crowded and not (self._is_flush_scheduled or isinstance(request, Condition))
+        if may_defer and self._thread == get_ident() and self._loop.is_running():
+            self._is_flush_scheduled = True
+            self._loop.call_soon(self._flush, context=self._context)
+        self.step(core.submit, request)
+
+    def _call_from_thread(self, request: Command | Query | Condition) -> Call[Any]:
+        """Pass a call to the client's loop. Any loop can await the result."""
+
+        async def submit() -> Any:
+            request.waiter = self._create_waiter()
+            return await self._call(request)
+
+        async def wait() -> Any:
+            return await asyncio.wrap_future(outcome)
+
+        if not self._loop.is_running():
+            raise UsageError(_OTHER_LOOP)
+        outcome = asyncio.run_coroutine_threadsafe(submit(), self._loop)
+        return Deferred(wait)
+
+    def step(self, action: Callable[[*Ts], T], *arguments: *Ts) -> T:
+        """Run something that changes the core, and do the I/O that follows. This never waits."""
+        if self._thread != get_ident() or self._loop.is_closed():
+            if self._thread and self._loop.is_closed() and asyncio._get_running_loop() is None:
+                return action(*arguments)  # a finalizer; the next loop, if any, does the I/O
+            if self._lacks_own_loop():
+                return action(*arguments)  # the child is leaving its parent's blocks
+            if not self._is_on_loop():
+                raise UsageError(_OTHER_LOOP)
+        result, core = action(*arguments), self.core
+        if self._is_flush_scheduled and not core.keeper.callbacks and self._loop.is_running():
+            return result  # sending now would split the batch
+        core.advance()
+        for channel in (core.keeper.channel, core.channel):
+            if channel.transport is not None:
+                channel.transport.flush()
+        if core.due < self._timer_due or (self._is_timer_weak and not core.is_idle):
+            self._set_timer()
+        if core.keeper.callbacks:
+            self._run_callbacks()
+        if core.warnings:
+            self._log_warnings()
+        return result
+
+    def _flush(self) -> None:
+        self._is_flush_scheduled = False
+        self.step(lambda: None)
+
+    def _set_timer(self) -> None:
+        """Schedule the next step. An idle client that has been dropped can still be collected."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer_due, self._is_timer_weak = self.core.due, self.core.is_idle
+        weak = partial(leaks.call, weakref.ref(self), Driver._on_timer)
+        seconds = max(self._timer_due - self.core.now(), TIMER_SECONDS_MIN)
+        callback = weak if self._is_timer_weak else self._on_timer
+        self._timer = self._loop.call_later(seconds, callback, context=self._context)
+
+    def _on_timer(self) -> None:
+        self._timer_due = inf
+        self.step(lambda: None)
+
+    def _connect(self, channel: Channel) -> _Connection:
+        connection = _Connection(self, channel, self._dial, self._context.copy())
+        self._dials.add(connection.task)
+        connection.task.add_done_callback(self._dials.discard)
+        return connection
+
+    async def _shut_down(self) -> None:
+        if asyncio._get_running_loop() is None:  # a forked child is leaving the parent's blocks
+            self.core.close()
+            return
+        self.step(self.core.close)
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._dials:
+            await asyncio.wait(self._dials)

@@ -1,0 +1,381 @@
+"""A connection that moves from member to member until it finds one that can commit. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from math import inf
+from typing import Final, NamedTuple, Protocol
+
+from unisono._base.errors import (
+    ClusterError,
+    ConfigError,
+    CsError,
+    PermissionDenied,
+    WireError,
+)
+from unisono._base.version import VERSION
+from unisono._base.wire.framing import FrameDecoder
+from unisono._os.entropy import random_bytes
+from unisono._os.lease_host import lease_host
+from unisono.replicated._client.remote import wire
+from unisono.replicated._client.remote.addresses import is_tcp
+from unisono.replicated._client.remote.cluster_pin import ClusterPin
+from unisono.replicated._levels import LEVELS
+
+TICK_SECONDS: Final = 0.25
+"""The unit of the timeouts below. Ticks do not pass while this process is blocked or paused."""
+IDLE_TICKS: Final = 8
+"""The interval between pings while no answer is due."""
+FAILOVER_TICKS: Final = 4
+"""How long a member may be silent or unable to commit, if there is another one to try."""
+STALLED_TICKS_MAX: Final = 10
+"""How long a member that reports no problem may leave requests unanswered, if there is another."""
+THROTTLED_TICKS_MAX: Final = 40
+"""The same for a member that says that it is holding them back."""
+SILENT_TICKS_MAX: Final = 24
+"""How long the only member may be silent before the connection is replaced."""
+TIMEOUT_FACTOR_MAX: Final = 4
+"""The timeouts double after each round in vain, so that a crowd does not keep members too busy."""
+SLOWNESS_MAX: Final = 8
+"""They also grow with the time that the last handshake took: overloaded members need fewer."""
+PROBE_SECONDS: Final = 1.0
+"""The time without an answer after which a member has to answer a ping before it gets a write."""
+RETRY_SECONDS_MIN: Final = 0.02
+RETRY_SECONDS_MAX: Final = 0.5
+LOCAL_RETRY_SECONDS_MAX: Final = 0.2
+NO_STATUS: Final = wire.Status(0, 0.0, "", False, "", "", False, b"", 10.0)
+_PING: Final = wire.Ping(0)
+_STOPPING: Final = "the member is stopping"
+
+
+class Target(NamedTuple):
+    """A member: an address, and which of the IP addresses of its host name."""
+
+    address: str
+    turn: int = 0
+
+
+class Transport(Protocol):
+    """One connection of a driver. Its methods never call the channel."""
+
+    def send(self, frame: bytes) -> None:
+        """Queue a frame."""
+
+    def flush(self) -> None:
+        """Start writing the queued frames. The driver calls this at the end of each step."""
+
+    def close(self) -> None:
+        """Stop connecting, or disconnect. The channel gets no further calls."""
+
+
+class User(Protocol):
+    """The sender of a channel's requests."""
+
+    @property
+    def is_owed(self) -> bool:
+        """Whether a request is outstanding that a healthy member answers promptly."""
+
+    def on_answer(self, answer: wire.Reply | wire.Failed) -> None:
+        """Handle the outcome of a request. Raises WireError."""
+
+    def on_disconnected(self) -> None:
+        """Prepare to send the outstanding requests again."""
+
+    def on_refused(self, error: Exception) -> None:
+        """Handle a failure that trying again will not cure."""
+
+
+class Roster:
+    """What the channels of one client know about the members."""
+
+    def __init__(
+        self,
+        addresses: Sequence[str],
+        namespace: str | None,
+        count: Callable[[str], int],
+        connect: Callable[[Channel], Transport],
+    ) -> None:
+        """`count` returns the number of IP addresses that are known for an address."""
+        self.addresses = [*addresses]
+        if len(addresses) > 1 and all(map(is_tcp, addresses)):  # spread clients over the members
+            self.addresses.sort(key=lambda _: random_bytes(4))
+        self.pin = ClusterPin(namespace)
+        self.host = lease_host.get()
+        self.connect = connect
+        self.cluster_id = b""
+        self.on_replaced: Callable[[Channel], object] = lambda channel: None
+        self.versions = LEVELS, VERSION
+        self._count = count
+
+    def list_targets(self) -> list[Target]:
+        """Return the members in the order in which they are tried."""
+        return [Target(each, turn) for each in self.addresses for turn in range(self._count(each))]
+
+    def admit(self, channel: Channel, status: wire.Status) -> str:
+        """Return why a member is the wrong one, or else record its cluster."""
+        address = channel.target.address
+        reason = self.pin.check_names(status.cluster_name, status.namespace)
+        if reason or status.problem or (reason := self.pin.check_id(address, status.cluster)):
+            return reason
+        self.pin.adopt(address, status.cluster)
+        if self.cluster_id not in {b"", status.cluster}:
+            self.on_replaced(channel)
+        self.cluster_id = status.cluster
+        return ""
+
+
+class _Watch:
+    """Counts the consecutive ticks in which one connection has been of no use."""
+
+    def __init__(self) -> None:
+        self.silent = self.unavailable = self.stalled = self.age = 0
+        self.is_throttled = self.is_pinging = False
+        self.answered_at = -inf
+        self.resume_id = 0
+
+    def judge(
+        self, problem: str, factor: int, slowness: int, *, has_alternative: bool
+    ) -> Exception | None:
+        factor = max(factor, slowness)
+        if factor == TIMEOUT_FACTOR_MAX and self.answered_at == -inf:
+            factor = SLOWNESS_MAX  # an abandoned handshake is wasted work for the member
+        if self.silent > max(
+            FAILOVER_TICKS * factor + 1, 0 if has_alternative else SILENT_TICKS_MAX
+        ):
+            return TimeoutError("no answer")
+        if not has_alternative:
+            return None
+        if (
+            self.stalled
+            > (THROTTLED_TICKS_MAX if self.is_throttled else STALLED_TICKS_MAX) * factor
+        ):
+            return TimeoutError("the member does not execute requests")
+        return _NoMajority(problem) if self.unavailable > FAILOVER_TICKS * slowness else None
+
+
+class _NoMajority(OSError):
+    """A member answers, but cannot commit."""
+
+
+class _Rejected(PermissionError):
+    """An authenticated member has turned this client away."""
+
+
+class Channel:
+    """Tries the members in turn, and pauses after each round in vain."""
+
+    def __init__(self, roster: Roster, user: User) -> None:
+        self.target = Target(roster.addresses[0])
+        self.transport: Transport | None = None
+        self.status = NO_STATUS
+        """The latest status of any member."""
+        self.is_started = self.is_greeted = False
+        self.is_ready = False
+        """Whether the member can commit, and accepts new requests."""
+        self.due = inf
+        """When `on_timer` has to be called."""
+        self.problems: dict[Target, str] = {}
+        """Why each member that was tried since the last success was of no use."""
+        self._roster, self._user, self._now = roster, user, roster.host.now
+        self._is_connected = self._was_useful = False
+        self._watch = _Watch()
+        self._failures: list[Exception] = []
+        self._slowness = 1
+        self._delay, self._factor = RETRY_SECONDS_MIN, 1
+
+    @property
+    def lacks_majority(self) -> bool:
+        """Whether all members have been tried in vain, or the only one has no majority."""
+        if self.is_ready or (self.is_greeted and not self.status.lacks_majority):
+            return False
+        tried = {*self.problems, *[self.target] * self.is_greeted}
+        return tried.issuperset(self._roster.list_targets())
+
+    def explain(self) -> str:
+        """Return what is wrong with each member, or an empty string if the channel is ready."""
+        if self.is_ready:
+            return ""
+        problems = {self.target: "no answer yet", **self.problems}
+        if self.is_greeted:
+            problems[self.target] = self.status.problem or _STOPPING
+        return "; ".join(sorted({f"{each.address}: {text}" for each, text in problems.items()}))
+
+    def start(self) -> None:
+        """Connect, and stay connected until `stop`."""
+        if not self.is_started:
+            self._dial()
+            self.is_started = True
+
+    def stop(self) -> None:
+        """Disconnect, and forget the failures so far."""
+        self.is_started, self.due, self._failures = False, inf, []
+        self._delay, self._factor = RETRY_SECONDS_MIN, 1
+        self.problems.clear()
+        self._disconnect()
+
+    def refresh(self) -> None:
+        """Forget which members have failed, because that was too long ago."""
+        self.problems.clear()
+        self._failures = []
+
+    def send(self, message: wire.FromClient) -> None:
+        """Send a message on the current connection."""
+        assert self.transport is not None
+        if type(message) is wire.Resume:
+            self._watch.resume_id = message.id
+        self.transport.send(wire.encode_frame(message))
+        self.due = min(self.due, self._now() + TICK_SECONDS)
+
+    def probe(self) -> bool:
+        """Return True if the member has answered recently. Otherwise, ask it to."""
+        if self._now() - self._watch.answered_at <= PROBE_SECONDS:
+            return True
+        self._ping()
+        return False
+
+    def _ping(self) -> None:
+        if not self._watch.is_pinging:
+            self._watch.is_pinging = True
+            self.send(_PING)
+
+    # -- events from the driver --------------------------------------------------------------------
+
+    def on_connected(self) -> None:
+        """Greet the member."""
+        self._is_connected, self._watch.silent = True, 0
+        identity = self._roster.host.identify()
+        process = identity.pid, identity.scope
+        unused = bytes(wire.SECRET_BYTES), 1
+        self.send(wire.Hello(wire.VERSION, *unused, *process, *self._roster.versions))
+
+    def on_progress(self) -> None:
+        """Note that a part of a large message has been transferred."""
+        self._watch.silent = self._watch.stalled = 0
+
+    def on_input(self, decoder: FrameDecoder) -> None:
+        """Handle the frames that have arrived."""
+        transport, self._watch.silent = self.transport, 0
+        try:
+            while self.transport is transport and (frame := decoder.next()) is not None:
+                self._handle(wire.decode_from_member(frame))
+        except WireError as error:
+            self.on_failure(OSError(f"the member violated the protocol: {error}"))
+        if decoder.buffered_bytes:
+            self.on_progress()
+        if self.is_greeted and self.status.is_stopping and not self._user.is_owed:
+            self.on_failure(OSError(_STOPPING))
+
+    def on_failure(self, error: Exception) -> None:
+        """Give up on the current member."""
+        if self._was_useful:
+            self._failures, self._delay = [], RETRY_SECONDS_MIN
+        if not self.is_ready:  # otherwise the member deserves another attempt before it counts
+            self.problems[self.target] = getattr(error, "strerror", "") or str(error)
+        self._failures.append(error)
+        self._disconnect()
+        targets = self._roster.list_targets()
+        is_round_over = len(self._failures) >= len(targets)
+        if is_round_over:
+            self._end_round()
+        position = targets.index(self.target) if self.target in targets else -1
+        self.target = targets[(position + 1) % len(targets)]
+        if not is_round_over:
+            self._dial()
+
+    def on_timer(self) -> None:
+        """End a pause, or check on the member."""
+        if self.transport is None:
+            self._dial()
+            return
+        watch, is_owed = self._watch, self._user.is_owed
+        if self._is_connected or is_tcp(self.target.address):  # starting a member takes longer
+            watch.silent, watch.age = watch.silent + 1, watch.age + 1
+        watch.unavailable = watch.unavailable + 1 if self.is_greeted and not self.is_ready else 0
+        watch.stalled = watch.stalled + 1 if is_owed else 0
+        is_idle = self.is_ready and not (is_owed or watch.is_pinging)
+        self.due = self._now() + TICK_SECONDS * (IDLE_TICKS if is_idle else 1)
+        problem, members = self.status.problem or _STOPPING, len(self._roster.list_targets())
+        if error := watch.judge(problem, self._factor, self._slowness, has_alternative=members > 1):
+            self.is_ready = False
+            self.on_failure(error)
+        elif self.is_greeted and watch.silent > 1:
+            self._ping()
+
+    def _handle(self, message: wire.FromMember) -> None:
+        if isinstance(message, wire.Status):
+            self._on_status(message)
+        elif isinstance(message, wire.Refusal):
+            self._on_refusal(message)
+        else:
+            self._on_answer(message)
+
+    def _on_answer(self, answer: wire.Reply | wire.Failed) -> None:
+        watch = self._watch
+        watch.answered_at = self._now()
+        if answer.id == _PING.id:
+            watch.is_pinging, is_useful = False, not self._user.is_owed
+        else:
+            watch.stalled, watch.is_throttled = 0, False
+            is_useful = answer.id != watch.resume_id  # a slow request must get longer each round
+            self._user.on_answer(answer)
+        if is_useful and self.is_ready:
+            self._was_useful, self._factor = True, 1
+            if watch.age > FAILOVER_TICKS * self._slowness:
+                self._slowness = 1
+
+    def _on_status(self, status: wire.Status) -> None:
+        if reason := self._roster.admit(self, status):
+            self.on_failure(ConfigError(reason))
+            return
+        if not self.is_greeted:
+            self._watch.answered_at = self._now()
+            self._slowness = min(1 + self._watch.age, SLOWNESS_MAX)
+        self._watch.is_throttled = self.is_greeted and status == self.status
+        self.status, self.is_greeted = status, True
+        self.is_ready = not (status.problem or status.is_stopping)
+        self.due = min(self.due, self._now() + TICK_SECONDS)
+        if self.is_ready:
+            self.problems.clear()
+
+    def _on_refusal(self, refusal: wire.Refusal) -> None:
+        self.is_ready = False
+        if refusal.code is CsError.MESSAGE_ERROR:  # sending it again would be refused again
+            problem = f"{self.target.address} has refused a request: {refusal.reason}"
+            self._user.on_refused(ClusterError(refusal.code, problem))
+        if refusal.code in {CsError.ACCESS, CsError.SECURITY}:
+            self.on_failure(_Rejected(refusal.reason))
+        elif refusal.code is CsError.VERSION:
+            self.on_failure(ClusterError(refusal.code, refusal.reason))
+        else:
+            self.on_failure(OSError(refusal.reason))
+
+    # -- reconnection ------------------------------------------------------------------------------
+
+    def _dial(self) -> None:
+        self._watch, self.due = _Watch(), self._now() + TICK_SECONDS
+        self.transport = self._roster.connect(self)
+
+    def _disconnect(self) -> None:
+        self.is_ready = self.is_greeted = self._is_connected = self._was_useful = False
+        if self.transport is not None:
+            self.transport.close()
+            self.transport = None
+        self._user.on_disconnected()
+
+    def _end_round(self) -> None:
+        failures, self._failures = self._failures, []
+        self.due = self._now() + self._delay * (1 + random_bytes(1)[0] / 256) / 2
+        delay_max = RETRY_SECONDS_MAX if is_tcp(self.target.address) else LOCAL_RETRY_SECONDS_MAX
+        self._delay = min(2 * self._delay, delay_max)
+        kinds = {*map(type, failures)}
+        if _NoMajority in kinds:  # holders must find the majority soon after it returns
+            self._factor = 1
+            return
+        if TimeoutError in kinds:
+            self._factor = min(2 * self._factor, TIMEOUT_FACTOR_MAX)
+        lasting = [each for each in failures if not isinstance(each, OSError)]
+        if _Rejected in kinds:
+            self._user.on_refused(PermissionDenied(self.explain()))
+        elif lasting and (self.status is NO_STATUS or len(lasting) == len(failures)):
+            lasting[-1].args = (self.explain(),)
+            self._user.on_refused(lasting[-1])

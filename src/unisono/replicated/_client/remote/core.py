@@ -1,0 +1,328 @@
+"""The state of a client, which the asyncio and blocking drivers share. No I/O.
+
+A driver works in steps. It passes in a call or an event, calls `advance`, writes what has been
+queued on its transports, and runs `keeper.callbacks`.
+
+A signal handler may abort a step of the blocking driver anywhere. So a request is always added to
+its next place before it is removed from the last, and `repair` discards the connections.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from itertools import chain, count
+from math import inf
+from typing import Any, Final
+
+from unisono._base.errors import Unavailable, UsageError
+from unisono.replicated._client.holds import Keeper
+from unisono.replicated._client.remote import wire
+from unisono.replicated._client.remote.channel import Channel, Roster
+from unisono.replicated._client.remote.requests import CLOSED, Command, Condition, Query, Request
+from unisono.replicated._client.remote.writer import Writer, describe_doubt
+from unisono.replicated._state.outcomes import decode_error, decode_value
+
+STALL_WARNING_SECONDS: Final = 5.0
+SWEEP_SECONDS_MAX: Final = 1.0
+"""How long a call may stay queued after its caller has given up."""
+SWEEP_SECONDS_PER_CALL: Final = 5e-6
+"""The pause between two searches for expired calls, which keeps their total cost linear."""
+_ADMIN: Final = "admin"
+"""The kind of the queries that a member may answer without a majority, and may take long over."""
+
+
+class Timer:
+    """A callback that runs once, unless it is cancelled."""
+
+    def __init__(self, due: float, callback: Callable[[], object]) -> None:
+        self.due = due
+        self.callback: Callable[[], object] | None = callback
+
+    def cancel(self) -> None:
+        """Prevent the callback from running."""
+        self.callback = None
+
+    def fire(self) -> None:
+        """Run the callback."""
+        callback, self.callback = self.callback, None
+        if callback is not None:
+            callback()
+
+
+class ClientCore:
+    """Orders the calls of one process, and enforces their deadlines."""
+
+    def __init__(
+        self, owner: object, roster: Roster, step: Callable[..., Any], lease: float
+    ) -> None:
+        self.roster, self.now = roster, roster.host.now
+        self._ids = count(1)
+        self.channel = Channel(roster, self)
+        self.keeper = Keeper(roster, self.channel, step)
+        self.writer = Writer(owner, self.channel, self.keeper, self._ids, lease)
+        roster.on_replaced, self.writer.on_refused = self._on_replaced, self.on_refused
+        self.index = 0
+        self.is_closed = False
+        self.warnings: deque[str] = deque()
+        """For the driver to log."""
+        self.timers: list[Timer] = []
+        self._unsent: deque[Query] = deque()
+        self._clean_ups: deque[Command] = deque()
+        self._asked: dict[int, Query] = {}
+        self._conditions: list[Condition] = []
+        self._has_news = self._needs_session = False
+        self._sweep_due = self._warning_due = inf
+        self._last_warning = ""
+
+    @property
+    def due(self) -> float:
+        """When `advance` has to be called at the latest."""
+        return min(self._sweep_due, self.channel.due, self.keeper.due, self.keeper.channel.due)
+
+    @property
+    def backlog(self) -> int:
+        """The number of queued commands and unanswered reads."""
+        return len(self.writer.queue) + len(self._unsent) + len(self._asked)
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the client has had no calls lately, and holds nothing."""
+        return self._sweep_due == self.keeper.due == inf
+
+    @property
+    def has_background_work(self) -> bool:
+        """Whether the core has to be driven even if no caller is waiting."""
+        while self._clean_ups and self._clean_ups[0].waiter.done():
+            self._clean_ups.popleft()
+        return not self.is_closed and bool(self.keeper.due < inf or self._clean_ups or self.timers)
+
+    @property
+    def needs_attention(self) -> bool:
+        """Whether something can be sent only after the member's next message."""
+        return bool(self.writer.queue or self.writer.handshake or not self.channel.is_ready)
+
+    @property
+    def is_owed(self) -> bool:
+        """Whether a request is outstanding that a healthy member answers promptly."""
+        if self.writer.handshake or (self.writer.sent and self.writer.is_attached):
+            return True
+        return any(not each.waits and each.kind != _ADMIN for each in self._asked.values())
+
+    # -- calls -------------------------------------------------------------------------------------
+
+    def submit(self, request: Command | Query | Condition) -> None:
+        """Accept a call."""
+        if self.is_closed:
+            request.fail(UsageError(CLOSED))
+            return
+        if request.deadline < self._sweep_due or self._sweep_due == inf:
+            self._sweep_by(request.deadline)
+        if isinstance(request, Command):
+            request.order = next(self._ids)
+            self.writer.queue.append(request)
+            if request.is_clean_up:
+                self._clean_ups.append(request)
+        elif isinstance(request, Query):
+            request.order = next(self._ids)
+            self._unsent.append(request)
+        elif request.is_met():
+            request.finish(None)
+        else:
+            self._conditions.append(request)
+            self._needs_session |= request.needs_session
+
+    def submit_gate(self, query: Query) -> None:
+        """Accept a read that must not see the effects of later commands."""
+        self.submit(query)
+        self.writer.gates.append(query)
+
+    def withdraw(self, query: Query) -> None:
+        """Tell the member that a read is no longer wanted."""
+        if self._asked.pop(query.order, None) is not None:
+            self.channel.send(wire.Cancel(query.order))
+
+    def add_timer(self, timer: Timer) -> None:
+        """Schedule a callback."""
+        self.timers.append(timer)
+        self._sweep_by(min(timer.due, self.now() + 1))  # a sweep also drops cancelled timers
+
+    def on_event(self, channel: Channel) -> None:
+        """Note that the driver has passed something to a channel."""
+        self._has_news = True
+        if channel is not self.channel:
+            self.keeper.due = -inf
+
+    def advance(self) -> None:
+        """Handle the passage of time, and send what can be sent."""
+        if self.is_closed:
+            return
+        if (now := self.now()) >= self.due:
+            self._on_timer(now)
+        if not self.channel.is_started and self._sweep_due < inf:
+            self.channel.start()
+        # A session that holds something follows its client, so that the member notices an exit.
+        session = self.writer.session
+        is_holding = session in self.keeper.leases and not session.end_reason
+        self.writer.flush(needs_session=self._needs_session or is_holding)
+        if self._unsent and self.channel.is_greeted:
+            self._send_queries()
+        if self._has_news and self._conditions:
+            self._check_conditions()
+        self._has_news = False
+
+    def _send_queries(self) -> None:
+        """Send each read after the writes that precede it, including the abandoned ones."""
+        writer, unsent = self.writer, self._unsent
+        if not self.channel.is_ready:
+            if not self.channel.status.is_stopping and (
+                self._has_news or unsent[-1].kind == _ADMIN
+            ):
+                for query in [each for each in unsent if each.kind == _ADMIN]:
+                    self._ask(query)
+                    unsent.remove(query)
+        elif writer.has_session or not writer.sent:
+            while unsent and not (writer.queue and writer.queue[0].order < unsent[0].order):
+                self._ask(unsent[0])
+                unsent.popleft()
+
+    def _ask(self, query: Query) -> None:
+        if not query.waiter.done():
+            self._asked[query.order] = query
+            self.channel.send(
+                wire.Read(query.order, query.kind, query.name, query.method, query.arguments)
+            )
+
+    def _check_conditions(self) -> None:
+        for each in self._conditions:
+            if each.is_met():
+                each.finish(None)
+        self._conditions = [each for each in self._conditions if not each.waiter.done()]
+        self._needs_session = any(each.needs_session for each in self._conditions)
+
+    # -- time --------------------------------------------------------------------------------------
+
+    def _sweep_by(self, due: float) -> None:
+        self._sweep_due = min(self._sweep_due, due, self.now() + SWEEP_SECONDS_MAX)
+
+    def _on_timer(self, now: float) -> None:
+        self._has_news = True
+        if now >= self.keeper.due:
+            self.keeper.advance(now)
+        if now >= self._sweep_due:
+            self._sweep(now)
+            self._warn_of_outage(now)
+        for channel in (self.channel, self.keeper.channel):
+            if now >= channel.due:
+                channel.on_timer()
+
+    def _list_calls(self) -> Iterator[tuple[Request, bool]]:
+        """Yield each call that is waiting, and whether it may have taken effect."""
+        for batch in self.writer.sent.values():
+            yield from [(x, batch.is_in_doubt) for x in batch.commands if not x.waiter.done()]
+        others = chain(self.writer.queue, self._unsent, self._asked.values(), self._conditions)
+        yield from [(each, False) for each in others if not each.waiter.done()]
+
+    def _sweep(self, now: float) -> None:
+        """Fail the calls that have run out of time, drop the finished ones, and fire timers."""
+        self._check_conditions()
+        reason = self.channel.explain() or f"no answer from {self.channel.target.address}"
+        problem, deadlines = f"the call timed out ({reason})", []
+        for call, is_in_doubt in self._list_calls():
+            if now < call.deadline:
+                deadlines.append(call.deadline)
+            else:
+                call.fail(describe_doubt(problem) if is_in_doubt else Unavailable(problem))
+        self.writer.queue = deque([each for each in self.writer.queue if not each.waiter.done()])
+        self._unsent = deque([each for each in self._unsent if not each.waiter.done()])
+        self._clean_ups = deque([each for each in self._clean_ups if not each.waiter.done()])
+        # An ordinary read stays, so that a member that answers none is noticed despite timeouts.
+        for query in [*self._asked.values()]:
+            if query.waiter.done() and (query.waits or query.kind == _ADMIN):
+                self.withdraw(query)
+        self.keeper.callbacks.extend([each.fire for each in self.timers if now >= each.due])
+        self.timers = [each for each in self.timers if now < each.due and each.callback]
+        deadlines += [each.due for each in self.timers]
+        self._sweep_due = inf
+        if deadlines:
+            self._sweep_by(max(min(deadlines), now + len(deadlines) * SWEEP_SECONDS_PER_CALL))
+
+    def _warn_of_outage(self, now: float) -> None:
+        if self.channel.is_ready or self._sweep_due == inf:
+            self._warning_due, self._last_warning = inf, ""
+            return
+        if now >= self._warning_due and (reason := self.channel.explain()) != self._last_warning:
+            self._warning_due, self._last_warning = inf, reason
+            self.warnings.append(f"Waiting for a member: {reason}")
+        self._warning_due = min(self._warning_due, now + STALL_WARNING_SECONDS - SWEEP_SECONDS_MAX)
+
+    # -- events of the channel ---------------------------------------------------------------------
+
+    def on_answer(self, answer: wire.Reply | wire.Failed) -> None:
+        """Handle the outcome of a request. Raises WireError."""
+        if isinstance(answer, wire.Reply):
+            self.index = max(self.index, answer.index)
+        if (query := self._asked.get(answer.id)) is None:
+            self.writer.on_answer(answer)
+            return
+        if self._is_premature(query):
+            self._repeat([query])
+        elif isinstance(answer, wire.Reply):
+            query.finish(decode_value(answer.value))
+        else:
+            query.throw(decode_error(answer.error, query.module))
+        del self._asked[answer.id]
+
+    def _is_premature(self, query: Query) -> bool:
+        """Return True if a read has overtaken a write that is moving to a new session."""
+        writer = self.writer
+        if writer.has_session or query.kind == _ADMIN:
+            return False
+        return bool(writer.sent or (writer.queue and writer.queue[0].order < query.order))
+
+    def _repeat(self, queries: list[Query]) -> None:
+        self._unsent = deque(sorted({*queries, *self._unsent}, key=lambda each: each.order))
+
+    def on_disconnected(self) -> None:
+        """Prepare to send the outstanding requests again."""
+        self.writer.is_attached, self.writer.handshake = False, None
+        self._repeat([*self._asked.values()])
+        self._asked.clear()
+
+    def on_refused(self, error: Exception) -> None:
+        """Fail the calls that are waiting. Later ones try again, and clean-up keeps trying."""
+        self.keeper.on_refused(error)
+        for call, is_in_doubt in self._list_calls():
+            if self.is_closed or not (isinstance(call, Command) and call.is_clean_up):
+                call.fail(describe_doubt(error) if is_in_doubt else error)
+
+    def _on_replaced(self, witness: Channel) -> None:
+        """End all leases, and leave the old cluster on the other channel too."""
+        keeper, address = self.keeper, witness.target.address
+        self.warnings.append(
+            f"The cluster at {address} has been created again, and data may be lost"
+        )
+        for state in filter(None, [*keeper.leases, self.writer.session]):
+            keeper.end(state, "the cluster has been created again")
+        other = keeper.channel if witness is self.channel else self.channel
+        other.stop()
+        other.target, self.index = witness.target, 0
+        self._sweep_due = -inf
+
+    # -- lifecycle ---------------------------------------------------------------------------------
+
+    def repair(self) -> None:
+        """Continue on new connections, after a step was aborted or the event loop has changed."""
+        self.channel.stop()
+        self.keeper.channel.stop()
+        self.writer.repair()
+        self._sweep_due = self.keeper.due = -inf
+
+    def close(self) -> None:
+        """Fail all calls and holds, and disconnect."""
+        self.is_closed = True
+        self.on_refused(UsageError(CLOSED))
+        for state in filter(None, [*self.keeper.leases, self.writer.session]):
+            self.keeper.end(state, CLOSED)
+        self.repair()
+        self._sweep_due = self.keeper.due = inf

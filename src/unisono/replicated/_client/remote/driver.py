@@ -1,0 +1,90 @@
+"""What the asyncio and blocking drivers of a client have in common."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any, Final, NoReturn, TypeVar, TypeVarTuple
+
+from unisono._base.errors import UsageError
+from unisono._base.wire.framing import FrameDecoder
+from unisono._os import forks
+from unisono.replicated._client.deadlines import is_duration
+from unisono.replicated._client.remote import wire
+from unisono.replicated._client.remote.channel import Channel, Roster, Transport
+from unisono.replicated._client.remote.core import ClientCore
+from unisono.replicated._client.remote.dial import BaseDialer
+from unisono.replicated._client.remote.writer import LEASE_SHARE
+from unisono.replicated._limits import REMOTE_LEASE_SECONDS_MAX
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+TIMER_SECONDS_MIN: Final = 0.001
+LEASE_SECONDS_MIN: Final = 0.1
+
+
+class BaseDriver(ABC):
+    """The settings of a client, and the core of the current process."""
+
+    def __init__(
+        self,
+        addresses: Sequence[str],
+        dial: Any,
+        *,
+        timeout: float | None = 10,
+        lease: float | None = None,
+        namespace: str | None = None,
+    ) -> None:
+        """Check the settings, without connecting. Raises UsageError."""
+        if timeout is not None and not is_duration(timeout, 0):
+            raise UsageError(f"invalid timeout {timeout!r}: expected positive seconds, or None")
+        low, high = LEASE_SECONDS_MIN, REMOTE_LEASE_SECONDS_MAX / LEASE_SHARE
+        if lease is not None and not (is_duration(lease, 0, high) and lease >= low):
+            raise UsageError(f"invalid lease {lease!r}: expected {low:g} to {high:g} seconds")
+        self.addresses, self.timeout = [*dict.fromkeys(addresses)], timeout
+        self._dial, self._lease, self._namespace = dial, lease, namespace
+        self._reset()
+        forks.watch(self, is_lasting=True)
+
+    def _raise(self, error: Exception) -> NoReturn:
+        """Raise the error with which a call ends."""
+        raise error
+
+    def _reset(self) -> None:
+        """Create the state that belongs to one process."""
+        count = self._dial.count if isinstance(self._dial, BaseDialer) else lambda _: 1
+        roster = Roster(self.addresses, self._namespace, count, self._connect)
+        self.core = ClientCore(self, roster, self.step, self._lease or 0)
+
+    def disown(self) -> None:
+        """Start over in a forked child, without the parent's session, calls and holds."""
+        inherited = self.core
+        inherited.keeper.is_inherited = True
+        self._reset()
+        self.core.is_closed, self.core.roster.pin = inherited.is_closed, inherited.roster.pin
+
+    @abstractmethod
+    def step(self, action: Callable[[*Ts], T], *arguments: *Ts) -> T:
+        """Run something that changes the core, and do the I/O that follows. This never waits."""
+
+    @abstractmethod
+    def _connect(self, channel: Channel) -> Transport:
+        """Start connecting to the channel's target."""
+
+    def _run_callbacks(self) -> None:
+        callbacks = self.core.keeper.callbacks
+        while callbacks:
+            callbacks.popleft()()
+
+    def _log_warnings(self) -> None:
+        import logging
+
+        with suppress(IndexError):
+            while True:
+                logging.getLogger("unisono").warning("%s", self.core.warnings.popleft())
+
+
+def create_decoder() -> FrameDecoder:
+    """Return a decoder for the frames of a member."""
+    return FrameDecoder(wire.LENGTH_BYTES, wire.REPLY_FRAME_BYTES_MAX, includes_header=False)

@@ -1,0 +1,1 @@
+"""The blocking API of the store. It must not import asyncio."""

@@ -1,0 +1,469 @@
+"""Runs the core of a client in the threads or greenlets that call it.
+
+One waiting caller, the leader, polls the connection for all of them. While the client holds
+something, a thread of the operating system polls the connection for renewals. Any of them may run
+a step, under a mutex that is never held while waiting, so a leader that is kept from running only
+delays the others.
+"""
+
+from __future__ import annotations
+
+import atexit
+import select
+import socket
+import sys
+import threading
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from math import ceil, inf
+from typing import TYPE_CHECKING, Any, Final, NoReturn
+
+from unisono._base.errors import UnisonoError, UsageError
+from unisono._base.limits import KIB
+from unisono._os import native
+from unisono.replicated._client.deadlines import timeout
+from unisono.replicated._client.remote.channel import TICK_SECONDS, Channel
+from unisono.replicated._client.remote.dial import Wait
+from unisono.replicated._client.remote.driver import BaseDriver, T, Ts, create_decoder
+from unisono.replicated._client.remote.requests import Command, Condition, Query
+from unisono.replicated._client.sync.dial import Dial, start_dial
+
+if TYPE_CHECKING:
+    from unisono._os.watched_socket import RawSocket
+
+READ_BYTES: Final = 64 * KIB
+WAIT_SECONDS_MAX: Final = 1.0
+"""How soon a waiter notices that its wake-up was lost to a signal handler's exception."""
+UNREAD_SECONDS_MAX: Final = 0.005
+"""The pause after which a caller checks whether the member has left before it sends anything."""
+EXIT_SECONDS_MAX: Final = 3.0
+"""How long an exiting process waits for each client that it has not closed."""
+_SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
+
+
+class _Connection:
+    """A `Transport`. The driver closes its sockets once no thread is polling them."""
+
+    def __init__(self, channel: Channel, dial: Dial, opened: list[socket.socket]) -> None:
+        self.channel = channel
+        self.is_closed = False
+        self.wait = Wait(None, seconds=0)
+        self.opened = opened
+        self._steps = start_dial(dial, *channel.target, opened)
+        self._stream: RawSocket | None = None
+        self._decoder = create_decoder()
+        self._queued: list[bytes] = []
+        self._sending = memoryview(b"")
+        self._error: Exception | None = None
+
+    def receive(self, buffer: memoryview) -> bool:
+        """Continue the dial, or read once. Return True if the channel has had an event."""
+        if self._stream is None:
+            return self._continue_dial()
+        try:
+            count = self._stream.recv_into(buffer)
+        except BlockingIOError:
+            if self._error is None:
+                return False
+            count = 0
+        except OSError as error:
+            count, self._error = 0, _check_origin(error)
+        if count:
+            self._decoder.feed(bytes(buffer[:count]))
+            self.channel.on_input(self._decoder)
+        else:
+            self.channel.on_failure(self._error or OSError("the peer closed the connection"))
+        return True
+
+    def _continue_dial(self) -> bool:
+        try:
+            self.wait = next(self._steps)
+        except StopIteration as stop:
+            self._stream, self.wait = stop.value, Wait(self.opened[-1])
+            self.channel.on_connected()
+        except (OSError, UnisonoError) as error:
+            self.channel.on_failure(_check_origin(error))
+        else:
+            return False
+        return True
+
+    def send(self, frame: bytes) -> None:
+        self._queued.append(frame)
+
+    def flush(self) -> None:
+        if self._stream is None or self._error is not None:
+            return
+        try:
+            while self._sending or self._queued:
+                if not self._sending:  # TLS requires a blocked write to be repeated unchanged
+                    self._sending, self._queued = memoryview(b"".join(self._queued)), []
+                count = self._stream.sendmsg([self._sending], (), _SEND_FLAGS)
+                self._sending = self._sending[count:] or memoryview(b"")
+                if self.wait.is_writing:
+                    self.channel.on_progress()
+        except BlockingIOError:
+            pass
+        except OSError as error:  # read on, since the member's last frames may say why
+            self._error, self.wait = _check_origin(error), Wait(None, seconds=0)
+        if self.wait.is_writing != bool(self._sending):
+            self.wait = self.wait._replace(is_writing=bool(self._sending))
+
+    def close(self) -> None:
+        self.is_closed = True
+
+
+def _check_origin(error: Exception) -> Exception:
+    """Return an I/O error, but raise a bare TimeoutError, which comes from a signal handler."""
+    if type(error) is TimeoutError and error.errno is None:
+        raise error
+    return error
+
+
+class _Poller:
+    """A thread's wait for sockets, which other threads can end."""
+
+    def __init__(self, opened: list[socket.socket], find: Callable[[str], Any]) -> None:
+        """`find` returns a function of the `select` module."""
+        self.waits: list[Wait] = []
+        self.until = -inf
+        """When the wait will end, or minus infinity if it has."""
+        self._find = find
+        for end in socket.socketpair():
+            opened.append(native.original("socket", "socket")(fileno=end.detach()))
+            opened[-1].setblocking(False)
+        self._reader, self._writer = opened[-2:]
+
+    def wake(self) -> None:
+        if self.until > -inf:
+            with suppress(OSError):
+                self._writer.send(b"\0")
+            self.until = -inf
+
+    def wait(self, waits: list[Wait], seconds: float) -> None:
+        streams = {self._reader: False}
+        for stream, is_writing, limit in waits:
+            seconds = min(seconds, limit)
+            if stream is not None:
+                streams[stream] = is_writing
+        try:
+            if self._poll(streams, max(seconds, 0)):
+                self._reader.recv(KIB)
+        except BlockingIOError:
+            pass
+        except (OSError, ValueError):
+            if all(each.fileno() >= 0 for each in streams):  # otherwise, closed in the meantime
+                raise
+
+    def _poll(self, streams: dict[socket.socket, bool], seconds: float) -> bool:
+        if not hasattr(select, "poll"):
+            writing = [each for each, is_writing in streams.items() if is_writing]
+            return self._reader in self._find("select")([*streams], writing, writing, seconds)[0]
+        poll = self._find("poll")()
+        for stream, is_writing in streams.items():
+            poll.register(stream, select.POLLIN | select.POLLOUT * is_writing)
+        return self._reader.fileno() in dict(poll.poll(ceil(seconds * 1000)))
+
+
+class _Caller:
+    """The `Waiter` of a thread or greenlet."""
+
+    __slots__ = ("error", "is_done", "owner", "result", "wakeup")
+
+    def __init__(self) -> None:
+        self.owner = threading.get_ident()
+        self.is_done = False
+        self.result: Any = None
+        self.error: Exception | None = None
+        self.wakeup: native.Wakeup | None = None
+
+    def done(self) -> bool:
+        return self.is_done
+
+    def set_result(self, result: Any) -> None:
+        self.result, self.is_done = result, True
+        self.wake()
+
+    def set_exception(self, error: Exception) -> None:
+        self.error = error
+        self.set_result(None)
+
+    def exception(self) -> Exception | None:
+        return self.error
+
+    def wake(self) -> None:
+        wakeup, self.wakeup = self.wakeup, None
+        if wakeup is not None:
+            wakeup.send()
+
+
+class Driver(BaseDriver):
+    """A thread-safe driver that needs no thread of its own for plain reads and writes."""
+
+    before_call: Callable[[], None] | None = None
+    """May raise to refuse a call that could never be answered."""
+
+    _create_waiter = _Caller
+
+    def _reset(self) -> None:
+        super()._reset()
+        self.mutex = native.new_rlock()
+        self._buffer = memoryview(bytearray(READ_BYTES))
+        self._connections: list[_Connection] = []
+        self._sockets: dict[int, list[socket.socket]] = {0: []}
+        """Those of the pollers, and those of each connection by its `id`."""
+        self._leader: _Caller | None = None
+        self._followers: dict[_Caller, None] = {}
+        self._front: _Poller | None = None
+        self._back: _Poller | None = None
+        self._keeper: object = None
+        """Identifies the background thread, if there is one."""
+        self._read_at = self._led_at = -inf
+        self._is_stepping = self._needs_repair = False
+        self._exiting_thread = 0
+        weakref.finalize(self, _close_all, self._sockets).atexit = False
+        _drivers.add(self)
+
+    def disown(self) -> None:
+        """Close a forked child's copies of the sockets, and start over."""
+        _close_all(self._sockets)
+        super().disown()
+
+    @property
+    def _is_dormant(self) -> bool:
+        """Whether no thread has been following the connection, so that its state is out of date."""
+        is_unattended = self._leader is None and self._keeper is None
+        return is_unattended and self.core.now() - self._read_at > TICK_SECONDS
+
+    def _connect(self, channel: Channel) -> _Connection:
+        connection = _Connection(channel, self._dial, [])
+        self._sockets[id(connection)] = connection.opened
+        self._connections.append(connection)
+        return connection
+
+    # -- steps -------------------------------------------------------------------------------------
+
+    def step(self, action: Callable[[*Ts], T], *arguments: *Ts) -> T:
+        """Run something that changes the core, and do the I/O that follows. This never waits."""
+        with self.mutex:
+            if self._is_stepping:  # a finalizer or a signal handler is releasing something
+                self.core.keeper.callbacks.append(lambda: self.step(action, *arguments))
+                return None  # type: ignore[return-value]  # such actions have no result
+            try:
+                self._is_stepping = True
+                result = self._run_step(action, *arguments)
+            finally:
+                self._is_stepping = False
+            if self.core.keeper.callbacks:
+                self._run_callbacks()
+            self._alert_pollers()
+            return result
+
+    def _run_step(self, action: Callable[[*Ts], T], *arguments: *Ts) -> T:
+        core = self.core
+        if self._needs_repair:
+            for each in self._connections:
+                each.close()
+            core.repair()
+        self._needs_repair = True
+        if core.now() - self._read_at > UNREAD_SECONDS_MAX:
+            if self._is_dormant:
+                core.channel.refresh()
+            self._receive()
+        result = action(*arguments)
+        core.advance()
+        for each in [*self._connections]:
+            if each.is_closed:
+                self._discard(each)
+            else:
+                each.flush()
+        self._needs_repair = False
+        return result
+
+    def _receive(self) -> None:
+        for each in [*self._connections]:
+            if not each.is_closed and each.receive(self._buffer):
+                self.core.on_event(each.channel)
+        self._read_at = self.core.now()
+
+    def _discard(self, connection: _Connection) -> None:
+        polled = [wait.stream for each in (self._front, self._back) if each for wait in each.waits]
+        if not any(each in polled for each in connection.opened):
+            for stream in connection.opened:
+                stream.close()
+            self._sockets.pop(id(connection), None)
+            self._connections.remove(connection)
+
+    def _list_waits(self, *channels: Channel) -> list[Wait]:
+        return [x.wait for x in self._connections if x.channel in channels and not x.is_closed]
+
+    def _alert_pollers(self) -> None:
+        """Wake the pollers whose plans are out of date, and start the thread if it is needed."""
+        core, front, back = self.core, self._front, self._back
+        if front is not None and front.until > -inf:
+            is_over = self._leader is None or self._leader.is_done or core.due < front.until
+            if is_over or front.waits != self._list_waits(core.channel):
+                front.wake()
+        if self._keeper is None:
+            if core.has_background_work and not sys.is_finalizing():
+                token = object()
+                with suppress(RuntimeError):  # no thread is available; the next step tries again
+                    native.start_thread(partial(self._keep, token), "unisono-keeper")
+                    self._keeper = token
+        elif back is not None and (core.due < back.until or back.waits != self._plan_keeper()):
+            back.wake()
+
+    # -- callers -----------------------------------------------------------------------------------
+
+    def _submit(self, request: Command) -> None:
+        """Accept a request without waiting for it."""
+        self.step(self.core.submit, request)
+
+    def _call(self, request: Command | Query | Condition) -> Any:
+        if self.before_call is not None:
+            self.before_call()
+        caller, core = request.waiter, self.core
+        assert isinstance(caller, _Caller)
+        convert, request.convert = request.convert, None  # it must not run under the mutex
+        if self.mutex._is_owned():  # type: ignore[attr-defined]  # missing from the stubs
+            raise UsageError(
+                "cannot wait for the cluster in a signal handler or callback that has interrupted "
+                "the same connection: set a flag or raise an exception instead"
+            )
+        try:
+            self.step(core.submit, request)
+            while not caller.is_done:
+                self._wait(caller, request.deadline)
+                if self.core is not core:
+                    raise UsageError("the call belongs to the parent process")
+        finally:
+            caller.is_done = True
+            self._leave(caller, request)
+        if caller.error is not None:
+            self._raise(caller.error)
+        return caller.result if convert is None else convert(caller.result)
+
+    def _raise(self, error: Exception) -> NoReturn:
+        if self._exiting_thread not in {0, native.thread_id()}:
+            raise SystemExit  # ends a daemon thread without a traceback
+        raise error
+
+    def _wait(self, caller: _Caller, deadline: float) -> None:
+        """Wait once, as the leader or as a follower."""
+        core = self.core
+        with self.mutex:
+            if caller.is_done:
+                return
+            wait = self._plan_wait(caller, deadline)
+        wait()
+        with self.mutex:
+            if self.core is not core:
+                return
+            if self._leader is caller and self._front is not None:
+                self._front.waits, self._front.until = [], -inf
+            if not caller.is_done:
+                self.step(self._receive)
+        if core.warnings:
+            self._log_warnings()
+
+    def _plan_wait(self, caller: _Caller, deadline: float) -> Callable[[], None]:
+        now, leader = self.core.now(), self._leader
+        is_absent = now - self._led_at > 2 * WAIT_SECONDS_MAX
+        # With the same owner, this is a signal handler that has interrupted the leader.
+        if leader is None or leader.is_done or leader.owner == caller.owner or is_absent:
+            self._front = front = self._front or _Poller(self._sockets[0], _find_cooperative)
+            self._leader, self._led_at = caller, now
+            front.waits = self._list_waits(self.core.channel)
+            front.until = min(self.core.due, now + WAIT_SECONDS_MAX)
+            return partial(front.wait, front.waits, front.until - now)
+        wakeup = caller.wakeup = native.Wakeup()
+        self._followers[caller] = None
+        return partial(wakeup.wait, min(max(deadline - now, UNREAD_SECONDS_MAX), WAIT_SECONDS_MAX))
+
+    def _leave(self, caller: _Caller, request: Command | Query | Condition) -> None:
+        with self.mutex:
+            self._followers.pop(caller, None)
+            if self._leader is caller and self._front is not None:
+                self._leader, self._front.waits, self._front.until = None, [], -inf
+            if self._leader is None:
+                for follower in self._followers:
+                    if not follower.is_done:
+                        follower.wake()
+                        break
+            if isinstance(request, Query) and request.waits:
+                self.step(self.core.withdraw, request)
+            if self.core.is_closed:
+                self._release_sockets()
+
+    # -- the background thread ---------------------------------------------------------------------
+
+    def _plan_keeper(self) -> list[Wait]:
+        """Return what the thread polls. It leaves the callers' connection to them if it can."""
+        core = self.core
+        if self._leader is None and core.needs_attention:
+            return self._list_waits(core.keeper.channel, core.channel)
+        return self._list_waits(core.keeper.channel)
+
+    def _keep(self, token: object) -> None:
+        try:
+            while plan := self._step_keeper(token):
+                if self.core.warnings:
+                    self._log_warnings()
+                plan()
+        finally:
+            with self.mutex:
+                if self._keeper is token:
+                    self._keeper = None
+
+    def _step_keeper(self, token: object) -> Callable[[], None] | None:
+        with self.mutex:
+            if self._keeper is not token:
+                return None
+            core = self.core
+            self._back = back = self._back or _Poller(self._sockets[0], _find_blocking)
+            back.waits, back.until = [], -inf
+            self.step(self._receive)
+            if not core.has_background_work:
+                self._keeper = None
+                if core.is_closed:
+                    self._release_sockets()
+                return None
+            back.waits, back.until = self._plan_keeper(), min(core.due, core.now() + TICK_SECONDS)
+            return partial(back.wait, back.waits, back.until - core.now())
+
+    # -- closing -----------------------------------------------------------------------------------
+
+    def _shut_down(self) -> None:
+        self.step(self._close_core)
+
+    def _close_core(self) -> None:
+        self.core.close()
+        if self._back is not None:
+            self._back.wake()
+        self._release_sockets()
+
+    def _release_sockets(self) -> None:
+        """Close all sockets, if the caller is the last to use a closed client."""
+        if self._leader is None and self._keeper is None:
+            _close_all(self._sockets)
+
+
+def _close_all(sockets: dict[int, list[socket.socket]]) -> None:
+    for group in [*sockets.values()]:
+        for stream in group:
+            stream.close()
+
+
+_find_cooperative: Final = partial(getattr, select)
+_find_blocking: Final = partial(native.original, "select")
+_drivers: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
+
+
+@atexit.register
+def _say_goodbye() -> None:
+    """End the sessions as the interpreter exits, so that no other client waits for their leases."""
+    for driver in [*_drivers]:
+        driver._exiting_thread = native.thread_id()
+        with timeout(EXIT_SECONDS_MAX):
+            driver.close()

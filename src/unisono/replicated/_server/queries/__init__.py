@@ -1,0 +1,133 @@
+"""The queries that a member answers, and its checks of writes, by the kind of their target.
+
+A handler gets a `Query` and the client's arguments, which are plain values but otherwise untrusted.
+It runs after a read barrier, must not change the catalog, and returns a bounded plain value.
+For a long poll it returns a coroutine instead, which is cancelled if the client leaves. Whatever it
+raises is raised in the client.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Callable, Hashable
+from functools import cache
+from importlib import import_module
+from pkgutil import iter_modules
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+
+from unisono._base.errors import UsageError
+from unisono.replicated._server.changes import Release, release_all
+
+if TYPE_CHECKING:
+    from unisono.replicated._client.remote.wire import Write
+    from unisono.replicated._server.member import Member
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+class Query:
+    """The context of one request."""
+
+    __slots__ = (
+        "catalog",
+        "charge",
+        "identity",
+        "is_privileged",
+        "kind",
+        "member",
+        "name",
+        "release",
+    )
+
+    def __init__(
+        self, member: Member, kind: str, name: bytes, identity: str, *, is_privileged: bool = False
+    ) -> None:
+        self.member = member
+        self.catalog = member.catalog
+        self.kind = kind
+        self.name = name
+        self.identity = identity
+        """The name under which the client has authenticated."""
+        self.is_privileged = is_privileged
+        """Whether the client is in the member's own process."""
+        self.charge: Callable[[float], object] = float
+        """Charges the client for CPU seconds that the request is going to cause elsewhere."""
+        self.release: Release = release_all
+
+    def find(self) -> Any:
+        """Return the state of the built-in object, or an empty one. Call it again after waiting.
+
+        Raises:
+            UsageError: If the name belongs to an object of another type.
+        """
+        return self.catalog.read_builtin(self.kind, self.name)
+
+    async def changed(self, topic: Hashable = None, seconds: float | None = None) -> bool:
+        """Wait until the object may have changed. Return False if `seconds` pass first.
+
+        With a `topic`, wait for `Catalog.wake(topic)` instead. Views and state transfers end every
+        wait, so the caller must check its condition in a loop. The wait depends on this client's
+        connection, so a task that serves several clients must use `Member.changes` instead.
+        """
+        topic = self.name if topic is None else topic
+        return await self.member.changes.wait(topic, seconds, self.release)
+
+    async def take_turn(self) -> None:
+        """Wait for the client's turn, as `changed` does. Call this after any other long wait."""
+        waiter: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        self.release(OrderedDict.fromkeys([waiter]))
+        await waiter
+
+
+class WrongMember(Exception):
+    """Raised by the check of a write that the client should send again on a new connection."""
+
+
+class Handler(NamedTuple):
+    """A registered query."""
+
+    function: Callable[..., Any]
+    needs_majority: bool
+
+
+_HANDLERS: Final[dict[tuple[str, str], Handler]] = {}
+VETTERS: Final[dict[str, Callable[[Query, Write], object]]] = {}
+
+
+def answers(kind: str, method: str, *, needs_majority: bool = True) -> Callable[[F], F]:
+    """Register a handler. Unless it `needs_majority`, it runs without a read barrier."""
+
+    def register(function: F) -> F:
+        _HANDLERS[kind, method] = Handler(function, needs_majority)
+        return function
+
+    return register
+
+
+def vets(kind: str) -> Callable[[F], F]:
+    """Register a check that gets a `Query` and a `Write` before the write enters the log.
+
+    WireError disconnects the client. Any other UnisonoError becomes the outcome of the write.
+    """
+
+    def register(function: F) -> F:
+        VETTERS[kind] = function
+        return function
+
+    return register
+
+
+@cache
+def load_handlers() -> None:
+    """Import the modules of this package, which register their handlers."""
+    for module in iter_modules(__path__):
+        import_module(f"{__name__}.{module.name}")
+
+
+def find_handler(kind: str, method: str) -> Handler:
+    """Return a query's handler. Raises UsageError if there is none."""
+    try:
+        return _HANDLERS[kind, method]
+    except KeyError:
+        raise UsageError(f"the member has no query {kind}.{method}: check its release") from None

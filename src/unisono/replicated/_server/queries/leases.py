@@ -1,0 +1,22 @@
+"""Queries of the lease table."""
+
+from unisono.replicated._server.queries import Query, answers
+
+
+@answers("leases", "get")
+def get_seconds(query: Query, lease: int) -> float | None:
+    """Return the length of a lease, or None if it has ended."""
+    record = query.catalog.leases.find(lease)
+    return None if record is None else record.seconds
+
+
+@answers("leases", "ended")
+async def wait_for_end(query: Query, lease: int) -> None:
+    """Wait until a lease has ended."""
+    while query.catalog.leases.find(lease):
+        await query.changed(("lease ended", lease))
+
+
+@answers("leases", "sync")
+def pass_barrier(_query: Query) -> None:
+    """Do nothing besides the read barrier."""

@@ -1,0 +1,356 @@
+"""The state machine of a `Queue`.
+
+A job is ready, delayed, reserved or failed. Ready jobs are handed out in the order of their IDs. A
+delayed job's timer makes it ready, and a reserved job's timer is its deadline. A reservation is
+named by the consumer's lease and a ticket of the consumer's choice, so that it can be released even
+if the reply has never arrived.
+
+A job that kills its process also ends the attempts of the jobs beside it, and they would return and
+fail together. A job that has one attempt left after an interruption is therefore a *suspect*, and
+no lease gets two suspects at a time.
+
+The indexes are not rolled back, so each command validates its arguments before it changes anything.
+"""
+
+from collections.abc import Iterator, Mapping
+from heapq import merge, nsmallest
+from itertools import islice
+from struct import Struct
+from typing import Any, Final, NamedTuple, Self, cast
+
+from unisono._base.errors import QuotaExceeded, UsageError
+from unisono.replicated import _limits as limits
+from unisono.replicated._state.keys.clock import Clocked, TimerIndexes
+from unisono.replicated._state.keys.records import validate_number, validate_ttl
+from unisono.replicated._state.keys.sorted_list import SortedList
+from unisono.replicated._state.keys.timers import TIMER_BYTES, Timer
+from unisono.replicated._state.replicated_object import command, together
+from unisono.replicated._state.tracked_values import TrackedDict
+from unisono.replicated._state.values import decode_for_display
+
+READY, READY_SUSPECT, DELAYED, RESERVED, FAILED = range(5)
+JOB_OVERHEAD_BYTES: Final = 220
+"""The approximate memory that a job occupies besides its value, its row and its timer."""
+_ERROR_BYTES_AT_QUOTA: Final = 40
+_LAYOUT: Final = Struct("<BIQI?QQ")
+
+
+class Row(NamedTuple):
+    """What a queue stores about a job besides its value."""
+
+    state: int
+    attempts: int
+    backoff_ms: int
+    attempt: int = 0
+    """The number of attempts that have begun."""
+    is_suspect: bool = False
+    lease: int = 0
+    ticket: int = 0
+    error: bytes = b""
+
+    @classmethod
+    def decode(cls, data: bytes) -> Self:
+        """Return the row that `encode` has encoded."""
+        return tuple.__new__(cls, (*_LAYOUT.unpack_from(data), data[_LAYOUT.size :]))
+
+    def encode(self) -> bytes:
+        """Return the row as it is stored."""
+        return _LAYOUT.pack(*self[:-1]) + self.error
+
+    def ready(self) -> Self:
+        """Return this row as it is when the job can be reserved."""
+        return self._replace(state=READY_SUSPECT if self.is_suspect else READY, lease=0, ticket=0)
+
+    def reserved(self, lease: int, ticket: int) -> Self:
+        """Return this row as it is during the next attempt."""
+        _, attempts, backoff_ms, attempt, is_suspect, _, _, error = self
+        fields = RESERVED, attempts, backoff_ms, attempt + 1, is_suspect, lease, ticket, error
+        return tuple.__new__(type(self), fields)
+
+    @property
+    def pause_ms(self) -> int:
+        """The back-off after the current attempt."""
+        doubled = self.backoff_ms << min(self.attempt - 1, 32)
+        return max(self.backoff_ms, min(doubled, limits.JOB_BACKOFF_SECONDS_MAX * 1000))
+
+
+class JobIndexes(TimerIndexes):
+    """What each replica derives from the rows."""
+
+    __slots__ = ("by_state", "failed_count", "offered", "tickets", "with_suspect")
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.by_state = [SortedList() for _ in range(FAILED + 1)]
+        self.failed_count = 0
+        self.tickets: dict[int, dict[int, int]] = {}
+        """The reserved jobs, by lease and ticket."""
+        self.with_suspect: set[int] = set()
+        """The leases that have reserved a suspect."""
+        self.offered = 0
+        """The last job for which this member has woken a consumer. Commands must not read it."""
+
+    def load(self, attribute: str, keys: list[Any], values: list[Any]) -> None:
+        """Add items that have been loaded from an image."""
+        super().load(attribute, keys, values)
+        if attribute == "_rows":
+            for job, data in zip(keys, values, strict=True):
+                self.add(job, Row.decode(data))
+
+    def add(self, job: int, row: Row) -> None:
+        """Index a row."""
+        self.by_state[row.state].add(job)
+        self.failed_count += row.state == FAILED
+        if row.state == RESERVED:
+            self.tickets.setdefault(row.lease, {})[row.ticket] = job
+            if row.is_suspect:
+                self.with_suspect.add(row.lease)
+
+    def remove(self, job: int, row: Row) -> None:
+        """Undo `add`."""
+        self.by_state[row.state].remove(job)
+        self.failed_count -= row.state == FAILED
+        if row.state == RESERVED:
+            del self.tickets[row.lease][row.ticket]
+            if not self.tickets[row.lease]:
+                del self.tickets[row.lease]
+            if row.is_suspect:
+                self.with_suspect.remove(row.lease)
+
+    def find_ready(self, lease: int, after: int = 0) -> int:
+        """Return the first job with an ID above `after` that `lease` may reserve, or 0."""
+        jobs = self.by_state[READY].starting_at(after + 1)
+        if self.by_state[READY_SUSPECT] and lease not in self.with_suspect:
+            jobs = iter(merge(jobs, self.by_state[READY_SUSPECT].starting_at(after + 1)))
+        return next(jobs, 0)
+
+
+def _validate_tickets(tickets: list[int]) -> None:
+    if {*map(type, tickets)} != {int} or len({*tickets}) < len(tickets):
+        raise UsageError("the tickets must be distinct numbers")
+    validate_number("ticket", min(tickets), 0)
+    validate_number("ticket", max(tickets), 0)
+
+
+class QueueState(Clocked, stored_name="Queue", version=4):
+    """A `Queue` as the members see it. The values of its jobs are encoded."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._link.indexes = JobIndexes()
+        self._items: dict[int, bytes] = {}
+        self._rows: dict[int, bytes] = {}
+        self._last_id = self._item_bytes = 0
+
+    @staticmethod
+    def _measure(attributes: Mapping[str, Any]) -> int:
+        overhead = JOB_OVERHEAD_BYTES * len(attributes["_items"])
+        timers = TIMER_BYTES * len(attributes["_key_timers"])
+        return int(attributes["_item_bytes"]) + overhead + timers
+
+    @property
+    def indexes(self) -> JobIndexes:
+        """The jobs by state and by reservation."""
+        return cast("JobIndexes", self._link.indexes)
+
+    def __len__(self) -> int:
+        return len(self._items)
+
+    def describe(self, job: int) -> tuple[int, bytes, int, str]:
+        """Return a job's ID, value, attempt and last error."""
+        row = self._row(job)
+        return job, self._items[job], row.attempt, row.error.decode(errors="ignore")
+
+    def _export(self) -> Iterator[Any]:
+        """Return the values of all jobs as plain values. One that is malformed remains encoded."""
+        return map(decode_for_display, self._items.values())
+
+    def _row(self, job: int) -> Row:
+        return Row.decode(self._rows[job])
+
+    def _move(self, job: int, old: Row, new: Row | None, timer_ms: int | None = None) -> None:
+        """Replace a job's row and timer. Without a new row, delete the job."""
+        self.indexes.remove(job, old)
+        if old.lease:
+            self._context.leases.detach(old.lease)
+        self._set_timer(job, timer_ms)
+        if new is None:
+            self._item_bytes -= len(self._items.pop(job)) + len(self._rows.pop(job))
+            return
+        self._rows[job] = new.encode()
+        self.indexes.add(job, new)
+        if growth := len(new.error) - len(old.error):
+            self._item_bytes += growth
+
+    # -- producers ---------------------------------------------------------------------------------
+
+    def append(self, values: list[bytes], row: Row) -> list[int]:
+        """Add jobs that have the same row, and return their IDs, which rise across restores."""
+        first, data = max(self._last_id, self._context.token_base) + 1, row.encode()
+        jobs = [*range(first, first + len(values))]
+        cast("TrackedDict", self._items).set_many(jobs, values)
+        cast("TrackedDict", self._rows).set_many(jobs, [data] * len(jobs))
+        self._last_id = first + len(jobs) - 1
+        self._item_bytes += sum(map(len, values)) + len(data) * len(jobs)
+        index = self.indexes.by_state[row.state]
+        for job in jobs:
+            index.add(job)
+        return jobs
+
+    def _enqueue(
+        self, values: list[bytes], delay_ms: int, attempts: int, backoff_ms: int
+    ) -> list[int]:
+        if set(map(type, values)) != {bytes}:
+            raise UsageError("the values of a queue must be encoded")
+        validate_ttl(delay_ms, 0)
+        validate_ttl(backoff_ms, 0)
+        validate_number("attempts", attempts, 1, limits.JOB_ATTEMPTS_MAX)
+        self._require_room(JOB_OVERHEAD_BYTES)
+        jobs = self.append(values, Row(DELAYED if delay_ms else READY, attempts, backoff_ms))
+        for job in jobs if delay_ms else ():
+            self._set_timer(job, delay_ms)
+        return jobs
+
+    def _put_all(self, values: list[bytes], *options: list[int]) -> list[int]:
+        if any(set(map(type, each)) != {int} or len({*each}) > 1 for each in options):
+            raise UsageError("the jobs have different options")
+        return self._enqueue(values, *(each[0] for each in options))
+
+    @together(_put_all)
+    @command
+    def _put(self, value: bytes, delay_ms: int, attempts: int, backoff_ms: int) -> int:
+        return self._enqueue([value], delay_ms, attempts, backoff_ms)[0]
+
+    @command
+    def _retry(self, job: int) -> bool:
+        validate_number("the job's ID", job, 0)
+        if job not in self._rows or (row := self._row(job)).state != FAILED:
+            return False
+        self._move(job, row, Row(READY, row.attempts, row.backoff_ms, error=row.error))
+        return True
+
+    @command
+    def _discard(self, job: int) -> bool:
+        validate_number("the job's ID", job, 0)
+        if job not in self._rows:
+            return False
+        self._move(job, self._row(job), None)
+        return True
+
+    # -- consumers ---------------------------------------------------------------------------------
+
+    def _find_reserved(self, ticket: int) -> int:
+        validate_number("ticket", ticket, 0)
+        return self.indexes.tickets.get(self._context.lease, {}).get(ticket, 0)
+
+    def _reserve_all(self, tickets: list[int], deadlines: list[int | None]) -> list[Any]:
+        lease, indexes, deadline_ms = self._context.lease, self.indexes, deadlines[0]
+        _validate_tickets(tickets)
+        if len({*map(type, deadlines)}) > 1 or deadlines.count(deadline_ms) < len(deadlines):
+            raise UsageError("the reservations have different deadlines")
+        if deadline_ms is not None:
+            validate_ttl(deadline_ms, 1)
+        held = indexes.tickets.get(lease, {}).keys()
+        has_room = len(held) + len(tickets) <= limits.RESERVATIONS_PER_LEASE_MAX
+        if indexes.by_state[READY_SUSPECT] or not (has_room and held.isdisjoint(tickets)):
+            raise UsageError("the reservations depend on each other")
+        jobs = [*islice(indexes.by_state[READY].starting_at(0), len(tickets))]
+        results = self._hand_out(jobs, tickets, deadline_ms) if jobs else []
+        return results + [None] * (len(tickets) - len(jobs))
+
+    def _hand_out(self, jobs: list[int], tickets: list[int], deadline_ms: int | None) -> list[Any]:
+        """Reserve jobs that are ready, and return what `describe` does for each."""
+        lease, indexes, rows, results = self._context.lease, self.indexes, [], []
+        self._context.leases.attach(lease)
+        for job, ticket in zip(jobs, tickets, strict=False):
+            indexes.remove(job, old := self._row(job))
+            indexes.add(job, new := old.reserved(lease, ticket))
+            rows.append(new.encode())
+            results.append([job, self._items[job], new.attempt, new.error.decode(errors="ignore")])
+        cast("TrackedDict", self._rows).set_many(jobs, rows)
+        if deadline_ms is not None:
+            self._add_timers(jobs, deadline_ms)
+        return results
+
+    @together(_reserve_all)
+    @command
+    def _reserve(self, ticket: int, deadline_ms: int | None) -> list[Any] | None:
+        lease = self._context.lease
+        if deadline_ms is not None:
+            validate_ttl(deadline_ms, 1)
+        if self._find_reserved(ticket):
+            raise UsageError(f"ticket {ticket} is already in use")
+        if len(self.indexes.tickets.get(lease, ())) >= (limit := limits.RESERVATIONS_PER_LEASE_MAX):
+            raise QuotaExceeded(f"too many jobs reserved by one connection (maximum {limit})")
+        if not (job := self.indexes.find_ready(lease)):
+            return None
+        result: list[Any] = self._hand_out([job], [ticket], deadline_ms)[0]
+        return result
+
+    def _finish_all(self, tickets: list[int]) -> list[bool]:
+        _validate_tickets(tickets)
+        lease, indexes = self._context.lease, self.indexes
+        found = [*map(indexes.tickets.get(lease, {}).get, tickets)]
+        if jobs := [*filter(None, found)]:
+            rows = cast("TrackedDict", self._rows).pop_many(jobs)
+            values = cast("TrackedDict", self._items).pop_many(jobs)
+            self._item_bytes -= sum(map(len, rows + values))
+            self._remove_timers(jobs)
+            self._context.leases.detach(lease)
+            for job, data in zip(jobs, rows, strict=True):
+                indexes.remove(job, Row.decode(data))
+        return [*map(bool, found)]
+
+    @together(_finish_all)
+    @command
+    def _finish(self, ticket: int) -> bool:
+        if job := self._find_reserved(ticket):
+            self._move(job, self._row(job), None)
+        return bool(job)
+
+    @command
+    def _release(self, ticket: int) -> None:
+        """Undo a reservation that the application has never seen."""
+        if job := self._find_reserved(ticket):
+            row = self._row(job)
+            self._move(job, row, row.ready()._replace(attempt=row.attempt - 1))
+
+    @command
+    def _fail(self, ticket: int, error: bytes, is_interrupted: bool) -> None:
+        if type(error) is not bytes:
+            raise UsageError(f"the error must be bytes, got {type(error).__name__}")
+        size = _ERROR_BYTES_AT_QUOTA if self._context.is_full else limits.JOB_ERROR_BYTES_MAX
+        if job := self._find_reserved(ticket):
+            self._end_attempt(job, error[:size], is_interrupted=bool(is_interrupted))
+
+    def _end_attempt(self, job: int, error: bytes, *, is_interrupted: bool = False) -> None:
+        """Fail an attempt. An interrupted first one is rarely the job's fault, and has no pause."""
+        old = self._row(job)
+        is_suspect = is_interrupted and old.attempt == old.attempts - 1
+        new = old._replace(error=error, is_suspect=is_suspect).ready()
+        if old.attempt >= old.attempts:
+            self._move(job, old, new._replace(state=FAILED))
+        elif not old.backoff_ms or (is_interrupted and old.attempt == 1):
+            self._move(job, old, new)
+        else:
+            self._move(job, old, new._replace(state=DELAYED), old.pause_ms)
+
+    # -- timers and leases -------------------------------------------------------------------------
+
+    def _end_timers(self, due: list[tuple[Timer, Any]]) -> list[Any]:
+        """Handle the timers. They have no renewals to lose, so a restore does not restart them."""
+        for _, job in due:
+            if (row := self._row(job)).state == RESERVED:
+                self._end_attempt(job, b"the deadline has passed")
+            else:
+                self._move(job, row, row.ready())
+        return []
+
+    def _has_lease(self, lease: int) -> bool:
+        return lease in self.indexes.tickets
+
+    def _end_lease(self, lease: int, count_max: int) -> int:
+        jobs = nsmallest(count_max, self.indexes.tickets.get(lease, {}).values())
+        for job in jobs:
+            self._end_attempt(job, b"the consumer's lease has ended", is_interrupted=True)
+        return len(jobs)

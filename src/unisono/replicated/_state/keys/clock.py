@@ -1,0 +1,108 @@
+"""The base class of the built-in types that have timers. `timers` explains their clock."""
+
+from itertools import islice, takewhile
+from typing import Any, cast
+
+from unisono.replicated._limits import KEYS_PER_STEP_MAX
+from unisono.replicated._state.keys.timers import Schedule, Timer
+from unisono.replicated._state.operations import Tick
+from unisono.replicated._state.replicated_object import Replicated
+from unisono.replicated._state.tracked_values import TrackedDict
+
+
+class TimerIndexes:
+    """What each replica derives from the timers. A failed command does not roll it back."""
+
+    __slots__ = ("schedule",)
+
+    def __init__(self) -> None:
+        self.schedule = Schedule()
+
+    def load(self, attribute: str, keys: list[Any], values: list[Any]) -> None:
+        """Add items that have been loaded from an image."""
+        if attribute == "_key_timers":
+            for item in zip(values, keys, strict=True):
+                self.schedule.add(item)
+
+
+class Clocked(Replicated):
+    """An object with a logical clock, and at most one timer for each of its keys."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._link.indexes = TimerIndexes()
+        self._key_timers: dict[Any, bytes] = {}
+        self._serial = 0
+        """The last number that was given to a timer."""
+        self._clock_ms = 0
+        self._tick_id = 0
+        """The fencing token of the log entry that last advanced the clock."""
+        self._ticked_by = ""
+        self._ticked_at_ns = 0
+        """That member's wall-clock time, for diagnosis only."""
+
+    def _on_due(self, keys: list[Any]) -> None:
+        """Handle the keys whose timers have run out and been removed."""
+        raise NotImplementedError
+
+    @property
+    def _schedule(self) -> Schedule:
+        return cast("Schedule", self._link.indexes.schedule)
+
+    def _set_timer(self, key: Any, ttl_ms: int | None) -> None:
+        """Replace the timer of `key`, or remove it. The command must not fail afterwards."""
+        self._replace_timer(key, None if ttl_ms is None else self._new_timer(ttl_ms))
+
+    def _add_timers(self, keys: list[Any], ttl_ms: int) -> None:
+        """Do what `_set_timer` does for each of some keys that have no timer."""
+        first, add = max(self._serial, self._context.token_base) + 1, self._schedule.add
+        timers = [Timer(0, first + number, ttl_ms).encode() for number in range(len(keys))]
+        self._serial = first + len(keys) - 1
+        cast("TrackedDict", self._key_timers).set_many(keys, timers)
+        for item in zip(timers, keys, strict=True):
+            add(item)
+
+    def _remove_timers(self, keys: list[Any]) -> None:
+        timers, remove = cast("TrackedDict", self._key_timers), self._schedule.remove
+        for data in timers.pop_many([key for key in keys if key in timers]):
+            remove((data,))
+
+    def _new_timer(self, ttl_ms: int) -> Timer:
+        self._serial = max(self._serial, self._context.token_base) + 1
+        return Timer(0, self._serial, ttl_ms)
+
+    def _replace_timer(self, key: Any, timer: Timer | None) -> None:
+        if key in self._key_timers:
+            self._schedule.remove((self._key_timers.pop(key),))
+        if timer is not None:
+            self._key_timers[key] = data = timer.encode()
+            self._schedule.add((data, key))
+
+    def _advance_clock(self, tick: Tick, member: str) -> list[Any]:
+        """Execute a tick, and return the keys whose timers have run out."""
+        if tick.previous != self._tick_id or tick.clock_ms < self._clock_ms:
+            return []
+        context = self._context
+        self._clock_ms, self._tick_id = tick.clock_ms, context.token_base + context.index
+        self._ticked_by, self._ticked_at_ns = member, tick.time_ns
+        unstarted = self._schedule.list_timers(is_started=False)
+        seen = takewhile(lambda each: each[0].serial <= tick.serial, unstarted)
+        for timer, key in [*islice(seen, KEYS_PER_STEP_MAX)]:
+            self._start_timer(key, timer)
+        started = self._schedule.list_timers(is_started=True)
+        due = takewhile(lambda each: each[0].due_ms <= tick.clock_ms, started)
+        return self._end_timers([*islice(due, KEYS_PER_STEP_MAX)])
+
+    def _start_timer(self, key: Any, timer: Timer) -> None:
+        self._replace_timer(key, timer.started(self._clock_ms))
+
+    def _end_timers(self, due: list[tuple[Timer, Any]]) -> list[Any]:
+        keys = []
+        for timer, key in due:
+            if timer.serial <= self._context.token_base:  # a renewal may have been lost
+                self._set_timer(key, timer.ttl_ms)
+            else:
+                self._set_timer(key, None)
+                keys.append(key)
+        self._on_due(keys)
+        return keys

@@ -1,0 +1,291 @@
+"""The lease table, to which lock tickets, ephemeral keys and reservations are attached.
+
+A session is a lease that also numbers its client's writes and keeps their results, so that each
+takes effect once through any member (Ongaro, "Consensus: Bridging Theory and Practice", 2014,
+section 6.3).
+
+The table reads no clock. It records the log index of each lease's last renewal, and members that
+have seen no later one for long enough submit an expiry that names this index. An ended lease keeps
+its row until the catalog has removed its holdings, which may take several entries.
+"""
+
+from collections import Counter, OrderedDict
+from collections.abc import Iterable, Iterator
+from hashlib import blake2b
+from typing import Final, TypeAlias
+
+from msgspec import Struct, msgpack
+
+from unisono._base.errors import LeaseLost
+from unisono._base.limits import KIB
+from unisono.replicated import _limits as limits
+
+LOCK_TABLE: Final = b""
+"""The name under which the lock table attaches to leases. No object has it."""
+CLIENT_ID_BYTES: Final = 20
+"""The size of a session's client ID. A member's ID is shorter, so neither passes for the other."""
+_MODEST_NOTICES: Final = 32
+_RESULT_OVERHEAD_BYTES: Final = 160
+_MODEST_RESULT_BYTES: Final = 4 * KIB
+"""The results that a session keeps regardless of the others."""
+
+Outcome: TypeAlias = tuple[bool, bytes]
+"""True and the encoded results of a write, or False and the error that refused it."""
+
+
+def derive_verifier(secret: bytes) -> bytes:
+    """Return what is stored of a session's secret. It is also the session's client ID."""
+    return blake2b(secret, digest_size=CLIENT_ID_BYTES, person=b"unisono client").digest()
+
+
+def is_remote(client: bytes) -> bool:
+    """Return True if `client` is the ID of a session rather than of a member."""
+    return len(client) == CLIENT_ID_BYTES
+
+
+class LeaseRecord(Struct, array_like=True, gc=False):
+    """A row of the table."""
+
+    id: int
+    seconds: float
+    renewed_at: int
+    """The log index of the last renewal."""
+    process: tuple[int, int] = (0, 0)
+    """The node through which the holder is connected, and the holder's process ID."""
+    has_ended: bool = False
+    holdings: dict[bytes, None] = {}
+    """The objects in which something is attached to it, and perhaps `LOCK_TABLE`."""
+    notices: dict[tuple[str, int], None] = {}
+    """The holdings that have been broken or taken away, which each renewal reports."""
+    client: bytes = b""
+    """The verifier of a session. This and the remaining fields are unused in other leases."""
+    identity: str = ""
+    """The name under which the client has authenticated."""
+    gateway: bytes = b""
+    """The member to which it last connected."""
+    attempt: int = 0
+    origin: tuple[str, int, int] | None = None
+    """The `ProcessIdentity` of the client, if that is also the process of its member."""
+    level_max: int = 0
+    release: str = ""
+    number: int = 0
+    """The number of the last write that was executed."""
+    outcomes: dict[int, Outcome] = {}
+    outcome_bytes: int = 0
+    opened: dict[bytes, bytes] = {}
+    """The holder ID of each of the session's mirrors, by object."""
+
+
+decode_lease: Final = msgpack.Decoder(LeaseRecord).decode
+
+
+class Observer:
+    """Is called in the middle of commands, so it must not change the table."""
+
+    def on_renewal(self, lease: LeaseRecord) -> None:
+        """Handle a lease that has been created or renewed."""
+
+    def on_attached(self, lease: LeaseRecord) -> None:
+        """Handle a lease that has a new entry in its `holdings`."""
+
+    def on_ended(self, lease: LeaseRecord) -> None:
+        """Handle the end of a lease."""
+
+    def on_reset(self) -> None:
+        """Handle a state transfer, a view or the start of a lock delay."""
+
+
+class LeaseTable:
+    """A deterministic state machine, which the catalog runs beside its objects."""
+
+    def __init__(self) -> None:
+        self.observer = Observer()
+        self.index = self.token_base = 0
+        """The entry that is being executed, and the offset from its index to IDs."""
+        self.last_id = 0
+        self.load(0, ())
+
+    def find(self, lease: int) -> LeaseRecord | None:
+        """Return a lease, unless it has ended."""
+        return self.live.get(lease)
+
+    def require(self, lease: object) -> LeaseRecord:
+        """Return a lease. Raises LeaseLost if it has ended or never existed."""
+        if type(lease) is not int or lease not in self.live:
+            is_plausible = type(lease) is int and 0 <= lease < 2**63
+            raise LeaseLost(f"lease {lease if is_plausible else '?'} has expired or been revoked")
+        return self.live[lease]
+
+    # -- lifetime ----------------------------------------------------------------------------------
+
+    def grant(self, seconds: float) -> LeaseRecord:
+        """Create a lease that is not a session."""
+        lease = LeaseRecord(self._take_id(), seconds, self.index)
+        self._add(lease)
+        self.renew(lease)
+        return lease
+
+    def open_session(self, client: bytes, seconds: float, identity: str) -> LeaseRecord | None:
+        """Create a session, which the caller must `renew`. Return None if that is impossible."""
+        is_greedy = self._identities[identity] >= limits.SESSIONS_GUARANTEED
+        count_max = limits.REMOTE_SESSIONS_MAX // (2 if is_greedy else 1)
+        if client in self.sessions or len(self.sessions) >= count_max:
+            return None
+        number = self._take_id()
+        lease = LeaseRecord(number, seconds, 0, client=client, identity=identity)
+        self._add(lease)
+        return lease
+
+    def _take_id(self) -> int:
+        self.last_id = max(self.last_id + 1, self.token_base + self.index)
+        return self.last_id
+
+    def _add(self, lease: LeaseRecord) -> None:
+        if lease.has_ended:
+            self.ending[lease.id] = lease
+            return
+        self.live[lease.id] = lease
+        self._notices += len(lease.notices)
+        if lease.client:
+            self.sessions[lease.client] = lease
+            self._identities[lease.identity] += 1
+        self._count_outcomes(lease, lease.outcome_bytes)
+
+    def renew(self, lease: LeaseRecord) -> None:
+        """Void the expiries that members have based on earlier renewals."""
+        lease.renewed_at = self.index
+        self.observer.on_renewal(lease)
+
+    def end(self, lease: LeaseRecord) -> None:
+        """End a live lease, and queue it for the removal of its holdings."""
+        del self.live[lease.id]
+        if self.sessions.pop(lease.client, None):
+            self._identities[lease.identity] -= 1
+            if not self._identities[lease.identity]:
+                del self._identities[lease.identity]
+        while lease.outcomes:
+            self._discard_oldest(lease)
+        self._notices -= len(lease.notices)
+        lease.has_ended, lease.notices = True, {}
+        if lease.holdings or lease.opened:
+            self.ending[lease.id] = lease
+        self.observer.on_ended(lease)
+
+    def end_session(self, session: int) -> None:
+        """End a session, if it still exists."""
+        if lease := self.live.get(session):
+            self.end(lease)
+
+    # -- holdings ----------------------------------------------------------------------------------
+
+    def attach(self, lease: int, name: bytes) -> None:
+        """Record that the object `name` holds something for a lease. Raises LeaseLost."""
+        record = self.require(lease)
+        if name not in record.holdings:
+            record.holdings[name] = None
+            self.observer.on_attached(record)
+
+    def detach(self, lease: int, name: bytes) -> None:
+        """Record that the object `name` holds nothing for a lease any more."""
+        if record := self.live.get(lease):
+            record.holdings.pop(name, None)
+
+    def notify(self, lease: int, kind: str, number: int) -> None:
+        """Make renewals report that a holding has been broken or taken away."""
+        if (record := self.live.get(lease)) and (kind, number) not in record.notices:
+            record.notices[kind, number] = None
+            self._notices += 1
+            if self._notices > limits.NOTICES_MAX and len(record.notices) > _MODEST_NOTICES:
+                self.withdraw(lease, *next(iter(record.notices)))
+
+    def withdraw(self, lease: int, kind: str, number: int) -> None:
+        """Undo `notify`, because the holder has let go."""
+        if (record := self.live.get(lease)) and (kind, number) in record.notices:
+            del record.notices[kind, number]
+            self._notices -= 1
+
+    # -- results -----------------------------------------------------------------------------------
+
+    def remember(self, session: LeaseRecord, received: int, outcome: Outcome) -> None:
+        """Keep the outcome of a session's last write, and discard those up to `received`."""
+        outcomes = session.outcomes
+        received = max(received, session.number - limits.WRITES_UNACKNOWLEDGED_MAX)
+        while outcomes and next(iter(outcomes)) <= received:
+            self._discard_oldest(session)
+        outcomes[session.number] = outcome
+        size = _RESULT_OVERHEAD_BYTES + len(outcome[1])
+        session.outcome_bytes += size
+        self._count_outcomes(session, size)
+        while session.outcome_bytes > limits.RESULT_BYTES_MAX:
+            self._discard_oldest(session)
+        if self._outcome_bytes > limits.SESSION_RESULT_BYTES_MAX:
+            self._trim_outcomes()
+
+    def _trim_outcomes(self) -> None:
+        """Free an eighth of the space, starting with the sessions that use the most."""
+        for session in sorted(self._large.values(), key=lambda s: (-s.outcome_bytes, s.id)):
+            if self._outcome_bytes <= limits.SESSION_RESULT_BYTES_MAX * 7 // 8:
+                return
+            while session.id in self._large:
+                self._discard_oldest(session)
+
+    def _discard_oldest(self, session: LeaseRecord) -> None:
+        _, data = session.outcomes.pop(next(iter(session.outcomes)))
+        size = _RESULT_OVERHEAD_BYTES + len(data)
+        session.outcome_bytes -= size
+        self._count_outcomes(session, -size)
+
+    def _count_outcomes(self, session: LeaseRecord, growth: int) -> None:
+        self._outcome_bytes += growth
+        if session.outcome_bytes > _MODEST_RESULT_BYTES:
+            self._large[session.id] = session
+        elif self._large:
+            self._large.pop(session.id, None)
+
+    # -- snapshots ---------------------------------------------------------------------------------
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Return the rows as of this call, as records for `decode_lease`."""
+        return iter([*map(msgpack.Encoder().encode, [*self.live.values(), *self.ending.values()])])
+
+    def load(self, last_id: int, rows: Iterable[LeaseRecord]) -> None:
+        """Replace the state with that of a snapshot."""
+        self.last_id = last_id
+        self.live: dict[int, LeaseRecord] = {}
+        self.ending: OrderedDict[int, LeaseRecord] = OrderedDict()
+        """The ended leases that still have holdings, in the order in which they are swept."""
+        self.sessions: dict[bytes, LeaseRecord] = {}
+        """The live sessions, by client ID."""
+        self._identities: Counter[str] = Counter()
+        self._large: dict[int, LeaseRecord] = {}
+        self._outcome_bytes: int = 0
+        self._notices: int = 0
+        for row in rows:
+            self._add(row)
+
+
+class ObjectLeases:
+    """The lease table as the commands of one built-in object see it.
+
+    A command may be rolled back, so `attach` and `detach` only mark a lease. After the entry, the
+    catalog asks the object's `_has_lease` about each marked one.
+    """
+
+    __slots__ = ("marked", "table")
+
+    def __init__(self, table: LeaseTable) -> None:
+        self.table = table
+        self.marked: dict[int, None] = {}
+
+    def attach(self, lease: int) -> None:
+        """Note that the object holds something for a lease. Raises LeaseLost if that has ended."""
+        self.marked[self.table.require(lease).id] = None
+
+    def detach(self, lease: int) -> None:
+        """Note that the object has dropped something that it held for a lease."""
+        if lease in self.table.live:
+            self.marked[lease] = None
+
+
+NO_LEASES: Final = ObjectLeases(LeaseTable())
+"""An empty table, for objects that cannot use leases."""

@@ -1,0 +1,114 @@
+"""A real, empty store for ordinary tests of asyncio and blocking programs."""
+
+import tempfile
+from contextlib import ExitStack
+from functools import partial
+from math import isfinite
+from pathlib import Path
+from typing import Any, Final, Self
+
+import unisono
+from unisono import blocking
+from unisono._base.errors import UsageError
+from unisono._client.url import format_url
+from unisono.replicated._limits import CLOCK_RATE_RATIO_MAX
+from unisono.replicated._server.member import Member
+
+START_SECONDS_MAX: Final = 60
+TTL_STRETCH: Final = 1.001
+ROUNDING_SECONDS: Final = 0.002
+
+
+class Store:
+    """One member that runs in a background thread for the duration of a `with` block.
+
+    It keeps its data in memory and serves a Unix socket, so subprocesses can use it too. Unlike
+    `Cluster`, it runs in real time and injects no faults. This class is thread-safe.
+
+    Args:
+        path: Where to create the socket. The default is a temporary directory.
+
+    Example:
+        >>> from unisono.testing import Store
+        >>> with Store() as store:
+        ...     logins = store.connect_blocking().open("logins", blocking.Dict[str, str])
+        ...     revision = logins.set("token", "ann", ttl=3600)
+        ...     store.advance(3600)
+        ...     print(logins.get("token"))
+        None
+    """
+
+    def __init__(self, path: Path | None = None) -> None:
+        self.url = ""
+        """The URL for `unisono.connect`, inside the block."""
+        self._path = path
+        self._stack = ExitStack()
+        self._member = blocking.embedded("test", timeout=START_SECONDS_MAX)
+
+    def __enter__(self) -> Self:
+        with ExitStack() as stack:
+            path = self._path or Path(stack.enter_context(tempfile.TemporaryDirectory()), "store")
+            # The next store at this path need not wait for the holders of this one's locks.
+            stack.callback(Path(f"{path}.leases").unlink, missing_ok=True)
+            stack.enter_context(self._member)
+            stack.enter_context(self._member.admin.serve(f"unix:{path}"))
+            self._member.ready(START_SECONDS_MAX)
+            self.url, self._stack = format_url([f"unix:{path}"]), stack.pop_all()
+        return self
+
+    def __exit__(self, *_exception: object) -> None:
+        self._stack.close()
+
+    def connect(self, **options: Any) -> unisono.Cluster:
+        """Return an asyncio client, to be used with `async with`.
+
+        Args:
+            **options: Keyword arguments of `unisono.connect`.
+        """
+        return unisono.connect(self.url, **options)
+
+    def connect_blocking(self, **options: Any) -> blocking.Cluster:
+        """Return a blocking client, which is closed together with the store.
+
+        Args:
+            **options: Keyword arguments of `unisono.blocking.connect`.
+        """
+        cluster = blocking.connect(self.url, **options)
+        self._stack.callback(cluster.close)
+        return cluster
+
+    def host(self, cls: type[unisono.Replicated]) -> None:
+        """Let clients open objects of a class.
+
+        Args:
+            cls: A subclass of `Replicated`.
+        """
+
+        async def add(member: Member) -> None:
+            member.hosts.add_class(cls)
+
+        self._member._route.call_member(add)
+
+    def advance(self, seconds: float) -> None:
+        """Let time pass in the store, and return when everything that was due has happened.
+
+        This affects the TTLs of keys, the delays, back-offs and deadlines of jobs, and leases from
+        `grant_lease`. Connections keep their locks and ephemeral keys, and `time.time()` does not
+        change. A timer that starts as a result, such as the back-off after a missed deadline, needs
+        another call. Asyncio tests call this without `await`.
+
+        Args:
+            seconds: The time to skip, in seconds.
+
+        Raises:
+            UsageError: If `seconds` is negative or not finite.
+        """
+        if not (isfinite(seconds) and seconds >= 0):
+            raise UsageError(f"cannot advance by {seconds!r}: expected zero or more seconds")
+        self._member._route.call_member(partial(_advance, seconds))
+
+
+async def _advance(seconds: float, member: Member) -> None:
+    """Include the safety margins, so that skipping exactly a TTL ends it."""
+    await member.key_expiry.advance(seconds * TTL_STRETCH + ROUNDING_SECONDS)
+    await member.expiry.advance(seconds * CLOCK_RATE_RATIO_MAX)

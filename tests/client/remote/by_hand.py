@@ -1,0 +1,85 @@
+"""A client for the simulator that speaks the protocol by hand."""
+
+import asyncio
+from collections.abc import Callable
+from itertools import count
+from typing import Any, ClassVar, Self
+
+from unisono.replicated._client.remote import wire
+from unisono.replicated._client.remote.dial import dialer
+from unisono.replicated._client.remote.link import Link
+from unisono.replicated._levels import LEVELS
+from unisono.replicated._state.outcomes import decode_error, decode_value
+from unisono.replicated._state.plain_values import encode
+
+HELLO = wire.Hello(wire.VERSION, bytes(wire.SECRET_BYTES), 1, 1, "", LEVELS, "")
+_secrets = count(1)
+
+
+async def until(condition: Callable[[], object]) -> None:
+    while not condition():
+        await asyncio.sleep(0.005)
+
+
+class RawClient:
+    """The clients of one simulated process share an identity."""
+
+    instances: ClassVar[list["RawClient"]] = []
+
+    def __init__(self) -> None:
+        self.received: list[wire.FromMember] = []
+        self.answers: dict[int, wire.Reply | wire.Failed] = {}
+        self.ids, self.numbers = count(1), count(1)
+        self.secret = next(_secrets).to_bytes(wire.SECRET_BYTES)
+        self.lease = 0
+        self.link: Link
+
+    @classmethod
+    async def connect(cls, node: int = 1, *, says_hello: bool = True, seconds: float = 8) -> Self:
+        """Connect, and try to open a session unless `seconds` is 0."""
+        dial, self = dialer.get(), cls()
+        assert dial is not None
+        self.link = Link(await dial(f"node{node}:7000"), self._on_input, lambda _: None)
+        cls.instances.append(self)
+        if says_hello:
+            self.send(HELLO)
+        if says_hello and seconds:
+            self.lease = await self.ask(wire.OpenSession, self.secret, seconds) or 0
+            self.answers.clear()
+        return self
+
+    @classmethod
+    def close_all(cls) -> None:
+        while cls.instances:
+            cls.instances.pop().link.close("")
+
+    def send(self, *messages: wire.FromClient | bytes) -> None:
+        for each in messages:
+            self.link.core.queue(each if isinstance(each, bytes) else wire.encode_frame(each))
+        self.link.flush()
+
+    async def ask(self, request: Callable[..., wire.FromClient], *fields: Any) -> Any:
+        self.send(request(number := next(self.ids), *fields))
+        return await self.answer(number)
+
+    async def answer(self, request: int) -> Any:
+        """Return the value of a reply, or None if the connection closes first."""
+        await until(lambda: request in self.answers or not self.link.is_open)
+        if isinstance(answer := self.answers.get(request), wire.Failed):
+            raise decode_error(answer.error)
+        return answer and decode_value(answer.value)
+
+    def read(self, kind: str, name: bytes, method: str, *arguments: Any) -> int:
+        self.send(wire.Read(request := next(self.ids), kind, name, method, encode(arguments)))
+        return request
+
+    def write(self, kind: str, name: bytes, command: str, *arguments: Any, times: int = 1) -> int:
+        runs, request = encode([[command, len(arguments), arguments * times]]), next(self.ids)
+        self.send(wire.Write(request, next(self.numbers), 0, (), kind, name, None, runs))
+        return request
+
+    def _on_input(self) -> None:
+        while (frame := self.link.core.decoder.next()) is not None:
+            self.received.append(message := wire.decode_from_member(frame))
+            if isinstance(message, wire.Reply | wire.Failed):
+                self.answers[message.id] = message

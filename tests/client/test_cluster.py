@@ -1,0 +1,177 @@
+"""URLs, and the roles that `connect` and `embedded` give a process."""
+
+import asyncio
+import os
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import unisono
+from unisono import Counter, UsageError, blocking, testing
+from unisono._cli.member.demand import wait_until_unneeded
+from unisono._client.url import Url, format_url, parse_url, private_socket
+
+
+@pytest.mark.parametrize(
+    ("url", "expected"),
+    [
+        ("tls://a:1,[::1]:2,a:1/shop", Url(("a:1", "[::1]:2"), namespace="shop")),
+        ("unix:/a,unix:b?member_uid=7", Url(("unix:/a", "unix:b"), member_uid=7)),
+        (format_url(["unix:/a,b?%20", "c:1"]), Url(("unix:/a,b?%20", "c:1"))),
+        ("daemon:", Url()),
+        ("daemon:d?reconnect=true&voters=3", Url(instance="d", reconnect=True, voters=3)),
+        (Path("d?"), Url(instance="d?")),
+        ("/run/d", Url(instance="/run/d")),
+    ],
+)
+def test_url_is_parsed(url: Any, expected: Url) -> None:
+    assert parse_url(url, {}) == expected
+
+
+def test_keywords_override_the_url_in_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("UNISONO_URL", "unix:?namespace=a")
+    expected = Url((f"unix:{private_socket()}",), namespace="b", member_uid=os.geteuid())
+    assert parse_url(None, {"namespace": "b", "member_uid": None}) == expected
+
+
+@pytest.mark.parametrize(
+    ("url", "options", "message"),
+    [
+        ("a:1", {}, "expected tls://"),
+        ("", {}, "invalid URL"),
+        (["unix:a"], {}, "invalid URL"),
+        ("tls://a", {}, "invalid address"),
+        ("tls://a:1", {}, "requires credentials"),
+        ("tls://a:1/x/y", {}, "without a slash"),
+        ("unix:a?voters=3", {}, "only to a `daemon:`"),
+        ("daemon:?start=maybe", {}, "true or false"),
+        ("daemon:", {"data_dir": "d"}, "unknown option 'data_dir'"),
+        ("daemon:", {"timeout": -1}, "timeout"),
+    ],
+)
+def test_invalid_url_is_refused(url: Any, options: Any, message: str) -> None:
+    for connect in (unisono.connect, blocking.connect):
+        with pytest.raises(UsageError, match=message):
+            connect(url, **options)
+
+
+def test_several_members_need_a_data_directory_or_an_opt_out() -> None:
+    with pytest.raises(UsageError, match="3 members needs `data_dir`"):
+        unisono.embedded("shop", peers=["a:1", "b:1", "c:1"], key="0" * 64)
+    sim = testing.Cluster(2)
+    with pytest.raises(UsageError, match="2 members needs `data_dir`"):
+        sim.run(unisono.embedded(sim.process(1)).__aenter__())
+
+
+def test_second_member_in_one_process_is_refused() -> None:
+    async def main() -> None:
+        process = sim.process(1)
+        async with process.member() as first, process.member(namespace="other"):
+            with pytest.raises(UsageError, match="already runs a member"):
+                await process.member().__aenter__()
+            assert await (await first.open("visits", Counter)).add() == 1
+
+    (sim := testing.Cluster(1)).run(main())
+
+
+def test_data_and_locks_outlive_the_connection_that_started_the_member() -> None:
+    async def main() -> None:
+        process = sim.process(1)
+        async with process.connect() as first, process.connect() as second:
+            async with first.group("orders"):
+                assert not sim._members._processes
+            await (await first.open("visits", Counter)).add()
+            async with second.lock("report") as lock:
+                assert not await first.lock("report").acquire(wait=False)
+                await first.close()
+                assert await (await second.open("visits", Counter)).add() == 2
+                assert lock.is_held
+
+    (sim := testing.Cluster(1)).run(main())
+
+
+def test_simulated_members_restart_with_their_data(tmp_path: Path) -> None:
+    async def main() -> None:
+        members = sim.start_members(data_dir=tmp_path)
+        async with unisono.connect(sim.url) as cluster:
+            visits = await cluster.open("visits", Counter)
+            await visits.add()
+            await sim.stop_member(1)
+            members[2].kill()
+            sim.power_off(3)
+            sim.start_members()
+            sim.start(3)
+            assert await visits.add() == 2
+        with pytest.raises(UsageError, match="real process"):
+            await unisono.shared("shop").__aenter__()
+
+    (sim := testing.Cluster(3)).run(main())
+
+
+def test_remote_client_may_inspect_but_not_change_the_cluster() -> None:
+    async def main() -> None:
+        sim.start_members()
+        async with unisono.connect(sim.url) as cluster:
+            admin = cluster.admin
+            await (await cluster.open("visits", Counter)).add()
+            assert (await admin.status())["quorate"]
+            assert [each.name for each in await admin.objects()] == ["visits"]
+            with pytest.raises(unisono.PermissionDenied, match="may not call remove_member"):
+                await admin.remove_member("node2")
+            for request in [("backup", ("file",), 1.0), ("quota", (1,), 1.0), ()]:
+                with pytest.raises(UsageError, match="invalid administrative request"):
+                    await cluster._session.read("admin", "", "store", request)
+            with pytest.raises(UsageError, match="needs embedded"):
+                await admin.backup("file")
+            with pytest.raises(UsageError, match="not on the ring"):
+                cluster.group("orders")
+            await sim.stop_member(2)
+            await asyncio.sleep(1)
+            status = await admin.store_status()
+            assert (status.voters, status.is_available) == (("node1", "node2"), False)
+
+    (sim := testing.Cluster(2)).run(main())
+
+
+def test_local_client_of_the_same_user_may_change_the_cluster() -> None:
+    with testing.Store() as store:
+        assert store.connect_blocking().admin.set_quota(2**21).bytes_max == 2**21
+
+
+def test_idle_member_stays_while_another_node_has_a_reader() -> None:
+    async def serve(process: testing.Process) -> None:
+        async with process.member() as member, member.admin.serve("0.0.0.0:7000") as gateway:
+            await wait_until_unneeded(member._node, gateway, 2)
+
+    async def main() -> None:
+        members = [sim.spawn(node, serve) for node in sim.nodes]
+        async with unisono.connect("tls://node1:7000") as cluster:
+            await asyncio.sleep(6)
+            assert await (await cluster.open("visits", Counter)).get() == 0
+        async with asyncio.timeout(6):
+            await asyncio.gather(*(each.wait() for each in members))
+
+    (sim := testing.Cluster(2)).run(main())
+
+
+WORKER = """
+import sys
+from unisono import blocking
+with blocking.connect(sys.argv[1], timeout=60) as cluster, cluster.lock("report"):
+    cluster.open("hits", blocking.Dict[str, int]).increment("ann", ttl=60)
+    jobs = cluster.open("jobs", blocking.Queue[int])
+    jobs.put(1)
+    with jobs.reserve():
+        print(*sys.modules)
+"""
+
+
+def test_blocking_client_loads_nothing_of_a_member() -> None:
+    with testing.Store() as store:
+        output = subprocess.check_output([sys.executable, "-c", WORKER, store.url], text=True)
+    store_parts = ["_log", "_state.catalog", "_state.command_machine", "_server.member"]
+    heavy = {"asyncio", "cryptography", "ssl", "unisono._linux", "unisono._engine"}
+    assert not {*output.split()} & {*heavy, *(f"unisono.replicated.{x}" for x in store_parts)}

@@ -1,0 +1,51 @@
+"""Queues through the blocking client, against a real member."""
+
+import asyncio
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pytest
+
+from unisono import Job, LeaseLost, Unavailable, blocking
+
+
+@pytest.fixture
+def jobs() -> Iterator[blocking.Queue[int]]:
+    with blocking.embedded("queue") as cluster:
+        yield cluster.open("jobs", blocking.Queue[int])
+
+
+def take(jobs: blocking.Queue[int]) -> tuple[int, int]:
+    with jobs.reserve(timeout=30) as job:
+        return job.value, job.attempt
+
+
+def test_threads_share_a_queue(jobs: blocking.Queue[int]) -> None:
+    with ThreadPoolExecutor(4) as threads:
+        results = threads.map(take, [jobs] * 12)
+        for number in range(12):
+            jobs.put(number)
+        assert sorted(results) == [(number, 1) for number in range(12)]
+    with pytest.raises(Unavailable), jobs.reserve(timeout=0.01):
+        pass
+
+
+def test_block_raises_after_its_deadline(jobs: blocking.Queue[int]) -> None:
+    jobs.put(1, backoff=0)
+    with pytest.raises(LeaseLost, match="deadline"), jobs.reserve(deadline=0.01):
+        assert take(jobs) == (1, 2)
+
+
+def test_consumer_survives_errors_but_not_interrupts(jobs: blocking.Queue[int]) -> None:
+    def handle(job: Job[int]) -> Any:
+        if job.value == 2:
+            raise KeyboardInterrupt
+        return asyncio.sleep(1 / job.value)
+
+    for number in range(3):
+        jobs.put(number, attempts=1)
+    with pytest.raises(KeyboardInterrupt):
+        jobs.consume(handle)
+    errors = [str(job.error).partition(":")[0] for job in jobs.failed()]
+    assert errors == ["ZeroDivisionError", "UsageError", "KeyboardInterrupt"]

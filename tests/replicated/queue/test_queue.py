@@ -1,0 +1,329 @@
+"""Queues through the asyncio client, in the simulator."""
+
+import ast
+import asyncio
+import re
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import unisono
+from unisono import CommitUnknown, Job, LeaseLost, Queue, Unavailable, UsageError
+from unisono.replicated._client.aio.reservation import Reservation
+from unisono.replicated._server.queries import job_queue as queries
+from unisono.testing import Cluster, Process
+
+
+class Lab:
+    """Members, and a client outside of their nodes."""
+
+    cluster: unisono.Cluster
+    jobs: Queue[Any]
+    members: dict[int, Process]
+
+    def __init__(self, nodes: int = 1, data_dir: Path | None = None) -> None:
+        self.sim = Cluster(nodes, failover_timeout=0.4 if nodes == 1 else 0)
+        self._data_dir = data_dir
+
+    def run(self, scenario: Callable[["Lab", Queue[Any]], Awaitable[None]]) -> None:
+        async def main() -> None:
+            self.members = self.sim.start_members(data_dir=self._data_dir)
+            async with unisono.connect(self.sim.url) as self.cluster:
+                self.jobs = await self.cluster.open("jobs", Queue)
+                await scenario(self, self.jobs)
+
+        self.sim.run(main(), hours=0.1)
+
+    def spawn(self, node: int, work: Callable[[Queue[Any]], Awaitable[object]]) -> Process:
+        """Run a client of the member on `node` in a process on that node."""
+        lease = None if len(self.sim.nodes) == 1 else 10
+
+        async def main(_: Process) -> None:
+            async with unisono.connect(f"tls://node{node}:7000", lease=lease) as cluster:
+                await work(await cluster.open("jobs", Queue))
+
+        return self.sim.spawn(node, main)
+
+
+def simulated(scenario: Callable[[Lab, Queue[Any]], Awaitable[None]]) -> Callable[[], None]:
+    return lambda: Lab().run(scenario)
+
+
+async def take(jobs: Queue[Any], seconds: float = 0, **options: Any) -> tuple[Any, int]:
+    async with jobs.reserve(**options) as job:
+        await asyncio.sleep(seconds)
+    return job.value, job.attempt
+
+
+async def collect(jobs: AsyncIterator[Job[Any]]) -> list[Job[Any]]:
+    return [job async for job in jobs]
+
+
+async def run_for(seconds: float, *work: Awaitable[object]) -> None:
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(asyncio.gather(*work), seconds)
+
+
+@simulated
+async def test_each_job_goes_to_one_consumer_in_order(lab: Lab, jobs: Queue[Any]) -> None:
+    async def work() -> list[int]:
+        return [(await take(jobs))[0] for _ in range(4)]
+
+    one, two, *_ids = await asyncio.gather(work(), work(), *map(jobs.put, range(8)))
+    assert sorted(one + two) == [*range(8)]
+    assert (one, two, await jobs.count()) == (sorted(one), sorted(two), 0)
+
+
+@simulated
+async def test_failing_job_backs_off_and_becomes_a_dead_letter(lab: Lab, jobs: Queue[Any]) -> None:
+    async def handle(job: Job[Any]) -> None:
+        seen.append((job.value, round(lab.sim.now - start)))
+        _ = 1 / job.value
+
+    bad, _ = await jobs.put(0, attempts=4), await jobs.put(1)
+    seen, start = list[tuple[int, int]](), lab.sim.now
+    await run_for(9, jobs.consume(handle))
+    assert seen == [(0, 0), (1, 0), (0, 1), (0, 3), (0, 7)]
+    (dead,) = await collect(jobs.failed())
+    assert (dead.id, dead.attempt, dead.error) == (bad, 4, "ZeroDivisionError: division by zero")
+    assert (await jobs.count(), await jobs.retry(bad), await jobs.retry(bad)) == (0, True, False)
+    assert await take(jobs) == (0, 1)
+
+
+@simulated
+async def test_delayed_job_is_not_handed_out_early(lab: Lab, jobs: Queue[Any]) -> None:
+    start = lab.sim.now
+    await jobs.put("later", delay=2)
+    for timeout in (0, 0.5):
+        with pytest.raises(Unavailable, match="none is ready"):
+            await take(jobs, timeout=timeout)
+    with pytest.raises(Unavailable), unisono.timeout(0.5):
+        await take(jobs)
+    assert await take(jobs) == ("later", 1)
+    assert 2 <= lab.sim.now - start < 3
+
+
+@simulated
+async def test_deadline_frees_both_the_job_and_its_consumer(lab: Lab, jobs: Queue[Any]) -> None:
+    await jobs.put("hangs")
+    with pytest.raises(LeaseLost, match="deadline"):
+        await take(jobs, 1000, deadline=1)
+    assert await take(jobs) == ("hangs", 2)
+
+
+@simulated
+async def test_late_acknowledgement_raises(lab: Lab, jobs: Queue[Any]) -> None:
+    async def ignore_deadline() -> None:
+        async with jobs.reserve(deadline=1):
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(2)
+            assert await take(jobs) == ("slow", 2)
+
+    await jobs.put("slow")
+    with pytest.raises(LeaseLost, match="may run again"):
+        await ignore_deadline()
+
+
+@simulated
+async def test_cancelled_call_costs_no_attempt(lab: Lab, jobs: Queue[Any]) -> None:
+    async def work() -> None:
+        async with jobs.reserve() as job:
+            seen.append(job.attempt)
+
+    seen, seconds = list[int](), 1e-6
+    await jobs.put("once", attempts=1)
+    while not seen:
+        assert await jobs.count() == 1
+        assert not await collect(jobs.reserved())
+        with suppress(TimeoutError):
+            await asyncio.wait_for(work(), seconds := seconds * 1.5)
+    assert (seen, await jobs.count(), await collect(jobs.failed())) == ([1], 0, [])
+
+
+@simulated
+async def test_cancelled_block_costs_an_attempt(lab: Lab, jobs: Queue[Any]) -> None:
+    """Otherwise a job that always exceeds the application's own timeout would block the queue."""
+    await jobs.put("slow")
+    await run_for(0.1, take(jobs, 1000))
+    assert await take(jobs, timeout=0) == ("slow", 2)
+
+
+@simulated
+async def test_undecodable_job_fails_alone(lab: Lab, jobs: Queue[Any]) -> None:
+    typed = await lab.cluster.open("jobs", Queue[int])
+    await asyncio.gather(jobs.put("text", attempts=1), typed.put(7))
+    assert await take(typed, timeout=0) == (7, 1)
+    (dead,) = await collect(typed.failed())
+    with pytest.raises(UsageError, match="int"):
+        _ = dead.value
+    assert [job.value async for job in jobs.failed()] == ["text"]
+    assert (await typed.discard(dead.id), await typed.discard(dead.id)) == (True, False)
+
+
+@simulated
+async def test_closing_ends_consumers_and_returns_their_jobs(lab: Lab, jobs: Queue[Any]) -> None:
+    await jobs.put("resize")
+    async with unisono.connect(lab.sim.url) as other:
+        own = await other.open("jobs", Queue)
+        tasks = [asyncio.create_task(own.consume(lambda _: asyncio.sleep(99))) for _ in range(3)]
+        await asyncio.sleep(0.5)
+        tasks[2].cancel()
+    errors = await asyncio.gather(*tasks, return_exceptions=True)
+    assert [*map(type, errors)] == [UsageError, UsageError, asyncio.CancelledError]
+    assert await take(jobs, timeout=1) == ("resize", 2)
+
+
+@simulated
+async def test_only_the_acknowledgement_is_unfenced(lab: Lab, jobs: Queue[Any]) -> None:
+    await asyncio.gather(jobs.put(1), jobs.put(2))
+    await (block := jobs.reserve()).__aenter__()
+    with lab.cluster.fenced(12345):
+        await block.__aexit__(None, None, None)
+        with pytest.raises(LeaseLost):
+            await take(jobs)
+    assert await jobs.count() == 1
+
+
+@simulated
+async def test_idle_consumer_outlives_its_lease(lab: Lab, jobs: Queue[Any]) -> None:
+    waiting = asyncio.create_task(take(jobs))
+    await asyncio.sleep(0.5)
+    lab.members[1].kill()
+    await asyncio.sleep(12)
+    lab.sim.start_members(1)
+    await lab.spawn(1, lambda own: own.put("late")).wait()
+    assert await waiting == ("late", 1)
+
+
+@simulated
+async def test_killed_consumers_job_moves_within_ten_seconds(lab: Lab, jobs: Queue[Any]) -> None:
+    await jobs.put("resize")
+    consumer = lab.spawn(1, lambda own: take(own, 1000))
+    await asyncio.sleep(0.1)
+    consumer.kill()
+    assert await take(jobs, timeout=10) == ("resize", 2)
+
+
+@simulated
+async def test_invalid_arguments_are_refused(lab: Lab, jobs: Queue[Any]) -> None:
+    values: list[Any] = [-1, float("nan"), "1", 10**400]
+    for value in values:
+        for name in ("delay", "attempts", "backoff"):
+            with pytest.raises(UsageError, match=name):
+                await jobs.put(1, **{name: value})
+        for name in ("deadline", "timeout"):
+            with pytest.raises(UsageError, match=name):
+                await take(jobs, **{name: value})
+        for method in (jobs.retry, jobs.discard, jobs.consume):
+            with pytest.raises(UsageError):
+                await method(value)
+
+
+@simulated
+async def test_samples_of_the_manual_work(lab: Lab, jobs: Queue[Any]) -> None:
+    page = Path(__file__).parents[3] / "docs" / "how-to" / "run-jobs.md"
+    code = "".join(re.findall(r"```python\n(.*?)```", page.read_text(), re.DOTALL))
+    names: dict[str, Any] = {"cluster": lab.cluster, "unisono": unisono}
+    await eval(compile(code, page, "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), names)  # noqa: S307  # trusted input
+    assert await names["jobs"].count() == 1
+
+
+@pytest.mark.parametrize("limit", ["JOB_PAGE_ROWS", "JOB_PAGE_BYTES"])
+def test_listing_spans_pages(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(_: Lab, jobs: Queue[Any]) -> None:
+        ids = await asyncio.gather(*(jobs.put(each, attempts=1) for each in range(5)))
+        await run_for(0.1, *(take(jobs, 9) for _ in ids))
+        assert [job.id async for job in jobs.failed() if await jobs.discard(job.id)] == ids
+
+    monkeypatch.setattr(queries, limit, 2)
+    Lab().run(scenario)
+
+
+def test_job_wakes_one_consumer_and_others_if_that_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
+    calls, request = Counter[str](), Reservation.request
+
+    def count(*arguments: Any) -> Any:
+        calls["request"] += 1
+        return request(*arguments)
+
+    async def scenario(lab: Lab, jobs: Queue[Any]) -> None:
+        hung = asyncio.ensure_future(lab.cluster._session.read("Queue", "jobs", "wait", (0,)))
+        waiting = asyncio.gather(*(take(jobs) for _ in range(6)))
+        await asyncio.sleep(1)
+        await jobs.put(0)
+        await asyncio.gather(hung, asyncio.sleep(0.5))
+        assert await jobs.count() == 0
+        monkeypatch.setattr(Reservation, "request", count)
+        for number in range(5):
+            await asyncio.gather(jobs.put(number), asyncio.sleep(0.2))
+        assert len(await waiting) - 1 == calls["request"]
+
+    Lab().run(scenario)
+
+
+@pytest.mark.long
+def test_partitioned_consumer_loses_its_job() -> None:
+    async def work(jobs: Queue[Any]) -> None:
+        with pytest.raises(LeaseLost):
+            await take(jobs, 1000)
+
+    async def scenario(lab: Lab, jobs: Queue[Any]) -> None:
+        await jobs.put("resize")
+        consumer = lab.spawn(3, work)
+        await asyncio.sleep(0.5)
+        lab.sim.partition([1, 2], [3])
+        assert await take(jobs) == ("resize", 2)
+        lab.sim.heal()
+        await consumer.wait()
+
+    Lab(3).run(scenario)
+
+
+@pytest.mark.long
+def test_reservation_survives_a_restart_of_its_member() -> None:
+    async def scenario(lab: Lab, jobs: Queue[Any]) -> None:
+        await jobs.put("resize")
+        consumer = lab.spawn(3, lambda own: take(own, 14))
+        await asyncio.sleep(0.5)
+        lab.members[3].kill()
+        await asyncio.sleep(1)
+        lab.sim.start_members(3)
+        await run_for(14, take(jobs))
+        await consumer.wait()
+
+    Lab(3).run(scenario)
+
+
+def test_jobs_and_acknowledgements_survive_an_outage(tmp_path: Path) -> None:
+    async def scenario(lab: Lab, jobs: Queue[Any]) -> None:
+        await asyncio.gather(jobs.put("long"), jobs.put("short"), jobs.put("later", delay=5))
+        long, short = (asyncio.create_task(take(jobs, seconds)) for seconds in (24, 1))
+        await asyncio.sleep(0.5)
+        lab.members[1].kill()
+        with pytest.raises(CommitUnknown):
+            await short
+        lab.sim.start_members(1)
+        assert (await take(jobs), await long) == (("later", 1), ("long", 1))
+        assert await jobs.count() == 0
+
+    Lab(1, tmp_path).run(scenario)
+
+
+@pytest.mark.long
+def test_reservation_through_a_member_with_a_full_disk_is_not_stranded(tmp_path: Path) -> None:
+    async def work(jobs: Queue[Any]) -> None:
+        await jobs.put("resize")
+        lab.sim.fill_disk(3)
+        with suppress(TimeoutError, unisono.StorageError):
+            await asyncio.wait_for(take(jobs, 1000), 2)
+        lab.sim.fill_disk(3, full=False)
+
+    async def scenario(lab: Lab, jobs: Queue[Any]) -> None:
+        await lab.spawn(3, work).wait()
+        assert (await take(jobs))[0] == "resize"
+
+    (lab := Lab(3, tmp_path)).run(scenario)

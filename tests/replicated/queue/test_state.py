@@ -1,0 +1,119 @@
+"""The state machine of a queue, under random commands, batches and snapshots."""
+
+from random import Random
+from typing import Any
+
+import pytest
+
+from unisono.replicated._state.builtin_types import describe_commands
+from unisono.replicated._state.command_machine import CommandMachine
+from unisono.replicated._state.history import Enable
+from unisono.replicated._state.job_queue import QueueState
+from unisono.replicated._state.leases import LeaseTable, ObjectLeases
+from unisono.replicated._state.level1 import job_queue as level1
+from unisono.replicated._state.operations import Tick
+from unisono.replicated._state.outcomes import Failure
+from unisono.replicated._state.replicated_object import CommandContext
+
+
+class Replica:
+    """A queue, and the leases 1 and 2."""
+
+    def __init__(self) -> None:
+        self.machine = CommandMachine(QueueState, is_verified=False)
+        self.machine.execute(Enable(1, describe_commands("Queue", 2)))
+        self.machine.leases = ObjectLeases(table := LeaseTable())
+        assert [table.grant(8).id for _ in range(2)] == [1, 2]
+        self.queue = self.machine.object
+
+    def run(self, lease: int, name: str, *calls: tuple[Any, ...], token_base: int = 0) -> list[Any]:
+        context = CommandContext((1, 1), "", 0, 0, 1, token_base, lease=lease)
+        run = name, len(calls[0]), [each for call in calls for each in call]
+        results = self.machine.run_commands(context, [run], [])
+        return [repr(each.error) if type(each) is Failure else each for each in results]
+
+    def end_lease(self, lease: int, count: int = 1000) -> None:
+        self.machine.run_hook(1, 0, [], lambda queue: queue._end_lease(lease, count))
+
+    def advance(self, ms: int, token_base: int = 0) -> None:
+        tick = Tick(b"", self.queue._tick_id, self.queue._clock_ms + ms, self.queue._serial, 0)
+        self.machine.tick(tick, b"", 1, token_base)
+
+    def copy(self) -> "Replica":
+        loader = (other := Replica()).machine.load()
+        for record in self.machine.snapshot():
+            loader.add(record)
+        return other
+
+
+def sample_call(random: Random, name: str) -> tuple[Any, ...]:
+    ticket = random.randrange(5)
+    arguments: dict[str, list[Any]] = {
+        "_put": [b"job", random.choice((0, 0, 0, 50)), random.choice((1, 3, 3)), 20],
+        "_reserve": [ticket, random.choice((None, 100))],
+        "_fail": [ticket, b"e" * random.randrange(600), random.random() < 0.5],
+        "_finish": [ticket],
+        "_release": [ticket],
+    }
+    call = arguments.get(name, [random.randrange(40)])
+    if random.random() < 0.1:
+        call[random.randrange(len(call))] = random.choice((-1, None, 3.0, True, "x", [], 2**70))
+    return tuple(call)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_replicas_agree_and_lose_no_job(seed: int) -> None:
+    """One replica runs batches. The other runs single commands, and restarts from snapshots."""
+    random, one, two = Random(seed), Replica(), Replica()
+    names, unfinished = [*describe_commands("Queue", 2), "_reserve"], 0
+    for step in range(400):
+        lease, name = random.randint(1, 2), random.choice(names)
+        calls = [sample_call(random, name) for _ in range(random.randint(1, 3))]
+        results = one.run(lease, name, *calls)
+        assert results == [two.run(lease, name, call)[0] for call in calls]
+        assert all(each.startswith("UsageError") for each in results if type(each) is str)
+        if name in ("_put", "_finish", "_discard"):
+            unfinished += sum((type(each) is int) - (each is True) for each in results)
+        for replica in one, two:
+            replica.advance(10)
+            replica.end_lease(lease, int(step % 3 == 0))
+        two = two if step % 20 else two.copy()
+        assert vars(one.queue) == vars(two.queue)
+    for lease in 1, 2:
+        one.end_lease(lease)
+        one.advance(0)
+    one.advance(1000)
+    one.run(1, "_retry", *((job,) for job in one.queue._items))
+    for _ in range(unfinished):
+        one.run(1, "_reserve", (0, 100))
+        assert one.run(1, "_finish", (0,)) == [True]
+    assert QueueState._measure(vars(one.queue)) == 0
+
+
+def test_job_that_kills_its_process_does_not_exhaust_its_neighbour() -> None:
+    replica = Replica()
+    replica.run(1, "_put", (b"killer", 0, 5, 0), (b"innocent", 0, 5, 0))
+    for _ in range(5):
+        replica.run(1, "_reserve", (1, None), (2, None))
+        replica.end_lease(1)
+    innocent, other = replica.run(1, "_reserve", (1, None), (2, None))
+    assert (innocent[1], other, replica.queue.indexes.failed_count) == (b"innocent", None, 1)
+
+
+def test_restore_neither_reuses_ids_nor_restarts_delays() -> None:
+    replica = Replica()
+    replica.run(1, "_put", (b"delayed", 100, 5, 0))
+    replica.advance(0)
+    replica.advance(200, token_base=1000)
+    assert replica.run(1, "_put", (b"new", 0, 5, 0), token_base=1000) == [1001]
+    assert replica.run(1, "_reserve", (1, None))[0][1] == b"delayed"
+
+
+def test_conversion_from_level_1_requeues_reserved_items() -> None:
+    old, new = level1.Queue(), Replica()
+    old._link.context = CommandContext((1, 1), "writer", 0, 0, 1, 0)
+    old._put_all([b"a", b"b", b"c"])
+    old._reserve_all([1, 2])
+    new.machine.run_hook(1, 0, [], lambda queue: level1.convert(old, queue))
+    rows = new.run(1, "_reserve", (1, None), (2, None), (3, None))
+    assert [row[1:3] for row in rows] == [[b"a", 1], [b"b", 1], [b"c", 1]]

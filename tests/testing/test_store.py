@@ -1,0 +1,72 @@
+"""`Store`, and the fixture that provides it."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import unisono
+from unisono import blocking
+from unisono.testing import Store
+
+DAY = 86_400
+
+
+class Seats(unisono.Replicated):
+    def __init__(self) -> None:
+        self.taken = 0
+
+    @unisono.command
+    def take(self) -> int:
+        self.taken += 1
+        return self.taken
+
+
+async def test_advance_ends_ttls_and_granted_leases_but_not_the_connection(
+    unisono_store: Store,
+) -> None:
+    async with unisono.connect() as cluster, cluster.lock("report") as lock:
+        keys = await cluster.open("keys", unisono.Dict[str, int])
+        await keys.set("ephemeral", 1, ephemeral=True)
+        await keys.set("leased", 1, lease=await cluster.grant_lease(DAY))
+        await keys.set("ttl", 1, ttl=DAY)
+        unisono_store.advance(DAY - 100)
+        assert await keys.count() == 3
+        unisono_store.advance(100)
+        assert [key async for key, _ in keys.items()] == ["ephemeral"]
+        await lock.check()
+
+
+def test_blocking_client_gets_delayed_jobs_and_hosted_classes(unisono_store: Store) -> None:
+    cluster = unisono_store.connect_blocking()
+    jobs = cluster.open("jobs", blocking.Queue[str])
+    jobs.put("later", delay=DAY)
+    unisono_store.advance(DAY)
+    with jobs.reserve(timeout=30) as job:
+        assert job.value == "later"
+    unisono_store.host(Seats)
+    assert cluster.open("seats", Seats).take() == 1
+    with pytest.raises(unisono.UsageError, match="cannot advance by -1"):
+        unisono_store.advance(-1)
+
+
+APPLICATION = """
+import pytest
+from unisono import blocking
+
+cluster = blocking.connect(lease=200)
+visits = cluster.open("visits", blocking.Counter)
+
+@pytest.mark.parametrize("turn", range(3))
+def test_visit(unisono_store, turn):
+    with cluster.lock("visit", timeout=30):
+        assert visits.add() == 1
+"""
+
+
+@pytest.mark.long
+def test_connection_made_at_import_gets_an_empty_store_in_each_test(tmp_path: Path) -> None:
+    (tmp_path / "test_app.py").write_text(APPLICATION)
+    options = "--disable-plugin-autoload -p unisono.testing.plugin -o unisono_url_at_import=true"
+    subprocess.run([sys.executable, "-m", "pytest", *options.split()], cwd=tmp_path, check=True)
