@@ -2,7 +2,7 @@
 
     python -m bench.clients [--clients 1000] [--seconds 5] [--json]
 
-Three members run in processes of their own on loopback. The crowd connects over TLS and follows
+Three members run in processes of their own on loopback. The crowd connects over TLS and mirrors
 the `Dict` that is written. Each row reports one member's and one client's write latency, and
 whether the ring has changed.
 """
@@ -23,19 +23,18 @@ from pathlib import Path
 from typing import Any
 
 import unisono
+from unisono import Dict
 from unisono._base.crypto.certificates import NEVER, Authority
 from unisono._linux.process import raise_descriptor_limit
-from unisono.replicated import Dict
 from unisono.replicated._client.remote import tls, wire
 from unisono.replicated._levels import LEVELS
-from unisono.replicated._state.operations import Batch, encode_operation
 from unisono.replicated._state.plain_values import encode
 
 KEY = bytes(range(256))
 MEMBERS = 3
 WRITE_INTERVAL_SECONDS = 0.05
 ATTACK_SECONDS_MAX = 120
-ATTACKS = ("never reads", "ping flood", "subscription storm", "huge batches", "handshake flood")
+ATTACKS = ("never reads", "ping flood", "read storm", "huge batches", "handshake flood")
 
 
 def address(network: str, number: int) -> str:
@@ -63,15 +62,18 @@ async def requests() -> AsyncIterator[str]:
 
 async def run_member(network: str, number: str) -> None:
     peers = [f"{network}.{each + 1}:17800" for each in range(MEMBERS)]
-    node = unisono.embedded("bench", listen=peers[int(number)], peers=peers, key=KEY, timeout=60)
-    async with node, node.serve(address(network, int(number))):
-        prices = await node.replicated("prices", Dict)
+    options = {"peers": peers, "key": KEY, "serve": [address(network, int(number))], "timeout": 60}
+    async with unisono.embedded(
+        "bench", listen=peers[int(number)], in_memory=True, **options
+    ) as cluster:
+        prices = await cluster.open("prices", Dict)
+        await cluster.ready()
         async for line in requests():
             cpu = time.process_time()
             result: dict[str, Any] = await measure(prices, float(line)) if float(line) else {}
             result["cpu_seconds"] = time.process_time() - cpu
-            result["ring"] = (await node.status())["ring"]
-            result["clients"] = (await node.store.status()).clients
+            result["ring"] = (await cluster.admin.status())["ring"]
+            result["clients"] = (await cluster.admin.store_status()).clients
             result["peak_mib"] = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss // 1_024
             print(json.dumps(result), flush=True)
 
@@ -83,17 +85,17 @@ async def run_crowd(network: str, credentials: str, size: str) -> None:
     async def join(number: int) -> Any:
         addresses = [address(network, number + each) for each in range(MEMBERS)]
         async with opening:
-            client = unisono.client(*addresses, credentials=context, timeout=120)
-            await client.open()
-            return await client.replicated("prices", Dict)
+            client = unisono.connect(
+                "tls://" + ",".join(addresses), credentials=context, timeout=120
+            )
+            return await client.mirror("prices", Dict)
 
     opening = asyncio.Semaphore(100)
     copies = await asyncio.gather(*map(join, range(int(size))))
     async for _ in requests():
         newest = (await copies[0].latest())["apples"]
-        for each in copies:
-            await each.until(lambda each=each, newest=newest: each["apples"] == newest)
-        print(json.dumps({"up_to_date": len(copies)}), flush=True)
+        current = [(await each.latest())["apples"] for each in copies]
+        print(json.dumps({"up_to_date": current.count(newest)}), flush=True)
     os._exit(0)  # the members have to cope with a thousand connections that end at once
 
 
@@ -119,21 +121,22 @@ def attack_once(stream: socket.socket, attack: str, deadline: float) -> None:
         hello = wire.Hello(wire.VERSION, os.urandom(32), 1, 1, "", LEVELS, "")
         stream.sendall(wire.encode_frame(hello))
         time.sleep(0.2)
-        runs = encode([["_set", 1, [None] * 65_000]])
-        huge = encode_operation(Batch(b"prices", Dict._version, 1, 0, 0, 0, runs))
-        subscribe = wire.encode_frame(wire.Subscribe(b"prices"))
-        stream.sendall(subscribe)
+        stream.sendall(wire.encode_frame(wire.OpenSession(0, os.urandom(32), 8)))
+        time.sleep(0.2)
+        runs = encode([["_put", 2, ["key", [None] * 65_000]]])
         for number in count(1):
+            scan = wire.encode_frame(wire.Read(number, "Dict", b"prices", "scan", encode(["", ""])))
             if time.monotonic() > deadline:
                 return
             if attack == "never reads":
-                time.sleep(1)
+                stream.sendall(scan)
             elif attack == "huge batches":
-                stream.sendall(wire.encode_frame(wire.Submit(number, huge)))
+                write = wire.Write(number, number, number - 1, (), "Dict", b"prices", None, runs)
+                stream.sendall(wire.encode_frame(write))
             elif attack == "ping flood":
-                stream.sendall(wire.encode_frame(wire.Ping()) * 1_000)
+                stream.sendall(wire.encode_frame(wire.Ping(0)) * 1_000)
             else:
-                stream.sendall(subscribe)
+                stream.sendall(scan)
                 stream.recv(65_536)
 
 
@@ -182,8 +185,8 @@ async def run(directory: Path, size: int, seconds: float) -> dict[str, dict[str,
     async with AsyncExitStack() as stack:
         members = [await stack.enter_async_context(start("member", network, n)) for n in range(3)]
         await asyncio.gather(*(each.ask() for each in members))
-        client = unisono.client(address(network, 0), credentials=directory / "probe")
-        prices = await (await stack.enter_async_context(client)).replicated("prices", Dict)
+        client = unisono.connect(f"tls://{address(network, 0)}", credentials=directory / "probe")
+        prices = await (await stack.enter_async_context(client)).open("prices", Dict)
         ring = (await members[0].ask(0))["ring"]
         await add_row("alone")
         for attack in ATTACKS:

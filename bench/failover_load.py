@@ -48,10 +48,10 @@ async def report_pauses() -> None:
 
 async def run_member(load: str, directory: str, number: str, *peers: str) -> None:
     import unisono
-    from unisono.replicated import Dict
+    from unisono import Dict
 
     async def report_rings() -> None:
-        async with node.group("rings", rings=True) as group:
+        async with cluster.group("rings", rings=True) as group:
             async for event in group:
                 if isinstance(event, unisono.Ring):
                     is_majority = int(len(event.members) > len(peers) / 2)
@@ -74,9 +74,9 @@ async def run_member(load: str, directory: str, number: str, *peers: str) -> Non
         key_file=f"{directory}/key",
         data_dir=f"{directory}/{number}",
         timeout=120,
-    ) as node:
-        items = await node.replicated("items", Dict)
-        await node.barrier("start", len(peers)).wait()
+    ) as cluster:
+        items = await cluster.open("items", Dict)
+        await cluster.barrier("start", len(peers)).wait()
         tasks = [report_rings()]
         if load == "paced":
             tasks.append(write(number, INTERVAL_SECONDS))

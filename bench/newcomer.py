@@ -17,7 +17,7 @@ import time
 from typing import Final
 
 import unisono
-from unisono.replicated import Dict
+from unisono import Dict
 
 PORT: Final = 27_400
 VALUE_BYTES: Final = 10_000
@@ -38,10 +38,11 @@ async def run_member(number: int, directory: str, megabytes: int) -> None:
     """Run one member. Member 0 writes and measures; member 2 is the one that gets restarted."""
     peers = [f"127.0.0.1:{PORT + index}" for index in range(3)]
     async with unisono.embedded(
-        "newcomer", listen=peers[number], peers=peers, key_file=f"{directory}/key"
-    ) as node:
+        "newcomer", listen=peers[number], peers=peers, key_file=f"{directory}/key", in_memory=True
+    ) as cluster:
         begin = time.perf_counter()
-        items = await node.replicated("items", Dict)
+        await cluster.ready()
+        items = await cluster.open("items", Dict)
         print(json.dumps({"open_s": time.perf_counter() - begin}), flush=True)
         if number == 0:
             value = "x" * VALUE_BYTES

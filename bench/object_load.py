@@ -31,22 +31,28 @@ async def measure_objects(
     number: int, seconds: float, writers: int, window: int, directory: str, *, has_file: bool
 ) -> None:
     import unisono
-    from unisono.replicated import Dict
+    from unisono import Dict
 
     peers = [f"127.0.0.1:{PORT + index}" for index in range(3)]
     key = f"{directory}/key"
     data_dir = f"{directory}/{number}" if has_file else None
     async with unisono.embedded(
-        "bench", listen=peers[number], peers=peers, key_file=key, data_dir=data_dir
-    ) as node:
-        items = await node.replicated("items", Dict)
+        "bench",
+        listen=peers[number],
+        peers=peers,
+        key_file=key,
+        data_dir=data_dir,
+        in_memory=not has_file,
+    ) as cluster:
+        items = await cluster.open("items", Dict)
+        await cluster.ready()
         times = []
         if number == 0:
             end = time.perf_counter() + seconds
             while (begin := time.perf_counter()) < end:
                 await items.set("key", VALUE)
                 times.append(time.perf_counter() - begin)
-        await node.barrier("begin", 3).wait()
+        await cluster.barrier("begin", 3).wait()
         written = 0
         begin = time.perf_counter()
 
@@ -61,7 +67,7 @@ async def measure_objects(
         if number < writers:
             await asyncio.gather(*map(write, range(LANES)))
         rate = written / (time.perf_counter() - begin)
-        await node.barrier("end", 3).wait()
+        await cluster.barrier("end", 3).wait()
         line = rate, statistics.median(times) * 1e6 if times else 0
         await asyncio.to_thread(report, *line)
 

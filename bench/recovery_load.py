@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import unisono
-from unisono.replicated import Dict
+from unisono import Dict
 
 SECONDS_MAX = 1_200
 PORT = 27_400
@@ -63,7 +63,7 @@ class Load:
 
     async def count(self) -> int:
         """Return the number of keys."""
-        return len(await self._items.latest())
+        return await self._items.count()
 
 
 async def main(number: int, directory: str) -> None:
@@ -72,10 +72,12 @@ async def main(number: int, directory: str) -> None:
         "key_file": f"{directory}/key",
         "data_dir": f"{directory}/{number}",
     }
-    events: list[Any] = []
-    async with unisono.embedded("bench", listen=peers[number], peers=peers, **node_options) as node:
-        load = Load(await node.replicated("items", Dict, watch=events.append))
-        print(sum(getattr(event, "received_bytes", 0) for event in events), flush=True)
+    async with unisono.embedded(
+        "bench", listen=peers[number], peers=peers, **node_options
+    ) as cluster:
+        load = Load(await cluster.open("items", Dict))
+        await cluster.ready()
+        print(cluster._member.session._progress.received_bytes, flush=True)
         while line := await asyncio.to_thread(sys.stdin.readline):
             name, *arguments = json.loads(line)
             print(json.dumps(await getattr(load, name)(*arguments)), flush=True)

@@ -154,24 +154,26 @@ async def read_line() -> str:
     return await future
 
 
-def create_node() -> unisono.Node:
+def connect() -> unisono.Cluster:
     if embedded := os.environ.get("LOAD_EMBEDDED"):
         listen, peers, key_file = json.loads(embedded)
-        return unisono.embedded("load", listen=listen, peers=peers, key_file=key_file, timeout=60)
+        return unisono.embedded(
+            "load", listen=listen, peers=peers, key_file=key_file, in_memory=True, timeout=60
+        )
     return unisono.connect(timeout=60)
 
 
 async def main(style: str, mode: str, *rest: str) -> None:
     members, senders, is_sender, size = map(int, rest[:4])
     pace, count, name = float(rest[4]), int(rest[5]), rest[6]
-    async with create_node() as node, node.group(name) as group:
-        load = Load(group, node.node_id, size, senders)
+    async with connect() as cluster, cluster.group(name) as group:
+        load = Load(group, cluster.admin.node_id, size, senders)
         receive = load.receive_batches if style == "batches" else load.receive_events
         receiving = asyncio.create_task(receive())
         while load.members < members:
             load.changed.clear()
             await load.changed.wait()
-        load.report("ready", node=node.node_id)
+        load.report("ready", node=cluster.admin.node_id)
         start = int((await read_line()).split()[1])
         await asyncio.sleep(max(0, start - time.monotonic_ns()) / 1e9)
         if is_sender and mode == "ping":
@@ -183,7 +185,7 @@ async def main(style: str, mode: str, *rest: str) -> None:
                 (lambda sent: sent < count) if count else lambda _: time.monotonic_ns() < end
             )
         if is_sender:
-            await group.send(HEADER.pack(node.node_id, 0, 0))
+            await group.send(HEADER.pack(cluster.admin.node_id, 0, 0))
         await asyncio.wait_for(receiving, 90)
         usage = resource.getrusage(resource.RUSAGE_SELF)
         load.report(

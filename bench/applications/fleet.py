@@ -10,6 +10,7 @@ from contextlib import ExitStack
 from itertools import chain
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from threading import Timer
 from typing import Any, Final
 
 from bench.applications import report
@@ -20,6 +21,8 @@ from bench.processes import busy_seconds, cpu_seconds, resident_mb
 WORKERS: Final = 12
 SESSIONS: Final = 200_000
 DATA: Final = Path("/var/tmp")  # noqa: S108  # unlike /tmp, it is normally on a disk
+PAUSE: Final = "longest request while a server stops"
+STOP_AFTER_SECONDS: Final = 1.0
 UNITS: Final = {
     "requests": "/s",
     "median latency": "µs",
@@ -53,6 +56,7 @@ class Fleet:
 
     def __init__(self, lab: Lab, product: str, servers: Servers) -> None:
         self._product = product
+        self._servers = servers
         self._workers = [lab.web_worker(product, servers, n) for n in range(WORKERS)]
         self._pids = [each.pid for each in (*self._workers, *servers.processes)]
         self._open_seconds = max(call(self._workers, [["open"]] * WORKERS))
@@ -76,6 +80,13 @@ class Fleet:
             max(resident_mb(worker.pid) for worker in self._workers),
             self._open_seconds * 1e3,
         ]
+
+    def measure_pause(self) -> float:
+        """Stop a server other than etcd's leader, and return the longest request in ms."""
+        Timer(STOP_AFTER_SECONDS, self._servers.processes[-1].terminate).start()
+        seconds = 3 * STOP_AFTER_SECONDS
+        requests = [["serve_with_lock", n, WORKERS, SESSIONS, seconds] for n in range(WORKERS)]
+        return round(max(chain(*call(self._workers, requests))) * 1e3, 1)
 
     def verify(self) -> None:
         """Let each worker read back every session that its neighbour has changed."""
@@ -102,10 +113,12 @@ def measure(programs: Programs, data: Path, seconds: float, repeats: int) -> rep
             for name in names:
                 runs[name].append(fleets[name].measure(seconds))
             names.reverse()
+        # All of Redis's workers use the primary, which nothing would replace.
+        pauses = {name: fleets[name].measure_pause() for name in (report.CURRENT, "etcd")}
         for fleet in fleets.values():
             fleet.verify()
     results: report.Results = {row: {"unit": unit, "figures": {}} for row, unit in UNITS.items()}
     for name, samples in runs.items():
         for row, *figures in zip(UNITS, *samples, strict=True):
             results[row]["figures"][name] = round(statistics.median(figures), 1)
-    return results
+    return results | {PAUSE: {"unit": "ms", "figures": pauses}}

@@ -38,7 +38,9 @@ def judge_clients(results: Results, ours: str = TLS) -> None:
     for result in results.values():
         unit, figures = result["unit"], result["figures"]
         result["loses_to"] = [
-            name for name in OTHERS if not _is_at_least_as_good(unit, figures[ours], figures[name])
+            name
+            for name in OTHERS
+            if name in figures and not _is_at_least_as_good(unit, figures[ours], figures[name])
         ]
 
 

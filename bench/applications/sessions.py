@@ -1,4 +1,4 @@
-"""One blocking web worker on a session store: `sessions PRODUCT ADDRESS`.
+"""One blocking web worker on a session store: `sessions PRODUCT ADDRESS...`.
 
 It prints an empty JSON list once it has loaded its client library. It then answers each line
 `[method, *arguments]` on its standard input with the result of that method of `Worker`.
@@ -10,8 +10,8 @@ import random
 import signal
 import sys
 import time
-from collections.abc import Callable
-from contextlib import ExitStack
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from functools import partial
 from importlib import import_module
 from typing import Any, Final, NamedTuple
@@ -29,29 +29,38 @@ class Sessions(NamedTuple):
     read: Callable[[str], str]
     set: Callable[[str, str], object]
     update: Callable[[dict[str, str]], object]
+    lock: Callable[[str], AbstractContextManager[object]] = nullcontext
+    """Holds a lock, and raises if it is lost. Only Unisono is put to this test."""
 
 
-def open_unisono(blocking: Any, address: str, stack: ExitStack) -> Sessions:
-    from unisono.replicated import Dict  # would add to the memory of the other products' workers
+def open_unisono(blocking: Any, addresses: Sequence[str], stack: ExitStack) -> Sessions:
+    cluster = stack.enter_context(blocking.connect(",".join(addresses)))
+    items = cluster.open("sessions", blocking.Dict)
+    return Sessions(items.get, items.set, items.update, cluster.lock)
 
-    items = stack.enter_context(blocking.client(address)).replicated("sessions", Dict)
-    return Sessions(lambda key: items.latest().get(key), items.set, items.update)
 
-
-def open_etcd(aetcd: Any, port: str, stack: ExitStack) -> Sessions:
+def open_etcd(aetcd: Any, ports: Sequence[str], stack: ExitStack) -> Sessions:
     run = stack.enter_context(asyncio.Runner()).get_loop().run_until_complete
-    client = aetcd.Client("127.0.0.1", int(port))
-    stack.callback(lambda: run(client.close()))
-    store = Etcd(client)
+    clients = [aetcd.Client("127.0.0.1", int(port)) for port in ports]
+    stack.callback(lambda: run(clients[0].close()))
+
+    def call(operation: Callable[[Any], Awaitable[Any]]) -> Any:
+        """Move to the next member after an error, which aetcd does not do by itself."""
+        while True:
+            try:
+                return run(operation(clients[0]))
+            except aetcd.ClientError:
+                run(clients.pop(0).close())
+
     return Sessions(
-        lambda key: run(client.get(key.encode())).value.decode(),
-        lambda key, value: run(store.set(key, value)),
-        lambda items: run(store.update(items)),
+        lambda key: call(lambda client: client.get(key.encode())).value.decode(),
+        lambda key, value: call(lambda client: Etcd(client).set(key, value)),
+        lambda items: call(lambda client: Etcd(client).update(items)),
     )
 
 
-def open_redis(redis: Any, port: str, stack: ExitStack) -> Sessions:
-    client = stack.enter_context(redis.Redis("127.0.0.1", int(port), decode_responses=True))
+def open_redis(redis: Any, ports: Sequence[str], stack: ExitStack) -> Sessions:
+    client = stack.enter_context(redis.Redis("127.0.0.1", int(ports[0]), decode_responses=True))
 
     def write(items: dict[str, str], replicas: int) -> None:
         _, reached = client.pipeline(transaction=False).mset(items).wait(replicas, 0).execute()
@@ -109,6 +118,11 @@ class Worker:
             times.append(time.perf_counter() - start)
         return times
 
+    def serve_with_lock(self, number: int, *arguments: Any) -> list[float]:
+        """Serve requests as `serve` does, while holding a lock."""
+        with self._store.lock(f"worker {number}"):
+            return self.serve(number, *arguments)
+
     def written(self) -> dict[str, int]:
         """Return the version of each session that this worker has changed."""
         return self._versions
@@ -124,12 +138,13 @@ class Worker:
             raise SystemExit(f"bench: session {key} is {value!r:.20}, expected version {version}")
 
 
-def main(product: str, address: str) -> None:
+def main(product: str, *addresses: str) -> None:
     """Execute requests until the standard input is closed."""
     signal.alarm(LIFETIME_SECONDS)
     library, connect = PRODUCTS[product]
+    getattr(import_module(library), "connect", None)  # Unisono imports its client on first use
     with ExitStack() as stack:
-        worker = Worker(partial(connect, import_module(library), address, stack))
+        worker = Worker(partial(connect, import_module(library), addresses, stack))
         print("[]", flush=True)
         for line in sys.stdin:
             method, *arguments = json.loads(line)

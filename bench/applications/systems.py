@@ -19,7 +19,7 @@ from bench.processes import cpu_seconds, resident_mb
 ROOT: Final = Path(__file__).parents[2]
 MEMBER_LOG: Final = ROOT / "build" / "applications.log"
 UNISONO: Final = (sys.executable, "-m", "unisono")
-BASELINE: Final = "807397e9"
+BASELINE: Final = "a125ea7c"
 REDIS_PACKAGES: Final = ("redis-server", "redis-tools", "libjemalloc2", "liblzf1", "libatomic1")
 CLIENT_LIBRARIES: Final = ("redis==8.2.1", "aetcd==1.0.0", "grpcio==1.86.1", "protobuf==7.37.1")
 
@@ -83,7 +83,8 @@ class Lab:
 
     def _start_worker(self, module: str, function: str, path: Path, **options: Any) -> Process:
         arguments = [module, function, json.dumps(options, default=str)]
-        return self._start([sys.executable, "-m", "bench.applications.worker", *arguments], path)
+        command = [sys.executable, "-P", "-m", "bench.applications.worker", *arguments]
+        return self._start(command, path, path.parent)
 
     def _connect(self, module: str, servers: Servers, **options: Any) -> System:
         worker = self._start_worker(module, "client", servers.library, **options)
@@ -91,9 +92,10 @@ class Lab:
         return System(worker, servers.processes)
 
     def web_worker(self, product: str, servers: Servers, number: int) -> Process:
-        """Start a blocking worker. Consecutive numbers use the servers' addresses in turn."""
-        address = servers.addresses[number % len(servers.addresses)]
-        command = [sys.executable, "-m", "bench.applications.sessions", product, address]
+        """Start a blocking worker. Consecutive numbers prefer the servers' addresses in turn."""
+        first = number % len(servers.addresses)
+        addresses = servers.addresses[first:] + servers.addresses[:first]
+        command = [sys.executable, "-m", "bench.applications.sessions", product, *addresses]
         worker = self._start(command, servers.library)
         read_line(worker)
         return worker
@@ -101,21 +103,21 @@ class Lab:
     # -- Unisono -----------------------------------------------------------------------------------
 
     def baseline(self) -> System:
-        """Start three embedded members of the commit `BASELINE`."""
-        archive = subprocess.check_output(["git", "archive", BASELINE, "src"], cwd=ROOT)
+        """Start three embedded members of the commit `BASELINE`, with that commit's workloads."""
+        archive = subprocess.check_output(["git", "archive", BASELINE, "src", "bench"], cwd=ROOT)
         subprocess.run(["tar", "-x", "-C", self._directory], input=archive, check=True)
-        return self._embedded(self._directory / "src", "file_prefix")
+        return self._embedded(self._directory / "src")
 
     def embedded(self) -> System:
         """Start three embedded members of the working tree."""
-        return self._embedded(ROOT / "src", "data_dir")
+        return self._embedded(ROOT / "src")
 
-    def _embedded(self, source: Path, storage_option: str) -> System:
+    def _embedded(self, source: Path) -> System:
         peers, members = _free_addresses(), []
         for peer in peers:
             options: dict[str, Any] = {"listen": peer, "peers": peers, "key_file": self._key}
             if self._is_durable:
-                options[storage_option] = self._directory / peer
+                options["data_dir"] = self._directory / peer
             members.append(self._start_worker("unisono_store", "member", source, **options))
         for member in members:
             read_line(member)
@@ -137,7 +139,7 @@ class Lab:
         for peer, address in zip(peers, served, strict=True):
             command = [*UNISONO, "member", *cluster, "--listen", peer, "--peers", *peers]
             command += ["--serve", address, "--class", "Bank=bench.applications.unisono_store:Bank"]
-            command += ["--data-dir", data / peer] if data else []
+            command += ["--data-dir", data / peer] if data else ["--in-memory"]
             members.append(self._start(command, ROOT / "src", errors=log.fileno()))
         return Servers(members, served, ROOT / "src")
 
@@ -145,7 +147,7 @@ class Lab:
         """Start three standalone members and a client of the first one."""
         members = self.members(tls=tls, has_data_dir=has_data_dir)
         served = members.addresses
-        options: dict[str, Any] = {"members": served[:1], "timeout": SECONDS_MAX}
+        options: dict[str, Any] = {"url": "tls://" * tls + served[0], "timeout": SECONDS_MAX}
         if tls:
             options["credentials"] = file = self._directory / f"{served[0]}.pem"
             command = [*UNISONO, "credentials", "bench", "--key-file", self._key, "--output", file]
@@ -163,7 +165,8 @@ class Lab:
         """Start three etcd members."""
         etcd = Etcd(programs, self._directory, self._stack, fsync=self._is_durable)
         urls = sorted(etcd.clients, key=lambda url: url != etcd.leader)
-        return Servers(etcd.members, [*map(_port, urls)], _client_libraries(programs))
+        members = [etcd.members[etcd.clients.index(url)] for url in urls]
+        return Servers(members, [*map(_port, urls)], _client_libraries(programs))
 
     def redis(self, programs: Programs) -> System:
         """Start a Redis primary with two replicas, and a client of the primary."""

@@ -1,4 +1,4 @@
-"""The workloads' operations on Unisono. This module also runs against the baseline commit."""
+"""The workloads' operations on Unisono."""
 
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
@@ -6,7 +6,7 @@ from typing import Any
 
 import unisono
 from bench.applications.workloads import ACCOUNTS, Store
-from unisono.replicated import Counter, Dict, Queue, Replicated, command
+from unisono import Counter, Dict, Queue, Replicated, command
 
 
 class Bank(Replicated):
@@ -25,13 +25,10 @@ class Bank(Replicated):
 class Objects:
     """A `Store` made of replicated objects."""
 
-    def __init__(self, node: Any, items: Any, counter: Any, queue: Any, bank: Any) -> None:
+    def __init__(self, cluster: Any, items: Any, counter: Any, queue: Any, bank: Any) -> None:
         self.set, self.update, self.transfer = items.set, items.update, bank.transfer
-        self.lock = node.lock
-        self._items, self._counter, self._queue = items, counter, queue
-
-    async def read(self, key: str) -> object:
-        return (await self._items.latest()).get(key)
+        self.read, self.lock = items.get, cluster.lock
+        self._counter, self._queue = counter, queue
 
     def increment(self) -> Awaitable[int]:
         result: Awaitable[int] = self._counter.add(1)
@@ -39,29 +36,28 @@ class Objects:
 
     async def run_job(self, job: int) -> None:
         await self._queue.put(job)
-        ticket, _ = await self._queue.reserve()
-        await self._queue.finish(ticket)
+        async with self._queue.reserve():
+            pass
 
 
-async def _open_objects(node: Any, file_prefix: str | None = None) -> Store:
-    objects = []
-    for kind in Dict, Counter, Queue, Bank:
-        options = {"file": f"{file_prefix}-{kind.__name__}.db"} if file_prefix else {}
-        objects.append(await node.replicated(kind.__name__, kind, **options))
-    return Objects(node, *objects)
+async def _open_objects(cluster: unisono.Cluster) -> Store:
+    await cluster.ready()
+    kinds = Dict, Counter, Queue, Bank
+    return Objects(cluster, *[await cluster.open(kind.__name__, kind) for kind in kinds])
 
 
 @asynccontextmanager
-async def member(file_prefix: str | None = None, **options: Any) -> AsyncIterator[Store]:
-    """Run an embedded member. The baseline takes `file_prefix` instead of `data_dir`."""
-    async with unisono.embedded("applications", **options) as node:
-        store = await _open_objects(node, file_prefix)
-        await node.barrier("start", len(options["peers"])).wait()
+async def member(**options: Any) -> AsyncIterator[Store]:
+    """Run an embedded member."""
+    in_memory = "data_dir" not in options
+    async with unisono.embedded("applications", in_memory=in_memory, **options) as cluster:
+        store = await _open_objects(cluster)
+        await cluster.barrier("start", len(options["peers"])).wait()
         yield store
 
 
 @asynccontextmanager
-async def client(members: list[str], **options: Any) -> AsyncIterator[Store]:
+async def client(**options: Any) -> AsyncIterator[Store]:
     """Connect to standalone members."""
-    async with unisono.client(*members, **options) as node:
-        yield await _open_objects(node)
+    async with unisono.connect(**options) as cluster:
+        yield await _open_objects(cluster)

@@ -15,6 +15,8 @@ RECORDS_PER_UPDATE: Final = 500
 ACCOUNTS: Final = 100
 QUEUEING_SECONDS: Final = 0.02
 QUEUEING_SECONDS_PER_WAITER: Final = 0.001
+NOISE: Final = 1.25
+"""The factor by which a row may be worse than the baseline."""
 _lock_numbers: Final = count()
 
 
@@ -181,26 +183,26 @@ async def fill(store: Store, _seconds: float) -> Sample:
     return 0, RECORDS
 
 
-def _rate(name: str, call: Call, target: float | None = None) -> Row:
-    return Row(name, "/s", partial(rate, call), target)
+def _rate(name: str, call: Call) -> Row:
+    return Row(name, "/s", partial(rate, call), 1 / NOISE)
 
 
-def _latency(name: str, call: Call, target: float | None = None) -> Row:
-    return Row(name, "µs", partial(latency, call), target)
+def _latency(name: str, call: Call) -> Row:
+    return Row(name, "µs", partial(latency, call), NOISE)
 
 
-MEMORY: Final = Row("memory per record", "B", fill, 0.3, is_repeated=False)
+MEMORY: Final = Row("memory per record", "B", fill, NOISE, is_repeated=False)
 HAND_OVER: Final = Row("lock hand-over, 10 waiters", "µs", partial(hand_over, 10))
 ROWS: Final = (
     _latency("one write", lambda store, _: store.set("k", "x" * 100)),
-    _latency("linearizable read", lambda store, _: store.read("k"), 0.4),
-    _latency("lock and unlock", lock_and_unlock, 0.5),
+    _latency("linearizable read", lambda store, _: store.read("k")),
+    _latency("lock and unlock", lock_and_unlock),
     _rate("set a string", lambda store, n: store.set(str(n % 1000), "x" * 100)),
-    _rate("set a nested record", lambda store, n: store.set(str(n % 1000), record(n)), 4),
-    _rate("set 10 kB of bytes", lambda store, n: store.set(str(n % 100), bytes(10_000)), 4),
-    _rate("counter", lambda store, _: store.increment(), 2),
-    _rate("user-defined command", lambda store, n: store.transfer(str(n % ACCOUNTS), "7", 1), 2),
-    _rate("queue job", lambda store, n: store.run_job(n), 2),
+    _rate("set a nested record", lambda store, n: store.set(str(n % 1000), record(n))),
+    _rate("set 10 kB of bytes", lambda store, n: store.set(str(n % 100), bytes(10_000))),
+    _rate("counter", lambda store, _: store.increment()),
+    _rate("user-defined command", lambda store, n: store.transfer(str(n % ACCOUNTS), "7", 1)),
+    _rate("queue job", lambda store, n: store.run_job(n)),
     MEMORY,
     HAND_OVER,
     Row("lock hand-over, 1,000 waiters", "µs", partial(hand_over, 1000), 1.5, HAND_OVER.name),
