@@ -1,4 +1,4 @@
-"""Check the models of replication and sessions with spin, and print each verdict."""
+"""Check the models of replication, reads and sessions with spin, and print each verdict."""
 
 import argparse
 import json

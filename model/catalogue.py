@@ -19,6 +19,16 @@ class Bounds(NamedTuple):
     empty: bool = False
 
 
+class ViewBounds(NamedTuple):
+    """The size of a search of normal_case.pml, which describes the fields."""
+
+    members: int
+    voters: int
+    entries: int
+    spare_primary: bool = False
+    in_memory: bool = False
+
+
 class SessionBounds(NamedTuple):
     """The size of a search of sessions.pml, which describes the fields."""
 
@@ -28,6 +38,7 @@ class SessionBounds(NamedTuple):
     locking: bool = False
 
 
+AnyBounds = Bounds | ViewBounds | SessionBounds
 Verdict = Literal["safe", "violated", "reached"]
 
 
@@ -35,7 +46,7 @@ class Check(NamedTuple):
     """One run of the verifier."""
 
     name: str
-    bounds: Bounds | SessionBounds
+    bounds: AnyBounds
     expected: Verdict = "safe"
     removed: tuple[str, ...] = ()
     """The rules that are switched off, as the model names them."""
@@ -46,18 +57,20 @@ class Check(NamedTuple):
     @property
     def model(self) -> str:
         """The name of the model that the check searches."""
+        if isinstance(self.bounds, ViewBounds):
+            return "normal_case"
         return "sessions" if isinstance(self.bounds, SessionBounds) else "replication"
 
 
-def _without(*rules: str, bounds: Bounds | SessionBounds, expected: Verdict = "violated") -> Check:
+def _without(*rules: str, bounds: AnyBounds, expected: Verdict = "violated") -> Check:
     return Check("without-" + "+".join(map(_dashed, rules)), bounds, expected, removed=rules)
 
 
-def _reach(goal: str, bounds: Bounds | SessionBounds) -> Check:
+def _reach(goal: str, bounds: AnyBounds) -> Check:
     return Check("commit-" + _dashed(goal), bounds, "reached", goal=goal)
 
 
-def _large(name: str, bounds: Bounds) -> Check:
+def _large(name: str, bounds: AnyBounds) -> Check:
     return Check(name, bounds, is_large=True)
 
 
@@ -107,7 +120,7 @@ REMOVALS: Final = (
     _without("GREATER_VIEW", bounds=CRASHES_3),
     _without("LATEST_VIEW", bounds=CRASHES_3),
     _without("LONGEST_LOG", bounds=CRASHES_3),
-    _without("ALL_RECEIVED", bounds=CRASHES_3),
+    _without("ONE_PRIMARY", bounds=CRASHES_3),
     _without("MAJORITY_STORED", bounds=CRASHES_3),
     _without("COMMIT_WITH_RECORD", bounds=CRASHES_3),
     _without("VIEW_WITH_LOG", bounds=CRASHES_3),
@@ -124,7 +137,7 @@ REMOVALS: Final = (
     _without("OLD_QUORUM_STORES", bounds=RECONFIGURE_4),
     _without("NEW_QUORUM", bounds=RECONFIGURE_3),
     _without("VOTERS_ONLY", bounds=RECONFIGURE_4),
-    _without("PARTICIPANT_QUORUM", bounds=MEMORY_3),
+    _without("RECORD_FIRST", bounds=RECONFIGURE_3),
     _without("BOOTSTRAP_ALL", bounds=BOOTSTRAP_3),
     _without("BOOTSTRAP_NO_HISTORY", bounds=DISKS_3),
     _without("BOOTSTRAP_UNANIMOUS", bounds=BOOTSTRAP_SPARE),
@@ -182,6 +195,45 @@ LARGE: Final = (
     _large("large-stalls-bootstrap", Bounds(3, 2, views=4, stalls=2, empty=True)),
 )
 
+VIEW_3: Final = ViewBounds(3, 3, entries=2)
+VIEW_4: Final = ViewBounds(4, 4, entries=1)
+VIEW_SPARE: Final = ViewBounds(4, 3, entries=1)
+VIEW_SPARE_PRIMARY: Final = VIEW_SPARE._replace(spare_primary=True)
+
+NORMAL_CASE: Final = (
+    Check("view-1", ViewBounds(2, 1, entries=2)),
+    Check("view-1-spare-primary", ViewBounds(2, 1, entries=2, spare_primary=True)),
+    Check("view-2", ViewBounds(3, 2, entries=2)),
+    Check("view-3", VIEW_3),
+    Check("view-4", VIEW_4),
+    Check("view-spare", VIEW_SPARE),
+    Check("view-spare-primary", VIEW_SPARE_PRIMARY),
+    Check("view-memory", VIEW_SPARE._replace(in_memory=True)),
+    _large("large-view-3", VIEW_3._replace(entries=3)),
+    _large("large-view-5", ViewBounds(5, 5, entries=1)),
+    _without("APPEND_IN_ORDER", bounds=VIEW_3),
+    _without("ACK_AFTER_STORE", bounds=VIEW_3),
+    _without("PRIMARY_AFTER_STORE", bounds=VIEW_3),
+    _without("NO_ACK_AFTER_REPORT", bounds=VIEW_3),
+    _without("COMMIT_WITHIN_LOG", bounds=VIEW_3),
+    _without("PAIR_IS_MAJORITY", bounds=VIEW_4),
+    _without("PAIR_PRIMARY_VOTES", bounds=VIEW_SPARE_PRIMARY),
+    _without("PAIR_BACKUP_VOTES", bounds=VIEW_SPARE),
+    _without("PAIR_PRIMARY_STORED", bounds=VIEW_3),
+    _without("PAIR_BACKUP_STORED", bounds=VIEW_3),
+    _without("READ_MAJORITY", bounds=VIEW_3),
+    _without("READ_VOTERS_ONLY", bounds=VIEW_SPARE),
+    _without("READ_ASKS_PRIMARY", bounds=VIEW_3),
+    _without("READ_IN_VIEW", bounds=VIEW_3),
+    _without("READ_NEW_ROUND", bounds=VIEW_3),
+    _without("READ_INDEX_COMMIT", bounds=VIEW_3),
+    _without("READ_INDEX_STORED", bounds=VIEW_3),
+    _without("READ_AFTER_EXECUTION", bounds=VIEW_3),
+    _reach("BEFORE_PRIMARY_KNOWS", VIEW_3),
+    _reach("BEFORE_PRIMARY_STORES", VIEW_3),
+    _reach("BEFORE_READER_STORES", VIEW_3),
+)
+
 CALLS: Final = SessionBounds(calls=4, reconnections=2, expiries=2)
 LOCKS: Final = SessionBounds(calls=3, reconnections=1, expiries=1, locking=True)
 
@@ -205,5 +257,6 @@ SESSIONS: Final = (
 )
 
 CHECKS: Final = {
-    check.name: check for check in (*SAFETY, *REMOVALS, *REACHABILITY, *LIMITS, *SESSIONS, *LARGE)
+    check.name: check
+    for check in (*SAFETY, *REMOVALS, *REACHABILITY, *LIMITS, *NORMAL_CASE, *SESSIONS, *LARGE)
 }

@@ -7,7 +7,7 @@
 #define GREATER_VIEW            3
 #define LATEST_VIEW             4
 #define LONGEST_LOG             5
-#define ALL_RECEIVED            6
+#define RECORD_FIRST            6
 #define MAJORITY_STORED         7
 #define COMMIT_WITH_RECORD      8
 #define NEW_IDENTITY            9
@@ -19,7 +19,7 @@
 #define OLD_QUORUM_STORES       15
 #define NEW_QUORUM              16
 #define VOTERS_ONLY             17
-#define PARTICIPANT_QUORUM      18
+#define ONE_PRIMARY             18
 #define BOOTSTRAP_ALL           19
 #define BOOTSTRAP_NO_HISTORY    20
 #define REFILL_ALL_PLACES       21

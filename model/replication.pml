@@ -16,7 +16,7 @@ inline mark(event, i) {
 
 #define NEW record[started]
 
-/* The reporters promise the lowest number that all accept, and the primary builds the record. */
+/* The reporters promise the lowest number that all accept. The coordinator builds the record. */
 inline start_view() {
     started++;
     EACH_REPLICA(r) {
@@ -49,23 +49,6 @@ inline start_view() {
     skip
 }
 
-/* _select_participants. With disks, a replica that is left out behaves like a participant that
- * crashes before it stores anything, so only a cluster in memory needs this choice. */
-inline select_participants() {
-    if
-    :: outcome == NORMAL && IN_MEMORY ->
-        choose_subset(chosen, participants & ~ONLY(donor));
-        d_step {
-            participants = chosen | ONLY(donor);
-            chosen = 0;
-            find_configurations(base, settled);
-            is_quorum(participants, OLD_QUORUM_REPORTS);
-            outcome = (is_ok || !RULE(PARTICIPANT_QUORUM) -> outcome : BLOCKED)
-        }
-    :: else
-    fi
-}
-
 /* plan_configuration, without its policy: keep any of the voters and promote any participants. */
 inline choose_voters() {
     if
@@ -94,32 +77,33 @@ inline choose_voters() {
     fi
 }
 
-/* Each participant ends up with any part of the view, from nothing to a divergent suffix. */
+inline choose_operations(variable) {
+    if :: variable = UP_TO_A :: variable = UP_TO_C :: !RULE(ONE_PRIMARY) -> variable = UP_TO_B fi
+}
+
+/* Each participant ends up with any prefix of the primary's log. One that ends up with nothing
+ * also stands for a replica that is left out of the view. */
 inline choose_suffix(i) {
     if
     :: skip
     :: HAS(participants, i) -> suffix[i] = RECORD
     :: HAS(participants, i) && busy_views < BUSY_VIEWS ->
-        if :: suffix[i] = UP_TO_A :: suffix[i] = UP_TO_B :: suffix[i] = UP_TO_C fi
+        choose_operations(suffix[i])
     fi
 }
 
-/* ActiveView.commit_index: commit up to `entries` if any order of events could have done so.
- * A durable participant that ends up with less may have received them, and then crashed. */
+/* Commit up to `entries` if a quorum has stored them. normal_case.pml shows that no replica commits
+ * more. The code also waits until all participants have the record, but not for safety. */
 inline try_to_commit(entries) {
     holders = 0;
-    counted = 0; /* the participants that may have received the entries */
     EACH_REPLICA(r) {
         is_ok = SUBSET(entries, suffix[r]) && !(replica[r].is_stalled && RULE(REPORT_IS_NO_ACK));
-        holders = holders | (is_ok << r);
-        is_ok = SUBSET(entries, suffix[r]) || (!IN_MEMORY && SUBSET(suffix[r], entries));
-        counted = counted | (is_ok << r)
+        holders = holders | (is_ok << r)
     }
     is_quorum(holders, OLD_QUORUM_STORES);
-    is_ok = is_ok || (holders && ((IN_MEMORY && RULE(ALL_RECEIVED)) || !RULE(MAJORITY_STORED)));
+    is_ok = is_ok || (holders && !RULE(MAJORITY_STORED));
     if
-    :: is_ok && (SUBSET(participants, counted) || !RULE(ALL_RECEIVED)) ->
-        commit(base | ENTRIES(started, entries))
+    :: is_ok -> commit(base | ENTRIES(started, entries))
     :: else
     fi
 }
@@ -140,8 +124,9 @@ inline commit_view() {
     shape = suffix[0] | suffix[1] | suffix[2] | suffix[3];
     if
     :: shape > RECORD ->
-        /* Requests are sent only after the view record has committed. */
-        outcome = (HAS_RECORD(committed, started) -> outcome : BLOCKED);
+        /* Operations follow the commit of the view record, and need only its voters. */
+        outcome = (HAS_RECORD(committed, started) || !RULE(RECORD_FIRST) -> outcome : BLOCKED);
+        find_configurations((base | ENTRIES(started, RECORD)), (started + 1));
         busy_views++;
         try_to_commit(UP_TO_A);
         try_to_commit(UP_TO_B);
@@ -189,7 +174,7 @@ inline store_view() {
             if :: replica[r].is_damaged -> mark(AFTER_REPAIR, r) :: else fi;
             if :: outcome == REFILL -> mark(AFTER_REFILL, r) :: else fi;
             if :: outcome == BOOTSTRAP -> mark(AFTER_BOOTSTRAP, r) :: else fi;
-            is_ok = suffix[r] == UP_TO_B && SUBSET(UP_TO_A, shape);
+            is_ok = HAS_OPERATION(replica[r].log & ~base);
             if :: is_ok -> mark(AFTER_DIVERGENCE, r) :: else fi;
             replica[r].log = base | ENTRIES(started, suffix[r]);
             replica[r].is_damaged = false;
@@ -220,7 +205,6 @@ inline run_view() {
     :: started == VIEWS -> goto discard
     :: else
     fi;
-    select_participants();
     d_step { start_view() }
     choose_voters();
     if
@@ -278,7 +262,7 @@ inline stall() {
     if
     :: skip
     :: HAS_RECORD(committed & replica[subject].log, started) && !replica[subject].is_damaged ->
-        if :: chosen = UP_TO_A :: chosen = UP_TO_B :: chosen = UP_TO_C fi
+        choose_operations(chosen)
     fi;
     d_step {
         r = subject;
@@ -307,7 +291,7 @@ inline flush_or_crash() {
     end_stall(subject)
 }
 
-/* -- faults (LocalState.load, ReplicaCore.on_gap) ---------------------------------------------- */
+/* -- faults (LocalState.load) ------------------------------------------------------------------ */
 
 /* A replica comes back with any prefix of its log, or none, and without its later promises. */
 inline lose_data() {

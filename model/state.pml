@@ -16,7 +16,7 @@
  * set of entries, and a prefix is a subset. Each view has four possible entries, with one bit each:
  *
  *     RECORD --+-- A -- C
- *              +-- B          (delivered instead of A while the ring breaks up)
+ *              +-- B          (only if ONE_PRIMARY is switched off)
  */
 #define RECORD 1
 #define UP_TO_A 3

@@ -34,7 +34,8 @@ def find_missing_tools() -> list[str]:
 
 def read_constants() -> dict[str, int]:
     """Return the numbers of the rules and events that the models define."""
-    text = "".join((SOURCE / name).read_text() for name in ("parameters.pml", "sessions.pml"))
+    names = "parameters.pml", "normal_case.pml", "sessions.pml"
+    text = "".join((SOURCE / name).read_text() for name in names)
     return {name: int(value) for name, value in re.findall(r"(?m)^#define (\w+) +(\d+)$", text)}
 
 

@@ -51,7 +51,7 @@ inline is_quorum(set, old_quorum_rule) {
     }
 }
 
-/* -- the primary's decision (view_change.py) --------------------------------------------------- */
+/* -- the coordinator's decision (view_change.py) ----------------------------------------------- */
 
 #define RANK(i) (RULE(LATEST_VIEW) * 32 * replica[i].normal_view \
                  + RULE(LONGEST_LOG) * replica[i].length)
