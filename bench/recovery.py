@@ -7,6 +7,7 @@ member writes as fast as it can. With `--beside`, another checkout is measured i
 
 import argparse
 import json
+import select
 import shutil
 import subprocess
 import sys
@@ -18,7 +19,9 @@ from typing import Any, Final
 
 from bench.objects import process, read_line
 
-LOAD: Final = Path(__file__).with_name("recovery_load.py")
+LOAD: Final = Path("bench", "recovery_load.py")
+"""The member program. Each checkout runs its own, which matches its API."""
+POLL_SECONDS: Final = 0.02
 MISSED_WRITES: Final = 1_000
 BASELINE_SECONDS: Final = 5.0
 
@@ -43,18 +46,31 @@ def write_rate(before: list[float], after: list[float]) -> int:
     return round((after[1] - before[1]) / (after[0] - before[0]))
 
 
+def find_longest_pause(writer: subprocess.Popen[bytes], member: subprocess.Popen[bytes]) -> float:
+    """Return the longest time in seconds without a completed write, until `member` has joined."""
+    assert member.stdout is not None
+    longest, (since, written) = 0.0, call(writer, "progress")
+    while not select.select([member.stdout], [], [], POLL_SECONDS)[0]:
+        now, count = call(writer, "progress")
+        longest = max(longest, now - since)
+        if count > written:
+            since, written = now, count
+    return round(longest, 2)
+
+
 def measure(checkout: Path, megabytes: int, value_bytes: int) -> dict[str, float]:
     """Run both scenarios with the code in `checkout`."""
     with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
 
         def start(number: int) -> subprocess.Popen[bytes]:
-            command = [sys.executable, LOAD, number, directory]
+            command = [sys.executable, checkout / LOAD, number, directory]
             return stack.enter_context(process(command, {"PYTHONPATH": str(checkout / "src")}))
 
-        def rejoin() -> tuple[subprocess.Popen[bytes], float, int]:
+        def rejoin() -> tuple[subprocess.Popen[bytes], float, int, float]:
             started, member = time.monotonic(), start(2)
+            pause_s = find_longest_pause(writer, member)
             received = int(read_line(member))
-            return member, round(time.monotonic() - started, 2), received
+            return member, round(time.monotonic() - started, 2), received, pause_s
 
         writer, _, member = members = [start(number) for number in range(3)]
         for each in members:
@@ -65,7 +81,7 @@ def measure(checkout: Path, megabytes: int, value_bytes: int) -> dict[str, float
         stop(member)
         call(writer, "write", MISSED_WRITES)
         print(f"{checkout}: restarting a member", file=sys.stderr)
-        member, restart_s, restart_bytes = rejoin()
+        member, restart_s, restart_bytes, _ = rejoin()
         assert call(member, "count") == call(writer, "count")
 
         stop(member)
@@ -75,7 +91,7 @@ def measure(checkout: Path, megabytes: int, value_bytes: int) -> dict[str, float
         time.sleep(BASELINE_SECONDS)
         second = call(writer, "progress")
         print(f"{checkout}: replacing its disk", file=sys.stderr)
-        member, transfer_s, transfer_bytes = rejoin()
+        member, transfer_s, transfer_bytes, pause_s = rejoin()
         third = call(writer, "progress")
         assert call(member, "count") == call(writer, "count")
         return {
@@ -85,6 +101,7 @@ def measure(checkout: Path, megabytes: int, value_bytes: int) -> dict[str, float
             "transfer_received_bytes": transfer_bytes,
             "writes_per_s_before": write_rate(first, second),
             "writes_per_s_during": write_rate(second, third),
+            "longest_pause_s": pause_s,
         }
 
 

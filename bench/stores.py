@@ -11,7 +11,7 @@ from typing import Final
 
 from bench.cluster import LIFETIME_SECONDS, POLL_SECONDS, START_SECONDS_MAX, Cluster, ClusterError
 from bench.jobs import sleep
-from bench.ring import BENCH_DIR
+from bench.ring import BENCH_DIR, ROOT
 from tests.interop.attacker import inside
 from tests.interop.netns import Network
 from tests.interop.secure_lab import AUTHKEY
@@ -37,19 +37,23 @@ class _Store(Cluster):
 class Members(_Store):
     """Embedded members that share a replicated dictionary."""
 
-    def start(self, loads: Mapping[int, str], seconds: float = LIFETIME_SECONDS) -> None:
+    def start(
+        self, loads: Mapping[int, str], seconds: float = LIFETIME_SECONDS, tree: Path = ROOT
+    ) -> None:
         """Start all members, and wait until those in `loads` have committed a write.
 
         Args:
             loads: The members that write and are observed, each with "paced" or "flood".
             seconds: The time after which the members exit.
+            tree: The source tree that the members run.
         """
         key = self._data / "key"
         key.touch(0o600)
         key.write_bytes(AUTHKEY)
         peers = [self._endpoint(n, MEMBER_PORT) for n in self.nodes]
+        load = "env", f"PYTHONPATH={tree / 'src'}", sys.executable, tree / "bench/failover_load.py"
         for n in self.nodes:
-            argv = [*LOAD, "member", seconds, loads.get(n, "idle"), self._data, n, *peers]
+            argv = [*load, "member", seconds, loads.get(n, "idle"), self._data, n, *peers]
             self.servers[n] = self.observe(n, *argv) if n in loads else self.spawn(n, "idle", *argv)
         self.require("the first write", lambda seen: seen.commits)
 

@@ -1,15 +1,15 @@
 """Measure replicated objects under the workloads of an application.
 
 The table "fleet" compares twelve blocking web workers on durable servers with those of etcd and
-Redis, and "clients" does so for the tasks of one process. The table "members" compares embedded
-members with those of an earlier commit. The systems of a table run side by side and are measured
-alternately. The exit status is 1 if a target is missed or a store returns a wrong value.
+Redis, "sweep" does so for 1 to 64 workers, and "clients" for the tasks of one process. The table
+"targets" holds durable members to their goals beside etcd, and "members" compares embedded members
+with those of an earlier commit. The exit status is 1 if a target is missed or a store returns a
+wrong value.
 """
 
 import argparse
 import json
 import re
-import statistics
 import sys
 import tempfile
 from contextlib import ExitStack
@@ -17,17 +17,27 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from bench.applications import fleet, report
-from bench.applications.systems import BASELINE, ROOT, Lab, Measurement, System
+from bench.applications import fleet, plot, report, targets
+from bench.applications.systems import ROOT, Lab, System, measure_row
 from bench.applications.workloads import HAND_OVER, ROWS, Row
+from bench.baseline import BASELINE
 from bench.objects import Programs
 from bench.ring import RESULTS, run_metadata
 
 TABLES: Final = {
     "fleet": (partial(report.judge_clients, ours=report.CURRENT), report.fleet_table),
+    "targets": (report.judge_targets, report.targets_table),
+    "sweep": (partial(report.judge_clients, ours=report.CURRENT), report.sweep_table),
     "members": (report.judge_members, report.members_table),
     "clients": (report.judge_clients, report.clients_table),
 }
+DURABLE_TABLES: Final = {
+    "fleet": (fleet.measure, fleet.SESSIONS, 5.0),
+    "targets": (targets.measure, fleet.SESSIONS, 3.0),
+    "sweep": (fleet.sweep, 20_000, 2.0),
+}
+"""The tables with fixed rows: each one's function, and its default sessions and seconds."""
+FIGURE: Final = ROOT / "docs/_static/workers.svg"
 PAGES: Final = ("README.md", "docs/explanation/performance.md")
 """The files in which `--write-docs` replaces the text between a table's markers."""
 
@@ -41,28 +51,13 @@ def start_systems(table: str, lab: Lab, programs_directory: Path) -> dict[str, S
     return systems | {"etcd": lab.etcd(programs), "Redis": lab.redis(programs)}
 
 
-def measure_row(row: Row, systems: dict[str, System], seconds: float, repeats: int) -> Any:
-    """Measure the systems alternately, and return their median figures and CPU times."""
-    names = [name for name in systems if not (row.relative_to and name == BASELINE)]
-    runs: dict[str, list[Measurement]] = {name: [] for name in names}
-    for _ in range(repeats if row.is_repeated else 1):
-        for name in names:
-            runs[name].append(systems[name].measure(row, seconds))
-        names.reverse()
-    figures, cpu_us = {}, {}
-    for name, samples in runs.items():
-        figures[name] = round(statistics.median(each.figure for each in samples), 1)
-        cpu_us[name] = round(statistics.median(each.cpu_us for each in samples), 1)
-        figure = report.format_figure(figures[name], row.unit)
-        print(f"{row.name:34} {name:21} {figure:>12} {cpu_us[name]:9} µs CPU", file=sys.stderr)
-    return {"unit": row.unit, "figures": figures, "cpu_us": cpu_us}
-
-
 def measure_table(table: str, rows: list[Row], options: argparse.Namespace) -> report.Results:
-    """Start the systems of a table and measure `rows`, or for the fleet its one workload."""
-    if table == "fleet":
+    """Start the systems of a table and measure `rows`, unless its rows are fixed."""
+    if table in DURABLE_TABLES:
+        measure, sessions, seconds = DURABLE_TABLES[table]
         programs, data = Programs(options.programs.resolve()), options.data or fleet.DATA
-        return fleet.measure(programs, data, options.seconds or 5, options.repeats)
+        sessions, seconds = options.sessions or sessions, options.seconds or seconds
+        return measure(fleet.Plan(programs, data.resolve(), sessions, seconds, options.repeats))
     with tempfile.TemporaryDirectory(dir=options.data) as directory, ExitStack() as stack:
         lab = Lab(stack, Path(directory), is_durable=options.storage == "disk")
         systems = lock_systems = start_systems(table, lab, options.programs)
@@ -82,7 +77,7 @@ def measure_table(table: str, rows: list[Row], options: argparse.Namespace) -> r
 
 def write_docs(table: str, text: str, metadata: dict[str, Any]) -> None:
     """Replace a table in the pages that show it."""
-    storage = "on its disk" if table == "fleet" else "in memory"
+    storage = "on its disk" if table in DURABLE_TABLES else "in memory"
     caption = (
         f"Measured at commit {metadata['commit']} with Python {metadata['python']}. All processes "
         f"share {metadata['processors']} cores of one machine, and the data is {storage}."
@@ -102,10 +97,9 @@ def parse_arguments() -> argparse.Namespace:
     add("--table", choices=[*TABLES], help="measure only this table")
     add("--only", default="", help="run only rows that match this regular expression; do not save")
     add("--seconds", type=float, help="duration of each measurement")
+    add("--sessions", type=int, help="number of sessions that the web workers share")
     add("--repeats", type=int, default=3)
-    add(
-        "--storage", choices=["memory", "disk"], default="memory", help="the fleet always uses disk"
-    )
+    add("--storage", choices=["memory", "disk"], default="memory", help="for members and clients")
     add("--data", type=Path, help="parent of the data directories")
     add("--programs", type=Path, default=ROOT / ".venv/others", help="download directory")
     add("--json", action="store_true", help="print JSON instead of Markdown")
@@ -113,9 +107,11 @@ def parse_arguments() -> argparse.Namespace:
     add("--note", default="", help="note to save with the results")
     add("--no-save", action="store_true", help="do not append to results.jsonl")
     options = parser.parse_args()
-    if options.only and options.table == "fleet":
-        parser.error("--only does not apply to the table fleet, which has one workload")
-    tables = [table for table in TABLES if not (options.only and table == "fleet")]
+    if options.only and options.table in DURABLE_TABLES:
+        parser.error(f"--only does not apply to the table {options.table}, whose rows are fixed")
+    if options.sessions is not None and options.sessions < max(fleet.SWEEP_WORKERS):
+        parser.error(f"--sessions must be at least {max(fleet.SWEEP_WORKERS)}, one for each worker")
+    tables = [table for table in TABLES if not (options.only and table in DURABLE_TABLES)]
     options.tables = [options.table] if options.table else tables
     options.rows = [row for row in ROWS if re.search(options.only, row.name)]
     if not options.rows:
@@ -137,14 +133,17 @@ def main() -> int:
             print(render(results), flush=True)
         if options.write_docs:
             write_docs(table, render(results), metadata)
-    storage = "disk" if options.table == "fleet" else options.storage
+        if options.write_docs and table == "sweep":
+            FIGURE.write_text(plot.draw_sweep(results))
+    storage = "disk" if options.table in DURABLE_TABLES else options.storage
     record = metadata | {"note": options.note, "storage": storage, "applications": tables}
     if options.json:
         print(json.dumps(record, indent=1))
     if not options.only and not options.no_save:
         with RESULTS.open("a") as file:
             file.write(json.dumps(record) + "\n")
-    return int(any(row.get("verdict") == "missed" for row in tables.get("members", {}).values()))
+    verdicts = [row.get("verdict") for results in tables.values() for row in results.values()]
+    return int("missed" in verdicts)
 
 
 if __name__ == "__main__":

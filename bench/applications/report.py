@@ -3,8 +3,8 @@
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, TypeAlias
 
-from bench.applications.systems import BASELINE
 from bench.applications.workloads import ROWS
+from bench.baseline import BASELINE
 
 CURRENT: Final = "Unisono"
 UNIX: Final = "Unisono, Unix socket"
@@ -31,6 +31,15 @@ def judge_members(results: Results) -> None:
         if row.target is not None:
             is_met = _is_at_least_as_good(row.unit, ratio, row.target)
             result |= {"target": row.target, "verdict": "met" if is_met else "missed"}
+
+
+def judge_targets(results: Results) -> None:
+    """Add the `ratio` to etcd's figure, and a `verdict`, to each row that was run."""
+    for result in results.values():
+        if figures := result["figures"]:
+            ratio = figures[CURRENT] / figures["etcd"]
+            is_met = _is_at_least_as_good(result["unit"], ratio, result["target"])
+            result |= {"ratio": round(ratio, 3), "verdict": "met" if is_met else "missed"}
 
 
 def judge_clients(results: Results, ours: str = TLS) -> None:
@@ -67,6 +76,27 @@ def members_table(results: Results) -> str:
             figures = _figures(result, (BASELINE, CURRENT))
             lines.append([row.name, *figures, ratio, target, result.get("verdict", "")])
     return _table(["Workload", f"Commit {BASELINE}", "Now", "Ratio", "Target", "Verdict"], lines)
+
+
+def targets_table(results: Results) -> str:
+    """Return the comparison of durable members with etcd."""
+    lines = []
+    for name, result in results.items():
+        ratio = f"{result['ratio']:.2f}" if "ratio" in result else ""
+        target = f"{'at least' if result['unit'] == '/s' else 'at most'} {result['target']:g}"
+        figures = _figures(result, (CURRENT, "etcd"))
+        lines.append([name, *figures, ratio, target, result.get("verdict", "")])
+    return _table(["Workload", CURRENT, "etcd", "Ratio", "Target", "Verdict"], lines)
+
+
+def sweep_table(results: Results) -> str:
+    """Return the rates and the tail latencies by number of workers."""
+    systems = (CURRENT, *OTHERS)
+    lines = [
+        [workers, *_figures(result, systems), *(f"{result['p99_ms'][s]:.1f} ms" for s in systems)]
+        for workers, result in results.items()
+    ]
+    return _table(["Workers", *systems, *(f"{name}, p99" for name in systems)], lines)
 
 
 def fleet_table(results: Results) -> str:

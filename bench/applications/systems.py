@@ -4,6 +4,7 @@ import json
 import os
 import secrets
 import socket
+import statistics
 import subprocess
 import sys
 import time
@@ -13,13 +14,14 @@ from tempfile import TemporaryDirectory
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from bench.applications.workloads import MEMORY, Row
+from bench.baseline import BASELINE, export_baseline
 from bench.objects import LIBRARIES, SECONDS_MAX, Etcd, Programs, process, read_line
 from bench.processes import cpu_seconds, resident_mb
+from tests.interop.netns import Network
 
 ROOT: Final = Path(__file__).parents[2]
 MEMBER_LOG: Final = ROOT / "build" / "applications.log"
 UNISONO: Final = (sys.executable, "-m", "unisono")
-BASELINE: Final = "a125ea7c"
 REDIS_PACKAGES: Final = ("redis-server", "redis-tools", "libjemalloc2", "liblzf1", "libatomic1")
 CLIENT_LIBRARIES: Final = ("redis==8.2.1", "aetcd==1.0.0", "grpcio==1.86.1", "protobuf==7.37.1")
 
@@ -42,6 +44,8 @@ class Servers(NamedTuple):
     """The addresses or ports that accept writes, starting with the leader's if there is one."""
     library: Path
     """The directory that holds the client library."""
+    network: Network | None = None
+    """The hosts of the servers, unless they share the loopback interface."""
 
 
 class System(NamedTuple):
@@ -61,6 +65,23 @@ class System(NamedTuple):
         if row is MEMORY:
             figure = (resident_mb(self.servers[0].pid) - memory) * 1e6 / operations
         return Measurement(figure, (sum(map(cpu_seconds, pids)) - cpu) * 1e6 / operations)
+
+
+def measure_row(row: Row, systems: dict[str, System], seconds: float, repeats: int) -> Any:
+    """Measure the systems alternately, and return their median figures and CPU times."""
+    names = [name for name in systems if not (row.relative_to and name == BASELINE)]
+    runs: dict[str, list[Measurement]] = {name: [] for name in names}
+    for _ in range(repeats if row.is_repeated else 1):
+        for name in names:
+            runs[name].append(systems[name].measure(row, seconds))
+        names.reverse()
+    figures, cpu_us = {}, {}
+    for name, samples in runs.items():
+        figures[name] = round(statistics.median(each.figure for each in samples), 1)
+        cpu_us[name] = round(statistics.median(each.cpu_us for each in samples), 1)
+        figure = f"{figures[name]:,.0f} {row.unit}"
+        print(f"{row.name:34} {name:21} {figure:>12} {cpu_us[name]:9} µs CPU", file=sys.stderr)
+    return {"unit": row.unit, "figures": figures, "cpu_us": cpu_us}
 
 
 class Lab:
@@ -96,7 +117,7 @@ class Lab:
         first = number % len(servers.addresses)
         addresses = servers.addresses[first:] + servers.addresses[:first]
         command = [sys.executable, "-m", "bench.applications.sessions", product, *addresses]
-        worker = self._start(command, servers.library)
+        worker = self._start(_on_host(servers.network, first, command), servers.library)
         read_line(worker)
         return worker
 
@@ -104,8 +125,7 @@ class Lab:
 
     def baseline(self) -> System:
         """Start three embedded members of the commit `BASELINE`, with that commit's workloads."""
-        archive = subprocess.check_output(["git", "archive", BASELINE, "src", "bench"], cwd=ROOT)
-        subprocess.run(["tar", "-x", "-C", self._directory], input=archive, check=True)
+        export_baseline(self._directory)
         return self._embedded(self._directory / "src")
 
     def embedded(self) -> System:
@@ -123,8 +143,10 @@ class Lab:
             read_line(member)
         return System(members[0], members)
 
-    def members(self, *, tls: bool, has_data_dir: bool = False) -> Servers:
-        """Start three standalone members.
+    def members(
+        self, *, tls: bool, has_data_dir: bool = False, network: Network | None = None
+    ) -> Servers:
+        """Start three standalone members, on the hosts of `network` if one is given.
 
         With `has_data_dir`, members that would keep their data in memory store it on tmpfs.
         """
@@ -132,16 +154,19 @@ class Lab:
         if has_data_dir and data is None:
             data = Path(self._stack.enter_context(TemporaryDirectory(dir="/dev/shm")))
         peers, members = _free_addresses(), []
+        if network:
+            peers = [f"{network.addresses(n)[0]}:7001" for n in network.numbers]
         served = _free_addresses() if tls else [f"unix:{self._directory}/{n}.sock" for n in "abc"]
         MEMBER_LOG.parent.mkdir(exist_ok=True)
         log = self._stack.enter_context(MEMBER_LOG.open("a"))
         cluster = ["--name", "applications", "--key-file", self._key]
-        for peer, address in zip(peers, served, strict=True):
+        for index, (peer, address) in enumerate(zip(peers, served, strict=True)):
             command = [*UNISONO, "member", *cluster, "--listen", peer, "--peers", *peers]
             command += ["--serve", address, "--class", "Bank=bench.applications.unisono_store:Bank"]
             command += ["--data-dir", data / peer] if data else ["--in-memory"]
+            command = _on_host(network, index, command)
             members.append(self._start(command, ROOT / "src", errors=log.fileno()))
-        return Servers(members, served, ROOT / "src")
+        return Servers(members, served, ROOT / "src", network)
 
     def client(self, *, tls: bool, has_data_dir: bool = False) -> System:
         """Start three standalone members and a client of the first one."""
@@ -166,7 +191,7 @@ class Lab:
         etcd = Etcd(programs, self._directory, self._stack, fsync=self._is_durable)
         urls = sorted(etcd.clients, key=lambda url: url != etcd.leader)
         members = [etcd.members[etcd.clients.index(url)] for url in urls]
-        return Servers(members, [*map(_port, urls)], _client_libraries(programs))
+        return Servers(members, [*map(_port, urls)], client_libraries(programs))
 
     def redis(self, programs: Programs) -> System:
         """Start a Redis primary with two replicas, and a client of the primary."""
@@ -186,7 +211,11 @@ class Lab:
             libraries = str(programs.directory / LIBRARIES)
             servers.append(self._start(command, LD_LIBRARY_PATH=libraries))
             _wait_for_port(port)
-        return Servers(servers, ports[:1], _client_libraries(programs))
+        return Servers(servers, ports[:1], client_libraries(programs))
+
+
+def _on_host(network: Network | None, index: int, command: list[Any]) -> list[Any]:
+    return network.host(index + 1).command(*map(str, command)) if network else command
 
 
 def _redis_server(programs: Programs) -> Path:
@@ -196,7 +225,8 @@ def _redis_server(programs: Programs) -> Path:
     return server
 
 
-def _client_libraries(programs: Programs) -> Path:
+def client_libraries(programs: Programs) -> Path:
+    """Return the directory with the other products' clients, which are downloaded on first use."""
     directory = programs.directory / "-".join(CLIENT_LIBRARIES)
     if not directory.exists():
         install = [sys.executable, "-m", "pip", "install", "-q", "--target", str(directory)]

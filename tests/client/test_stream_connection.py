@@ -5,6 +5,7 @@ import socket
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import TypeAlias
+from unittest.mock import Mock, call
 
 import pytest
 
@@ -13,7 +14,7 @@ from tests.client.waiting import until
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
 from unisono._base.values import Batch, View
-from unisono._base.wire import stream_protocol
+from unisono._base.wire import relay, stream_protocol
 from unisono._base.wire.batch import decode_batch, encode_batch
 from unisono._client.aio.stream import StreamConnection
 from unisono._client.core import State
@@ -291,3 +292,26 @@ async def test_waiters_time_out() -> None:
         with pytest.raises(ClusterError) as caught:
             await waiters.wait(waiters.loop.time() + 0.001, seconds)
         assert caught.value.code is CsError.TIMEOUT
+
+
+@pytest.mark.parametrize("answer", [b"", relay.OFFER])
+async def test_datagrams_are_sent_only_to_a_daemon_that_relays(
+    pair: SocketPair, answer: bytes
+) -> None:
+    connection, peer = pair
+    peer.send(stream_protocol.encode_answer(0, answer) + batch(b"x"))
+    await until(lambda: bool(connection.core.inbox))
+    for _ in range(50):
+        connection.send_datagram((2, 7), bytes(60_000))
+    assert bool(connection.core.unsent_bytes) == bool(answer)
+    assert connection.core.unsent_bytes < 5 * CLIENT_UNSENT_BYTES_MAX
+
+
+async def test_datagrams_bypass_the_inbox(pair: SocketPair) -> None:
+    connection, peer = pair
+    receiver = connection.receiver = Mock()
+    frame = relay.FRAME.pack(relay.FRAME.size + 1, relay.DATAGRAM, 2, 7) + b"d"
+    peer.send(stream_protocol.encode_answer(0, relay.OFFER) + frame + batch(b"x") + frame)
+    await connection.wait_for_change(connection.core.version, None)
+    assert receiver.mock_calls == [*[call.on_datagram(b"d", (2, 7))] * 2, call.on_batch_end()]
+    assert take_payloads(connection) == [b"x"]

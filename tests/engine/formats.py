@@ -22,7 +22,7 @@ from unisono._base.crypto.keys import derive, group_key
 from unisono._base.ids import MS, Nanos, NodeId, Pid, RingId, RingSeq
 from unisono._base.levels import Levels
 from unisono._base.log_events import LogEvent
-from unisono._base.wire import batch
+from unisono._base.wire import batch, relay
 from unisono._base.wire import stream_protocol as stream
 from unisono._base.wire.announcement import Announcement
 from unisono._base.wire.service import extension, keyring, reload
@@ -176,6 +176,8 @@ def describe_ring_level_2() -> Iterator[str]:
     yield from _hex({"commit token with leases": srp.encode_commit(commit), "lease": grant})
     yield f"lease types: {_numbers(lease.Kind)}; term in ticks: {TERM_TICKS}/{TICKS_PER_TIMEOUT}"
     yield f"topics: {_numbers(Topic)}"
+    yield _definitions("relay", relay)
+    yield f"relay types: {relay.OFFER!r} {relay.DATAGRAM} {relay.DATA} {relay.POLL} {relay.CREDIT}"
 
 
 def describe_stream_protocol() -> Iterator[str]:

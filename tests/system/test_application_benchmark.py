@@ -1,15 +1,16 @@
 """Tests of the checks and verdicts in `bench.applications`."""
 
 import asyncio
+import re
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Any
 
 import pytest
 
-from bench.applications import report
+from bench.applications import plot, report
 from bench.applications.sessions import Sessions, Worker
-from bench.applications.systems import BASELINE
 from bench.applications.workloads import hand_over
+from bench.baseline import BASELINE
 
 
 class Locks:
@@ -39,6 +40,26 @@ def test_rates_must_be_higher_and_times_lower() -> None:
     report.judge_clients(results)
     verdicts = [(each["verdict"], each["loses_to"]) for each in results.values()]
     assert verdicts == [("met", ["Redis"]), ("missed", ["etcd"])]
+
+
+def test_target_that_was_not_run_has_no_verdict() -> None:
+    figures = {report.CURRENT: 300, "etcd": 100}
+    results: report.Results = {
+        "rate": {"unit": "/s", "figures": figures, "target": 3},
+        "latency": {"unit": "µs", "figures": figures, "target": 0.8},
+        "zones": {"unit": "µs", "figures": {}, "target": 0.85},
+    }
+    report.judge_targets(results)
+    assert [each.get("verdict") for each in results.values()] == ["met", "missed", None]
+    assert "| zones | not run |" in report.targets_table(results)
+
+
+def test_plot_has_logarithmic_axes() -> None:
+    results = {
+        str(n): dict.fromkeys(plot.PANELS, dict.fromkeys(plot.STYLES, n)) for n in (1, 8, 64)
+    }
+    lines = re.findall(r'points="(.*?)"', plot.draw_sweep(results))
+    assert lines == ["60,256 220,157 380,57"] * 6
 
 
 def open_worker(items: dict[str, str]) -> Worker:

@@ -433,6 +433,8 @@ class Status(TypedDict, total=False):
     ring_level: int
     """The highest level that all members support, or 0 if they share only Corosync's protocol."""
     releases: list[ReleaseStatus]
+    relayed: dict[str, int]
+    """The datagrams between replicas: "sent", "received", "dropped" and "malformed"."""
     stream_levels: list[int]
     """The lowest and the highest level of the stream protocol, which also covers this document."""
     quorate: bool

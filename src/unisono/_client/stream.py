@@ -10,10 +10,11 @@ from collections.abc import Sequence
 from itertools import accumulate, dropwhile, islice
 from typing import Final, assert_never, cast
 
+from unisono._base.errors import WireError
 from unisono._base.limits import BATCH_BYTES_MAX, CLIENT_UNSENT_BYTES_MAX, MESSAGE_BYTES_MAX
 from unisono._base.ring_interface import Buffer
 from unisono._base.values import Member, Ring
-from unisono._base.wire import stream_protocol
+from unisono._base.wire import relay, stream_protocol
 from unisono._base.wire.batch import (
     HEADER_BYTES,
     WORD_BYTES,
@@ -31,6 +32,8 @@ _ADD_MANY_MAX: Final = 8_192
 """The maximum number of messages that one call of `add_many` considers."""
 _PIECES_MAX: Final = 256
 """The maximum number of buffers per `sendmsg` call. IOV_MAX is 1024."""
+_DATAGRAMS_UNSENT_BYTES_MAX: Final = 4 * CLIENT_UNSENT_BYTES_MAX
+"""The backlog at which datagrams are dropped."""
 _COPY_BYTES_MAX: Final = 4_096
 """Payloads shorter than this are concatenated with their header; longer ones are not copied."""
 
@@ -47,6 +50,8 @@ class StreamCore(Core):
         "_sent_bytes",
         "_space",
         "_start",
+        "datagrams",
+        "has_relay",
         "received_counts",
         "sent_counts",
         "space",
@@ -61,6 +66,10 @@ class StreamCore(Core):
         """Results of `sendmsg` that `sent` has yet to process."""
         self.received_counts: list[int] = []
         """Results of `recv_into` that `received` has yet to process."""
+        self.has_relay = False
+        """Whether the daemon relays this replica's datagrams."""
+        self.datagrams: list[tuple[bytes, tuple[int, int]]] = []
+        """The datagrams of the last read, with their senders. The driver removes them."""
         self._output: deque[Buffer] = deque()
         self._start = 0
         """The offset of the unsent part within the first output buffer."""
@@ -119,8 +128,15 @@ class StreamCore(Core):
         self._output.append(frame)
 
     def _declare_replica(self) -> None:
-        # The ID is not registered, so the answer is ignored.
-        self._queue_frame(stream_protocol.encode_query(0, stream_protocol.QueryType.REPLICA))
+        query = stream_protocol.QueryType.REPLICA
+        self._queue_frame(stream_protocol.encode_query(0, query, relay.OFFER))
+
+    def add_datagram(self, target: tuple[int, int], data: bytes) -> None:
+        """Queue a datagram for a member, unless the daemon has no relay or is not reading."""
+        if self.has_relay and self.unsent_bytes < _DATAGRAMS_UNSENT_BYTES_MAX:
+            length = relay.FRAME.size + len(data)
+            self.unsent_bytes += length
+            self._output.append(relay.FRAME.pack(length, relay.DATAGRAM, *target) + data)
 
     def _queue_join(self) -> None:
         self._queue_frame(stream_protocol.encode_join(self.name, rings=self._rings))
@@ -234,6 +250,8 @@ class StreamCore(Core):
         pieces = islice(previous._output, 1 if previous._start else 0, None)
         unsent = b"".join(dropwhile(lambda piece: isinstance(piece, memoryview), pieces))
         for frame in stream_protocol.split_frames(memoryview(unsent))[0]:
+            if frame[relay.KIND_OFFSET] == relay.DATAGRAM:
+                continue
             sent = stream_protocol.decode_to_daemon(frame)
             if isinstance(sent, stream_protocol.Send):
                 self._queue_frame(bytes(frame))
@@ -270,7 +288,7 @@ class StreamCore(Core):
         return bool(self.received_counts or self._input.frames)
 
     def received(self, count: int = 0) -> bool:
-        """Process the bytes that were read into `space`, and return True if a frame was complete.
+        """Process the bytes that were read into `space`, and return True if waiters must wake.
 
         Args:
             count: The number of bytes read, or 0 to take it from `received_counts`.
@@ -288,8 +306,9 @@ class StreamCore(Core):
             return False
         handled = self._handled
         for frame in frames[handled:] if handled else frames:
-            batch = stream_protocol.split_batch(frame)
-            if batch is None:
+            if self.has_relay and frame[relay.KIND_OFFSET] == relay.DATAGRAM:
+                self._on_datagram(frame)
+            elif (batch := stream_protocol.split_batch(frame)) is None:
                 self._on_frame(frame)
             else:
                 self._on_batch(*batch)
@@ -297,7 +316,13 @@ class StreamCore(Core):
             self._handled = handled
         self.version += 1
         self._handled, buffer.frames = 0, []
-        return True
+        return handled > len(self.datagrams)
+
+    def _on_datagram(self, frame: memoryview) -> None:
+        if not (data := bytes(frame[relay.FRAME.size :])):
+            raise WireError(f"DATAGRAM frame of {len(frame)} bytes has no payload")
+        _, _, node, pid = relay.FRAME.unpack_from(frame)
+        self.datagrams.append((data, (node, pid)))
 
     def _on_frame(self, frame: memoryview) -> None:
         event = stream_protocol.decode_to_client(frame)
@@ -315,6 +340,8 @@ class StreamCore(Core):
                 self._on_ring(Ring(ring, tuple(nodes)))
             case stream_protocol.Reply(_, error):
                 self._on_reply(error)
+            case stream_protocol.Answer(0, _, relay.OFFER):
+                self.has_relay = True
             case stream_protocol.Answer(request_id, error, body):
                 self._on_response(request_id, error, bytes(body))
             case stream_protocol.Progress():

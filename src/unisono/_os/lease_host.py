@@ -5,6 +5,7 @@ The simulator substitutes its own `lease_host`.
 
 import os
 import time
+from collections.abc import Callable
 from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
@@ -32,6 +33,11 @@ class LeaseHost:
     def now(self) -> float:
         """Return monotonic seconds. Unlike the event loop's clock, they include suspension."""
         return _now()
+
+    @property
+    def clock(self) -> Callable[[], float]:
+        """An equivalent of `now`, which runs no Python code unless that has been overridden."""
+        return _now if type(self).now is LeaseHost.now else self.now
 
     def identify(self) -> ProcessIdentity:
         """Return the identity of the calling process. Without `/proc`, its scope is unknown."""

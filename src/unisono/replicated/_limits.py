@@ -7,8 +7,10 @@ from unisono._base.limits import KIB, MIB
 # -- replicated state ------------------------------------------------------------------------------
 OPERATIONS_BYTES_MAX: Final = 4 * MIB
 """Maximum total size of one replica's pending operations. Further writers wait."""
-READ_ROUNDS_MAX: Final = 1_024
-"""Maximum number of one replica's reads that await confirmation. Further ones use the log."""
+READ_ROUNDS_MAX: Final = 64
+"""Maximum number of one replica's rounds of reads in flight. Further reads share the next one."""
+READS_MAX: Final = 65_536
+"""Maximum number of one replica's reads that wait for a round. Further readers wait."""
 WRITERS_REMEMBERED_MAX: Final = 1_024
 """Number of clients whose uncollected results an object keeps. The least recent is discarded."""
 
@@ -136,6 +138,8 @@ JOB_BACKOFF_SECONDS_MAX: Final = 3_600
 JOB_ERROR_BYTES_MAX: Final = 500
 RESERVATIONS_PER_LEASE_MAX: Final = 10_000
 """Maximum number of jobs of one queue that a connection has reserved at a time."""
+JOB_INLINE_BYTES_MAX: Final = 2 * KIB
+"""Size up to which a value accompanies its reservation, so that all fit into `RESULT_BYTES_MAX`."""
 JOB_PAGE_ROWS: Final = 256
 JOB_PAGE_BYTES: Final = 256 * KIB
 """Size of the values at which a page of jobs ends."""

@@ -6,6 +6,7 @@ close when the daemon exits, and a process can join each group only once.
 """
 
 from collections.abc import Callable
+from functools import partial
 from itertools import count
 
 from unisono._base.errors import CsError, explain_uncertain_commit
@@ -21,12 +22,15 @@ from unisono._base.ipc_interface import (
     Reply,
     Service,
 )
-from unisono._base.wire import stream_protocol
+from unisono._base.wire import relay, stream_protocol
 from unisono._base.wire.batch import decode_batch
+from unisono._engine.net.links.events import DIRECT_PREFIX
+from unisono._engine.services import ServiceManager
 from unisono._engine.services.readers import BOUNDS, Queue
+from unisono._engine.services.stream.relay import UNREAD_BYTES_MAX, Relay
 from unisono.testing._simulator import trace
 from unisono.testing._simulator.messages import key_of
-from unisono.testing._simulator.node import PendingRequest, SimulatedNode, Unread
+from unisono.testing._simulator.node import Bypass, PendingRequest, SimulatedNode, Unread
 from unisono.testing.labels import Labels, connection_pid, strip_labels, visible_pid, visible_view
 from unisono.testing.simulated_socket import Direction, SimulatedSocket
 
@@ -49,6 +53,8 @@ class Connection:
         self._member_queries: set[int] = set()
         """The IDs of pending membership queries, whose responses contain process IDs to translate.
         """
+        self._peers: dict[tuple[int, int], Pid] = {}
+        """The daemons' PID for each member of the group, by its node and visible PID."""
         self.stream: SimulatedSocket
 
     # -- from the client ---------------------------------------------------------------------------
@@ -57,6 +63,9 @@ class Connection:
         """Queue a frame from the client, for the daemon to read once it accepts requests."""
         server, size = self._server, len(frame)
         if not server.is_open(self):
+            return
+        if frame[relay.KIND_OFFSET] == relay.DATAGRAM:
+            server.node.offer(PendingRequest(Bypass(self.number), partial(self._relay, frame)))
             return
         content = stream_protocol.decode_to_daemon(memoryview(frame))
         payloads: list[bytes] = []
@@ -94,6 +103,13 @@ class Connection:
                         self._uncommitted.add(key)
 
         server.node.offer(PendingRequest(ClientRequest(self.number, memoryview(frame)), on_read))
+
+    def _relay(self, frame: bytes) -> None:
+        size, kind, node, pid = relay.FRAME.unpack_from(frame)
+        self.stream.release_space(size)
+        head = relay.FRAME.pack(size, kind, node, self._peers.get((node, pid), 0))
+        if self._server.relay is not None and self._server.is_open(self):
+            self._server.relay.on_frame(self.number, memoryview(head + frame[len(head) :]))
 
     def hang_up(self) -> None:
         """Handle the client closing its socket. The daemon reads any earlier frames first."""
@@ -151,6 +167,7 @@ class Connection:
         assert self.group is not None
         self._is_quorate = view.quorate
         members = tuple(trace.Member(*member[:2]) for member in view.members)
+        self._peers = {(node, visible_pid(pid)): pid for node, pid, _ in view.members}
         joined, left = _with_reasons(view.joined), _with_reasons(view.left)
         server = self._server
         server.add(
@@ -189,12 +206,14 @@ class SimulatedIpcServer:
         self._connections: dict[ClientId, Connection] = {}
         self._ordinals: dict[Pid, int] = {}
         self.bounds = BOUNDS
+        self.relay: Relay | None = None
         node.ipc = self
 
     # -- for processes -----------------------------------------------------------------------------
 
     def connect(self, pid: Pid) -> SimulatedSocket:
         """Open a connection for process `pid`. The daemon must be running."""
+        self._start_relay()
         at = self.node.world.scheduler.at
         ordinal = self._ordinals[pid] = self._ordinals.get(pid, -1) + 1
         connection = Connection(self, ClientId(next(self._numbers)), connection_pid(pid, ordinal))
@@ -207,6 +226,24 @@ class SimulatedIpcServer:
         waiting = PendingRequest(ClientConnected(connection.number, Service.STREAM, credentials))
         to_daemon.schedule(self._offer_if_known, connection, waiting)
         return connection.stream
+
+    def _start_relay(self) -> None:
+        """Give the daemon its relay, unless it has one or the node is an embedded member."""
+        node = self.node
+        if node.on_direct is None and isinstance(node.services, ServiceManager):
+            self.relay = node.services.open_relay(
+                lambda target, packet: node.send_direct(target, DIRECT_PREFIX + packet),
+                self._deliver_datagram,
+                lambda: node.world.scheduler.now,
+            )
+            node.on_direct = self.relay.on_packet
+
+    def _deliver_datagram(self, client: ClientId, frame: bytes) -> None:
+        connection = self._connections.get(client)
+        if connection is not None and connection.stream.pending_read_bytes < UNREAD_BYTES_MAX:
+            size, kind, node, pid = relay.FRAME.unpack_from(frame)
+            head = relay.FRAME.pack(size, kind, node, visible_pid(pid))
+            connection.stream.send(head + frame[len(head) :])
 
     def _offer_if_known(self, connection: Connection, waiting: PendingRequest) -> None:
         if self.is_open(connection):
@@ -270,6 +307,7 @@ class SimulatedIpcServer:
 
     def on_daemon_exit(self) -> None:
         """Close all connections because the daemon has exited."""
+        self.relay = None
         connections, self._connections = self._connections, {}
         for connection in connections.values():
             connection.end(died=True)

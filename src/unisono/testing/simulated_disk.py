@@ -8,6 +8,7 @@ from typing import Final
 from unisono._base.errors import StorageError
 from unisono.replicated._log.interfaces import Loader
 from unisono.replicated._log.protocol.storage import Contents, Transaction
+from unisono.replicated._log.storage.database import PAGE_BYTES
 from unisono.replicated._log.storage.layout import LogFiles
 from unisono.replicated._log.store import ThreadedStore
 from unisono.testing.process import ProcessState
@@ -15,7 +16,6 @@ from unisono.testing.process import ProcessState
 LATENCY_SECONDS: Final = (0.000_1, 0.001)
 """The range of the time until a write is durable, and again of the time until it returns."""
 POLL_SECONDS: Final = 0.02
-PAGE_BYTES: Final = 4_096
 
 
 class SimulatedDisk:
@@ -42,7 +42,7 @@ class SimulatedDisk:
     def wipe(self) -> None:
         """Delete the files of all logs, and nothing else."""
         for files in self._logs:
-            for path in (files.database, files.wal, files.wal_index, files.witness):
+            for path in (files.database, files.wal, files.wal_index, files.journal, files.witness):
                 path.unlink(missing_ok=True)
 
     def damage(self) -> None:
@@ -93,4 +93,4 @@ class SimulatedStore(ThreadedStore):
 
     def abort(self) -> None:
         """Release the files immediately, as the kernel does for a killed process."""
-        self._log.close()
+        self._log.abort()

@@ -4,9 +4,12 @@ The member lives as long as its process: killing the process crashes the member.
 """
 
 import asyncio
+from contextvars import copy_context
 from typing import Final
 
 from unisono._base.errors import ConnectionLost, UsageError
+from unisono._base.ids import NodeId
+from unisono._engine.embedded.direct import DirectChannels
 from unisono._engine.embedded.running_member import MemberSpec
 from unisono._os.watched_socket import Socket
 from unisono.testing.process import ProcessState
@@ -17,10 +20,14 @@ POLL_INTERVAL_SECONDS: Final = 0.001
 class SimulatedMember:
     """A `RunningMember` that is backed by a simulated node."""
 
-    direct: None = None
-
     def __init__(self, process: ProcessState) -> None:
         self._process = process
+        self._loop = asyncio.get_running_loop()
+        self._context = copy_context()
+        self._unread: list[tuple[memoryview, NodeId]] = []
+        self._incarnation = process.server.node.process
+        self.direct = DirectChannels(self._transmit)
+        process.server.node.on_direct = self._on_direct
 
     def connect(self) -> Socket:
         """Open a socket to the member. Raises ConnectionLost if it has stopped."""
@@ -35,6 +42,28 @@ class SimulatedMember:
         node.leave()
         while node.running:
             await asyncio.sleep(POLL_INTERVAL_SECONDS)
+
+    @property
+    def _is_running(self) -> bool:
+        node = self._process.server.node
+        return node.running and node.process == self._incarnation
+
+    def _transmit(self, target: NodeId, datagram: bytes) -> None:
+        if self._is_running:
+            self._process.server.node.send_direct(target, datagram)
+
+    def _on_direct(self, data: memoryview, source: NodeId) -> None:
+        """Hand a datagram over from the simulator to the event loop and the process's context."""
+        if not self._unread and not self._loop.is_closed():
+            self._loop.call_soon(self._read, context=self._context)
+        self._unread.append((data, source))
+
+    def _read(self) -> None:
+        unread, self._unread = self._unread, []
+        if self._is_running:
+            for data, source in unread:
+                self.direct.on_datagram(data, source)
+            self.direct.on_batch_end()
 
 
 def start_simulated(process: ProcessState, plan: MemberSpec, node_count: int) -> SimulatedMember:

@@ -6,6 +6,7 @@ after a short delay, and a reader that falls behind exerts backpressure on the w
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextvars import copy_context
 from typing import Any, Final
 
 from unisono._base.ring_interface import Buffer
@@ -32,6 +33,14 @@ class Direction:
         self._at(self._free_at, call, *arguments)
 
 
+def _in_current_context(call: Watcher) -> Watcher:
+    """Bind a callback to its process and that process's clock, as `loop.add_reader` would."""
+    if call is None:
+        return None
+    context = copy_context()
+    return lambda: context.copy().run(call)  # a copy, because callbacks can nest
+
+
 class WatchableSocket:
     """One end of a simulated stream, which the virtual loop can watch for readiness."""
 
@@ -50,13 +59,13 @@ class WatchableSocket:
 
     def watch_readable(self, call: Watcher) -> None:
         """Set the callback to run while the socket is readable, or remove it if None."""
-        self._on_readable = call
+        self._on_readable = _in_current_context(call)
         if call is not None and (self._arrived or self._peer_closed):
             self._events.schedule(self._notify)
 
     def watch_writable(self, call: Watcher) -> None:
         """Set the callback to run when the socket is writable, or remove it if None."""
-        self._on_writable = call
+        self._on_writable = _in_current_context(call)
         if call is not None and self._is_writable():
             self._events.schedule(self._notify)
 

@@ -6,7 +6,10 @@ from collections.abc import Callable
 import pytest
 
 from unisono import ais
+from unisono._base.ids import NodeId
+from unisono._engine.net.links.events import DIRECT_PREFIX
 from unisono.testing import Cluster, Process
+from unisono.testing._simulator.network import Network
 
 pytestmark = pytest.mark.long
 
@@ -67,3 +70,40 @@ def test_holder_keeps_its_lock_when_another_node_fails(
     failover_timeout: float, seconds: float
 ) -> None:
     assert hand_over("bystander", failover_timeout, seconds) == {}
+
+
+@pytest.mark.parametrize("has_locked_before", [False, True])
+def test_lock_requested_just_before_an_exclusion_is_not_held_twice(
+    monkeypatch: pytest.MonkeyPatch, has_locked_before: bool
+) -> None:
+    """The log still commits while the ring gives up on node 3, whose ring daemon then hangs."""
+    cluster, send = Cluster(3, ais=True, failover_timeout=0), Network.send
+
+    def drop_totem(network: Network, source: NodeId, target: NodeId, datagram: bytes) -> None:
+        if 3 not in (source, target) or datagram.startswith(DIRECT_PREFIX):
+            send(network, source, target, datagram)
+
+    async def main() -> None:
+        async with (
+            ais.connect(cluster.process(1)) as rival,
+            ais.connect(cluster.process(3)) as session,
+        ):
+            resource = session.resource("master")
+            await resource.open()
+            lock = resource.lock()
+            if has_locked_before:
+                await lock.acquire()
+                await lock.release()
+            monkeypatch.setattr(Network, "send", drop_totem)
+            await asyncio.sleep(2.6)
+            acquiring = asyncio.create_task(lock.acquire())
+            await asyncio.sleep(0.6)  # the lease has read the exclusion time
+            cluster.pause(3)
+            assert lock.is_held or not has_locked_before
+            await rival.lock("master").acquire()
+            assert not lock.is_held
+            monkeypatch.undo()
+            acquiring.cancel()
+            await asyncio.gather(acquiring, return_exceptions=True)
+
+    cluster.run(main())

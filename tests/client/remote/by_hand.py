@@ -6,6 +6,7 @@ from itertools import count
 from typing import Any, ClassVar, Self
 
 from unisono.replicated._client.remote import wire
+from unisono.replicated._client.remote.channel import _create_decoder
 from unisono.replicated._client.remote.dial import dialer
 from unisono.replicated._client.remote.link import Link
 from unisono.replicated._levels import LEVELS
@@ -33,6 +34,7 @@ class RawClient:
         self.secret = next(_secrets).to_bytes(wire.SECRET_BYTES)
         self.lease = 0
         self.link: Link
+        self._decoder = _create_decoder()
 
     @classmethod
     async def connect(cls, node: int = 1, *, says_hello: bool = True, seconds: float = 8) -> Self:
@@ -54,9 +56,11 @@ class RawClient:
             cls.instances.pop().link.close("")
 
     def send(self, *messages: wire.FromClient | bytes) -> None:
-        for each in messages:
-            self.link.core.queue(each if isinstance(each, bytes) else wire.encode_frame(each))
-        self.link.flush()
+        frames = [each if isinstance(each, bytes) else wire.encode_frame(each) for each in messages]
+        self.link.send(b"".join(frames))
+
+    def stop_reading(self) -> None:
+        self.link._socket.watch_readable(None)
 
     async def ask(self, request: Callable[..., wire.FromClient], *fields: Any) -> Any:
         self.send(request(number := next(self.ids), *fields))
@@ -78,8 +82,9 @@ class RawClient:
         self.send(wire.Write(request, next(self.numbers), 0, (), kind, name, None, runs))
         return request
 
-    def _on_input(self) -> None:
-        while (frame := self.link.core.decoder.next()) is not None:
+    def _on_input(self, data: bytes) -> None:
+        self._decoder.feed(data)
+        while (frame := self._decoder.next()) is not None:
             self.received.append(message := wire.decode_from_member(frame))
             if isinstance(message, wire.Reply | wire.Failed):
                 self.answers[message.id] = message

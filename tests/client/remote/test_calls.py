@@ -87,7 +87,7 @@ async def test_command_in_doubt_cannot_follow_a_later_read(site: Site) -> None:
     with pytest.raises(CommitUnknown), unisono.timeout(0.1):
         await site.visits.add()
     connection, write = site.seen[-1]
-    connection.close = connection._link._on_closed = lambda reason: None
+    connection._on_closed = lambda: None
     site.blocked = wire.Resume
     session = site.client._session
     session.step(session.core.repair)
@@ -97,7 +97,7 @@ async def test_command_in_doubt_cannot_follow_a_later_read(site: Site) -> None:
     assert await site.visits.get() == 0
     site.deliver(connection, write)
     assert await site.visits.add(2) == 2
-    connection._on_closed("closed by the test")
+    Connection._on_closed(connection)
 
 
 @simulated
@@ -286,3 +286,11 @@ async def test_clients_spread_over_the_members(site: Site) -> None:
 def test_invalid_durations_are_refused(option: str, value: Any) -> None:
     with pytest.raises(UsageError, match=option):
         unisono.connect("unix:member.sock", **{option: value})
+
+
+@simulated
+async def test_losing_many_locks_does_not_recurse(site: Site) -> None:
+    locks = [site.client.lock(str(number)) for number in range(250)]
+    await asyncio.gather(*[each.acquire() for each in locks])
+    await site.client.close()
+    assert all("closed" in each._acquired.end_reason for each in locks)

@@ -1,15 +1,20 @@
 """The requests and wake-ups that common workloads take."""
 
 import asyncio
+import sys
+from collections.abc import Callable
+from functools import partial
+from types import FrameType
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
 from tests.client.remote.simulation import locks_in_memory  # noqa: F401  # a fixture
 from tests.client.remote.test_calls import Site, simulated
-from unisono import Queue
+from unisono import Queue, blocking
 from unisono.replicated._client.remote import wire
-from unisono.replicated._server.gateway.pipe import PipeEnd
+from unisono.replicated._server.gateway.pipe import open_pipe
 
 pytestmark = pytest.mark.usefixtures("locks_in_memory")
 
@@ -50,16 +55,52 @@ async def test_lone_release_is_sent_without_yielding(site: Site) -> None:
     assert await waiting
 
 
-def test_message_within_a_loop_takes_one_callback(monkeypatch: pytest.MonkeyPatch) -> None:
-    loop = Mock(spec=["call_soon"])
-    monkeypatch.setattr(asyncio, "_get_running_loop", lambda: loop)
-    ours, theirs, buffer = PipeEnd(loop), PipeEnd(loop), bytearray(2)
-    ours.peer, theirs.peer = theirs, ours
-
-    def read() -> None:
-        theirs.recv_into(memoryview(buffer))
-
-    theirs.watch_readable(read)
-    ours.sendmsg([b"hi"], (), 0)
+def test_round_trip_within_a_loop_takes_one_callback() -> None:
+    loop = Mock(is_closed=lambda: False)
+    (member, client), buffer = open_pipe(loop), bytearray(2)
+    client.watch_readable(lambda: client.recv_into(memoryview(buffer)))
+    member.watch_readable(
+        lambda: member.recv_into(memoryview(buffer)) and member.sendmsg([buffer.upper()], (), 0)
+    )
+    for call in loop.call_soon.call_args_list:
+        call.args[0]()
+    loop.reset_mock()
+    client.sendmsg([b"hi"], (), 0)
     loop.call_soon.call_args.args[0]()
-    assert (bytes(buffer), loop.call_soon.call_count) == (b"hi", 1)
+    assert (bytes(buffer), loop.call_soon.call_count) == (b"HI", 1)
+
+
+@simulated
+async def test_uncontended_lock_takes_two_writes(site: Site) -> None:
+    site.seen.clear()
+    async with site.client.lock("report"):
+        assert len(site.seen) == 1
+    assert [type(message) for _, message in site.seen] == [wire.Write] * 2
+
+
+def trace_calls(call: Callable[[], object]) -> list[str]:
+    """Return the Python functions and the socket operations that the calling thread runs."""
+    names: list[str] = []
+
+    def record(frame: FrameType, event: str, function: Any) -> None:
+        if event == "call":
+            names.append(frame.f_code.co_name)
+        elif event == "c_call" and function.__name__.startswith(("send", "recv")):
+            names.append(function.__qualname__)
+
+    sys.setprofile(record)
+    try:
+        call()
+    finally:
+        sys.setprofile(None)
+    return names
+
+
+def test_blocking_call_sends_and_receives_once() -> None:
+    """The cheapest of several calls is one during which no timer was due."""
+    with blocking.embedded("costs") as cluster:
+        items = cluster.open("items", blocking.Dict)
+        for call in (partial(items.set, "a", "b"), partial(items.get, "a")):
+            names = min((trace_calls(call) for _ in range(20)), key=len)
+            assert [each for each in names if "." in each] == ["socket.send", "socket.recv_into"]
+            assert len(names) <= 2 + 50

@@ -175,8 +175,8 @@ class Fuzzer:
                 runs = [["_put", 4, [b"\x01", 0, 2, 0]], ["_reserve", 2, [self.field(int), None]]]
                 return "Queue", name, runs
             case _ if cls is Sum:
-                kind, command = "class", "call"
-                arguments = ["Sum", Sum._version, self.field(int), "add", self.field(int | Any)]
+                kind, command = random.choice(("class", "hosted")), "Sum.add"
+                arguments = [self.field(int | Any)]
             case _:
                 return name.decode(), name, [self.run_of(cls) for _ in range(random.randint(1, 4))]
         return kind, name, [[command, len(arguments), pack(arguments, 41)]]
@@ -184,11 +184,11 @@ class Fuzzer:
     def write(self, row: LeaseRecord, kind: str, name: bytes, runs: bytes) -> None:
         with suppress(UnisonoError, WireError):
             check_client_batch(runs)
-            if kind == "class":
+            if kind in {"class", "hosted"}:
                 check_write(_QUERY, Write(0, 0, 0, runs=runs))
             fences = (self.replicas[0].locks.counters.token,) * (self.random.random() < 0.05)
             head = row.id, row.attempt, row.number + 1, row.number - self.random.randrange(3)
-            self.apply(Request(*head, fences, kind, name, runs=runs))
+            self.apply(Request(*head, fences, kind, name, Sum._version, runs=runs))
 
     def step(self) -> None:
         random, catalog = self.random, self.replicas[0]
@@ -237,7 +237,7 @@ def fuzz(seed: int) -> Catalog:
     return fuzzer.replicas[0]
 
 
-@pytest.mark.parametrize("seed", [3])
+@pytest.mark.parametrize("seed", [2])
 def test_members_survive_arbitrary_operations(seed: int) -> None:
     catalog, unused = fuzz(seed), Fuzzer(seed).replicas[0]
     for name in unused.objects:

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -12,6 +13,9 @@ from unisono import CommitUnknown, CsError, PermissionDenied, Unavailable
 from unisono._base.levels import Levels
 from unisono.replicated import _limits as limits
 from unisono.replicated._client.remote import wire
+from unisono.replicated._log.protocol.client import CommitCallback
+from unisono.replicated._server.admin.live import StoreAdmin
+from unisono.replicated._server.stopwatch import Stopwatch
 from unisono.testing import Cluster
 
 Test = Callable[[Members], Awaitable[None]]
@@ -144,6 +148,85 @@ async def test_renewals_bypass_throttled_data_and_share_entries(members: Members
     assert await asyncio.gather(*renewals) == [[]] * 50
     assert gateway.member.driver.position.index <= before + 2
     assert not reader.answers
+
+
+@on_members(3)
+async def test_read_waits_for_the_writes_of_its_own_connection_only(members: Members) -> None:
+    writer, reader = await RawClient.connect(), await RawClient.connect()
+    session, held = members.gateways[1].member.session, []
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(session, "submit", lambda *arguments: held.append(arguments))
+        patch.setattr(session.driver, "barrier", None)
+        writer.write("Counter", b"visits", "add", 1)
+        own = writer.read("Counter", b"visits", "get")
+        await asyncio.sleep(0.1)
+        assert await reader.answer(reader.read("Counter", b"visits", "get")) == 0
+    assert not writer.answers
+    session.submit(*held[0])
+    assert await writer.answer(own) == 1
+
+
+@on_members(1)
+async def test_read_does_not_join_an_earlier_barrier(members: Members) -> None:
+    client, barriers = await RawClient.connect(), list[CommitCallback]()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(members.gateways[1].member.driver, "read", barriers.append)
+        for _ in range(2):
+            client.read("Counter", b"visits", "get")
+            await asyncio.sleep(0.1)
+    barriers[0](None)
+    await asyncio.sleep(0.1)
+    assert (len(barriers), len(client.answers)) == (2, 1)
+
+
+@on_members(3)
+async def test_replies_need_no_further_loop_iteration(members: Members) -> None:
+    client, gateway = await RawClient.connect(), members.gateways[1]
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(gateway, "expedite", None)
+        assert await add(client) == 1
+        assert await client.answer(client.read("Counter", b"visits", "get")) == 1
+
+
+@on_members(1)
+async def test_countdown_starts_with_the_write_that_takes_a_lock(members: Members) -> None:
+    client = await RawClient.connect()
+    await asyncio.sleep(5)
+    await client.answer(client.write("locks", b"lock", "enter", 1, 1, False, b"", True))
+    await asyncio.sleep(8.7)
+    assert is_live(members, client)
+    await asyncio.sleep(0.2)
+    assert not is_live(members, client)
+
+
+@on_members(3)
+async def test_administrative_reads_log_nothing(members: Members) -> None:
+    member = members.gateways[1].member
+    await asyncio.sleep(0.5)
+    position = member.driver.position
+    await StoreAdmin(member).quota()
+    await member.session.catch_up()
+    assert member.driver.position == position
+
+
+@on_members(3)
+async def test_writes_through_other_members_count_as_waiting(members: Members) -> None:
+    await RawClient.connect(1)
+    other, (connection,) = await RawClient.connect(2), members.gateways[1].connections
+    await asyncio.sleep(1)
+    connection.spend(0.1)
+    assert not connection._budget.is_exhausted
+    await add(other)
+    connection.spend(0.1)
+    assert connection._budget.is_exhausted
+
+
+def test_stopwatch_rarely_reads_the_cpu_clock_and_ignores_a_pause() -> None:
+    stopwatch = Stopwatch()
+    stopwatch.start = Mock(side_effect=[1.0, 1.001, 1.002, 9.0])
+    stopwatch.cpu_time = Mock(side_effect=[0.5, 0.503])
+    stopwatch.stop(1.0)
+    assert [*map(stopwatch.stop, (1.0, 1.001, 1.002))] == pytest.approx([0.001, 0.001, 0.003])
 
 
 @on_members(1)

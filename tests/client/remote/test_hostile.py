@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from itertools import pairwise
 from typing import Any, NamedTuple
 
 import pytest
@@ -16,7 +17,6 @@ from unisono.replicated._client.remote import wire
 from unisono.replicated._limits import CLIENT_COMMANDS_PER_BATCH_MAX
 from unisono.replicated._server import queries
 from unisono.replicated._server.gateway import limits
-from unisono.replicated._server.gateway.budget import LONE_RATE
 from unisono.replicated._server.gateway.server import Gateway
 from unisono.replicated._state import object_state
 from unisono.replicated._state.history import DIGEST_BYTES, Verdict
@@ -57,7 +57,7 @@ class Rogue(RawClient):
             self.write("class", name, "control", self.secret, encode_operation(each))
 
     def burn(self, argument: Any, times: int = 1) -> int:
-        return self.write("class", b"work", "call", "Work", None, 0, "burn", argument, times=times)
+        return self.write("class", b"work", "Work.burn", argument, times=times)
 
 
 class Scene(NamedTuple):
@@ -85,7 +85,7 @@ def beside_a_good_client(
             members.start()
             await members.wait_until_synced()
             gateway = members.gateways[1]
-            gateway.cpu_time = gateway.member.submitter.cpu_time = lambda: _cpu[0]
+            gateway.stopwatch.start = gateway.stopwatch.cpu_time = lambda: _cpu[0]
             client = await cluster.spawn(1, open_client).wait()
             (good,) = gateway.connections
             try:
@@ -106,6 +106,19 @@ async def time_of(call: Awaitable[object]) -> float:
     started_at = (now := asyncio.get_running_loop().time)()
     await call
     return now() - started_at
+
+
+async def keep_busy(visits: Counter, rounds: int) -> None:
+    for _ in range(rounds):
+        assert await time_of(visits.add()) < 0.1
+        await asyncio.sleep(0.02)
+
+
+def add_costly_query(scene: Scene, seconds: float) -> None:
+    def burn(_query: queries.Query) -> None:
+        _cpu[0] += seconds
+
+    scene.patch.setitem(queries._HANDLERS, ("test", "burn"), queries.Handler(burn, True))
 
 
 @beside_a_good_client
@@ -156,7 +169,7 @@ def test_client_that_does_not_read_is_dropped(limit: str, monkeypatch: pytest.Mo
         for start in range(0, 16, 8):
             runs = encode([["_pop", 1, [str(start + each) for each in range(8)]]])
             rogue.send(wire.Write(0, next(rogue.numbers), 0, (), "Dict", b"files", None, runs))
-        rogue.link.set_reading(is_reading=False)
+        rogue.stop_reading()
         for _round in range(8):
             assert await time_of(files.set("a", bytes(100_000))) < 0.1
         await asyncio.sleep(1)
@@ -172,7 +185,7 @@ async def test_slow_reader_gets_everything_and_delays_nobody(scene: Scene) -> No
     await files.set("a", bytes(100_000))
     for _ in range(10):
         slow.read("Dict", b"files", "get", "a")
-    slow.link.set_reading(is_reading=False)
+    slow.stop_reading()
     for _round in range(10):
         assert await time_of(files.set("a", bytes(100_000))) < 0.1
     assert sum(each.buffered_bytes for each in scene.gateway.connections) < 200_000
@@ -187,12 +200,14 @@ async def test_slow_reader_gets_everything_and_delays_nobody(scene: Scene) -> No
 async def test_unread_pings_take_bounded_memory(scene: Scene) -> None:
     scene.patch.setattr(limits, "WRITE_BYTES", 100)
     rogue = await Rogue.connect()
-    rogue.link.set_reading(is_reading=False)
+    rogue.stop_reading()
     rogue.send(wire.encode_frame(wire.Ping(2**62)) * 12_000)
     await asyncio.sleep(0.3)
+    rogue.send(wire.Ping(1))
+    await asyncio.sleep(0.1)
     *_, stalled = scene.gateway.connections
-    assert 0 < stalled._outbox_bytes + stalled._link.core.unsent_bytes < 120
-    assert not stalled._link.is_reading
+    assert 0 < stalled.stream.unsent_bytes < 120
+    assert not stalled.stream.is_reading
 
 
 @pytest.mark.parametrize(("rogues", "share"), [(1, "CONNECTION_SHARE"), (8, "IDENTITY_SHARE")])
@@ -359,12 +374,12 @@ def test_costly_reads_get_a_share_of_the_loop(
     @beside_a_good_client
     async def run(scene: Scene) -> None:
         visits, rogue = await scene.client.open("visits", Counter), await Rogue.connect()
+        await visits.add()
         for _ in range(300):
             rogue.read("test", b"visits", method)
-        for _round in range(8):
-            await asyncio.sleep(0.5)
-            assert await time_of(visits.add()) < 0.1
-        assert 0.7 < len(rogue.answers) * 0.01 / (4 * getattr(limits, f"{share}_SHARE").rate) < 1.3
+        seconds = await time_of(keep_busy(visits, 100))
+        rate = getattr(limits, f"{share}_SHARE").rate
+        assert 0.7 < len(rogue.answers) * 0.01 / (seconds * rate) < 1.3
 
     handler = queries.Handler(burn if method == "burn" else poll, needs_majority=True)
     monkeypatch.setitem(queries._HANDLERS, ("test", method), handler)
@@ -372,23 +387,63 @@ def test_costly_reads_get_a_share_of_the_loop(
 
 
 @beside_a_good_client
-async def test_reads_get_more_of_the_loop_while_nobody_competes(scene: Scene) -> None:
-    def burn(_query: queries.Query) -> None:
-        _cpu[0] += 0.02
+async def test_lone_client_is_throttled_only_once_another_is_waiting(scene: Scene) -> None:
+    add_costly_query(scene, 0.01)
+    visits, rogue = await scene.client.open("visits", Counter), await Rogue.connect()
 
-    async def measure_share() -> float:
-        before = _cpu[0]
-        await asyncio.sleep(0.9)
-        return (_cpu[0] - before) / 0.9
+    def send_work() -> int:
+        for _ in range(60):
+            rogue.burn(0.01)
+            last = rogue.read("test", b"", "burn")
+        return last
+
+    await asyncio.sleep(0.1)
+    assert await time_of(rogue.answer(send_work())) < 0.2
+    assert not scene.gateway.counters["throttled_requests"]
+    await visits.add()
+    before, last = _cpu[0], send_work()
+    seconds = await time_of(keep_busy(visits, 50))
+    assert (_cpu[0] - before) / seconds == pytest.approx(limits.CONNECTION_SHARE.rate, abs=0.15)
+    assert await time_of(rogue.answer(last)) < 0.7
+
+
+@beside_a_good_client
+async def test_lone_identity_lets_the_loop_run_between_its_connections(scene: Scene) -> None:
+    rogues = [await Rogue.connect() for _ in range(20)]
+    *_, connection = scene.gateway.connections
+    await asyncio.sleep(0.1)
+    connection.identity.budget.charge(limits.IDENTITY_SHARE.burst_seconds / 2)
+    readings = [_cpu[0]]
+
+    def burn(_query: queries.Query) -> None:
+        _cpu[0] += 0.004
+        asyncio.get_running_loop().call_soon(lambda: readings.append(_cpu[0]))
 
     scene.patch.setitem(queries._HANDLERS, ("test", "burn"), queries.Handler(burn, True))
+    await asyncio.gather(*(each.answer(each.read("test", b"", "burn")) for each in rogues))
+    assert max(after - before for before, after in pairwise(readings)) < 0.02
+    assert not scene.gateway.counters["throttled_requests"]
+
+
+@beside_a_good_client
+async def test_long_reads_leave_a_quarter_of_the_time_to_the_ring(scene: Scene) -> None:
+    add_costly_query(scene, 0.05)
     rogue = await Rogue.connect()
-    for _ in range(200):
+    await asyncio.sleep(0.1)
+    for _ in range(100):
         rogue.read("test", b"", "burn")
-    await asyncio.sleep(1.5)
-    assert await measure_share() == pytest.approx(LONE_RATE, abs=0.08)
-    assert await time_of(scene.client.ready()) < 0.1
-    assert await measure_share() == pytest.approx(limits.CONNECTION_SHARE.rate, abs=0.08)
+    await asyncio.sleep(4)
+    assert len(rogue.answers) * 0.05 / 4 == pytest.approx(0.75, abs=0.08)
+
+
+@beside_a_good_client
+async def test_backlog_of_short_writes_is_not_free(scene: Scene) -> None:
+    rogues = [await Rogue.connect() for _ in range(10)]
+    await asyncio.sleep(0.1)
+    for rogue in rogues * 30:
+        rogue.burn(0.02)
+    await asyncio.sleep(1)
+    assert sum(len(each.answers) for each in rogues) <= 2 * 10 * limits.REQUESTS_IN_FLIGHT_MAX
 
 
 @beside_a_good_client

@@ -4,7 +4,9 @@ import sys
 from itertools import count
 from types import FrameType
 
-from unisono import blocking
+import pytest
+
+from unisono import UsageError, blocking
 from unisono.replicated._client import fences
 
 
@@ -14,7 +16,7 @@ def release_with_interrupt(lock: blocking.Lock, position: int) -> bool:
 
     def trace(frame: FrameType, event: str, _argument: object) -> None:
         path = frame.f_code.co_filename
-        is_watched = path.endswith(("lock_claims.py", "fences.py", "sync/session.py"))
+        is_watched = path.endswith(("locks.py", "lock_claims.py", "fences.py", "sync/session.py"))
         if event == "call" and is_watched and next(numbers) == position:
             raise KeyboardInterrupt
 
@@ -36,3 +38,31 @@ def test_interrupted_release_frees_the_lock_and_lifts_the_fence() -> None:
             assert not fences.current()
             position += 1
         assert position > 3
+
+
+def test_lock_is_freed_while_the_traceback_of_its_aborted_exit_is_alive() -> None:
+    def interrupt(frame: FrameType, event: str, _argument: object) -> None:
+        if (event, frame.f_code.co_name) == ("call", "__exit__"):
+            raise KeyboardInterrupt
+
+    with blocking.embedded("interrupted") as cluster:
+        with pytest.raises(KeyboardInterrupt) as caught, cluster.lock("report") as lock:
+            sys.setprofile(interrupt)
+        assert caught.traceback[-2].name == "__exit__"
+        assert not lock.holders()
+        with lock:
+            assert lock.is_held
+
+
+def test_other_references_to_exit_do_not_release_the_lock() -> None:
+    with blocking.embedded("interrupted") as cluster:
+        with cluster.lock("report") as lock:
+            assert hasattr(lock, "__exit__")
+            with pytest.raises(UsageError, match="already in use"), lock:
+                pass
+            assert lock.is_held
+        unused, enter = lock.__exit__, lock.__enter__
+        enter()
+        del unused
+        assert lock.is_held
+        lock.__exit__(None, None, None)

@@ -1,9 +1,11 @@
 """The in-memory stream between an embedded member and its own client."""
 
 import asyncio
+from unittest.mock import Mock
 
 import pytest
 
+import unisono
 from unisono.replicated._server.gateway.pipe import UNREAD_WRITES_MAX, open_pipe
 
 
@@ -25,3 +27,22 @@ async def test_pipe_applies_back_pressure_and_delivers_everything_before_the_end
     assert received == b"abc" * (UNREAD_WRITES_MAX - 1)
     with pytest.raises(BrokenPipeError):
         theirs.sendmsg([b"d"], (), 0)
+
+
+def test_error_in_the_client_does_not_reach_the_member() -> None:
+    loop = Mock(is_closed=lambda: False)
+    member, client = open_pipe(loop)
+    client.watch_readable(Mock(side_effect=KeyError))
+    loop.call_soon.call_args.args[0]()
+    assert member.sendmsg([b"a"], (), 0) == 1
+    loop.call_exception_handler.assert_called_once()
+
+
+async def test_first_call_from_another_thread_runs_on_the_loop_of_the_member() -> None:
+    async def add() -> int:
+        return await visits.add()
+
+    async with unisono.embedded("threads") as cluster:
+        visits = await cluster.open("visits", unisono.Counter)
+        assert await asyncio.to_thread(asyncio.run, add()) == 1
+        assert cluster._session._loop is asyncio.get_running_loop()

@@ -5,6 +5,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock, call
 
 import pytest
 
@@ -12,11 +13,10 @@ import unisono
 from tests.engine.embedded.cluster import SECONDS_MAX, members
 from unisono import Counter
 from unisono._base.config.settings import Settings
-from unisono._base.ids import SECOND
+from unisono._base.ids import SECOND, NodeId
 from unisono._engine.core.node_core import NodeCore
-from unisono._engine.embedded import running_member
-from unisono._engine.embedded.direct import DirectChannel
-from unisono._engine.totem.acknowledgements import Acknowledgements
+from unisono._engine.embedded import direct, running_member
+from unisono.replicated._log.links import Links
 
 
 async def open_counters(nodes: Sequence[unisono.Cluster]) -> list[Counter]:
@@ -37,39 +37,56 @@ async def test_read_follows_a_write_elsewhere(tmp_path: Path) -> None:
                 assert await reader.get() == written
 
 
-async def test_lost_datagram_falls_back_to_the_log(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    lost: list[object] = []
-    monkeypatch.setattr(DirectChannel, "send", lambda *arguments: lost.append(arguments))
-    async with members(tmp_path) as nodes, asyncio.timeout(SECONDS_MAX):
-        counter, *_ = await open_counters(nodes)
-        while not lost:
-            await counter.get()
-        assert not confirmed_reads(nodes[0])
+async def wait_for_direct_paths(nodes: Sequence[unisono.Cluster]) -> None:
+    links = [node._member.driver._links._links for node in nodes]
+    while not all(link.is_direct for each in links for link in each.values()):
+        await asyncio.sleep(0.005)
 
 
-async def test_read_waits_for_a_message_that_is_safe_only_elsewhere(
+async def test_lost_datagrams_fall_back_to_the_group(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The reader misses the acknowledgements, so its ring withholds the write for a while."""
     async with members(tmp_path) as nodes, asyncio.timeout(SECONDS_MAX):
         writer, reader, _ = await open_counters(nodes)
-        receive = Acknowledgements.receive
-        deaf, is_stale = nodes[1].admin.node_id, False
+        await wait_for_direct_paths(nodes)
+        monkeypatch.setattr(Links, "on_datagram", lambda *_: None)
+        assert await writer.add() == await reader.get()
+        assert nodes[1]._member.driver.core.counters["link_fallbacks"]
+
+
+async def test_read_waits_for_a_write_that_has_arrived_only_elsewhere(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with members(tmp_path) as nodes, asyncio.timeout(SECONDS_MAX):
+        counters = await open_counters(nodes)
+        drivers: list[Any] = [node._member.driver for node in nodes]
+        while not all(each.is_synced for each in drivers):
+            await asyncio.sleep(0.005)
+        deaf = next(n for n, each in enumerate(drivers) if each.core.view.primary != each.me)
+        is_stale = False
         while not is_stale:
-            await writer.add()
             with monkeypatch.context() as patch:
-                patch.setattr(
-                    Acknowledgements,
-                    "receive",
-                    lambda self, *rest: self._context.me != deaf and receive(self, *rest),
-                )
-                written = await writer.add()
-                is_stale = (
-                    nodes[1]._member.catalog.read_builtin("Counter", b"count")._export() < written
-                )
-                assert await reader.get() == written
+                patch.setattr(drivers[deaf]._links, "on_datagram", lambda *_: None)
+                written = await counters[deaf - 1].add()
+            is_stale = drivers[deaf].position.index < drivers[deaf - 1].position.index
+            assert await counters[deaf].get() == written
+
+
+def test_datagram_reaches_only_the_open_channel_of_its_group() -> None:
+    target = direct.DirectChannels(Mock())
+    source = direct.DirectChannels(
+        lambda _, data: target.on_datagram(memoryview(data)[2:], NodeId(1))
+    )
+    first, second = Mock(), Mock()
+    channel = target.open(b"first", (2, 20), first)
+    target.open(b"second", (2, 20), second)
+    for _ in range(2):
+        source.open(b"first", (1, 10), Mock()).send((2, 20), b"data")
+        target.on_datagram(memoryview(b"short"), NodeId(1))
+        target.on_batch_end()
+        channel.close()
+    assert first.mock_calls == [call.on_datagram(b"data", (1, 10)), call.on_batch_end()]
+    assert (second.mock_calls, target.dropped) == ([], 3)
 
 
 @pytest.mark.long
@@ -88,16 +105,19 @@ async def test_excluded_member_does_not_confirm_a_stale_read(
     async with members(tmp_path) as nodes, asyncio.timeout(SECONDS_MAX):
         reader, writer, _ = await open_counters(nodes)
         driver: Any = nodes[0]._member.driver
-        frozen = driver._direct_reads._channel
-        while not (confirmed_reads(nodes[0]) and frozen.is_drained and driver.is_synced):
+        node: Any = nodes[0]._node
+        frozen = node._running._member._driver
+        while not (confirmed_reads(nodes[0]) and driver.is_synced):
             await reader.get()
         with monkeypatch.context() as patch:
             for name in ("receive", "expire", "deadline", "_check_lease"):
                 patch.setattr(NodeCore, name, skip_for(frozen._core, getattr(NodeCore, name)))
+            while len(nodes[1]._member.driver._group_members) == 3:
+                await asyncio.sleep(0.005)
             written = await writer.add()
             assert driver.is_synced
             read = asyncio.create_task(reader.get())
-            while not (read.done() or driver.core.client.pending):
+            while not (read.done() or any(each.is_old for each in driver.core.reads.rounds)):
                 await asyncio.sleep(0.005)
             assert read.cancel(), f"read {read.result()} after {written} had been written"
 

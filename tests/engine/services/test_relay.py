@@ -1,108 +1,101 @@
-"""Tests of the fast path, which orders and delivers a single message in one step."""
+"""Tests of the relay of datagrams between replicas."""
 
-from typing import Any
+from collections import deque
+from functools import partial
 
-from tests.engine.services.bus import NOW, Bus, Node, StreamClient, cluster
-from tests.support.cases import in_one_test
-from unisono._base.ids import NodeId, Seq
-from unisono._base.ring_interface import Delivered, Guarantee, SendAll
+import pytest
+
+from tests.engine.services.bus import StreamClient, cluster
+from unisono._base.errors import WireError
+from unisono._base.ids import ClientId, NodeId
 from unisono._base.wire import stream_protocol as stream
-from unisono._base.wire.batch import encode_batch
-from unisono._base.wire.ipc import cpg
+from unisono._base.wire.relay import DATA, DATAGRAM, FRAME, OFFER, PACKET, PAYLOAD_BYTES_MAX
+from unisono._engine.services.stream.relay import POLL_INTERVAL_NS, WINDOW_BYTES
 
 
-def ready() -> tuple[Bus, Node, StreamClient, StreamClient]:
-    """Return two group members on node 1, whose ring accepts every fast-path send."""
-    bus = cluster(2)
-    node = bus.nodes[NodeId(1)]
-    one, other = bus.stream_client(1), bus.stream_client(1)
-    for client in (one, other):
-        client.join(b"g")
-    bus.settle()
-
-    def try_fast_send(group: bytes, payload: Any, _now: Any) -> list[Any]:
-        assert node.ring is not None
-        delivered = Delivered(node.id, group, memoryview(payload), node.ring, Seq(99))
-        return [delivered, SendAll([bytes(payload)])]
-
-    node.try_fast_send = try_fast_send  # type: ignore[method-assign,assignment]  # the bus has no fast path
-    return bus, node, one, other
+def frame(other: StreamClient, data: bytes) -> bytes:
+    return FRAME.pack(FRAME.size + len(data), DATAGRAM, other.node.id, other.pid) + data
 
 
-def relay(node: Node, client: StreamClient, *data: bytes, safe: bool = False) -> bool:
-    frame = stream.encode_send(encode_batch(data), safe=safe)
-    is_taken = node.core.relay(client.id, memoryview(frame), NOW)
-    node.flush()
-    return is_taken
+class Relays:
+    """Two nodes, and a replica on each."""
+
+    def __init__(self) -> None:
+        self.bus = bus = cluster(2)
+        self.packets: deque[tuple[NodeId, NodeId, bytes]] = deque()
+        self.delivered: list[tuple[int, bytes]] = []
+        self.relays = {
+            number: node.engine.open_relay(
+                partial(self._transmit, number), partial(self._deliver, number), lambda: bus.now
+            )
+            for number, node in bus.nodes.items()
+        }
+        self.ann, self.bob = self.join(1, 10), self.join(2, 20)
+
+    def _transmit(self, source: NodeId, target: NodeId, packet: bytes) -> None:
+        self.packets.append((source, target, packet))
+
+    def _deliver(self, node: NodeId, client: ClientId, data: bytes) -> None:
+        self.delivered.append((self.bus.nodes[node].clients[client].pid, data))
+
+    def join(self, node: int, pid: int, name: bytes = b"g", offer: bytes = OFFER) -> StreamClient:
+        client = self.bus.stream_client(node, pid=pid)
+        answer = client.ask(stream.encode_query(0, stream.QueryType.REPLICA, offer))
+        assert answer == stream.encode_answer(0, offer)
+        client.join(name)
+        self.bus.settle()
+        return client
+
+    def send(self, sender: StreamClient, target: StreamClient, data: bytes = b"x") -> None:
+        self.relays[sender.node.id].on_frame(sender.id, memoryview(frame(target, data)))
+
+    def settle(self) -> None:
+        while self.packets:
+            source, target, packet = self.packets.popleft()
+            self.relays[target].on_packet(memoryview(packet), source)
 
 
-def test_fast_path_delivers_same_as_normal_path() -> None:
-    bus, node, one, other = ready()
-    assert relay(node, one, b"text")
-    short = one.messages, other.messages
-    assert [len(messages) for messages in short] == [1, 1]
-    one.events.clear()
-    other.events.clear()
-    one.send(b"text")
-    bus.settle()
-    assert short == (one.messages, other.messages)
-    relayed, sent = [item for item in node.effects if isinstance(item, SendAll)]
-    assert relayed == sent
+def test_datagram_reaches_only_a_replica_in_the_senders_group() -> None:
+    net = Relays()
+    neighbour, outsider, old = net.join(1, 11), net.join(2, 21, b"h"), net.join(2, 22, offer=b"")
+    for target in (neighbour, net.bob, outsider, old):
+        net.send(net.ann, target)
+    net.send(outsider, net.ann)
+    net.send(outsider, net.bob)
+    net.settle()
+    assert net.delivered == [(11, frame(net.ann, b"x")), (20, frame(net.ann, b"x"))]
 
 
-@in_one_test(("data", "safe"), [((b"a", b"b"), False), ((), False), ((b"a",), True)])
-def test_fast_path_takes_only_single_agreed_messages(data: tuple[bytes, ...], safe: bool) -> None:
-    _, node, one, _ = ready()
-    assert not relay(node, one, *data, safe=safe)
-    assert one.messages == []
+@pytest.mark.parametrize("level", [0, 1])
+def test_nothing_is_sent_to_corosync_or_an_older_daemon(level: int) -> None:
+    net = Relays()
+    net.ann.node.engine._context.level = level
+    net.send(net.ann, net.bob)
+    assert not net.packets
+    assert net.ann.node.engine.status()["relayed"]["dropped"] == 1
 
 
-def test_fast_path_is_refused_while_batch_is_in_flight() -> None:
-    bus, node, one, other = ready()
-    one.send(b"first", guarantee=Guarantee.SAFE)
-    assert not relay(node, one, b"second")
-    assert relay(node, other, b"of somebody else")
-    bus.settle()
-    assert relay(node, one, b"second")
+def test_window_bounds_a_flood_and_reopens_after_total_loss() -> None:
+    net = Relays()
+    for _ in range(100):
+        net.send(net.ann, net.bob, bytes(50_000))
+    assert sum(len(packet) for _, _, packet in net.packets) <= WINDOW_BYTES
+    net.packets.clear()
+    net.bus.now += POLL_INTERVAL_NS
+    for _ in range(100):
+        net.send(net.ann, net.bob, bytes(50_000))
+        net.settle()
+    assert len(net.delivered) == 99
 
 
-def test_fast_path_needs_membership_and_no_libcpg_clients() -> None:
-    bus, node, one, _ = ready()
-    assert not relay(node, bus.stream_client(1), b"text")
-    bus.libcpg(1).join(b"g")
-    bus.settle()
-    assert not relay(node, one, b"text")
-
-
-def test_libcpg_fast_path_delivers_and_sends_same_as_normal_path() -> None:
-    bus, node, *_ = ready()
-    one, other = bus.libcpg(1), bus.libcpg(1)
-    for client in (one, other):
-        client.join(b"c")
-    bus.settle()
-    assert node.core.relay(one.id, memoryview(cpg.encode_mcast(b"text")), NOW)
-    node.flush()
-    one.send(b"text")
-    bus.settle()
-    assert one.messages == other.messages == [(*one.key, b"text")] * 2
-    relayed, sent = [item for item in node.effects if isinstance(item, SendAll)]
-    assert relayed == sent
-
-
-def test_libcpg_fast_path_leaves_other_requests_to_the_normal_path() -> None:
-    bus, node, *_ = ready()
-    member, outsider, beside_stream = bus.libcpg(1), bus.libcpg(1), bus.libcpg(1)
-    member.join(b"c")
-    beside_stream.join(b"g")
-    bus.settle()
-    valid = cpg.encode_mcast(b"text")
-    for client, request in (
-        (outsider, valid),
-        (beside_stream, valid),
-        (member, cpg.encode_mcast(b"text", cpg.GUARANTEE_SAFE)),
-        (member, valid[:-1]),
-        (member, valid[:16]),
-        (member, bytes((cpg.Request.PARTIAL_MCAST,)) + valid[1:]),
-    ):
-        assert not node.core.relay(client.id, memoryview(request), NOW)
-    assert not member.messages + beside_stream.messages
+def test_invalid_input_is_refused_or_counted() -> None:
+    net = Relays()
+    for data in (b"", bytes(PAYLOAD_BYTES_MAX + 1)):
+        with pytest.raises(WireError, match="invalid datagram size"):
+            net.send(net.ann, net.bob, data)
+    with pytest.raises(WireError, match="has not asked"):
+        net.send(net.join(1, 11, offer=b""), net.bob)
+    for packet in (b"", bytes(40), PACKET.pack(DATA, 200, 0, 10, 20) + b"gx"):
+        net.relays[NodeId(2)].on_packet(memoryview(packet), NodeId(1))
+    assert net.bob.node.engine.status()["relayed"]["malformed"] == 3
+    assert not net.delivered

@@ -100,3 +100,28 @@ def test_responses_are_correct_while_daemons_hang(
     run = RunWithHangs(seed, HungNodes(monkeypatch))
     run.cluster.run(run.main())
     assert run.answers
+
+
+def test_lone_daemon_neither_answers_nor_admits_while_its_ring_hangs() -> None:
+    """Its log commits without any message, while the other hosts go on without it."""
+    simulation = Simulation(1, hosts=3, machines=1)
+    (machine,) = simulation.world.machines
+    machine.defined = {1, 2, 3}
+
+    async def main() -> None:
+        simulation.install_hooks([1, 2, 3])
+        simulation.repair()
+        await asyncio.sleep(2.5)
+        assert await simulation.request(OFF, machine.name, [1])
+        for number in (2, 3):
+            await simulation.stop_daemon(number)
+        assert await simulation.explain(machine.name, 1) is Outcome.IS_OFF
+        simulation.cluster.pause(1)
+        outcome = asyncio.create_task(simulation.explain(machine.name, 1))
+        await asyncio.sleep(2)
+        assert not outcome.done()
+        assert not await simulation.world.start(machine, 1)
+        simulation.cluster.resume(1)
+        await outcome
+
+    simulation.cluster.run(main())

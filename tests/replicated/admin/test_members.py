@@ -74,6 +74,30 @@ def test_member_with_a_full_disk_is_reported_as_lagging(tmp_path: Path) -> None:
     simulate(3, scenario, data_dir=lambda number: tmp_path / str(number))
 
 
+def test_removal_survives_an_immediate_power_cut(tmp_path: Path) -> None:
+    cluster = Cluster(2)
+
+    async def serve(instance: Process, number: int, started: asyncio.Queue[Admin]) -> None:
+        async with instance.member(data_dir=tmp_path / str(number), timeout=None) as node:
+            started.put_nowait(node.admin)
+            await asyncio.Future()
+
+    async def scenario() -> None:
+        started = asyncio.Queue[Admin]()
+        cluster.spawn(1, serve, 1, started)
+        cluster.spawn(2, serve, 2, asyncio.Queue[Admin]())
+        await (await started.get()).remove_member("node2")
+        cluster.power_off(1)
+        cluster.power_off(2)
+        cluster.start(1)
+        cluster.spawn(1, serve, 1, started)
+        await asyncio.sleep(10)
+        status = await started.get_nowait().store_status()
+        assert (status.voters, status.reason) == (("node1",), "")
+
+    cluster.run(scenario())
+
+
 def test_removed_member_is_promoted_only_on_request() -> None:
     async def scenario(_: Cluster, fleet: Fleet) -> None:
         await fleet.start(1, 2, 3)

@@ -127,6 +127,7 @@ class ModelMember:
         configuration = SimpleNamespace(cluster=log.cluster, is_durable=True)
         state = SimpleNamespace(executor=SimpleNamespace(configuration=configuration))
         self.driver = SimpleNamespace(core=SimpleNamespace(state=state), position=None)
+        self.driver.read = self.read
         self.gateway = SkewedHost(rate, offset).create_context().run(self._start)
         log.members.append(self)
         _closers.append(self.gateway.close)

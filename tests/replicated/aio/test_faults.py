@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 import unisono
-from tests.replicated.aio.workload import disable_safe_delivery
+from tests.replicated.aio.workload import disable_direct_channel
 from tests.support.hanging import HungNodes
 from unisono import Dict
 from unisono._base.limits import KIB
@@ -41,7 +41,7 @@ def has_applied(member: unisono.Cluster, key: str, value: int) -> bool:
 
 
 def test_write_survives_if_the_others_lose_quorum_before_it_is_delivered() -> None:
-    """Only the writer learns that its message is safe. The others get it with their next ring."""
+    """The reader has missed the write, and gets it from the other backup in their next view."""
     cluster = Cluster(3, seed=3)
 
     async def main() -> None:
@@ -51,12 +51,11 @@ def test_write_survives_if_the_others_lose_quorum_before_it_is_delivered() -> No
             await one.set("a", 1)
             await asyncio.sleep(0.001)
             await one.set("a", 2)
-            cluster.cut(2, 3)
-            cluster.cut(3, 2)
+            cluster.cut(1, 2)
             await one.set("a", 3)
             cluster.partition([1], [2], [3])
             await asyncio.sleep(4.5)  # the token is lost, and no new ring has formed yet
-            assert [has_applied(each, "a", 3) for each in members] == [True, False, False]
+            assert [has_applied(each, "a", 3) for each in members] == [True, False, True]
             cluster.pause(2)
             cluster.pause(3)
             await asyncio.sleep(20)
@@ -72,19 +71,44 @@ def test_write_survives_if_the_others_lose_quorum_before_it_is_delivered() -> No
     cluster.run(main(), hours=0.1)
 
 
-@pytest.mark.parametrize("is_safe", [True, False])
-def test_hung_replica_is_evicted_and_rejoins(
-    monkeypatch: pytest.MonkeyPatch, is_safe: bool
+@pytest.mark.parametrize("is_direct", [True, False])
+@pytest.mark.parametrize("is_read", [True, False])
+def test_hung_primary_is_replaced(
+    monkeypatch: pytest.MonkeyPatch, is_direct: bool, is_read: bool
 ) -> None:
-    if not is_safe:
-        disable_safe_delivery(monkeypatch)
+    if not is_direct:
+        disable_direct_channel(monkeypatch)
+    cluster, hung = Cluster(3), HungNodes(monkeypatch)
+
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
+            one, two, three = await open_everywhere(cluster, stack)
+            await two.set("a", 1)
+            hung.add(1)
+            call = asyncio.ensure_future(two.get("a") if is_read else two.set("b", 2))
+            await asyncio.sleep(0.1)
+            assert not call.done(), "node 1 is not the primary"
+            assert await asyncio.wait_for(call, 1.2)
+            await three.set("a", 3)
+            hung.clear()
+            assert await one.get("a") == 3
+
+    cluster.run(main(), hours=0.1)
+
+
+@pytest.mark.parametrize("is_direct", [True, False])
+def test_hung_replica_is_evicted_and_rejoins(
+    monkeypatch: pytest.MonkeyPatch, is_direct: bool
+) -> None:
+    if not is_direct:
+        disable_direct_channel(monkeypatch)
     cluster, hung = Cluster(3), HungNodes(monkeypatch)
 
     async def main() -> None:
         async with AsyncExitStack() as stack:
             one, two, three = await open_everywhere(cluster, stack)
             hung.add(3)
-            async with asyncio.timeout(0.1 if is_safe else 2):
+            async with asyncio.timeout(0.1):
                 await one.set("a", 1)
             async with asyncio.timeout(2), cluster.member(1) as newcomer:
                 assert await (await newcomer.open("carts", Dict)).get("a") == 1
@@ -95,7 +119,7 @@ def test_hung_replica_is_evicted_and_rejoins(
             hung.add(2)
             write = asyncio.ensure_future(one.set("c", 3))
             await asyncio.sleep(10)
-            assert write.done() == is_safe  # its daemon holds the message for it
+            assert not write.done()
             hung.clear()
             await write
             assert {key: value async for key, value in three.items()} == {"a": 1, "b": 2, "c": 3}

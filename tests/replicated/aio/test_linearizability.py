@@ -13,7 +13,7 @@ from tests.replicated.aio.workload import (
     call_accounts,
     call_counter,
     call_register,
-    disable_safe_delivery,
+    disable_direct_channel,
     run,
 )
 from unisono import Counter, Dict
@@ -74,10 +74,10 @@ def test_checker_detects_ignored_requirements(monkeypatch: pytest.MonkeyPatch) -
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [0])
-def test_dict_is_linearizable_without_transitional_delivery(
+def test_dict_is_linearizable_through_the_group_alone(
     monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    disable_safe_delivery(monkeypatch)
+    disable_direct_channel(monkeypatch)
     assert check_dict(seed) > 50
 
 

@@ -15,7 +15,6 @@ from unisono._base.errors import UsageError
 from unisono._base.limits import MIB
 from unisono.replicated._client import change_stream
 from unisono.replicated._client.handle import Handle
-from unisono.replicated._client.remote import requests
 from unisono.testing import Cluster, Process
 
 Work = Callable[[unisono.Cluster, int], Awaitable[Any]]
@@ -180,7 +179,7 @@ def test_state_transfer_survives_misbehaving_callers() -> None:
 def test_unsendable_command_fails_immediately(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(requests, "COMMANDS_WAITING_MAX", 5)
+    monkeypatch.setattr("unisono.replicated._client.aio.session.COMMANDS_WAITING_MAX", 5)
 
     async def work(node: unisono.Cluster, _: int) -> None:
         shop = await node.mirror("shop", Shop)

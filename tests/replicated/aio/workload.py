@@ -13,9 +13,8 @@ from tests.replicated.aio.linearizability import History
 from tests.simulation.fault import Fault, FaultWindow
 from tests.simulation.fault_profiles import FaultProfile, load_fault_profiles
 from tests.simulation.faults import apply, is_byzantine, plan_faults
-from unisono import Counter, Dict, Replicated, command, query
+from unisono import Counter, Dict, Group, Replicated, command, query
 from unisono._base.ids import SECOND, NodeId
-from unisono.replicated._server import member
 from unisono.testing import Cluster, Process
 from unisono.testing.cluster import QUIET
 
@@ -38,14 +37,9 @@ FATAL_FAULTS = {"kill", "kill_within", "kill_in_send", "kill_in_state", "leave"}
 """Faults that terminate a daemon and lose its undelivered messages."""
 
 
-def disable_safe_delivery(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Make the replicas acknowledge each entry, as they do on Corosync."""
-    create = member.ReplicaSettings
-
-    def create_settings(*arguments: Any, **options: Any) -> Any:
-        return create(*arguments, **(options | {"has_safe_delivery": False}))
-
-    monkeypatch.setattr(member, "ReplicaSettings", create_settings)
+def disable_direct_channel(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make the replicas send everything through their group, as they do on Corosync."""
+    monkeypatch.setattr(Group, "_open_direct", lambda *_: None)
 
 
 def sample_faults(cluster: Cluster, profile: FaultProfile, random: Random) -> list[Fault]:

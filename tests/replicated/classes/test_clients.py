@@ -14,6 +14,7 @@ from tests.replicated.classes.seats import DEVIATION, Guest, Seats, SoldOut
 from unisono import Diverged, LeaseLost, Unavailable, UsageError
 from unisono.replicated._client.remote.channel import Target
 from unisono.replicated._client.remote.mirror import MirrorSession
+from unisono.replicated._server.gateway import hosted_results
 from unisono.replicated._state import class_feed, object_state, results
 from unisono.testing import Cluster, Process
 
@@ -311,13 +312,53 @@ class Blobs(unisono.Replicated):
         return bytes(size)
 
 
-def test_concurrent_calls_get_their_large_results(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each batch makes the object discard the results of the one before."""
-    monkeypatch.setattr(results, "RESULT_BYTES_MAX", 32 * 50_000)
+@both_ways
+@pytest.mark.parametrize("is_embedded", [True, False])
+def test_concurrent_calls_get_their_large_results(
+    is_hosted: bool, is_embedded: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each batch exceeds a reply, and makes the object discard the results of the one before."""
+    for module in (results, hosted_results):
+        monkeypatch.setattr(module, "RESULT_BYTES_MAX", 20_000)
+    monkeypatch.setattr(hosted_results, "PART_BYTES", 9_000)
+    sim, sizes = Cluster(1), range(1_000, 1_600)
+
+    async def scenario(one: unisono.Cluster, _: object = None) -> None:
+        blobs = await (one.open("blobs", Blobs) if is_hosted else one.mirror("blobs", Blobs))
+        assert [*map(len, await asyncio.gather(*map(blobs.create, sizes)))] == [*sizes]
+        assert not one._session.core.writer.retained
+        if is_hosted:
+            with pytest.raises(unisono.UnisonoError, match="has been executed") as caught:
+                await blobs.create(20_001)
+            assert not isinstance(caught.value, unisono.CommitUnknown)
+
+    async def embed() -> None:
+        async with sim.member(1) as member:
+            await scenario(member)
+
+    if is_embedded:
+        sim.run(embed(), hours=0.1)
+    else:
+        run(sim, scenario, classes=[Blobs] * is_hosted)
+
+
+@pytest.mark.parametrize("restarts", [True, False])
+def test_partly_answered_write_continues_on_a_new_connection(
+    restarts: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(hosted_results, "PART_BYTES", 1)
+    sim = Cluster(1)
 
     async def scenario(one: unisono.Cluster, _: object) -> None:
         blobs = await one.open("blobs", Blobs)
-        values = await asyncio.gather(*(blobs.create(45_000) for _ in range(100)))
-        assert {*values} == {bytes(45_000)}
+        calls = [asyncio.ensure_future(blobs.create(size)) for size in range(20)]
+        await calls[5]
+        assert not calls[-1].done()
+        if restarts:
+            sim.start_members(1)[1].kill()
+            sim.start_members(1)
+        else:
+            sim.break_client_connections()
+        assert [*map(len, await asyncio.gather(*calls))] == [*range(20)]
 
-    run(Cluster(1), scenario, classes=[Blobs])
+    run(sim, scenario, classes=[Blobs], data_dir=tmp_path)

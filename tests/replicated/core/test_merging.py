@@ -162,6 +162,29 @@ def test_request_executed_on_both_sides_counts_once() -> None:
     )
 
 
+@pytest.mark.parametrize("deletes_first", [False, True])
+def test_writes_executed_in_opposite_orders_keep_their_key(deletes_first: bool) -> None:
+    one, two = create(SetState), create(SetState)
+    for replica, writers in (one, "ab"), (two, "ba"):
+        for writer in writers:
+            if deletes_first:
+                run(replica, writer, 1, "discard", "k")
+            run(replica, writer, 2, "add", "k")
+    for order in (one, two), (two, one), (one, two, one, two):
+        assert [*merged(*order)._items] == ["k"]
+    run(one, "c", 1, "discard", "k")
+    assert not merged(two, one)._items
+
+
+def test_concurrent_writes_that_were_deleted_separately_stay_deleted() -> None:
+    one, two = create(SetState), create(SetState)
+    run(one, "a", 1, "add", "k")
+    run(two, "b", 1, "add", "k")
+    run(without_one := merged(one), "c", 1, "discard", "k")
+    run(without_two := merged(two), "d", 1, "discard", "k")
+    assert not merged(merged(one, without_two), merged(without_one, two))._items
+
+
 def test_deleted_keys_take_no_space() -> None:
     replica = create(DictState)
     for key in range(50):

@@ -30,8 +30,8 @@ from unisono import Counter, Dict, Put, Queue, Set
 from unisono.admin import StoreStatus
 from unisono.replicated._client.remote import wire
 from unisono.replicated._levels import LEVELS
-from unisono.replicated._log import driver, envelope
-from unisono.replicated._log.protocol import messages, read_index
+from unisono.replicated._log import envelope
+from unisono.replicated._log.protocol import messages, replica
 from unisono.replicated._log.protocol.log import Entry, decode_view_record
 from unisono.replicated._log.protocol.snapshot import SnapshotHeader
 from unisono.replicated._log.protocol.transfer import Trailer
@@ -76,7 +76,7 @@ def describe_layouts() -> list[str]:
         f"snapshot layout {catalog_snapshot.FORMAT}"
     )
     layouts = describe(
-        *(messages.Message, Trailer, read_index.CheckView, read_index.ViewOk),
+        *(messages.Message, Trailer),
         *(wire.FromClient, wire.FromMember, socket_protocol.Request, StoreStatus),
         *(operations.Operation, operations.LeaseOperation, operations.SetQuota),
         *(operations.Request, LeaseRecord, catalog_snapshot.Header, ObjectState, Step, Row),
@@ -199,7 +199,7 @@ def collect_samples() -> dict[str, Any]:
     cluster = Cluster(3)
     with (
         TemporaryDirectory() as name,
-        patch.object(driver, "wrap", wraps=driver.wrap) as wrap,
+        patch.object(replica, "decode_message", wraps=messages.decode_message) as decode,
         patch.object(wire, "_encode", wraps=wire._encode) as encode,
     ):
         root = Path(name)
@@ -207,10 +207,11 @@ def collect_samples() -> dict[str, Any]:
         files = {path.name: path.read_bytes() for path in (root / "1").glob("main.*")}
         files["backup"] = (root / "backup").read_bytes()
         (contents,) = read_logs(root / "backup").values()
-    multicast = {type(messages.decode_message(c.args[0])): c.args[0] for c in wrap.call_args_list}
+    received = [bytes(call.args[0]) for call in decode.call_args_list]
+    by_type = {type(messages.decode_message(each)): each for each in received}
     frames = {type(call.args[0]): wire.encode_frame(call.args[0]) for call in encode.call_args_list}
     return {
-        "messages": [*multicast.values()],
+        "messages": [*by_type.values()],
         "frames": [*frames.values()],
         "files": files,
         "histories": [(log, *execute(log)) for log in ([*contents.entries], generate_log())],

@@ -85,7 +85,8 @@ def test_recorded_files_are_read_and_encoded_as_before(
         assert {name: admin.read_object(path, name) for name in CONTENTS} == CONTENTS, ADVICE
     manifest = find_latest([files["main.witness"]], tmp_path)
     assert manifest is not None
-    assert files["main.witness"].startswith(seal(manifest)), ADVICE
+    sealed = seal(manifest, is_journaled="main.journal" in files)  # the member was still running
+    assert files["main.witness"].startswith(sealed), ADVICE
     logs = read_backup_file(backup, lambda *_: None)
     write_backup_file(backup, logs, lambda *_: None)
     assert backup.read_bytes() == files["backup"], ADVICE

@@ -115,7 +115,7 @@ def test_concurrent_pops_all_get_their_values(monkeypatch: pytest.MonkeyPatch) -
 def test_values_in_flight_fit_into_a_sessions_results(monkeypatch: pytest.MonkeyPatch) -> None:
     """Pops of different objects share no batch, but a reconnection needs all of their results."""
     monkeypatch.setattr(outcomes, "RESULT_BYTES_MAX", 64 * KIB)
-    value = bytes(2 * KIB - 100)  # like the largest real value, it leaves room for the other fields
+    value = bytes(4 * KIB)
 
     async def work(items: Dict, cluster: unisono.Cluster) -> None:
         both, jobs = (items, await cluster.open("b", Dict)), await cluster.open("c", unisono.Queue)

@@ -221,7 +221,7 @@ BUGS = {
     "expiry is not reported": _wrap(
         history.Revisioned,
         "_record_events",
-        lambda f, self, kind, *rest: f(self, "delete", *rest),
+        lambda f, self, context, events: f(self, context, ("delete", *events[1:])),
     ),
     "outdated tick counts": _wrap(
         Clocked,

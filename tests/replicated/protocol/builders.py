@@ -66,7 +66,6 @@ def report(
         "size": latest.declared_size,
         "is_durable": latest.is_durable,
         "is_mergeable": False,
-        "has_safe_delivery": True,
         "cluster": latest.cluster,
         "normal_view": view,
         "head": Position(length, b"%d/%d" % (view, length)),

@@ -15,14 +15,20 @@ from tests.replicated.protocol.builders import (
     local_state,
     process,
     record,
+    report,
     settings,
     voters,
 )
 from unisono._base.errors import CommitUnknown, StorageError, WireError
 from unisono.replicated._limits import SESSIONS_MAX
+from unisono.replicated._log.protocol.catch_up import CatchUp, is_busy
 from unisono.replicated._log.protocol.client import Client
 from unisono.replicated._log.protocol.executor import Executor
-from unisono.replicated._log.protocol.local_state import RESERVED_VIEWS, LocalState
+from unisono.replicated._log.protocol.local_state import (
+    COMMIT_DELAY_TICKS,
+    RESERVED_VIEWS,
+    LocalState,
+)
 from unisono.replicated._log.protocol.log import (
     ENTRY_OVERHEAD_BYTES,
     ORIGIN,
@@ -30,7 +36,7 @@ from unisono.replicated._log.protocol.log import (
     Position,
     make_entry,
 )
-from unisono.replicated._log.protocol.messages import GetState, NewState, Part
+from unisono.replicated._log.protocol.messages import GetState, NewState, Part, Request, StartView
 from unisono.replicated._log.protocol.settings import Tuning
 from unisono.replicated._log.protocol.snapshot import RecordAssembler, Session, cut_into_chunks
 from unisono.replicated._log.protocol.storage import Contents, InstallSnapshot
@@ -122,6 +128,43 @@ def test_promise_and_entries_count_only_once_stored() -> None:
     assert (state.is_promise_stored, state.stored_index) == (True, 2)
 
 
+@pytest.mark.parametrize(("commit", "ticks"), [(0, 1), (1, COMMIT_DELAY_TICKS)])
+def test_commit_index_waits_for_the_next_entry_unless_a_view_has_committed(
+    commit: int, ticks: int
+) -> None:
+    state = local_state(b"1", commit=commit)
+    state.take_transaction()
+    state.on_stored()
+    state.advance_commit(2)
+    for _ in range(ticks):
+        assert (state.take_transaction(), state.needs_tick) == (None, True)
+        state.tick()
+    assert state.take_transaction() is not None
+
+
+@pytest.mark.parametrize(
+    ("backup", "changes", "donor"),
+    [("b", {}, "b"), ("b", {"is_busy": True}, "a"), ("b", {"view": 1}, "a"), ("d", {}, "a")],
+)
+def test_lagging_replica_prefers_an_idle_voting_backup(
+    backup: str, changes: dict[str, Any], donor: str
+) -> None:
+    three, primary = voters("abc"), process("a")
+    start = StartView(b"view", record(3, three, "a" + backup), ORIGIN, primary, primary, (), "")
+    reports = {
+        primary: report("a", three, view=2, was_participant=True),
+        process(backup): report(backup, three, was_participant=True, **{"view": 2, **changes}),
+    }
+    begin = CatchUp(settings(), local_state()).begin_fetch
+    assert begin(b"id", start, reports, is_participant=False).donor == process(donor)
+    assert begin(b"id", start, reports, is_participant=True).donor == primary
+
+
+def test_only_the_source_of_most_recent_entries_is_busy() -> None:
+    state = local_state(*[b"1"] * 100)
+    assert [is_busy(state, client(name)) for name in "ab"] == [True, False]
+
+
 def test_restart_keeps_identity_promise_and_uncommitted_entries() -> None:
     state = local_state(b"1", b"2", commit=2)
     state.promise(7)
@@ -174,22 +217,6 @@ def test_snapshot_does_not_truncate_a_log_that_continues_it() -> None:
     recipient = local_state(b"1", b"2", b"3")
     assert Part.HEADER in transfer(donor, recipient)
     assert recipient.log.head.index == 4
-
-
-@pytest.mark.parametrize(("is_busy", "pauses"), [(True, 3), (False, 0)])
-def test_snapshot_transfer_takes_turns_with_writers(is_busy: bool, pauses: int) -> None:
-    donor, recipient = local_state(bytes(100), commit=2), local_state()
-    donor.log.trim(0, 2)
-    request = request_state(recipient)
-    fetch, credits_sent = Fetch(request, recipient, settings()), []
-    for message in respond(donor, request, chunk_bytes=10)[:5]:
-        fetch.receive(message)
-        if is_busy:
-            fetch.on_request()
-        fetch.tick()
-        credits_sent.append(fetch.take_credit())
-    assert credits_sent.count(None) == pauses
-    assert credits_sent[-1] is not None
 
 
 def test_conflicting_uncommitted_entries_are_replaced() -> None:
@@ -245,21 +272,21 @@ def test_client_resends_only_what_was_not_executed() -> None:
     sender.start_view(Session(0, 1))
     for operation in (b"1", b"2"):
         sender.submit((operation,), outcomes.append)
-    sender.take_requests(b"old")
+    sender.take_request(b"old", 1_000)
     sender.start_view(Session(1, 1))
     assert outcomes == [None]
-    assert [(each.number, each.data) for each in sender.take_requests(b"new")] == [(2, b"2")]
+    assert sender.take_request(b"new", 1_000) == Request(b"new", 2, [b"2"])
 
 
 def test_forgotten_client_does_not_retry_what_it_has_sent() -> None:
     sender, outcomes = Client(client("a")), list[CommitUnknown | None]()
     sender.start_view(Session(0, 1))
     sender.submit((b"sent",), outcomes.append)
-    sender.take_requests(b"old")
+    sender.take_request(b"old", 1_000)
     sender.submit((b"unsent",), outcomes.append)
     sender.start_view(Session(0, 900))
     assert [type(each) for each in outcomes] == [CommitUnknown]
-    assert [(each.number, each.data) for each in sender.take_requests(b"new")] == [(1, b"unsent")]
+    assert sender.take_request(b"new", 1_000) == Request(b"new", 1, [b"unsent"])
 
 
 def test_client_that_was_evicted_and_has_returned_is_not_a_conflict() -> None:

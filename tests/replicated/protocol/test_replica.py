@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from tests.replicated.protocol.builders import (
     Operations,
+    client,
     local_state,
     process,
     record,
@@ -17,16 +18,19 @@ from tests.replicated.protocol.builders import (
     voters,
 )
 from unisono._base.errors import StorageError
-from unisono.replicated._log.protocol.log import ORIGIN, Participant, Position
+from unisono.replicated._log.protocol.log import ORIGIN, Participant, Position, make_entry
 from unisono.replicated._log.protocol.messages import (
     PROBE,
     DoViewChange,
     GetState,
     Message,
+    Prepare,
     PrepareOk,
     Request,
     StartView,
     StartViewChange,
+    ViewStarted,
+    Withdraw,
     decode_message,
     encode_message,
 )
@@ -45,19 +49,36 @@ class Harness:
         self,
         *,
         is_durable: bool = True,
-        is_safe: bool = False,
+        primary: str = "b",
         is_mergeable: bool = False,
         **tuning: int,
     ) -> None:
-        settings = ReplicaSettings("a", 3, is_durable, is_mergeable, is_safe, Tuning(**tuning))
+        settings = ReplicaSettings("a", 3, is_durable, is_mergeable, Tuning(**tuning))
+        self.primary = process(primary)
         self.executed = Operations()
         self.core = ReplicaCore(settings, self.executed, Random(1).randbytes, lambda: 0)
         self.core.state.member = b"a"
         self.core.on_members(process("a"), map(process, "abc"))
         self.core.take_messages()
 
-    def deliver(self, message: Message, sender: str = "b", *, is_safe: bool = True) -> None:
-        self.core.receive(encode_message(message), process(sender), is_safe=is_safe)
+    def deliver(self, message: Message, sender: str = "b") -> None:
+        self.core.receive(encode_message(message), process(sender))
+
+    def prepare(
+        self, data: bytes, *, stored: int = 1, commit: int = 1, view_id: bytes = VIEW
+    ) -> None:
+        """Deliver b's next operation, with b as the primary."""
+        head = self.core.state.log.head
+        entry = make_entry(head, client("b"), head.index, process("b"), data)
+        self.deliver(Prepare(view_id, [entry], stored, commit))
+
+    def direct(self, kind: type[M]) -> list[tuple[str, M]]:
+        """Return the point-to-point messages of one type, each with its recipients."""
+        return [
+            ("".join(chr(node) for node, _ in recipients), message)
+            for recipients, data, _ in self.core.take_direct()
+            if isinstance(message := decode_message(data), kind)
+        ]
 
     def store(self) -> None:
         while self.core.take_transaction():
@@ -84,12 +105,11 @@ class Harness:
         view = record(5, voters("abc", is_durable=settings.is_durable), "bc", is_forced=True)
         me = Participant(process("a"), self.core.client.id, b"a", "a", False)
         view = replace(view, participants=(me, *view.participants))
-        return StartView(VIEW, view, position, process("b"), settings.has_safe_delivery, (), "")
+        return StartView(VIEW, view, position, process("b"), self.primary, (), "")
 
     def acknowledge(self, names: str) -> None:
-        head = self.core.state.log.head
         for name in names:
-            self.deliver(PrepareOk(VIEW, head, head.index), name)
+            self.deliver(ViewStarted(VIEW, True), name)
 
     def establish(self) -> "Harness":
         self.deliver(StartViewChange(VIEW, 5))
@@ -116,7 +136,7 @@ def store_bootstrap_record() -> Harness:
 def test_first_write_is_stored_together_with_the_commit_of_the_bootstrap() -> None:
     """After a power cut, any majority therefore knows that it needs no further voters."""
     replica = store_bootstrap_record()
-    replica.deliver(Request(VIEW, 1, b"write"))
+    replica.prepare(b"write")
     transaction = replica.core.take_transaction()
     assert transaction is not None
     assert (transaction.metadata.head.index, transaction.metadata.commit) == (2, 1)
@@ -150,7 +170,7 @@ def test_view_number_is_promised_only_once() -> None:
     assert [each.view_id for each in replica.sent(DoViewChange)] == [VIEW]
 
 
-def test_only_the_primary_of_the_promised_view_can_start_it() -> None:
+def test_only_the_coordinator_of_the_promised_view_can_start_it() -> None:
     replica = Harness()
     replica.deliver(StartViewChange(VIEW, 5))
     replica.deliver(replica.start_message(), "c")
@@ -160,7 +180,7 @@ def test_only_the_primary_of_the_promised_view_can_start_it() -> None:
     assert replica.core.view is None
 
 
-def test_backup_does_not_announce_a_decision() -> None:
+def test_only_the_coordinator_announces_a_decision() -> None:
     replica = Harness()
     replica.deliver(StartViewChange(VIEW, 5))
     for name in "abc":
@@ -169,7 +189,7 @@ def test_backup_does_not_announce_a_decision() -> None:
 
 
 @pytest.mark.parametrize(("view_id", "is_started"), [(VIEW, True), (b"earlier", False)])
-def test_primary_counts_only_reports_for_its_own_view(view_id: bytes, is_started: bool) -> None:
+def test_coordinator_counts_only_reports_for_its_own_view(view_id: bytes, is_started: bool) -> None:
     replica = Harness()
     replica.deliver(StartViewChange(VIEW, 5), "a")
     for name in "abc":
@@ -178,7 +198,7 @@ def test_primary_counts_only_reports_for_its_own_view(view_id: bytes, is_started
 
 
 def collect_reports(names: str) -> Harness:
-    """Return a primary whose disk hangs, and which has the reports of `names`."""
+    """Return a coordinator whose disk hangs, and which has the reports of `names`."""
     replica = Harness()
     replica.deliver(StartViewChange(VIEW, 5), "a")
     for name in names:
@@ -202,7 +222,7 @@ def test_retry_does_not_hide_an_outage() -> None:
     assert replica.core.blocked is not None
 
 
-def test_primary_with_a_hung_disk_starts_the_view_without_itself() -> None:
+def test_coordinator_with_a_hung_disk_starts_the_view_without_itself() -> None:
     (start,) = collect_reports("bc").wait(Tuning().eviction_ticks)
     assert isinstance(start, StartView)
     assert start.record.lagging == (process("a"),)
@@ -258,18 +278,19 @@ def test_new_participant_replaces_its_unanswered_catch_up_request() -> None:
     assert [each.until for each in replica.sent(GetState)] == [None, position]
 
 
-def await_acknowledgement() -> Harness:
-    """Return a replica with an entry that only b has not acknowledged."""
+def await_primary() -> Harness:
+    """Return a replica with a request that b, the primary, has not answered."""
     replica = Harness(is_durable=False).establish()
-    replica.deliver(Request(VIEW, 1, b"x"))
-    replica.acknowledge("ac")
+    replica.core.client.submit((b"x",), lambda _: None)
+    assert replica.direct(Request)
+    replica.wait(1)
     replica.core.take_messages()
     return replica
 
 
 @pytest.mark.parametrize("is_view_change", [False, True])
 def test_each_stall_of_the_ring_counts_as_one_tick(is_view_change: bool) -> None:
-    replica = collect_reports("bc") if is_view_change else await_acknowledgement()
+    replica = collect_reports("bc") if is_view_change else await_primary()
     for _ in range(Tuning().eviction_ticks - 2):
         assert not replica.wait(10, is_stalled=True)
         replica.deliver(PROBE, "c")
@@ -284,7 +305,7 @@ def test_lost_probe_leads_to_a_retry() -> None:
 
 
 def test_evicted_peer_is_awaited_again_once_the_majority_needs_it() -> None:
-    replica = await_acknowledgement()
+    replica = await_primary()
     assert replica.wait(Tuning().eviction_ticks)
     replica.core.on_members(process("a"), map(process, "ab"))
     replica.deliver(replica.sent(StartViewChange)[0], "a")
@@ -293,71 +314,57 @@ def test_evicted_peer_is_awaited_again_once_the_majority_needs_it() -> None:
 
 
 def test_promise_ends_the_current_view() -> None:
-    replica = Harness(is_durable=False, is_safe=True).establish()
+    replica = Harness(is_durable=False).establish()
     replica.deliver(StartViewChange(b"view 6", 6))
-    replica.deliver(Request(VIEW, 1, b"late"))
+    replica.prepare(b"late")
+    assert replica.core.state.log.head.index == 1
+
+
+def test_entry_from_an_earlier_view_is_dropped() -> None:
+    replica = Harness().establish()
+    replica.prepare(b"late", view_id=b"view 4")
     assert replica.core.state.log.head.index == 1
 
 
 def test_request_from_an_earlier_view_is_dropped() -> None:
+    replica = Harness(primary="a").establish()
+    replica.deliver(Request(b"view 4", 1, [b"late"]))
+    assert not replica.direct(Prepare)
+
+
+def test_entry_is_acknowledged_once_and_only_after_the_write() -> None:
     replica = Harness().establish()
-    replica.deliver(Request(b"view 4", 1, b"late"))
-    assert replica.core.state.log.head.index == 1
-
-
-def test_transitional_delivery_commits_nothing() -> None:
-    replica = Harness(is_durable=False, is_safe=True).establish()
-    replica.deliver(Request(VIEW, 1, b"regular"))
-    replica.deliver(Request(VIEW, 2, b"transitional"), is_safe=False)
-    assert replica.executed == [b"regular"]
-
-
-def test_acknowledgement_of_a_different_log_starts_a_view_change() -> None:
-    replica = Harness().establish()
-    replica.deliver(Request(VIEW, 1, b"mine"))
-    replica.acknowledge("ab")
-    replica.deliver(PrepareOk(VIEW, Position(2, b"another"), 2), "c")
+    replica.prepare(b"x")
+    assert not replica.direct(PrepareOk)
     replica.store()
-    assert replica.executed == []
-    assert replica.sent(StartViewChange)
+    assert [(to, each.received, each.stored) for to, each in replica.direct(PrepareOk)] == [
+        ("b", 2, 2)
+    ]
 
 
-def test_entry_is_acknowledged_as_stored_only_after_the_write() -> None:
-    replica = Harness().establish()
-    replica.deliver(Request(VIEW, 1, b"x"))
-    assert [(each.received.index, each.stored) for each in replica.sent(PrepareOk)] == [(2, 1)]
-    replica.store()
-    assert [each.stored for each in replica.sent(PrepareOk)] == [2]
+def test_view_whose_primary_is_not_a_voter_is_refused() -> None:
+    replica = Harness(primary="d")
+    replica.deliver(StartViewChange(VIEW, 5))
+    replica.deliver(replica.start_message())
+    assert (replica.core.view, replica.core.counters["malformed_messages"]) == (None, 1)
 
 
-@pytest.mark.parametrize(
-    ("is_durable", "is_safe", "is_renewed"),
-    [(False, True, True), (False, False, False), (True, True, False)],
-)
-def test_lost_connection_is_amnesia_only_if_the_daemon_acknowledged_for_the_replica(
-    is_durable: bool, is_safe: bool, is_renewed: bool
-) -> None:
-    replica = Harness(is_durable=is_durable, is_safe=is_safe).establish()
-    replica.core.on_gap()
-    assert (replica.core.state.member != b"a") == is_renewed
-
-
-def fetch_log(replica: Harness) -> tuple[list[Message], Position]:
-    """Start a view whose log the replica lacks. Return the donor's response and its new head."""
+def fetch_log(replica: Harness) -> list[Message]:
+    """Start a view whose log the replica lacks. Return the donor's response."""
     donor = local_state(b"uncommitted")
     replica.deliver(StartViewChange(VIEW, 5))
     start = replica.start_message(donor.log.head)
     replica.deliver(start)
     (request,) = replica.sent(GetState)
     donor.start_view(start.position, start.record)
-    return [*Donation(request, Tuning(transfer_window=9)).take(donor)], donor.log.head
+    return [*Donation(request, Tuning(transfer_window=9)).take(donor)]
 
 
 def test_acknowledgements_that_arrive_during_a_fetch_count() -> None:
     replica = Harness()
-    response, head = fetch_log(replica)
+    response = fetch_log(replica)
     for name in "bc":
-        replica.deliver(PrepareOk(VIEW, head, head.index), name)
+        replica.deliver(ViewStarted(VIEW, True), name)
     assert replica.core.state.normal_view == 0
     for message in response:
         replica.deliver(message)
@@ -367,7 +374,7 @@ def test_acknowledgements_that_arrive_during_a_fetch_count() -> None:
 
 def test_log_of_an_abandoned_view_is_not_installed() -> None:
     replica = Harness()
-    response, _ = fetch_log(replica)
+    response = fetch_log(replica)
     replica.deliver(StartViewChange(b"view 6", 6))
     for message in response:
         replica.deliver(message)
@@ -385,12 +392,27 @@ def test_rejected_replica_stops_with_the_reason() -> None:
 
 def test_replica_withdraws_while_its_disk_is_too_far_behind() -> None:
     replica = Harness(backlog_bytes_max=1_000).establish()
-    for number in range(1, 20):
-        replica.deliver(Request(VIEW, number, bytes(400)))
+    for _ in range(20):
+        replica.prepare(bytes(400))
+        replica.core.take_direct()
+    assert replica.sent(Withdraw)
     assert not replica.core.is_synced
     assert replica.core.state.writes.backlog_bytes < 2_000
     replica.store()
     assert replica.sent(StartViewChange)
+
+
+def test_view_change_does_not_wait_for_a_primary_that_has_withdrawn() -> None:
+    replica = Harness(is_durable=False).establish()
+    replica.deliver(Withdraw())
+    (proposal,) = replica.sent(StartViewChange)
+    replica.deliver(proposal, "a")
+    for name in "ac":
+        replica.deliver(
+            report(name, voters("abc", is_durable=False), view_id=proposal.view_id), name
+        )
+    (start,) = replica.sent(StartView)
+    assert start.record.lagging == (process("b"),)
 
 
 def test_idle_replica_needs_no_timer() -> None:
@@ -403,7 +425,7 @@ def test_idle_replica_needs_no_timer() -> None:
 @given(st.binary(max_size=30))
 def test_malformed_message_is_counted_and_dropped(tail: bytes) -> None:
     replica = Harness().establish()
-    replica.core.receive(b"\x94\x10\xc1" + tail, process("b"), is_safe=True)
+    replica.core.receive(b"\x94\x10\xc1" + tail, process("b"))
     assert (replica.core.counters["malformed_messages"], replica.core.is_synced) == (1, True)
 
 

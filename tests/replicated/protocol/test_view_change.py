@@ -164,11 +164,12 @@ def test_bootstrap_record_commits_only_on_the_disks_of_all_voters() -> None:
     message = start(report("a"), report("b"), report("c"))
     state = LocalState(settings(), Operations(), bytes)
     state.start_view(message.position, message.record)
-    view = ActiveView(message, state.configurations)
-    view.on_safe_delivery(2)
+    view = ActiveView(message, state.configurations, needs_all=False)
+    for name in "abc":
+        view.on_started(process(name), is_stored=False)
     for name in "abc":
         assert view.commit_index == 0
-        view.on_stored(process(name), 1)
+        view.on_started(process(name), is_stored=True)
     assert view.commit_index == 1
     for name in "ab":
         view.on_stored(process(name), 2)
@@ -348,11 +349,17 @@ def test_distant_member_catches_up_outside_the_view_unless_it_is_needed() -> Non
     assert participants(start(a, report("c", THREE))) == "ac"
 
 
-def test_safe_delivery_is_used_only_if_every_participant_has_it() -> None:
-    assert start(report("a", THREE), report("b", THREE)).uses_safe_delivery
-    assert not start(
-        report("a", THREE), report("b", THREE, has_safe_delivery=False)
-    ).uses_safe_delivery
+@pytest.mark.parametrize(("view", "expected"), [(2, "abc"), (1, "ab")])
+def test_backup_of_the_latest_view_stays_however_far_it_lags(view: int, expected: str) -> None:
+    a, b = (report(name, THREE, view=2, length=1_000) for name in "ab")
+    c = report("c", THREE, view=view, was_participant=True)
+    assert participants(start(a, b, c)) == expected
+
+
+def test_primary_is_a_voter_that_is_neither_slow_nor_behind() -> None:
+    cde = voters("cde")
+    spare, slow = report("a", cde), report("c", cde, has_slow_disk=True)
+    assert start(spare, slow, report("d", cde, length=9), report("e", cde)).primary == process("e")
 
 
 def test_spare_replaces_only_an_absent_voter() -> None:

@@ -116,6 +116,40 @@ async def test_deadline_frees_both_the_job_and_its_consumer(lab: Lab, jobs: Queu
 
 
 @simulated
+async def test_overlapping_blocks_have_their_own_deadlines(lab: Lab, jobs: Queue[Any]) -> None:
+    async def work(seconds: float, deadline: float | None) -> int:
+        with suppress(LeaseLost):
+            await take(jobs, seconds, deadline=deadline)
+        return round(lab.sim.now - start)
+
+    await asyncio.gather(*map(jobs.put, range(4)))
+    start = lab.sim.now
+    assert await asyncio.gather(work(9, 3), work(0, 1), work(9, 2), work(4, None)) == [3, 0, 2, 4]
+    assert not any(lease.holds for lease in lab.cluster._session.core.keeper.leases)
+
+
+@simulated
+async def test_concurrent_jobs_share_writes_at_any_size(lab: Lab, jobs: Queue[Any]) -> None:
+    values = [bytes(size if size % 10 else 5_000) for size in range(200)]
+    await asyncio.gather(*map(jobs.put, values))
+    writer = lab.cluster._session.core.writer
+    before = writer._number
+    assert await asyncio.gather(*(take(jobs) for _ in values)) == [(x, 1) for x in values]
+    assert writer._number - before <= 6
+
+
+def test_large_job_that_is_lost_before_it_is_read_is_skipped() -> None:
+    async def scenario(_: Lab, jobs: Queue[Any]) -> None:
+        large, _small = await jobs.put(bytes(5_000)), await jobs.put("small")
+        taking = asyncio.create_task(take(jobs))
+        await asyncio.sleep(0)
+        await jobs.discard(large)
+        assert await taking == ("small", 1)
+
+    Lab().run(scenario)
+
+
+@simulated
 async def test_late_acknowledgement_raises(lab: Lab, jobs: Queue[Any]) -> None:
     async def ignore_deadline() -> None:
         async with jobs.reserve(deadline=1):

@@ -9,6 +9,7 @@ from unisono.replicated._state.builtin_types import describe_commands
 from unisono.replicated._state.command_machine import CommandMachine
 from unisono.replicated._state.history import Enable
 from unisono.replicated._state.job_queue import QueueState
+from unisono.replicated._state.keys import sorted_list
 from unisono.replicated._state.leases import LeaseTable, ObjectLeases
 from unisono.replicated._state.level1 import job_queue as level1
 from unisono.replicated._state.operations import Tick
@@ -62,8 +63,9 @@ def sample_call(random: Random, name: str) -> tuple[Any, ...]:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_replicas_agree_and_lose_no_job(seed: int) -> None:
+def test_replicas_agree_and_lose_no_job(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """One replica runs batches. The other runs single commands, and restarts from snapshots."""
+    monkeypatch.setattr(sorted_list, "BLOCK_ITEMS_MAX", 4**seed + 1)
     random, one, two = Random(seed), Replica(), Replica()
     names, unfinished = [*describe_commands("Queue", 2), "_reserve"], 0
     for step in range(400):

@@ -144,7 +144,7 @@ def overwrite_files(directory: Path, files: dict[str, bytes]) -> None:
 
 
 def create_crashed(directory: Path) -> Model:
-    """Leave the files as a killed process would, with all transactions in the WAL."""
+    """Leave the files as a killed process would, with transactions in the WAL and the journal."""
     with opened(directory) as store:
         model = fill(store)
         files = read_files(directory)

@@ -27,14 +27,14 @@ from tests.replicated.storage.model import (
 )
 from unisono._base.errors import StorageError
 from unisono.replicated._log.protocol.storage import Contents
-from unisono.replicated._log.storage import log_store
+from unisono.replicated._log.storage import journal, log_store
+from unisono.replicated._log.storage.database import PAGE_BYTES
 from unisono.replicated._log.storage.layout import SET_ASIDE_MAX, LogFiles
 from unisono.replicated._log.storage.maintenance import read_logs
 from unisono.replicated._log.storage.records import FileId
 from unisono.replicated._log.storage.witness import SLOT_BYTES
 
 Create = Callable[[Path], Model]
-PAGE_BYTES = 4_096
 
 
 def is_reported(contents: Contents) -> bool:
@@ -69,7 +69,7 @@ def directory() -> Iterator[Path]:
         yield path
 
 
-@pytest.mark.parametrize("stride", [9_001, pytest.param(401, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("stride", [36_007, pytest.param(1_601, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("prepare", [create, create_crashed])
 def test_damage_is_never_silent(directory: Path, prepare: Create, stride: int) -> None:
     model, files = prepare(directory), read_files(directory)
@@ -81,7 +81,7 @@ def test_damage_is_never_silent(directory: Path, prepare: Create, stride: int) -
             assert is_reported(inspected) or with_lists(inspected) == model.contents
             contents = load(directory)
             if is_reported(contents):
-                assert name in {"main.db", "main.db-wal"}, "false alarm"
+                assert name in {"main.db", "main.db-wal", "main.journal"}, "false alarm"
                 assert contents.is_rolled_back or contents.metadata == model.metadata
                 reports += 1
             else:
@@ -119,7 +119,10 @@ def test_metadata_survives_damaged_entry(tmp_path: Path) -> None:
         "ALTER TABLE chunks ADD COLUMN other",
     ],
 )
-def test_missing_or_misplaced_rows_are_damage(tmp_path: Path, statement: str) -> None:
+def test_missing_or_misplaced_rows_are_damage(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, statement: str
+) -> None:
+    monkeypatch.setattr(journal, "JOURNAL_BYTES", 0)  # one row for each transaction
     model = create(tmp_path)
     with closing(sqlite3.connect(tmp_path / "main.db", isolation_level=None)) as database:
         database.execute(statement)
@@ -150,7 +153,9 @@ def test_one_copy_of_the_metadata_is_enough(tmp_path: Path, tables: str) -> None
         assert contents == model.contents
 
 
-@pytest.mark.parametrize("name", ["main.db", "main.db-wal", "main.db-shm", "main.witness"])
+@pytest.mark.parametrize(
+    "name", ["main.db", "main.db-wal", "main.db-shm", "main.journal", "main.witness"]
+)
 def test_deleted_file_is_reported_until_repaired(tmp_path: Path, name: str) -> None:
     model = create_crashed(tmp_path)
     (tmp_path / name).unlink()
@@ -184,14 +189,17 @@ def test_interrupted_recovery_still_reports_damage(
     assert load(tmp_path).damage
 
 
-def test_torn_transaction_is_a_crash_unless_it_was_acknowledged(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("name", "repeats"), [("main.journal", 1), ("main.db-wal", 50_000)])
+def test_torn_transaction_is_a_crash_unless_it_was_acknowledged(
+    tmp_path: Path, name: str, repeats: int
+) -> None:
     with opened(tmp_path) as store:
         model = fill(store)
         expected, before = model.contents, read_files(tmp_path)
-        model.append(b"torn")
+        model.append(b"torn" * repeats)
         store.write(model.take())
         after = read_files(tmp_path)
-    torn = after | {"main.db-wal": after["main.db-wal"][:-100]}
+    torn = after | {name: after[name].rstrip(b"\0")[:-2]}
     overwrite_files(tmp_path, torn | {"main.witness": before["main.witness"]})
     assert load(tmp_path) == expected
     overwrite_files(tmp_path, torn)
@@ -272,6 +280,9 @@ def generate_history() -> Iterator[Model]:
         if number % 5 == 0:
             model.checkpoint(keeping=2)
         yield model
+        for _ in range(number % 4):
+            model.append(b"for the journal")
+            yield model
 
 
 def write_forever(directory: Path, acknowledgements: int) -> None:

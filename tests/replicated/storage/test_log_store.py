@@ -1,6 +1,7 @@
 """Tests of transactions, locking and the use of space in a store whose files are intact."""
 
 import asyncio
+import fcntl
 import gc
 import os
 import resource
@@ -30,6 +31,7 @@ from unisono._base.errors import StorageError
 from unisono._base.limits import KIB, MIB
 from unisono.replicated._log.protocol.storage import Transaction
 from unisono.replicated._log.storage import log_store, records, writer
+from unisono.replicated._log.storage.database import PAGE_BYTES
 from unisono.replicated._log.storage.layout import LogFiles
 from unisono.replicated._log.storage.log_store import LogStore
 from unisono.replicated._log.storage.maintenance import read_logs
@@ -42,7 +44,9 @@ CHANGES = st.one_of(
     st.tuples(st.just("checkpoint"), st.none(), st.integers(0, 3)),
     st.tuples(st.just("receive"), st.none(), st.integers(1, 12)),
 )
-TRANSACTIONS = st.tuples(st.lists(CHANGES, max_size=3), st.sampled_from(["", "", "fail", "reopen"]))
+TRANSACTIONS = st.tuples(
+    st.lists(CHANGES, max_size=3), st.sampled_from(["", "", "fail", "close", "abort"])
+)
 
 
 def change(model: Model, kind: str, data: Any, argument: Any) -> None:
@@ -60,6 +64,7 @@ def change(model: Model, kind: str, data: Any, argument: Any) -> None:
 def fail_to_commit(store: LogStore, transaction: Transaction) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(writer, "COMMIT", "not SQL")
+        patch.setattr(os, "pwrite", lambda *_: os.close(-1))
         with pytest.raises(StorageError):
             store.write(transaction)
 
@@ -80,8 +85,8 @@ def test_store_matches_model(steps: list[Any]) -> None:
                     fail_to_commit(store, transaction)
                 store.write(transaction)
                 assert read_logs(directory) == {NAME: model.contents}
-                if event == "reopen":
-                    store.close()
+                if event in {"close", "abort"}:
+                    getattr(store, event)()
                     model.staged = []
                     assert with_lists(store.open()) == model.contents
 
@@ -113,7 +118,7 @@ def test_other_namespace_is_refused(tmp_path: Path, missing: str) -> None:
     assert read_files(tmp_path) == before
 
 
-@pytest.mark.parametrize("name", ["main.db", "main.witness"])
+@pytest.mark.parametrize("name", ["main.db", "main.journal", "main.witness"])
 def test_unreadable_file_is_an_error_and_not_damage(tmp_path: Path, name: str) -> None:
     model = create(tmp_path)
     (tmp_path / name).rename(tmp_path / "saved")
@@ -126,7 +131,7 @@ def test_unreadable_file_is_an_error_and_not_damage(tmp_path: Path, name: str) -
     assert load(tmp_path) == model.contents
 
 
-@pytest.mark.parametrize("name", ["main.db", "main.witness"])
+@pytest.mark.parametrize("name", ["main.db", "main.journal", "main.witness"])
 def test_deleted_file_is_not_written_to(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
@@ -176,7 +181,7 @@ def test_space_is_reclaimed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
         model.checkpoint()
         for _ in range(10):
             store.write(model.take())
-    assert files.database.stat().st_size < 100 * KIB
+    assert files.database.stat().st_size < 10 * PAGE_BYTES
     assert load(tmp_path) == model.contents
 
 
@@ -268,6 +273,8 @@ def test_commits_are_synchronous(tmp_path: Path) -> None:
         assert isinstance(store._database, sqlite3.Connection)
         assert store._database.execute("PRAGMA journal_mode").fetchone() == (b"wal",)
         assert store._database.execute("PRAGMA synchronous").fetchone() == (2,)
+        assert store._journal is not None
+        assert fcntl.fcntl(store._journal._descriptor, fcntl.F_GETFL) & os.O_DSYNC
 
 
 def test_database_that_cannot_be_examined_is_not_taken_for_missing(tmp_path: Path) -> None:

@@ -23,7 +23,7 @@ from tests.replicated.storage.model import (
 from tests.support.file_tree import read_tree
 from unisono._base.errors import StorageError
 from unisono.replicated._levels import LEVELS
-from unisono.replicated._log.protocol.storage import Contents, Transaction
+from unisono.replicated._log.protocol.storage import Change, Contents, StageChunk, Transaction
 from unisono.replicated._log.storage import backup_file, database, records
 from unisono.replicated._log.storage.maintenance import (
     backup,
@@ -49,24 +49,39 @@ def assert_refused(directory: Path, message: str) -> None:
 
 
 @pytest.mark.parametrize("prepare", [create, create_crashed])
-@pytest.mark.parametrize("step", [-1, 1])
+@pytest.mark.parametrize("step", [-1, 2])
 def test_other_storage_format(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, prepare: Callable[[Path], object], step: int
 ) -> None:
     version = records.FORMAT_VERSION + step
     with monkeypatch.context() as patch:
         patch.setattr(records, "FORMAT_VERSION", version)
+        patch.setattr(records, "JOURNALED_VERSION", version)
         prepare(tmp_path)
     for missing in ("nothing", "main.witness", "main.db-shm"):
         (tmp_path / missing).unlink(missing_ok=True)
         assert_refused(tmp_path, f"storage format level {version}, but")
 
 
-def test_later_level_that_only_the_wal_records(tmp_path: Path) -> None:
+def test_release_without_a_journal_reads_only_a_closed_log(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    model = create(tmp_path / "closed")
+    create_crashed(tmp_path / "crashed")
+    monkeypatch.setattr(records, "JOURNALED_VERSION", records.FORMAT_VERSION)
+    (tmp_path / "closed" / "main.journal").unlink()
+    assert load(tmp_path / "closed") == model.contents
+    assert_refused(tmp_path / "crashed", "storage format level 3, but")
+
+
+@pytest.mark.parametrize("changes", [[], [StageChunk(0, b"")]], ids=["journal", "wal"])
+def test_later_level_that_only_the_last_transaction_records(
+    tmp_path: Path, changes: list[Change]
+) -> None:
     with opened(tmp_path) as store:
         metadata = replace(fill(store).take().metadata, level=LEVELS.high + 1)
         witness = (tmp_path / "main.witness").read_bytes()
-        store.write(Transaction(metadata, []))
+        store.write(Transaction(metadata, changes))
         files = read_files(tmp_path)
     overwrite_files(tmp_path, files | {"main.witness": witness})
     assert_refused(tmp_path, f"format level {LEVELS.high + 1}, but")

@@ -99,3 +99,26 @@ def test_rekeyed_sender_reaches_old_and_new_peers() -> None:
         assert peer.open(message, ANN) == b"data"
     with pytest.raises(WireError):
         ann.admit(old.prove(b"", TOMORROW), BOB, TOMORROW)
+
+
+def test_datagram_opens_once_in_any_order_and_only_for_its_target() -> None:
+    ann, bob, other = seal(ANN), seal(BOB, salt=b"b" * 16), seal(BOB, salt=b"c" * 16)
+    assert ann.seal_datagram(b"early", BOB) is None
+    ann.admit(bob.prove(b"", TODAY), BOB, TODAY)
+    for each in (bob, other):
+        each.admit(ann.prove(b"", TODAY), ANN, TODAY)
+    message = ann.seal(b"multicast")
+    first, second = (ann.seal_datagram(data, BOB) or b"" for data in (b"1", b"2"))
+    changed = [first[:at] + bytes([first[at] ^ 1]) + first[at + 1 :] for at in range(len(first))]
+    for wrong in (message, b"", *changed):
+        with pytest.raises(WireError):
+            bob.open_datagram(wrong, ANN)
+    assert [bob.open_datagram(each, ANN) for each in (second, first)] == [b"2", b"1"]
+    assert bob.open(message, ANN) == b"multicast"
+    for attempt in (bob.open_datagram, bob.open, other.open_datagram):
+        with pytest.raises(WireError):
+            attempt(first, ANN)
+    bob.retain([BOB])
+    bob.admit(ann.prove(b"", TOMORROW), ANN, TOMORROW)
+    with pytest.raises(WireError, match="replayed"):
+        bob.open_datagram(first, ANN)

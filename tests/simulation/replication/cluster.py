@@ -1,4 +1,4 @@
-"""The fast system under test: real replica cores on models of the daemons and disks."""
+"""The fast system under test: real replica cores on models of the daemons, links and disks."""
 
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -12,12 +12,13 @@ from tests.simulation.replication.disk import Disk
 from tests.simulation.replication.groups import Groups, Message
 from tests.simulation.replication.history import Request
 from tests.simulation.replication.ledger import Ledger
+from tests.simulation.replication.links import ModelLinks
 from tests.simulation.replication.member import Host, Member
 from tests.simulation.replication.message_text import describe_message
 from tests.simulation.replication.plan import HOSTS, Action, Plan
 from tests.simulation.replication.system import Observer
 from unisono._base.ids import SECOND
-from unisono.replicated._log.protocol.configuration import Reconfiguration
+from unisono.replicated._log.protocol.configuration import ProcessId, Reconfiguration
 from unisono.replicated._log.protocol.local_state import LocalState
 from unisono.replicated._log.protocol.messages import MEMBER_ID_BYTES
 from unisono.replicated._log.protocol.settings import ReplicaSettings
@@ -34,7 +35,6 @@ from unisono.testing._simulator.scheduler import Scheduler
 
 RECONFIGURATION_ATTEMPTS_NS: Final = (0, SECOND // 20, SECOND)
 RECONFIGURATION_TIMEOUT_NS: Final = 2 * SECOND
-DIRECT_DELAYS_NS: Final = (0, SECOND // 10_000, SECOND // 500, SECOND // 10, 2 * SECOND)
 
 
 class ModelCluster:
@@ -53,7 +53,9 @@ class ModelCluster:
         self.random = Random(f"{plan.seed}/model")
         self.groups = Groups(scheduler, self.random)
         self.counters: Counter[str] = Counter()
-        self._direct_random = Random(f"{plan.seed}/direct")
+        self._links = ModelLinks(
+            scheduler, self.random, self.groups, self._deliver_direct, plan.report_loss
+        )
         self._plan = plan
         self._is_tracing = log is not None
         self._hosts = {number: Host(number, Disk(self.random), scheduler) for number in HOSTS}
@@ -65,29 +67,36 @@ class ModelCluster:
         running = (host.member.core.counters for host in self._hosts.values() if host.member)
         return sum(running, self.counters)
 
-    def send(self, message: Message) -> None:
-        """Multicast a member's message."""
-        if self._is_tracing and message.data:
-            self.log(f"{message.sender[0]}:   sends {describe_message(message.data)}")
-        self.groups.send(message)
+    def send(
+        self,
+        sender: ProcessId,
+        data: bytes,
+        recipients: tuple[ProcessId, ...] = (),
+        *,
+        is_report: bool = False,
+    ) -> None:
+        """Send a member's message to the recipients, or multicast it if there are none."""
+        assert sender not in recipients, "there is no link from a process to itself"
+        if self._is_tracing:
+            names = ",".join(str(host) for host, _ in recipients) or "all"
+            self.log(f"{sender[0]}:   to {names}: {describe_message(data)}")
+        indirect = []
+        for target in recipients:
+            if {sender[0], target[0]} <= self._plan.direct_hosts:
+                self._links.send(sender, target, data, is_report=is_report)
+            else:
+                indirect.append(target)
+        if indirect or not recipients:
+            self.groups.send(Message(sender, data, is_safe=False, recipients=tuple(indirect)))
 
-    def send_direct(self, source: int, target: int, data: bytes) -> None:
-        """Deliver a datagram late, twice or not at all. It may even cross a partition."""
-        random = self._direct_random
-        for delay in random.choices(DIRECT_DELAYS_NS, k=random.choice((0, 1, 1, 1, 2))):
-            self.scheduler.after(delay, self._deliver_direct, source, target, data)
-
-    def _deliver_direct(self, source: int, target: int, data: bytes) -> None:
-        if member := self._hosts[target].member:
+    def _deliver_direct(self, source: ProcessId, target: ProcessId, data: bytes) -> None:
+        if (member := self._hosts[target[0]].member) and member.process == target:
             member.deliver_direct(data, source)
 
     def start(self, host: int, size: int) -> None:
         """Start a member, and its daemon if necessary."""
         plan, process = self._plan, (host, next(self._pids))
-        is_safe = host in plan.safe_hosts
-        settings = ReplicaSettings(
-            str(host), size, plan.is_durable, plan.is_mergeable, is_safe, plan.tuning
-        )
+        settings = ReplicaSettings(str(host), size, plan.is_durable, plan.is_mergeable, plan.tuning)
         member = self._hosts[host].member = Member(self, self._hosts[host], process, settings)
         self._connect(member)
 
@@ -130,6 +139,10 @@ class ModelCluster:
                 self.groups.kill_daemon(host)
                 member.disconnect()
                 self.scheduler.after(int(value * SECOND), self._connect, member)
+            case Action.DELAY_LINKS:
+                self._links.delays[host] = value
+            case Action.GARBLE_LINKS:
+                self._links.fault_rates[host] = value
             case Action.DELAY_PROCESS:
                 state.process_delay = value
             case Action.DELAY_DISK:

@@ -14,6 +14,8 @@ SERVICE_SECONDS_MAX: Final = 120.0
 REFUSAL_SECONDS: Final = 8.0
 """How long the operator waits for a cluster that need not serve before replacing it."""
 IDLE_SECONDS: Final = 0.5
+MERGE_SECONDS: Final = 1.0
+"""How long rings may take to merge. If every partition serves, no request waits for that."""
 EXIT_SECONDS: Final = 0.05
 _ALONE: Final = -1
 """The side of the network for a store that is opened alone."""
@@ -39,6 +41,9 @@ class Director:
         self._lost_at = dict.fromkeys(HOSTS, 0)
         """For each host, the last request that was submitted before it lost data."""
         self._served = dict.fromkeys(HOSTS, 0)
+        self._pending: dict[int, set[int]] = {host: set() for host in HOSTS}
+        """The reads and writes that each running member has yet to respond to."""
+        self._link_faults: list[tuple[int, Action]] = []
         self._resumed_at = 0
         """The request with which the cluster resumed after it was last allowed to lose writes."""
         self._streams: dict[int, int] = {}
@@ -53,6 +58,8 @@ class Director:
             yield step.pause
             yield from self._retire_removed()
         self._streams.clear()
+        if self.plan.is_mergeable:
+            yield MERGE_SECONDS
         yield from self._expect_service(self._running)
         yield IDLE_SECONDS
         self.history.conclude({host: system.read(host) for host in sorted(self._running)})
@@ -60,7 +67,7 @@ class Director:
     def _perform(self, step: Step) -> Iterator[float]:
         match step.action:
             case Action.EXPECT_SERVICE:
-                yield from self._check_partitions()
+                yield from self._check_partitions(step.value or SERVICE_SECONDS_MAX)
             case Action.RECOVER:
                 yield from self._recover()
             case Action.CHANGE_PEERS | Action.RECONFIGURE:
@@ -117,37 +124,37 @@ class Director:
         history, host = self.history, request.host
         self._log(f"{host}: {request.action.name.lower()} {request.number} done in view {view}")
         history.acknowledge(request, ledger, token)
+        self._pending[host].discard(request.number)
         self._served[host] = max(self._served[host], request.number)
         if request.number > self._lost_at[host]:
-            self.model.on_served(host, view)
+            self.model.on_served(host, view, is_read=request.action is Action.READ)
         is_recent = request.number > max(self._lost_at.values())
         if history.protected is not None and is_recent and not self.model.may_lose_writes:
             if len(ledger) < request.known_length:
                 history.rewind(ledger)
             self._resumed_at = request.number
             history.protected = None
+        if request.action is Action.WRITE:
+            self._read_elsewhere(request)
         if remaining := self._streams.pop(request.number, 0):
             self._submit(host, Action.WRITE, remaining - 1)
 
-    def on_direct_read(self, request: Request, ledger: Sequence[int]) -> None:
-        """Check a read that has bypassed the log."""
-        self.history.check_freshness(request, ledger)
+    def _read_elsewhere(self, write: Request) -> None:
+        """Follow some writes with a read on another member, which may not know of it yet."""
+        turn, is_skipped = divmod(self.history.acknowledged, 3)
+        if not is_skipped and (others := sorted(self._running - {write.host})):
+            self._submit(others[turn % len(others)], Action.READ)
 
     def on_unknown(self, request: Request) -> None:
         """Keep a request pending on the member, so that the liveness checks see it recover."""
         self.counters["unknown_outcomes"] += 1
+        self._pending[request.host].discard(request.number)
         self._submit(request.host, Action.READ)
 
     def on_view(self, number: int, voters: Collection[int]) -> None:
         """Note the voters of a view."""
         self.model.on_view(number, voters)
         self._review_losses()
-
-    def on_disconnected(self, host: int) -> None:
-        """Note that the messages which only the daemon held are gone."""
-        if host in self.plan.safe_hosts and not self.plan.is_durable:
-            self._on_data_lost(host)
-            self._submit(host, Action.READ)
 
     def on_refused(self, host: int, reason: str) -> None:
         """Check that a member had cause to refuse its store."""
@@ -185,6 +192,8 @@ class Director:
         if host in self._running:
             request = self.history.invoke(host, action)
             self._streams[request.number] = followers
+            if action is not Action.LOCK:  # a lock may wait for a member that is disturbed
+                self._pending[host].add(request.number)
             self._system.submit(request)
 
     def _start(self, host: int) -> None:
@@ -193,6 +202,7 @@ class Director:
         if host in self._refused:
             self._wipe(host)
         self._running.add(host)
+        self._pending[host].clear()
         self.model.sizes[host] = self.model.size
         self._system.start(host, self.model.size)
         self._submit(host, Action.READ)
@@ -215,6 +225,8 @@ class Director:
     def _disturb(self, host: int, action: Action, value: float) -> None:
         if action is Action.REPAIR:
             self._disturbed.discard(host)
+        elif action in (Action.DELAY_LINKS, Action.GARBLE_LINKS):
+            self._link_faults.append((host, action))
         elif action is Action.SET_CLOCK:
             self._has_wrong_clock = True
             self._review_losses()
@@ -327,12 +339,12 @@ class Director:
 
     # -- liveness ----------------------------------------------------------------------------------
 
-    def _check_partitions(self) -> Iterator[float]:
+    def _check_partitions(self, seconds: float) -> Iterator[float]:
         for side in sorted({*self._sides.values()}):
             healthy = {host for host in self._running if self._sides[host] == side}
             healthy -= self._disturbed | self.model.foreign
             if self.model.must_serve(healthy):
-                yield from self._expect_service(healthy)
+                yield from self._expect_service(healthy, seconds)
 
     def _recover(self) -> Iterator[float]:
         model = self.model
@@ -345,7 +357,7 @@ class Director:
             self._start(host)
         if not model.must_serve(model.peers):
             self.counters["unsurvivable"] += 1
-            if not (yield from self._probe(model.peers, REFUSAL_SECONDS)):
+            if (yield from self._find_stuck(model.peers, REFUSAL_SECONDS)):
                 survivor = min(model.peers, key=lambda host: (host in model.impaired, host))
                 self._log(f"--- the operator forces a new cluster from {survivor}")
                 yield from self._start_over(survivor, Action.FORCE_NEW_CLUSTER)
@@ -353,29 +365,32 @@ class Director:
         yield IDLE_SECONDS
         model.proven |= self._running
 
-    def _expect_service(self, hosts: Collection[int]) -> Iterator[float]:
+    def _expect_service(
+        self, hosts: Collection[int], seconds: float = SERVICE_SECONDS_MAX
+    ) -> Iterator[float]:
         self.counters["liveness_checks"] += 1
-        first = self.history.requests
-        if not (yield from self._probe(hosts, SERVICE_SECONDS_MAX)):
-            waiting = [host for host in sorted(hosts) if self._served[host] <= first]
-            text = f"members {waiting} accepted no write for {SERVICE_SECONDS_MAX:g} s"
+        if waiting := (yield from self._find_stuck(hosts, seconds)):
+            text = f"members {waiting} left a read or a write unanswered for {seconds:g} s"
             raise self.history.fail("liveness", text)
 
-    def _probe(self, hosts: Collection[int], seconds: float) -> Generator[float, None, bool]:
-        """Write on each of the hosts. Return True if all that keep running respond in time."""
+    def _find_stuck(
+        self, hosts: Collection[int], seconds: float
+    ) -> Generator[float, None, list[int]]:
+        """Write on each host, and return those that do not finish their requests so far in time."""
+        while self._link_faults:
+            self._system.disturb(*self._link_faults.pop(), 0)
         first = self.history.requests
         for host in sorted(hosts):
             self._submit(host, Action.WRITE)
-
-        def is_done() -> bool:
-            return all(self._served[host] > first for host in self._running.intersection(hosts))
-
-        return (yield from self._wait(is_done, seconds))
-
-    def _wait(self, is_done: Callable[[], bool], seconds: float) -> Generator[float, None, bool]:
-        waited = 0.0
-        while not is_done() and waited < seconds:
+        last, waited = self.history.requests, 0.0
+        while True:
+            stuck = [
+                host
+                for host in sorted(self._running.intersection(hosts))
+                if self._served[host] <= first or any(n <= last for n in self._pending[host])
+            ]
+            if not stuck or waited >= seconds:
+                return stuck
             pause = 0.005 + waited / 4
+            yield min(pause, seconds - waited)
             waited += pause
-            yield pause
-        return is_done()

@@ -28,6 +28,7 @@ class FailureModel:
         """The number of voters in the settings with which each member was last started."""
         self.is_bootstrapped = False
         self._is_restored = False
+        self._serving: dict[int, int] = {}
         self._voters: list[tuple[int, frozenset[int]]] = []
 
     @property
@@ -44,16 +45,25 @@ class FailureModel:
         """Record the voters of a view, which may never be committed."""
         self._voters.append((number, frozenset(voters)))
 
-    def on_served(self, host: int, view: int) -> None:
-        """Record that a member has served a request that was submitted after its last data loss."""
+    def on_served(self, host: int, view: int, *, is_read: bool) -> None:
+        """Record that a member has served a request that was submitted after its last data loss.
+
+        With disks, a read counts only from the next write, which proves that a majority has stored
+        the commit of the view record. Until then, a power cut can bring back the earlier voters.
+        """
+        self._serving[host] = view
+        if is_read and self._plan.is_durable and not self._plan.is_mergeable:
+            return
         self.is_bootstrapped = True
-        self.impaired.discard(host)
-        self.stale.discard(host)
+        recovered = {each for each, number in self._serving.items() if number <= view}
+        self.impaired -= recovered
+        self.stale -= recovered
         self._voters = [each for each in self._voters if each[0] >= view]
 
     def on_data_lost(self, host: int) -> None:
         """Record that a member has lost some or all of its data."""
         self.impaired.add(host)
+        self._serving.pop(host, None)
         for hosts in (self.stale, self.wiped, self.foreign, self.proven):
             hosts.discard(host)
 
@@ -63,6 +73,7 @@ class FailureModel:
         self.stale, self.foreign, self.proven = set(), set(), set()
         self.is_bootstrapped, self._is_restored = False, True
         self._voters.clear()
+        self._serving.clear()
 
     @property
     def has_lost_majority(self) -> bool:

@@ -27,6 +27,7 @@ _OUTAGES: Final = (
 )
 _DISK_OUTAGES: Final = (Action.DELAY_DISK, Action.FILL_DISK)
 _DISK_FAULTS: Final = (Action.WIPE, Action.FLIP_BIT, Action.TEAR, Action.USE_STALE_COPY)
+_LINK_FAULTS: Final = {Action.DELAY_LINKS: (0.01, 0.1, 2), Action.GARBLE_LINKS: (0.02, 0.1, 0.4)}
 _REQUESTS: Final = (Action.WRITE, Action.STREAM, Action.READ, Action.LOCK, Action.LOCK)
 _SHUTDOWNS: Final = (Action.STOP, Action.KILL, Action.POWER_OFF)
 
@@ -45,7 +46,7 @@ def generate_plan(seed: int, members: int = 0) -> Plan:
         spares=int(has_spare),
         is_durable=random.random() < 0.65,
         is_mergeable=is_mergeable,
-        safe_hosts=frozenset(random.choice([HOSTS, HOSTS, HOSTS, (), (), mixed])),
+        direct_hosts=frozenset(random.choice([HOSTS, HOSTS, HOSTS, HOSTS, (), mixed])),
         tuning=_draw_tuning(random),
         steps=(),
     )
@@ -53,7 +54,12 @@ def generate_plan(seed: int, members: int = 0) -> Plan:
     for _ in range(0 if is_mergeable else random.choice((0, 0, 0, 3))):
         step = Step(Action.DISCARD_STATE, (random.randint(1, members),))
         steps.insert(random.randint(0, len(steps)), step)
-    return plan._replace(steps=tuple(steps))
+    for action in random.sample([*_LINK_FAULTS], random.randint(0, 2)):
+        for _ in range(len(steps) // 25):
+            hosts = random.choice((HOSTS, (random.randint(1, members),)))
+            step = Step(action, hosts, random.choice(_LINK_FAULTS[action]))
+            steps.insert(random.randint(0, len(steps)), step)
+    return plan._replace(steps=tuple(steps), report_loss=random.choice((0, 0, 0, 0.05)))
 
 
 def _draw_tuning(random: Random) -> Tuning:
@@ -61,6 +67,7 @@ def _draw_tuning(random: Random) -> Tuning:
         return Tuning()
     retained = random.choice((0, 600, 3_000))
     return Tuning(
+        window_bytes=random.choice((1, 600, 2_000, 100_000)),
         chunk_bytes=random.choice((150, 600, 4_000)),
         transfer_window=random.choice((1, 2, 4)),
         round_bytes=random.choice((600, 2_000, 10_000)),
@@ -255,7 +262,7 @@ class _Generator:
     def _take_away(self, host: int) -> None:
         random = self._random
         action = random.choice(self._outages)
-        is_amnesia = not self._plan.is_durable and action in (*_SHUTDOWNS, Action.RESTART_DAEMON)
+        is_amnesia = not self._plan.is_durable and action in _SHUTDOWNS
         if is_amnesia and not self._allow_loss(host):
             action = Action.PARTITION
         values = {

@@ -25,6 +25,8 @@ class Message(NamedTuple):
     data: bytes | None
     is_safe: bool
     """When sent, whether it needs safe delivery. When delivered, whether the ring was intact."""
+    recipients: tuple[ProcessId, ...] = ()
+    """If it stands in for a point-to-point message, the processes that it is meant for."""
 
 
 class Membership(NamedTuple):
@@ -69,9 +71,10 @@ class Groups:
         """Return True if a host's daemon is running."""
         return host in self._daemons
 
-    def is_on_ring(self, host: int) -> bool:
-        """Return True if a host's daemon is on a ring that is not breaking up."""
-        return host in self._daemons and self._daemons[host].ring is not None
+    def are_connected(self, source: int, target: int) -> bool:
+        """Return True if the daemons of two hosts are running and can reach each other."""
+        is_same_side = self._sides.get(source, 0) == self._sides.get(target, 0)
+        return is_same_side and source in self._daemons and target in self._daemons
 
     def start_daemon(self, host: int) -> None:
         """Start a host's daemon unless it is running."""
@@ -123,7 +126,7 @@ class Groups:
         """Deliver the messages of the previous rotation, and order the next ones."""
         daemons = [self._daemons[host] for host in ring.hosts]
         for message in ring.in_flight:
-            delivered = Message(message.sender, message.data, is_safe=True)
+            delivered = Message(message.sender, message.data, True, message.recipients)
             for daemon in daemons:
                 self._deliver(daemon, delivered, ring)
         ring.in_flight = []

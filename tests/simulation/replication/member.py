@@ -20,7 +20,6 @@ from unisono._base.errors import CommitUnknown, StorageError
 from unisono._base.ids import MS, SECOND
 from unisono._base.limits import MIB
 from unisono.replicated._log.protocol.configuration import ProcessId, Reconfiguration
-from unisono.replicated._log.protocol.read_index import ReadIndex
 from unisono.replicated._log.protocol.replica import Established, ReplicaCore
 from unisono.replicated._log.protocol.settings import TICK_SECONDS, ReplicaSettings
 from unisono.replicated._log.protocol.storage import Transaction
@@ -29,6 +28,8 @@ from unisono.testing._simulator.scheduler import Scheduler
 EPOCH_NS: Final = 1_700_000_000 * SECOND
 REACTION_NS: Final = MS // 10
 WRITE_NS: Final = (MS // 5, MS // 2, MS, 4 * MS)
+BATCH_SIZES: Final = (0, 1, 4, 1_000, 1_000, 1_000, 1_000)
+"""How many messages of each kind one loop iteration may handle."""
 WRITE_RETRY_NS: Final = SECOND
 
 
@@ -42,11 +43,15 @@ class Environment(Protocol):
     counters: Counter[str]
     log: Callable[[str], object]
 
-    def send(self, message: Message) -> None:
-        """Multicast a member's message."""
-
-    def send_direct(self, source: int, target: int, data: bytes) -> None:
-        """Send a datagram from one host to another."""
+    def send(
+        self,
+        sender: ProcessId,
+        data: bytes,
+        recipients: tuple[ProcessId, ...] = (),
+        *,
+        is_report: bool = False,
+    ) -> None:
+        """Send a member's message to the recipients, or multicast it if there are none."""
 
 
 @dataclass(slots=True)
@@ -76,11 +81,11 @@ class Member:
         self.process = process
         self.ledger = Ledger(partial(cluster.observer.on_ledger, host.number))
         self.core = ReplicaCore(settings, self.ledger, cluster.random.randbytes, host.wall_time_ns)
-        self._reads = ReadIndex(self.core, partial(cluster.send_direct, host.number))
         self._cluster = cluster
         self._host = host
         self._inbox: deque[Event | None] = deque()
         """The events that the daemon has delivered. None stands for the loss of the connection."""
+        self._direct_inbox: deque[tuple[bytes, ProcessId]] = deque()
         self._transaction: Transaction | None = None
         self._is_alive = True
         self._is_scheduled = self._is_writing = self._has_written = False
@@ -93,14 +98,15 @@ class Member:
 
     def deliver(self, event: Event) -> None:
         """Queue an event from the daemon."""
-        self._inbox.append(event)
-        if not self._is_scheduled:
+        recipients = event.recipients if isinstance(event, Message) else ()
+        if not recipients or self.process in recipients:
+            self._inbox.append(event)
             self.wake()
 
-    def deliver_direct(self, data: bytes, source: int) -> None:
-        """Handle a datagram, which overtakes the queued events, unless the process hangs."""
-        if self._host.process_delay != inf:
-            self._reads.receive(data, source)
+    def deliver_direct(self, data: bytes, source: ProcessId) -> None:
+        """Queue a point-to-point message, which may overtake the daemon's events or fall behind."""
+        self._direct_inbox.append((data, source))
+        self.wake()
 
     def disconnect(self) -> None:
         """Lose the connection to the daemon, and some events that have not been read."""
@@ -123,17 +129,11 @@ class Member:
             elif self._is_alive:
                 self._cluster.observer.on_unknown(request)
 
-        self._read_directly(request)
-        self.core.client.submit((operation,), respond)
+        if operation:
+            self.core.client.submit((operation,), respond)
+        else:
+            self.core.reads.submit(respond)
         self.wake()
-
-    def _read_directly(self, request: Request) -> None:
-        """Precede a request of any kind with a read that bypasses the log, if that is allowed."""
-        cluster = self._cluster
-        if not self._inbox and cluster.groups.is_on_ring(self._host.number):
-            self._reads.try_read(
-                lambda _: cluster.observer.on_direct_read(request, self.ledger.writes)
-            )
 
     def reconfigure(self, request: Reconfiguration | None) -> None:
         """Start or stop asking for a change of the voters."""
@@ -172,6 +172,7 @@ class Member:
             self._cluster.scheduler.after(int(delay * SECOND) + REACTION_NS, self._iterate)
 
     def _iterate(self) -> None:
+        self._is_scheduled = False
         if self._is_alive and self._host.process_delay != inf:
             try:
                 self._handle_input()
@@ -182,29 +183,24 @@ class Member:
                 return
             self._send()
             self._write()
-        self._is_scheduled = False
-        if self._is_alive and (self._inbox or self.core.state.can_execute):
+        if self._is_alive and (self._inbox or self._direct_inbox or self.core.state.can_execute):
             self.wake()
 
     def _handle_input(self) -> None:
-        core, inbox = self.core, self._inbox
+        core, random = self.core, self._cluster.random
         if self._has_written:
             self._transaction, self._has_written, self._has_write_failed = None, False, False
             core.on_stored()
-        has_flags = core.settings.has_safe_delivery
-        for _ in range(min(len(inbox), self._cluster.random.choice((1, 4, 1_000, 1_000, 1_000)))):
-            event = inbox.popleft()
-            if event is None:
-                core.on_gap()
-                self._cluster.observer.on_disconnected(self._host.number)
-            elif isinstance(event, Message):
-                core.receive(
-                    event.data or b"", event.sender, is_safe=event.is_safe or not has_flags
-                )
-                self._announce_view()
+        for _ in range(min(len(self._direct_inbox), random.choice(BATCH_SIZES))):
+            self._receive(*self._direct_inbox.popleft())
+        for _ in range(min(len(self._inbox), random.choice(BATCH_SIZES))):
+            event = self._inbox.popleft()
+            if isinstance(event, Message):
+                self._receive(event.data or b"", event.sender)
             else:
-                self._log(f"group is {[host for host, _ in event.members]}")
-                core.on_members(self.process, event.members)
+                members = event.members if event else ()
+                self._log(f"group is {[host for host, _ in members]}")
+                core.on_members(self.process, members)
         if self._is_tick_due:
             self._is_tick_due = False
             core.tick()
@@ -214,7 +210,9 @@ class Member:
             result = core.events.popleft()
             self._log("in sync" if isinstance(result, Established) else result.reason)
 
-    def _announce_view(self) -> None:
+    def _receive(self, data: bytes, sender: ProcessId) -> None:
+        self.core.receive(data, sender)
+        assert not self.core.counters["malformed_messages"], "a replica's message was rejected"
         view = self.core.view
         if view is not None and view.record.number != self._announced_view:
             self._announced_view = view.record.number
@@ -223,11 +221,10 @@ class Member:
 
     def _send(self) -> None:
         core, cluster = self.core, self._cluster
-        for data in core.take_messages():
-            cluster.send(Message(self.process, data, is_safe=False))
-        requests, is_safe = core.take_requests()
-        for data in requests:
-            cluster.send(Message(self.process, data, is_safe))
+        for recipients, data, is_report in core.take_direct():
+            cluster.send(self.process, data, recipients, is_report=is_report)
+        for data in core.take_messages() if core.may_multicast else ():
+            cluster.send(self.process, data)
         if not self._has_timer and core.needs_tick:
             self._has_timer = True
             cluster.scheduler.after(int(TICK_SECONDS * SECOND), self._on_timer)

@@ -2,6 +2,8 @@
 
 from collections.abc import Iterable
 
+from msgspec import structs
+
 from unisono.replicated._log.protocol import messages
 from unisono.replicated._log.protocol.configuration import Voter
 
@@ -14,12 +16,9 @@ def describe_message(data: bytes) -> str:
 
 def _describe_fields(message: messages.Message) -> str:
     match message:
-        case messages.Request():
-            return message.data.decode() or "(read)"
-        case messages.PrepareOk():
-            return f"received={message.received.index} stored={message.stored}"
-        case messages.StartViewChange():
-            return f"{message.number}"
+        case messages.Prepare():
+            entries = [f"{entry.index}:{entry.data.decode()}" for entry in message.entries]
+            return f"[{' '.join(entries)}] stored={message.stored} commit={message.commit}"
         case messages.DoViewChange():
             voters = " then ".join(_list_voters(each.voters) for each in message.configurations)
             return (
@@ -30,6 +29,7 @@ def _describe_fields(message: messages.Message) -> str:
         case messages.StartView(record=record):
             return (
                 f"{record.number} after={message.position.index} donor={message.donor[0]} "
+                f"primary={message.primary[0]} "
                 f"participants={','.join(each.name for each in record.participants)} "
                 f"voters={_list_voters(record.configuration.voters)}" + " forced" * record.is_forced
             )
@@ -40,7 +40,8 @@ def _describe_fields(message: messages.Message) -> str:
         case messages.NewState():
             return f"{message.sequence} {message.part.name.lower()}"
         case _:
-            return ""
+            fields = structs.asdict(message).items()
+            return " ".join(f"{name}={each}" for name, each in fields if type(each) is not bytes)
 
 
 def _list_voters(voters: Iterable[Voter]) -> str:

@@ -29,6 +29,10 @@ class Action(Enum):
     """Kill the daemon, and start it again after `value` seconds."""
     PARTITION = auto()
     """Move the hosts to side `value` of the network. All start on side 0."""
+    DELAY_LINKS = auto()
+    """Delay some direct messages by up to `value` seconds, until the next liveness check."""
+    GARBLE_LINKS = auto()
+    """Lose, duplicate or reorder the share `value` of them, until the next liveness check."""
     DELAY_PROCESS = auto()
     """Make the process take `value` seconds to react. It hangs if that is infinite."""
     DELAY_DISK = auto()
@@ -63,7 +67,7 @@ class Action(Enum):
     FORCE_NEW_CLUSTER = auto()
 
     EXPECT_SERVICE = auto()
-    """Wait for every partition that ought to accept writes despite the current faults."""
+    """Wait for every partition that ought to serve, for at most `value` seconds unless it is 0."""
     RECOVER = auto()
     """End all faults, and wait until every member accepts writes."""
 
@@ -92,18 +96,20 @@ class Plan(NamedTuple):
     """The number of members beyond the configured number of voters."""
     is_durable: bool
     is_mergeable: bool
-    safe_hosts: frozenset[int]
-    """The hosts whose daemons implement safe delivery. The others behave like Corosync."""
+    direct_hosts: frozenset[int]
+    """The hosts with a direct channel. The others use only the group, as on Corosync."""
     tuning: Tuning
     steps: tuple[Step, ...]
+    report_loss: float = 0
+    """The share of the reports that a link delivers only with the next ordinary message."""
 
     def __str__(self) -> str:
-        delivery = {0: "agreed", len(HOSTS): "safe"}.get(len(self.safe_hosts), "mixed")
+        links = {0: "no", len(HOSTS): "all"}.get(len(self.direct_hosts), "some")
         words = [
             f"{self.members} members" + (f" ({self.spares} spare)" if self.spares else ""),
             "durable" if self.is_durable else "in memory",
             *["mergeable"] * self.is_mergeable,
-            f"{delivery} delivery",
+            f"{links} direct links",
             f"{len(self.steps)} steps",
         ]
         return ", ".join(words)

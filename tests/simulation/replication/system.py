@@ -16,17 +16,11 @@ class Observer(Protocol):
     def on_response(self, request: Request, ledger: Sequence[int], token: int, view: int) -> None:
         """Handle a successful request. `token` matters only for a lock."""
 
-    def on_direct_read(self, request: Request, ledger: Sequence[int]) -> None:
-        """Handle a read that `ReadIndex` has confirmed. `on_response` may follow as well."""
-
     def on_unknown(self, request: Request) -> None:
         """Handle a request whose outcome a running member reports as unknown."""
 
     def on_view(self, number: int, voters: Collection[int]) -> None:
         """Handle the announcement of a view."""
-
-    def on_disconnected(self, host: int) -> None:
-        """Handle a member's loss of the connection to its daemon."""
 
     def on_refused(self, host: int, reason: str) -> None:
         """Handle the exit of a member that refuses to use its store."""

@@ -19,6 +19,7 @@ from tests.simulation.replication.plan import HOSTS, Action, Plan
 from unisono import LeaseLost, Queue, Set, StorageError
 from unisono._base.config.settings import RingSettings
 from unisono._base.ids import MS, SECOND, NodeId
+from unisono.replicated._log.links import Links
 from unisono.replicated._log.protocol.local_state import LocalState
 from unisono.replicated._log.protocol.log import Position, ViewRecord
 from unisono.replicated._log.protocol.replica import ReplicaCore
@@ -45,15 +46,24 @@ def run_on_full_stack(plan: Plan, directory: Path, log: Any = lambda text: None)
     system = FullStack(plan, cluster, director, directory)
 
     def make_settings(name: str, size: int, **options: Any) -> ReplicaSettings:
-        options["has_safe_delivery"] = int(name.removeprefix("node")) in plan.safe_hosts
         return ReplicaSettings(name, size, **options, tuning=plan.tuning)
+
+    open_links = Links.open
+
+    def open_planned_links(links: Links, node: object, group: Any, name: str | bytes) -> Any:
+        if group.me[0] not in plan.direct_hosts:
+            node = group = None  # neither provides a direct channel
+        return open_links(links, node, group, name)
 
     async def main() -> None:
         for seconds in director.run(system):
             await asyncio.sleep(seconds)
             system.raise_failures()
 
-    with patch.object(member_module, "ReplicaSettings", make_settings):
+    with (
+        patch.object(member_module, "ReplicaSettings", make_settings),
+        patch.object(Links, "open", open_planned_links),
+    ):
         cluster.run(main())
     return director.counters + Counter(responses=director.history.acknowledged)
 
@@ -205,7 +215,6 @@ class FullStack:
                 application and application.core and application.is_wanted
             ):
                 cluster.crash(host)
-                self._director.on_disconnected(host)
                 asyncio.get_running_loop().call_later(value, cluster.start, host)
             case Action.DELAY_PROCESS if application and application.core:
                 cluster.pause(host)

@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Callable
+from math import inf
 from pathlib import Path
 
 import pytest
@@ -9,9 +10,10 @@ import pytest
 from tests.simulation.main import main
 from tests.simulation.replication.generator import generate_plan
 from tests.simulation.replication.history import History, MergeHistory
-from tests.simulation.replication.plan import Action
+from tests.simulation.replication.plan import HOSTS, Action, Plan, Step
 from tests.simulation.replication.run import find_violation, run_plan, run_seed
 from unisono.replicated._log.protocol.configuration import Configuration
+from unisono.replicated._log.protocol.settings import Tuning
 from unisono.testing._simulator.checkers.checker import Violation
 
 
@@ -31,6 +33,76 @@ def test_same_seed_gives_the_same_trace() -> None:
     run_plan(generate_plan(3), first.append)
     run_plan(generate_plan(3), second.append)
     assert first == second
+
+
+SMALL_WINDOW = Plan(1, 3, 0, True, False, frozenset(HOSTS), Tuning(window_bytes=800), ())
+CLUSTERS = {
+    "durable": SMALL_WINDOW,
+    "five": SMALL_WINDOW._replace(members=5),
+    "spare-without-links": SMALL_WINDOW._replace(members=4, spares=1, direct_hosts=frozenset()),
+    "memory": SMALL_WINDOW._replace(is_durable=False),
+    "mergeable": SMALL_WINDOW._replace(is_mergeable=True),
+}
+each_cluster = pytest.mark.parametrize("plan", CLUSTERS.values(), ids=CLUSTERS)
+each_role = pytest.mark.parametrize("host", [1, 2], ids=["primary", "backup"])
+
+
+def trace_steps(plan: Plan, *steps: Step) -> str:
+    """Return the trace of steps that are performed on a healthy cluster whose primary is host 1."""
+    lines: list[str] = []
+    run_plan(plan._replace(steps=(Step(Action.RECOVER, pause=1), *steps)), lines.append)
+    before, _, after = "\n".join(lines).partition(f"--- {steps[0]}")
+    assert before.rpartition("primary=")[2].startswith("1")
+    return after.partition("--- recover")[0]
+
+
+@each_cluster
+@each_role
+def test_hung_member_is_evicted_before_the_retry_timeout(plan: Plan, host: int) -> None:
+    """The writes fill the window, so a backup holds them up as well."""
+    hang, writes = Step(Action.DELAY_PROCESS, (host,), inf), Step(Action.WRITE, (3,), 8)
+    trace = trace_steps(plan, hang, writes, Step(Action.EXPECT_SERVICE, value=1.6))
+    assert trace.count("StartView ") == 1
+
+
+@each_cluster
+@each_role
+def test_read_on_an_idle_cluster_gets_past_a_hung_member(plan: Plan, host: int) -> None:
+    hang = Step(Action.DELAY_PROCESS, (host,), inf)
+    trace = trace_steps(plan, hang, Step(Action.READ, HOSTS, pause=1.6))
+    assert trace.count(" done in view") == plan.members - 1
+
+
+@each_cluster
+@each_role
+def test_hung_disk_delays_no_member(plan: Plan, host: int) -> None:
+    """Every request completes within one tick, even on the member with that disk."""
+    hang, writes = Step(Action.DELAY_DISK, (host,), inf), Step(Action.STREAM, (1, 2), 3, 0.09)
+    assert trace_steps(plan, hang, writes).count(": write ") == 6
+
+
+@each_cluster
+@pytest.mark.parametrize(
+    "fault",
+    [
+        Step(Action.DELAY_LINKS, HOSTS, 0.3),
+        Step(Action.DELAY_DISK, HOSTS, 1.5),
+        Step(Action.DELAY_PROCESS, (2,), 0.15),
+    ],
+    ids=["links", "disks", "backup"],
+)
+def test_slowness_with_a_full_window_causes_no_view_change(plan: Plan, fault: Step) -> None:
+    trace = trace_steps(plan, fault, Step(Action.WRITE, (1, 3), 8, pause=10))
+    assert trace.count(": write ") == 16
+    assert "DoViewChange" not in trace
+
+
+@each_cluster
+@each_role
+def test_lost_reports_are_recovered_without_a_view_change(plan: Plan, host: int) -> None:
+    trace = trace_steps(plan._replace(report_loss=1), Step(Action.WRITE, (host,), 8, pause=2.5))
+    assert trace.count(": write ") == 8
+    assert "DoViewChange" not in trace
 
 
 def acknowledge(history: History, action: Action, ledger: list[int], token: int = 0) -> None:

@@ -33,8 +33,10 @@ from unisono._base.values import (
     TransitionalMessage,
 )
 from unisono._client.aio.backend import Connection, Lock, now
+from unisono._client.aio.relay import RelayChannel  # only with an event loop
 from unisono._client.aio.retry import retry
 from unisono._client.aio.session import retry_while_busy
+from unisono._client.aio.stream import DatagramReceiver  # only with an event loop
 from unisono._client.commits import Commit
 from unisono._client.core import AddResult, State
 
@@ -104,6 +106,7 @@ class Group:
         "_node",
         "_on_lost",  # only with an event loop
         "_reconnect_lock",
+        "_relay",  # only with an event loop
         "_ring_probe",
         "_rings",
         "_unread",
@@ -121,6 +124,7 @@ class Group:
         """Iterators over partly consumed batches. There can be one per concurrent reader."""
         self._reconnect_lock = Lock()
         self._ring_probe: RingProbe | None = None
+        self._relay = RelayChannel()  # only with an event loop
         self._on_lost: Callable[[], object] = lambda: None  # only with an event loop
 
     # -- membership --------------------------------------------------------------------------------
@@ -184,6 +188,7 @@ class Group:
         """Disconnect immediately, without leaving. The other members see `Reason.PROCDOWN`."""
         connection, self._connection = self._connection, None
         self._add = _raise_not_joined
+        self._relay.attach(None)  # only with an event loop
         self._unread.clear()
         self._node._groups.discard(self)
         probe, self._ring_probe = self._ring_probe, None
@@ -423,11 +428,6 @@ class Group:
                 return item
             self._unread.append(_split(item))
 
-    def _is_drained(self) -> bool:
-        """Return True if the group is joined and every event that has arrived has been read."""
-        core = None if self._connection is None else self._connection.core
-        return core is not None and core.state is State.JOINED and not (core.inbox or self._unread)
-
     async def _take(self, deadline: float | None) -> BatchEvent | None:
         """Wait for the next batch or other event. Return None once the group has been left."""
         while True:
@@ -448,11 +448,21 @@ class Group:
             else:
                 await connection.wait_for_change(seen, deadline)
 
+    # -- only with an event loop -------------------------------------------------------------------
+
+    def _open_direct(
+        self, name: bytes, me: tuple[int, int], receiver: DatagramReceiver
+    ) -> RelayChannel | None:
+        """Open a replica's channel through the daemon, which knows the group and the sender."""
+        del name, me
+        return self._relay.open(receiver)
+
     # -- connecting and reconnecting ---------------------------------------------------------------
 
     def _adopt(self, connection: Connection) -> None:
         self._connection = connection
         self._add = connection.add
+        self._relay.attach(connection)  # only with an event loop
         self._me = connection.core.me
         self._node._groups.add(self)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
 from unisono._base.ring_interface import Buffer
@@ -27,16 +27,27 @@ from unisono._os.watched_socket import Socket
 _T = TypeVar("_T")
 
 
+class DatagramReceiver(Protocol):
+    """The consumer of the datagrams that the daemon relays to a replica."""
+
+    def on_datagram(self, datagram: bytes, sender: tuple[int, int]) -> None:
+        """Process a datagram from the member with this node ID and PID."""
+
+    def on_batch_end(self) -> None:
+        """Act on the datagrams so far, because no more are waiting."""
+
+
 class StreamConnection(SocketDriver[StreamCore]):
     """An asyncio connection that speaks the stream protocol."""
 
-    __slots__ = ("_is_flush_scheduled", "_is_full", "_is_paused", "add", "add_many")
+    __slots__ = ("_is_flush_scheduled", "_is_full", "_is_paused", "add", "add_many", "receiver")
 
     def __init__(self, stream: Socket) -> None:
         self._is_paused = False
         self._is_full = False
         """Whether senders must wait. Set at the unsent limit and cleared at a quarter of it."""
         self._is_flush_scheduled = False
+        self.receiver: DatagramReceiver | None = None
         super().__init__(stream, StreamCore())
         self.add: Callable[[Buffer, bool], AddResult] = self.core.add
         self.add_many = self.core.add_many
@@ -124,6 +135,12 @@ class StreamConnection(SocketDriver[StreamCore]):
 
     # -- sending -----------------------------------------------------------------------------------
 
+    def send_datagram(self, target: tuple[int, int], data: bytes) -> None:
+        """Send a datagram through the daemon's relay, or drop it."""
+        self.core.add_datagram(target, data)
+        if not self._is_write_blocked:
+            self._write()
+
     def _flush_all(self) -> None:
         self._is_flush_scheduled = False
         self.core.finish()
@@ -155,6 +172,12 @@ class StreamConnection(SocketDriver[StreamCore]):
         self._receive()
         if self.core.inbox_bytes > CLIENT_INBOX_BYTES_MAX and not self._is_paused:
             self._pause(True)
+        if datagrams := self.core.datagrams:
+            self.core.datagrams = []
+            if receiver := self.receiver:
+                for data, sender in datagrams:
+                    receiver.on_datagram(data, sender)
+                receiver.on_batch_end()
 
 
 async def wait_until_settled(commit: Commit, seconds: float) -> None:

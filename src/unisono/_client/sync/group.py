@@ -412,11 +412,6 @@ class Group:
                 return item
             self._unread.append(_split(item))
 
-    def _is_drained(self) -> bool:
-        """Return True if the group is joined and every event that has arrived has been read."""
-        core = None if self._connection is None else self._connection.core
-        return core is not None and core.state is State.JOINED and not (core.inbox or self._unread)
-
     def _take(self, deadline: float | None) -> BatchEvent | None:
         """Wait for the next batch or other event. Return None once the group has been left."""
         while True:

@@ -395,11 +395,6 @@ class NodeCore:
     # -- status ------------------------------------------------------------------------------------
 
     @property
-    def is_idle(self) -> bool:
-        """Whether the services are in sync, and `drain` has returned all of their effects."""
-        return self._services.agreed and not (self._has_service_work or self._effects)
-
-    @property
     def refused(self) -> int:
         """The number of the daemon's own messages that are waiting for space in the send queue."""
         return len(self._refused) + len(self._refused_in_sync)

@@ -31,7 +31,7 @@ LIBQB_SERVICES: Final = (
 class IpcServers:
     """One libqb server per Corosync service, plus the stream server."""
 
-    __slots__ = ("_servers", "clients", "paused")
+    __slots__ = ("_servers", "clients", "paused", "stream")
 
     def __init__(
         self,
@@ -54,7 +54,7 @@ class IpcServers:
             )
             for service in LIBQB_SERVICES
         }
-        self._servers[Service.STREAM] = StreamServer(
+        self.stream = self._servers[Service.STREAM] = StreamServer(
             Service.STREAM,
             instance.endpoint(Service.STREAM),
             handler,

@@ -41,6 +41,7 @@ from unisono._engine.daemon.host_monitor import RESOURCES
 from unisono._engine.daemon.host_monitor_driver import HostMonitorDriver
 from unisono._engine.daemon.ipc_servers import IpcServers
 from unisono._engine.daemon.nodelist_check import NodelistCheck
+from unisono._engine.daemon.relay_driver import start_relay
 from unisono._engine.daemon.ring_id_file import RingSeqWriter
 from unisono._engine.daemon.self_check import SelfCheck
 from unisono._engine.daemon.status_line import StatusLine
@@ -180,6 +181,7 @@ class Node:
             config_file=config_file,
             load=load,
         )
+        start_relay(components, self._ipc.stream, clock)
         self._totem = components.totem
         self._services = components.services
         self._core = components.core

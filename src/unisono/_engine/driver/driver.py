@@ -30,6 +30,7 @@ from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Discard, Log, SendAll, SendTo
 from unisono._engine.core import NodeCore
 from unisono._engine.driver.local_clients import LocalClients
+from unisono._engine.net.links.events import DIRECT_PREFIX
 from unisono._engine.net.sockets.interface import Transport
 from unisono._engine.totem.wire.srp import is_loaded_token
 
@@ -42,8 +43,6 @@ forwards the token, for which the whole ring is waiting.
 """
 BATCHING_IDLE_NS: Final = 100_000
 """Idle time after which requests are sent immediately instead of being batched."""
-DIRECT_PREFIX: Final = b"UD"
-"""The start of a datagram that is not for the ring, in place of Totem's magic number."""
 
 
 class NodeDriver:
@@ -53,7 +52,7 @@ class NodeDriver:
         "_armed_ns", "_clock", "_core", "_flush", "_handlers", "_has_external_clients",
         "_has_ring_input", "_is_batch_open", "_is_running", "_is_scheduled", "_is_stopped", "_loop",
         "_may_yield", "_notify", "_on_failure", "_on_log", "_sent_ns", "_timer", "on_direct",
-        "transport", "_is_token_away",
+        "transport", "_is_token_away", "on_direct_end",
     )  # fmt: skip
 
     transport: Transport
@@ -83,6 +82,8 @@ class NodeDriver:
         """
         self.on_direct: Callable[[memoryview, NodeId], None] | None = None
         """If set, it receives the contents of the datagrams that start with `DIRECT_PREFIX`."""
+        self.on_direct_end: Callable[[], None] | None = None
+        """If set, it is called when no more datagrams are waiting and the ring has had its turn."""
         self._core = core
         self._notify = ipc.clients.notify
         self._flush = ipc.clients.flush
@@ -144,14 +145,16 @@ class NodeDriver:
             receive, on_direct = self._core.receive, self.on_direct
             for datagram in datagrams:
                 if on_direct and datagram[:2] == DIRECT_PREFIX and source is not None:
-                    if self._has_ring_input:  # a direct request may ask what has been delivered
-                        self._execute_effects(now)
                     on_direct(memoryview(datagram)[2:], source)
                 else:
                     receive(datagram, source, now)
                     self._has_ring_input, self._is_token_away = True, False
-            if self._has_ring_input and not has_more:
+            if has_more:
+                return
+            if self._has_ring_input:
                 self._execute_effects(now)
+            if self.on_direct_end:
+                self.on_direct_end()
         except Exception as error:  # noqa: BLE001  the core may be inconsistent
             self._fail(error)
 

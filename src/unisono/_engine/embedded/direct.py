@@ -1,53 +1,68 @@
 """Datagrams between the replicas of embedded members, which bypass the ring.
 
 They are encrypted and authenticated like the ring's own, but are neither ordered nor retransmitted.
+Each starts with `DIRECT_PREFIX`, a hash of its group's name, and the sender's PID.
 """
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from typing import TypeAlias
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from hashlib import sha256
+from struct import Struct
+from typing import Final, TypeAlias
 
 from unisono._base.ids import NodeId
-from unisono._engine.driver.builder import NodeComponents
-from unisono._engine.driver.driver import DIRECT_PREFIX
-from unisono._engine.ipc.clients import Clients
+from unisono._engine.net.links.events import DIRECT_PREFIX
+from unisono.replicated._log.interfaces import DirectChannel, DirectReceiver
+from unisono.replicated._log.protocol.configuration import ProcessId
 
-Receiver: TypeAlias = Callable[[memoryview, int], object]
+_SCOPE_BYTES: Final = 8
+_HEADER: Final = Struct(f"<{_SCOPE_BYTES}sI")
+Transmit: TypeAlias = Callable[[NodeId, bytes], None]
 
 
-class DirectChannel:
-    """One member's end of the channel. It implements `replicated._log.interfaces.DirectChannel`."""
+class DirectChannels:
+    """The channels of one member, which has at most one replica in each group."""
 
-    def __init__(self, components: NodeComponents, clients: Clients) -> None:
-        self._totem = components.totem
-        self._core = components.core
-        self._driver = components.driver
-        self._connections = clients.connections
-        self._receivers: list[Receiver] = []
-        self._driver.on_direct = self._on_datagram
+    def __init__(self, transmit: Transmit) -> None:
+        self.dropped = 0
+        """The number of datagrams that were malformed, or were for no open channel."""
+        self._transmit = transmit
+        self._receivers: dict[bytes, DirectReceiver] = {}
+        self._batch: dict[bytes, DirectReceiver] = {}
 
-    @property
-    def is_drained(self) -> bool:
-        """Whether the member is on a ring, and its clients have read all that it has received."""
-        return (
-            self._totem.has_delivered_all
-            and self._core.is_idle
-            and not any([each.output_bytes for each in self._connections.values()])  # noqa: C419  faster than a generator
-        )
+    def open(self, name: bytes, me: ProcessId, receiver: DirectReceiver) -> DirectChannel:
+        """Open the channel of the group `name`."""
+        scope = sha256(name).digest()[:_SCOPE_BYTES]
+        self._receivers[scope] = receiver
+        header = DIRECT_PREFIX + _HEADER.pack(scope, me[1])
+        return _Channel(self._transmit, header, partial(self._close, scope, receiver))
 
-    def send(self, node: int, data: bytes) -> None:
-        """Send a datagram to the receivers on another member."""
-        self._driver.transport.send_to(NodeId(node), DIRECT_PREFIX + data)
+    def on_datagram(self, data: memoryview, source: NodeId) -> None:
+        """Pass on a datagram, given without `DIRECT_PREFIX`."""
+        scope, pid = _HEADER.unpack_from(data) if len(data) >= _HEADER.size else (b"", 0)
+        if (receiver := self._receivers.get(scope)) is None:
+            self.dropped += 1
+            return
+        self._batch[scope] = receiver
+        receiver.on_datagram(data[_HEADER.size :], (source, pid))
 
-    @contextmanager
-    def listen(self, receiver: Receiver) -> Iterator[None]:
-        """Pass each datagram and the ID of its sender to `receiver` during the block."""
-        self._receivers.append(receiver)
-        try:
-            yield
-        finally:
-            self._receivers.remove(receiver)
+    def on_batch_end(self) -> None:
+        """Notify the receivers that no more datagrams are waiting."""
+        while self._batch:
+            self._batch.popitem()[1].on_batch_end()
 
-    def _on_datagram(self, data: memoryview, source: NodeId) -> None:
-        for receiver in self._receivers:
-            receiver(data, source)
+    def _close(self, scope: bytes, receiver: DirectReceiver) -> None:
+        if self._receivers.get(scope) is receiver:
+            del self._receivers[scope]
+            self._batch.pop(scope, None)
+
+
+@dataclass(slots=True)
+class _Channel:
+    transmit: Transmit
+    header: bytes
+    close: Callable[[], None]
+
+    def send(self, target: ProcessId, datagram: bytes) -> None:
+        self.transmit(NodeId(target[0]), self.header + datagram)

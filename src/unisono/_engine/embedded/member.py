@@ -28,7 +28,7 @@ from unisono._base.version import VERSION
 from unisono._engine.driver.builder import build_node
 from unisono._engine.driver.observer_driver import ObserverDriver
 from unisono._engine.embedded.background_log import BACKGROUND_LOG
-from unisono._engine.embedded.direct import DirectChannel
+from unisono._engine.embedded.direct import DirectChannels
 from unisono._engine.embedded.loop_monitor import unwatch_loop, watch_loop
 from unisono._engine.embedded.member_log import MemberLog
 from unisono._engine.ipc.clients import Clients
@@ -91,7 +91,8 @@ class Member:
             clock=clock,
             has_external_clients=False,
         )
-        self.direct = DirectChannel(components, self.clients)
+        self.direct: DirectChannels | None = None
+        """The channels that bypass the ring, which are available after `start`."""
         self._totem = components.totem
         self._services = components.services
         self._driver = components.driver
@@ -120,6 +121,9 @@ class Member:
         except ConfigError:
             self.close("start-up failed")
             raise
+        self.direct = DirectChannels(self._driver.transport.send_to)
+        self._driver.on_direct = self.direct.on_datagram
+        self._driver.on_direct_end = self.direct.on_batch_end
         self._observer.start()
         forks.watch(self)
         watch_loop(self.hang_seconds_max, self._has_peers)

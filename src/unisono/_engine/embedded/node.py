@@ -12,13 +12,14 @@ from unisono._client.aio.backend import Connection, now
 from unisono._client.aio.node import Node
 from unisono._client.aio.session import handshake
 from unisono._client.aio.stream import StreamConnection
-from unisono._engine.embedded.direct import DirectChannel
 from unisono._engine.embedded.running_member import (
     MemberSpec,
     RunningMember,
     start_member,
     starter,
 )
+from unisono.replicated._log.interfaces import DirectChannel, DirectReceiver
+from unisono.replicated._log.protocol.configuration import ProcessId
 
 
 class EmbeddedNode(Node):
@@ -92,9 +93,9 @@ class EmbeddedNode(Node):
         """Return this member's entry in the peer list, which outlasts changes of its address."""
         return self._spec.members.local_name or await super()._member_name()
 
-    def _direct_channel(self) -> DirectChannel | None:
-        """Return the channel through which replicas confirm their reads."""
-        return self._running.direct
+    def _open_direct(self, name: bytes, me: ProcessId, receiver: DirectReceiver) -> DirectChannel:
+        """Open the channel through which the replicas in a group bypass the ring."""
+        return self._running.direct.open(name, me, receiver)
 
     async def _count_nodes(self) -> int:
         """Return the configured size of the cluster."""

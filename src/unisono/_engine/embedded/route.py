@@ -68,6 +68,7 @@ class EmbeddedRoute(Route):
         spec, node = self._spec, self.node
         await preload(*MEMBER_MODULES, *(STORAGE_MODULES if spec.options.data_dir else ()))
         self._owner_pid = os.getpid()
+        self.session.bind()  # even if the first call comes from another thread
         await self._stack.enter_async_context(node)
         member = await self._start_member()
         self._stack.push_async_callback(member.close)

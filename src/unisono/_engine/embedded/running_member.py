@@ -17,7 +17,7 @@ from unisono._base.config.settings import Failover, Settings
 from unisono._base.errors import AddressUnavailable, UnisonoError
 from unisono._engine.embedded.addresses import Addresses, NotResolved
 from unisono._engine.embedded.background_log import BACKGROUND_LOG
-from unisono._engine.embedded.direct import DirectChannel
+from unisono._engine.embedded.direct import DirectChannels
 from unisono._engine.embedded.member import Member
 from unisono._engine.embedded.member_log import MemberLog
 from unisono._engine.embedded.membership import PeerTracker
@@ -52,8 +52,8 @@ class RunningMember(Protocol):
     """The interface that an embedded node requires of its member."""
 
     @property
-    def direct(self) -> DirectChannel | None:
-        """The channel to the other members that bypasses the ring, if there is one."""
+    def direct(self) -> DirectChannels:
+        """The channels to the other members that bypass the ring."""
         ...
 
     def connect(self) -> Socket:
@@ -112,8 +112,9 @@ class _MemberHandle:
         return self
 
     @property
-    def direct(self) -> DirectChannel:
+    def direct(self) -> DirectChannels:
         assert self._member is not None
+        assert self._member.direct is not None
         return self._member.direct
 
     def connect(self) -> Socket:

@@ -8,12 +8,12 @@ is the only back-pressure applied to a client.
 import os
 import socket
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from errno import EACCES, EAGAIN, EMFILE, ENOSYS
 from itertools import islice
 from struct import Struct
-from typing import Final
+from typing import Final, TypeAlias
 
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import ClientId
@@ -22,6 +22,7 @@ from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer
 from unisono._base.wire import stream_protocol
 from unisono._base.wire.framing import FrameDecoder
+from unisono._base.wire.relay import DATAGRAM, KIND_OFFSET
 from unisono._engine.ipc.connection import ConnectionOwner, SocketConnection
 from unisono._engine.ipc.server import Handshake, Server
 from unisono._engine.limits import BUSY_READ_BYTES
@@ -34,6 +35,7 @@ RECEIVE_BYTES: Final = 256 * 1024
 """Maximum number of bytes read from one client per event-loop iteration."""
 GATHER_PIECES_MAX: Final = 512
 """Maximum number of buffers passed to one `sendmsg` call. IOV_MAX is 1024."""
+OnDatagram: TypeAlias = Callable[[ClientId, memoryview], None]
 _REFUSALS: Final = {
     EAGAIN: CsError.TRY_AGAIN,
     EACCES: CsError.ACCESS,
@@ -66,7 +68,7 @@ class StreamHandshake(Handshake):
 class StreamConnection(SocketConnection):
     """A connection that exchanges frames over a Unix stream socket."""
 
-    __slots__ = ("_decoder", "_first", "_is_busy", "_output")
+    __slots__ = ("_decoder", "_first", "_is_busy", "_output", "_relay")
 
     def __init__(
         self,
@@ -74,12 +76,14 @@ class StreamConnection(SocketConnection):
         handshake: StreamHandshake,
         client: ClientId,
         credentials: Credentials,
+        relay: OnDatagram | None,
     ) -> None:
         super().__init__(owner, handshake.stream, client, credentials)
         self._decoder = handshake.decoder
         self._first = handshake.first
         self._output: deque[Buffer] = deque()
         self._is_busy = False
+        self._relay = relay
 
     def start(self) -> None:
         """Resume reading, starting with frames that were buffered before `stop`."""
@@ -147,6 +151,8 @@ class StreamConnection(SocketConnection):
         if frame is None:
             self._decoder.feed(data)
             self._serve()
+        elif frame[KIND_OFFSET] == DATAGRAM and self._relay:
+            self._relay(self.client, frame)
         else:
             self.owner.handler.submit(ClientRequest(self.client, frame))
             self.owner.end_batch()
@@ -160,7 +166,10 @@ class StreamConnection(SocketConnection):
                 if frame is None:
                     break
                 self._first = None
-                submit(ClientRequest(self.client, frame))
+                if frame[KIND_OFFSET] == DATAGRAM and self._relay:
+                    self._relay(self.client, frame)
+                else:
+                    submit(ClientRequest(self.client, frame))
         except WireError as reason:
             self.fail(LogEvent.CLIENT_MALFORMED, str(reason))
         finally:
@@ -172,6 +181,8 @@ class StreamServer(Server[StreamHandshake]):
 
     _passes_credentials = False
     _client_descriptors = 2  # stream, pidfd
+    relay: OnDatagram | None = None
+    """If set, it receives the DATAGRAM frames in place of the handler."""
 
     def _begin_handshake(self, stream: socket.socket) -> StreamHandshake:
         return StreamHandshake(stream)
@@ -181,7 +192,7 @@ class StreamServer(Server[StreamHandshake]):
         code = self._check_admission(handshake, peer)
         if not code:
             self._register_connection(
-                StreamConnection(self, handshake, self.clients.next_client_id(), peer)
+                StreamConnection(self, handshake, self.clients.next_client_id(), peer, self.relay)
             )
             return
         error = _REFUSALS.get(code, CsError.LIBRARY)

@@ -18,7 +18,7 @@ from unisono._base.config.reload_interface import (
 )
 from unisono._base.config.settings import AccessSettings, Settings
 from unisono._base.errors import UsageError, WireError
-from unisono._base.ids import MS, ClientId, Nanos
+from unisono._base.ids import MS, ClientId, Nanos, NodeId
 from unisono._base.ipc_interface import (
     ClientConnected,
     ClientDisconnected,
@@ -52,6 +52,7 @@ from unisono._engine.services.quorum import Quorum
 from unisono._engine.services.readers import Reader
 from unisono._engine.services.service import Connection, Effect, FastSend, Service, ServiceContext
 from unisono._engine.services.stream import Stream
+from unisono._engine.services.stream.relay import Relay
 from unisono._engine.services.sync import Sync
 from unisono._engine.services.votequorum import Votequorum
 
@@ -318,6 +319,15 @@ class ServiceManager:
             is_blocked=context.find(Cpg).held.is_blocked(pid),
             is_replica=connection.is_replica or connection.name.startswith(REPLICA_GROUP_PREFIX),
         )
+
+    def open_relay(
+        self,
+        transmit: Callable[[NodeId, bytes], None],
+        deliver: Callable[[ClientId, bytes], None],
+        clock: Callable[[], int],
+    ) -> Relay:
+        """Create the node's `Relay`, to which the caller must pass its frames and packets."""
+        return Relay(self._context, transmit, deliver, clock)
 
     def provide_diagnosis(
         self, source: "Callable[[], Diagnosis]", pauses: "Callable[[], PauseCounts]"

@@ -138,6 +138,7 @@ class ServiceContext:
         "node_id",
         "now",
         "owner",
+        "relayed",
         "ring",
         "services",
         "settings",
@@ -199,6 +200,8 @@ class ServiceContext:
         """Whether this partition is quorate. Always True without a quorum provider."""
         self.effects: list[Effect] = []
         self.counters: dict[LogEvent, int] = {}
+        self.relayed: dict[str, int] | None = None
+        """The datagram counters of the relay, or None if this node has none."""
         self.failover = FailoverPolicy(settings.failover, self._emit, self.on_log)
         self.has_keyring = settings.transport.secure is not None
         """Whether the transport uses authkeys, so that the daemon handles keyring effects."""

@@ -285,21 +285,6 @@ class Totem:
         return self._ordering.all_unisono
 
     @property
-    def has_delivered_all(self) -> bool:
-        """Whether the ring is operational, and `drain` has returned every message received on it.
-
-        A message that another member has delivered as safe has then been delivered here too.
-        """
-        ordering, delivery = self._ordering, self._delivery
-        store = ordering.store
-        return (
-            ordering.is_operational
-            and store is not None
-            and store.delivered == store.aru
-            and not (delivery.syncing or delivery.waiting or self._context.effects)
-        )
-
-    @property
     def counters(self) -> dict[str, int]:
         """The protocol's event counters, by name."""
         return self._context.counters

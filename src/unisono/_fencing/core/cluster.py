@@ -203,6 +203,8 @@ class Cluster:
 
     def has_accepted(self, confirmation: HostFenced) -> bool:
         """Return True if a confirmation that has just been committed was not too late to count."""
+        if self._lacked_quorum:  # it overtook the loss of quorum, and will be discarded
+            return False
         node = confirmation.node
         return node in self._expiry and self.records.hosts[node].lost_at == confirmation.lost_at
 

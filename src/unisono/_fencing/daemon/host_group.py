@@ -161,25 +161,28 @@ class HostGroup:
 
     # -- Interface for request handlers ------------------------------------------------------------
 
-    async def commit(self, *operations: Operation) -> None:
-        """Multicast operations and wait until they are committed with quorum.
+    async def commit(self, *operations: Operation, checks_ring: bool = True) -> None:
+        """Wait until every participant has the operations, and this host has missed nothing.
 
-        Without operations, this is a barrier that ensures that this host has missed nothing.
+        That covers all entries that were committed before the call and, with `checks_ring`, all
+        earlier changes of the ring and its quorum.
 
         Raises:
             CommitUnknown: If the outcome is unknown.
             UsageError: If the daemon is shutting down.
         """
         try:
-            while self._replica is None:
+            while self._replica is None or self._sealed is None:
                 await self.next_change()
-            replica = self._replica
+            replica, barrier = self._replica, self._sealed.barrier
             await replica.wait_for_space()
         except BaseException:
             self._announced = None  # the operations may have included the inventory
             raise
         level = self.cluster.roster.level
+        marker = barrier.request() if checks_ring else 0
         await replica.commit(*(encode_operation(each, level) for each in operations))
+        await barrier.wait(marker)
 
     async def announce_to_all(self) -> None:
         """Wait until every daemon in a quorate group has this host's current report.
@@ -349,6 +352,7 @@ class HostGroup:
                         task.cancel()
                     await self._announce_leaving()
             finally:
+                sealed.barrier.close()
                 self._replica = self._tasks = self._quorum = None
 
     async def _read_node_list(self, node: Node, instance: Any) -> None:
@@ -495,9 +499,8 @@ class HostGroup:
         if isinstance(job, QueryJob):
             scan = await self.local.scan()
             state, changes = scan.state_of(job.identity), (scan.changes_before, scan.changes_after)
-            await self.commit(
-                *self._announcement(), StatusReply(job.node, job.query_id, state, *changes)
-            )
+            reply = StatusReply(job.node, job.query_id, state, *changes)
+            await self.commit(*self._announcement(), reply, checks_ring=False)
             return
         if isinstance(job, RejectJob):
             await self.commit(CommandResult(*job, Outcome.SILENT, "the command was out of date"))

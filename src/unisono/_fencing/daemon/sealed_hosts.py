@@ -3,11 +3,14 @@
 import asyncio
 import os
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 import unisono
+from unisono._base.values import Batch
 from unisono._client.aio.node import Node
 from unisono._fencing.daemon.host_keys import HostKeys
+from unisono._fencing.daemon.ring_barrier import MARKER, RingBarrier
 from unisono._os.entropy import random_bytes
 from unisono._runtime.sealed.group import SealedGroup, SealedNode, describe_exclusion
 from unisono._runtime.sealed.group_seal import Process
@@ -25,6 +28,7 @@ class SealedHosts(SealedNode):
         super().__init__(node)
         self.keys = keys
         self.log = log
+        self.barrier = RingBarrier()
         self.all_members: frozenset[Process] = frozenset()
         """All members of the records' group, authenticated or not."""
         self.excluded: frozenset[Process] = frozenset()
@@ -70,6 +74,7 @@ class _RecordsGroup(HostsGroup):
     def __init__(self, hosts: SealedHosts, name: str | bytes, *, rings: bool) -> None:
         super().__init__(hosts, name, rings=rings)
         self._may_send = asyncio.Event()
+        hosts.barrier.send = partial(self._send_unsealed, safe=True)
 
     def _create_protocol(self) -> SealedMembers:
         return SealedMembers(self._hosts.keys.secrets, self._purpose, self.me, random_bytes)
@@ -78,7 +83,15 @@ class _RecordsGroup(HostsGroup):
         await self._may_send.wait()
         await super().send_many(payloads, safe=safe)
 
+    def _receive(self, payload: bytes, batch: Batch) -> bytes | ProvenView | None:
+        if not payload.startswith(MARKER):
+            return super()._receive(payload, batch)
+        if batch.sender == self.me and not batch.transitional:
+            self._hosts.barrier.on_marker(payload)
+        return None
+
     async def _on_ring(self, ring: unisono.Ring) -> None:
+        self._hosts.barrier.resend()  # a reconnection also reports the ring
         if not self._members.is_complete:
             self._may_send.clear()
 

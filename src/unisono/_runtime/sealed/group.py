@@ -12,6 +12,7 @@ from unisono._base.ids import NodeId, Pid
 from unisono._base.values import Batch, BatchEvent, Gap, Member, Reason, Ring, View
 from unisono._client.aio.group import Group
 from unisono._client.aio.node import Node
+from unisono._client.aio.stream import DatagramReceiver
 from unisono._runtime.limits import SEALED_AUTH_TIMEOUT_SECONDS
 from unisono._runtime.sealed.group_seal import Process
 from unisono._runtime.sealed.proven_members import ProvenView
@@ -109,6 +110,14 @@ class SealedGroup(ABC):
     async def send_many(self, payloads: Sequence[bytes], *, safe: bool = False) -> None:
         """Seal and multicast messages."""
         await self._group.send_many([*map(self._members.seal, payloads)], safe=safe)
+
+    def _open_direct(
+        self, name: bytes, me: Process, receiver: DatagramReceiver
+    ) -> "_SealedChannel | None":
+        """Open the replica's channel for sealed datagrams, if the connection has one."""
+        del name, me
+        channel = _SealedChannel(self, receiver)
+        return channel if self._group._relay.open(channel) else None
 
     def _send_unsealed(self, message: bytes, *, safe: bool = False) -> None:
         """Queue a message that the subclass's `_receive` handles, unless it is queued already."""
@@ -216,6 +225,31 @@ class SealedGroup(ABC):
             self._members.on_timeout()
             self._changed.set()
             self._arm_auth_timer()
+
+
+class _SealedChannel:
+    """Seals the datagrams between a replica and the ring daemon's relay, in both directions."""
+
+    def __init__(self, group: SealedGroup, receiver: DatagramReceiver) -> None:
+        self._group = group
+        self._relay = group._group._relay
+        self._receiver = receiver
+        self.on_batch_end = receiver.on_batch_end
+        self.close = self._relay.close
+
+    def send(self, target: Process, datagram: bytes) -> None:
+        if sealed := self._group._members.seal_datagram(datagram, target):
+            self._relay.send(target, sealed)
+
+    def on_datagram(self, datagram: bytes, sender: Process) -> None:
+        group = self._group
+        try:
+            data = group._members.open_datagram(datagram, sender)
+        except WireError:
+            group.refused += 1
+            return
+        if sender in group._visible:
+            self._receiver.on_datagram(data, sender)
 
 
 def describe_exclusion(processes: Iterable[Process]) -> str:

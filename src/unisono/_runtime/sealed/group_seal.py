@@ -7,6 +7,9 @@ after a *proof*: a message that authenticates a fresh challenge.
 
 A counter is never reused with the same key. Each message is accepted once, in the order sent.
 
+A *datagram* is a message for one process, whose salt it authenticates. It is accepted once too, but
+in any order, and only if it is newer than the proof that admitted its sender.
+
 A process keeps its own key when the shared key is rotated, so that no message is lost. Its proofs
 then begin with that key, encrypted under the new shared key, for peers that never had the old one.
 """
@@ -22,11 +25,15 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 
 from unisono._base.crypto.hashing import hmac_sha256
+from unisono._base.crypto.replay import ReplayWindow
 from unisono._base.errors import WireError
 
 MESSAGE: Final = 1
 PROOF: Final = 2
 REKEYED_PROOF: Final = 3
+DATAGRAM: Final = 4
+REORDERING_MAX: Final = 1024
+"""How many of its sender's later messages may precede a datagram."""
 SALT_BYTES: Final = 16
 _HEAD: Final = Struct(f"<B{SALT_BYTES}sQ")
 _PROCESS: Final = Struct("<II")
@@ -42,11 +49,12 @@ Process = tuple[int, int]
 class _Sender:
     """The decryption state of an authenticated sender."""
 
-    __slots__ = ("cipher", "last", "salt")
+    __slots__ = ("cipher", "datagrams", "last", "salt")
 
-    def __init__(self, salt: bytes, cipher: AESGCM) -> None:
+    def __init__(self, salt: bytes, cipher: AESGCM, counter: int) -> None:
         self.salt = salt
         self.cipher = cipher
+        self.datagrams = ReplayWindow(REORDERING_MAX, counter)
         self.last = 0
         """The counter of the last accepted message."""
 
@@ -78,6 +86,11 @@ class GroupSeal:
     def seal(self, data: bytes) -> bytes:
         """Encrypt and authenticate a message."""
         return self._seal(MESSAGE, data, b"")
+
+    def seal_datagram(self, data: bytes, target: Process) -> bytes | None:
+        """Encrypt and authenticate a datagram, or return None if `target` is unauthenticated."""
+        state = self._senders.get(target)
+        return None if state is None else self._seal(DATAGRAM, data, state.salt)
 
     def prove(self, data: bytes, challenge: bytes) -> bytes:
         """Encrypt a message that also authenticates `challenge`, which proves that it is fresh."""
@@ -112,6 +125,20 @@ class GroupSeal:
         state.last = counter
         return data
 
+    def open_datagram(self, datagram: bytes, sender: Process) -> bytes:
+        """Decrypt a datagram.
+
+        Raises:
+            WireError: If it is forged, replayed or meant for another process.
+        """
+        counter = _read_head(datagram, DATAGRAM)[2]
+        if (state := self._senders.get(sender)) is None:
+            raise WireError(f"process {sender[1]} on node {sender[0]} has not authenticated")
+        data = _decrypt(state.cipher, datagram, self._salt)
+        if not state.datagrams.accept(counter):
+            raise WireError(f"replayed datagram: counter {counter} is too old or has been seen")
+        return data
+
     def admit(self, message: bytes, sender: Process, challenge: bytes) -> bytes:
         """Verify a proof, accept its sender from now on, and return the proof's data.
 
@@ -121,7 +148,7 @@ class GroupSeal:
         wrapped = b""
         if message[:1] == _REKEYED:
             wrapped, message = message[1:_WRAPPED_END], message[_WRAPPED_END:]
-        _, salt, _ = _read_head(message, PROOF)
+        _, salt, counter = _read_head(message, PROOF)
         state = self._senders.get(sender)
         if state is not None and state.salt == salt:
             return _decrypt(state.cipher, message, challenge)
@@ -132,7 +159,7 @@ class GroupSeal:
                     head = message[: _HEAD.size]
                     cipher = AESGCM(_decrypt(cipher, head + wrapped, challenge + _REKEYED))
                 data = _decrypt(cipher, message, challenge)
-                self._senders[sender] = _Sender(salt, cipher)
+                self._senders[sender] = _Sender(salt, cipher, counter)
                 return data
         raise WireError("authentication failed: the proof is stale or uses an unknown key")
 

@@ -52,6 +52,8 @@ class SealedMembers:
             on_claim: Called with each authenticated claim. It may raise WireError.
         """
         self._seal = GroupSeal(secrets, purpose, me, random_bytes(SALT_BYTES))
+        self.seal_datagram = self._seal.seal_datagram
+        self.open_datagram = self._seal.open_datagram
         self._me = me
         self._random_bytes = random_bytes
         self._hello = hello

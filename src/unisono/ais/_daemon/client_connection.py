@@ -76,6 +76,9 @@ class ConnectionHandler(Protocol):
     def confirm(self, client: "ClientConnection", sequence: int) -> None:
         """Record that the client has received all responses up to `sequence`."""
 
+    def on_requests_read(self) -> None:
+        """Act on the requests so far, because this client has sent no more."""
+
     def may_read(self, client: "ClientConnection") -> bool:
         """Return True if more requests may be read. If not, call `resume_reading` later."""
 
@@ -203,6 +206,7 @@ class ClientConnection:
             self._handler.on_violation(self, str(reason))
             self.end(CsError.MESSAGE_ERROR, str(reason))
             return
+        self._handler.on_requests_read()
         if not self._handler.may_read(self):
             self._pause()
 

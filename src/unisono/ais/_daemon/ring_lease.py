@@ -5,6 +5,9 @@ daemon that is running reports lost quorum long before that, but a hung one repo
 local clients hold locks, this daemon therefore sends markers round the ring with safe delivery.
 Each one that returns proves that all members were still listening to this node when it was sent,
 so that no exclusion can come earlier than the ring's exclusion time after that.
+
+A grant is no such proof: the log bypasses the ring, and can commit just before an exclusion. The
+markers therefore start before a client's first lock request is sent, and last until it disconnects.
 """
 
 import asyncio
@@ -28,23 +31,33 @@ CHECKS_PER_READING: Final = 10
 class RingLease:
     """Reports a ring that has stopped delivering this node's messages."""
 
-    def __init__(
-        self,
-        has_locks: Callable[[], bool],
-        send_marker: Callable[[], None],
-        on_expiry: Callable[[], None],
-    ) -> None:
-        self._has_locks = has_locks
-        self._send_marker = send_marker
-        self._on_expiry = on_expiry
+    def __init__(self) -> None:
+        self.has_locks: Callable[[], bool] = lambda: False
+        """Returns True while a local client holds a lock."""
+        self.expects_locks: Callable[[], bool] = lambda: False
+        """Returns True while a local client may be granted one."""
+        self.send_marker: Callable[[], None] = lambda: None
+        self.on_acquired: Callable[[], None] = lambda: None
+        self.on_expiry: Callable[[], None] = lambda: None
+        self._is_acquired = False
+        """Whether a marker has returned, and markers have been sent ever since."""
         self._exclusion_seconds = 0.0
         self._waited_seconds: float | None = None
         """How long the oldest marker in flight has taken so far, or None without one."""
         self._is_reading_due = asyncio.Event()
 
+    def acquire(self) -> bool:
+        """Return True if locks may be requested. Otherwise, `on_acquired` is called later."""
+        if not self._is_acquired and self._waited_seconds is None:
+            self._check()
+        return self._is_acquired
+
     def renew(self) -> None:
         """Record that a marker has reached every member of the ring."""
-        self._waited_seconds = None
+        was_awaited, self._waited_seconds = self._waited_seconds is not None, None
+        if was_awaited and not self._is_acquired:
+            self._is_acquired = True
+            self.on_acquired()
 
     async def run(self, read_exclusion_seconds: Callable[[], Awaitable[float]]) -> None:
         """Check until cancelled. Readings have their own task, since a hung daemon blocks them."""
@@ -61,8 +74,8 @@ class RingLease:
         checks = 0
         while True:
             await asyncio.sleep(CHECK_SECONDS)
-            if not self._has_locks():
-                self._waited_seconds, checks = None, 0
+            if not (self.expects_locks() or self.has_locks()):
+                self._waited_seconds, self._is_acquired, checks = None, False, 0
                 continue
             if not checks % CHECKS_PER_READING:
                 self._is_reading_due.set()
@@ -70,10 +83,11 @@ class RingLease:
             self._check()
 
     def _check(self) -> None:
-        self._send_marker()  # even if one is in flight, since a ring change can discard it
+        self.send_marker()  # even if one is in flight, since a ring change can discard it
         if self._waited_seconds is None:
             self._waited_seconds = 0.0
             return
         self._waited_seconds += CHECK_SECONDS
-        if self._waited_seconds + CHECK_SECONDS > self._exclusion_seconds + MARGIN_SECONDS:
-            self._on_expiry()
+        is_late = self._waited_seconds + CHECK_SECONDS > self._exclusion_seconds + MARGIN_SECONDS
+        if is_late and self.has_locks():
+            self.on_expiry()

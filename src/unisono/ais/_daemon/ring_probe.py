@@ -6,8 +6,7 @@ that long, and are warned earlier by `ring_lease`.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from typing import Final
 
 CHECKS_PER_TIMEOUT: Final = 4
@@ -23,14 +22,13 @@ class RingProbe:
         """The number of checks that the pending write has outlasted, or None without one."""
         self._has_written = False
 
-    @contextmanager
-    def writing(self) -> Iterator[None]:
-        """Time the write that the block performs."""
+    def begin_write(self) -> None:
+        """Start timing a write."""
         self._pending_checks = 0
-        try:
-            yield
-        finally:
-            self._pending_checks, self._has_written = None, True
+
+    def end_write(self) -> None:
+        """Record that the write has finished."""
+        self._pending_checks, self._has_written = None, True
 
     async def run(self, timeout: float) -> None:
         """Check until cancelled. A hang is reported within about twice `timeout` seconds.

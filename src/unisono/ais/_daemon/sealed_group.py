@@ -71,8 +71,7 @@ class AisNode(SealedNode):
         self.instance = instance
         self.on_ring_status = on_ring_status
         self.version = PeerVersion(GROUP_PROTOCOL, levels)
-        self.has_locks: Callable[[], bool] = lambda: False
-        """Returns True while a local client holds a lock."""
+        self.lease = RingLease()
         self.exited: set[int] = set()
         """The nodes whose daemon has left the group by exiting, rather than by being excluded."""
         self.mismatches: list[str] = []
@@ -97,7 +96,8 @@ class _AisGroup(SealedGroup):
         super().__init__(group)
         self._owner = owner
         self._ring = 0
-        self._lease = RingLease(owner.has_locks, self._request_marker, self._on_ring_lost)
+        self._lease = owner.lease
+        self._lease.send_marker, self._lease.on_expiry = self._request_marker, self._on_ring_lost
         self._quorum = QuorumWatch(owner.instance, self._on_quorum_change)
         self._queries_quorum = owner.protocol == "qb"
         """Whether quorum must be queried separately, because views do not include it."""

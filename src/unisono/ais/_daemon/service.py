@@ -361,6 +361,11 @@ class AisService:
         assert self._state is not None
         self._state.requests.confirm(client.ident, sequence)
 
+    def on_requests_read(self) -> None:
+        """Send the requests that have been read, unless a batch is in flight."""
+        assert self._state is not None
+        self._state.send()
+
     def may_read(self, client: ClientConnection) -> bool:
         """Return True if more requests may be read from the client; otherwise mark it as paused."""
         assert self._state is not None

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 import unisono
 from unisono._base.errors import CommitUnknown, CsError
@@ -41,7 +42,9 @@ from unisono.ais._services.operation_queue import Account, OperationQueue, pack,
 from unisono.ais._services.requests import Requests, with_steady_time
 from unisono.ais._services.state import Snapshot, State
 from unisono.ais._wire.identity import ConnectionId, NodeRule, Principal, Trust
+from unisono.ais._wire.lck import Lock
 from unisono.ais._wire.messages import (
+    NUMBERS,
     Announcement,
     ClientProcess,
     Operation,
@@ -79,6 +82,8 @@ from unisono.replicated._log import (
     open_store,
 )
 from unisono.replicated._server.admin.ais_log import AIS_LOG_NAME, serve_admin_socket
+
+_LOCK: Final = NUMBERS[Lock]
 
 
 class SharedState:
@@ -161,7 +166,12 @@ class SharedState:
         self._timer = DeadlineTimer(self._clocks.now, self._request_tick)
         self._renewal_timer: asyncio.TimerHandle | None = None
         self._unavailable_reason = NO_STATE
-        self._wakeup = asyncio.Event()
+        self._is_started = False
+        self._is_committing = False
+        """Whether a batch is in flight. The next one collects everything that arrives meanwhile."""
+        self._scheduled_send: asyncio.Handle | None = None
+        self._lockers: set[ConnectionId] = set()
+        """The local connections that have ever requested a lock."""
         self._probe = RingProbe(self._request_tick, self._on_stall)
         self.driver: ReplicaDriver | None = None
         self._node: AisNode
@@ -210,6 +220,7 @@ class SharedState:
                 self._write(Operation(OperationType.DISCONNECT, connection, 0))
             del self._accounts[connection]
             self._unannounced.discard(connection)
+            self._lockers.discard(connection)
 
     def request(self, connection: ConnectionId, sequence: int, body: bytes) -> None:
         """Submit a client's request. The response is passed to `deliver`."""
@@ -218,9 +229,11 @@ class SharedState:
                 Reply(connection, sequence, Response(CsError.TRY_AGAIN, self._unavailable_reason))
             )
             return
+        if body[:2] == _LOCK:
+            self._lockers.add(connection)
         body = with_steady_time(body, self._clocks.to_steady_time)
         self.requests.add(connection, sequence, body)
-        self._wakeup.set()
+        self._send_soon()
 
     def request_run(self, connection: ConnectionId, sequence: int, run: bytes) -> None:
         """Submit a run of `BATCHABLE` requests, as one operation if possible."""
@@ -234,7 +247,7 @@ class SharedState:
         """Continue with the requests of a slow client that has read its output."""
         if connection in self.requests:
             self.requests.resume(connection)
-            self._wakeup.set()
+            self._send_soon()
 
     def waiting_bytes(self, principal: Principal) -> int:
         """Return the size of a user's requests that are waiting to be sent or evaluated."""
@@ -242,11 +255,11 @@ class SharedState:
 
     def _write(self, operation: Operation) -> None:
         self._queue.add(self._accounts[operation.connection], operation)
-        self._wakeup.set()
+        self._send_soon()
 
     def _write_own(self, kind: OperationType, body: bytes) -> None:
         self._pending_own_ops[kind] = body
-        self._wakeup.set()
+        self._send_soon()
 
     # -- Configuration -----------------------------------------------------------------------------
 
@@ -256,7 +269,7 @@ class SharedState:
         self._accepted_levels = Levels(low, max(low, min(high, max_level or high)))
         self._settings = LocalSettings(settings, is_trusted=self._settings.is_trusted)
         self._must_send_joined = True
-        self._wakeup.set()
+        self._send_soon()
         self.required_state_id = state_id
         if self.has_quorum or (self._is_in_sync and self._unavailable_reason == WRONG_STATE):
             self._resume_service()
@@ -306,7 +319,9 @@ class SharedState:
             needs_ring_quorum=True,
         )
         driver.on_status, self._node = self._on_status, node
-        node.has_locks = lambda: self.state.locks.has_holder_on(self.node)
+        node.lease.has_locks = lambda: self.state.locks.has_holder_on(self.node)
+        node.lease.expects_locks = lambda: bool(self._lockers)
+        node.lease.on_acquired = self._send_soon
         stall_timeout = await node.read_stall_timeout()
         tasks = [
             asyncio.create_task(self.divergence.run(self._is_leader)),
@@ -317,7 +332,7 @@ class SharedState:
                 on_started()
                 # After a normal exit from the block, the driver writes a final snapshot.
                 with suppress(asyncio.CancelledError):
-                    await self._send_batches(driver)
+                    await self._keep_sending()
             raise asyncio.CancelledError
         except UnsupportedLevel as error:
             raise UnsupportedLevel(error.level, error.supported, driver.stored_release) from None
@@ -330,35 +345,54 @@ class SharedState:
             if self._renewal_timer is not None:
                 self._renewal_timer.cancel()
 
-    async def _send_batches(self, driver: ReplicaDriver) -> None:
-        while True:
-            await self._wakeup.wait()
-            self._wakeup.clear()
-            while True:
-                if self._must_compact and self._is_in_sync:
-                    self._must_compact = False
-                    driver.compact()  # not every release can execute entries of the previous level
-                if not (batch := self._take_batch()):
-                    break
-                await self._commit(driver, batch)
-
-    async def _commit(self, driver: ReplicaDriver, batch: list[bytes]) -> None:
-        self._on_space_available()
+    async def _keep_sending(self) -> None:
+        self._is_started = True
         try:
-            with self._probe.writing():
-                await driver.commit(*pack(batch))
-        except CommitUnknown:
+            self.send()
+            await self._loop.create_future()
+        finally:
+            self._is_started = False
+
+    def _send_soon(self) -> None:
+        if self._scheduled_send is None and not self._is_committing:
+            self._scheduled_send = self._loop.call_soon(self.send)
+
+    def send(self) -> None:
+        """Submit the next batch without waiting for the event loop, unless one is in flight."""
+        if self._scheduled_send is not None:
+            self._scheduled_send.cancel()
+            self._scheduled_send = None
+        driver = self.driver
+        if self._is_committing or not (driver and self._is_started and self._is_in_sync):
+            return
+        if self._must_compact:
+            self._must_compact = False
+            driver.compact()  # not every release can execute entries of the previous level
+        if batch := self._take_batch():
+            self._is_committing = True
+            self._probe.begin_write()
+            driver.submit(tuple(pack(batch)), self._on_committed)
+            self._on_space_available()
+
+    def _on_committed(self, unknown: CommitUnknown | None) -> None:
+        self._probe.end_write()
+        self._loop.call_soon(self._finish_batch, unknown)  # the replica is still executing
+
+    def _finish_batch(self, unknown: CommitUnknown | None) -> None:
+        self._is_committing = False
+        if not self._is_started:
+            return
+        if unknown is not None:
             self._notify_clients(Closed(0, LOST))
         if not self.has_quorum and self._unavailable_reason == STALLED:
             self._unavailable_reason = NO_STATE
             self._on_status()
         while self._ticks:  # they were applied while the replica was out of sync
             self.requests.requeue(self._ticks.popitem()[1])
+        self.send()
 
     def _take_batch(self) -> list[bytes]:
         """Return the encoded operations to send next, in order."""
-        if not self._is_in_sync:
-            return []
         batch: list[bytes] = []
         if self._must_send_joined or self._clocks.was_wall_clock_set:
             self._must_send_joined = False
@@ -370,13 +404,13 @@ class SharedState:
             batch.append(self._encode_own(*self._pending_own_ops.popitem()))
         waiting: list[ConnectionId] = []
         # Until then, clients could read sections that have expired during an outage.
-        if self.state.daemons.has_majority_announced:
+        if not self.state.daemons.has_majority_announced:
+            self._awaits_announcements = True
+        elif not self._lockers or self._node.lease.acquire():
             for operation in self._queue.take(AIS_BATCH_BYTES_MAX, self._weigh):
                 self.requests.written(operation)
                 batch.append(encode_operation(operation._replace(time=self._clocks.now())))
             waiting = self.requests.take_waiting()
-        else:
-            self._awaits_announcements = True
         if waiting or self._must_tick:
             self._must_tick = False
             batch.append(self._encode_own(OperationType.TICK))
@@ -431,7 +465,7 @@ class SharedState:
         if self.state.context.settings is not self._cluster_settings:
             self._check_settings()
         if self._must_compact or self._settings.should_replace(self.state):
-            self._wakeup.set()
+            self._send_soon()
         self._schedule_tick()
 
     def _on_level_change(self) -> None:
@@ -467,7 +501,7 @@ class SharedState:
             describe_daemons(view), configuration.cluster, configuration.token_base
         )
         self._must_send_joined = True
-        self._wakeup.set()
+        self._send_soon()
 
     def snapshot(self) -> Iterator[bytes]:
         """Return a copy of the state's records for a state transfer."""
@@ -535,7 +569,7 @@ class SharedState:
 
     def _request_tick(self) -> None:
         self._must_tick = True
-        self._wakeup.set()
+        self._send_soon()
 
     def _on_stall(self) -> None:
         """Disconnect the clients, because the cluster has probably released what they hold."""
@@ -565,14 +599,14 @@ class SharedState:
         self._deliver_or_defer(self.state.catch_up(self.node) if deferred is None else deferred)
         self._timer.cancel()  # the clock may have changed
         self._schedule_tick()
-        self._wakeup.set()
+        self._send_soon()
 
     def _check_announcements(self) -> None:
         """Continue with the clients' requests once the state has counted the last outage."""
         if not self.state.daemons.has_majority_announced:
             return
         self._awaits_announcements = False
-        self._wakeup.set()
+        self._send_soon()
         if not self._clocks.has_steady_time:
             self._clocks.start_steady_time(self.state.context)
             self._resume_service()

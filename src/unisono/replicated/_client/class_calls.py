@@ -2,7 +2,7 @@
 
 Not every member can run such a class, so the result that a session remembers for a command is only
 a `Ticket`, which locates the call in the object's history. Any replica of the object can redeem it.
-A member that hosts the object does so before it replies.
+A member that hosts the object does so for a proxy, whose commands are therefore ordinary ones.
 """
 
 from __future__ import annotations
@@ -11,13 +11,18 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache, wraps
-from itertools import count
-from typing import Any, Final, NoReturn, Protocol, cast, get_origin
-from weakref import WeakKeyDictionary
+from typing import Any, Final, NoReturn, cast, get_origin
+
+from msgspec.structs import replace
 
 from unisono._base.errors import CommitUnknown, Diverged, UnisonoError, UsageError
-from unisono.replicated._limits import CLIENT_COMMANDS_PER_BATCH_MAX
-from unisono.replicated._state.class_tickets import Ticket, decode_ticket
+from unisono.replicated._client.remote.requests import Destination, encode_name
+from unisono.replicated._limits import (
+    BATCHES_IN_FLIGHT_MAX,
+    CLIENT_COMMANDS_PER_BATCH_MAX,
+    COMMANDS_PER_BATCH_MAX,
+)
+from unisono.replicated._state.class_tickets import decode_ticket
 from unisono.replicated._state.plain_values import ATOMS, decode_unchecked, encode, pack
 from unisono.replicated._state.replicated_object import (
     COMMAND_ATTRIBUTE,
@@ -29,72 +34,43 @@ from unisono.replicated._state.replicated_object import (
 KIND: Final = "class"
 HOSTED_KIND: Final = "hosted"
 """The kind of a proxy's writes, which only a member that hosts the object accepts."""
-_NO_RESULT: Final = encode([None, None, None])
+_SMALL_TYPES: Final = frozenset({type(None), bool, float})
 
 
-class Channel:
-    """Sends one session's calls to one object, and tells the replicas which results to discard."""
+def find_window(*, is_embedded: bool) -> int:
+    """Return the number of unanswered proxy commands for which a member holds the results."""
+    return BATCHES_IN_FLIGHT_MAX * _find_batch_max(is_embedded=is_embedded)
 
-    def __init__(self, name: str) -> None:
-        self.name = name
-        self.batch_max = CLIENT_COMMANDS_PER_BATCH_MAX
-        self._numbers = count()
-        self._position = 0
-        self._pending: dict[int, int] = {}
-        """For each unfinished call, oldest first, an earlier position plus its lineage."""
 
-    def begin(self) -> int:
-        """Return the number of a new call, which must be passed to `end`."""
-        number = next(self._numbers)
-        self._pending[number] = self._position
-        return number
+def _find_batch_max(*, is_embedded: bool) -> int:
+    return COMMANDS_PER_BATCH_MAX if is_embedded else CLIENT_COMMANDS_PER_BATCH_MAX
 
-    def send(
-        self,
-        session: Any,
-        kind: str,
-        cls: type[Replicated],
-        command: str,
-        arguments: tuple[Any, ...],
-    ) -> Any:
-        """Send a call that has begun through a session of either API. Its result is a `Ticket`."""
-        try:
-            collected = next(iter(self._pending.values()))
-        except RuntimeError:  # another thread has changed the dict
-            collected = 0
-        call = cls._stored_name, cls._version, collected, command, *arguments
-        window = 2 * self.batch_max if kind == HOSTED_KIND else 0  # members buffer 64 MiB
-        return session.command(
-            kind, self.name, "call", call, self._on_ticket, batch_max=self.batch_max, window=window
-        )
 
-    def _on_ticket(self, data: bytes) -> Ticket:
-        ticket = decode_ticket(data)
-        self._position = ticket.lineage + ticket.position
-        return ticket
+class Caller:
+    """Sends calls to one object, through a session of either API."""
 
-    def end(self, number: int) -> None:
-        """Record that a call's result is no longer needed."""
-        self._pending.pop(number, None)
+    def __init__(
+        self, session: Any, name: str, cls: type[Replicated], *, is_embedded: bool = False
+    ) -> None:
+        self._session, self._name, self._cls = session, name, cls
+        batch_max = _find_batch_max(is_embedded=is_embedded)
+        to = Destination(KIND, encode_name(name), batch_max=batch_max, version=cls._version)
+        self._to_mirror = to
+        self._to_host = replace(to, kind=HOSTED_KIND, window=find_window(is_embedded=is_embedded))
+        self._prefix = f"{cls._stored_name}."
 
-    def fetch(self, session: Any, ticket: Ticket) -> Any:
-        """Ask a host for the outcome of a ticket that came without one."""
-        return session.read(KIND, self.name, "result", ticket[:-1])
+    def command(self, name: str, arguments: tuple[Any, ...]) -> Any:
+        """Let a host run a command."""
+        return self._session.write(self._to_host, self._prefix + name, arguments, decode_outcome)
 
-    def query(
-        self, session: Any, cls: type[Replicated], query: str, arguments: tuple[Any, ...]
-    ) -> Any:
+    def query(self, name: str, arguments: tuple[Any, ...]) -> Any:
         """Let a host run a query."""
-        call = cls._stored_name, cls._version, query, *arguments
-        return session.read(KIND, self.name, "query", call, decode_outcome)
+        call = self._cls._stored_name, self._cls._version, name, *arguments
+        return self._session.read(KIND, self._name, "query", call, decode_outcome)
 
-
-_channels: Final[WeakKeyDictionary[object, dict[str, Channel]]] = WeakKeyDictionary()
-
-
-def find_channel(session: object, name: str) -> Channel:
-    """Return the channel that all of a session's proxies and mirrors of an object share."""
-    return _channels.setdefault(session, {}).setdefault(name, Channel(name))
+    def request_ticket(self, name: str, arguments: tuple[Any, ...]) -> Any:
+        """Commit a mirror's command. Its result is a `Ticket`."""
+        return self._session.write(self._to_mirror, self._prefix + name, arguments, decode_ticket)
 
 
 def describe_lost_result(error: Exception) -> Exception:
@@ -115,10 +91,10 @@ def check_class(declared: object) -> type[Replicated]:
 # -- outcomes --------------------------------------------------------------------------------------
 
 
-def encode_result(value: Any) -> bytes:
-    """Encode a return value. Raises UsageError if it is not a plain value."""
-    if value is None:
-        return _NO_RESULT
+def encode_result(value: Any) -> Any:
+    """Encode a return value, unless it is tiny. Raises UsageError if it is not a plain value."""
+    if type(value) in _SMALL_TYPES or (type(value) is int and abs(value) < 2**63):
+        return value
     return encode([None, value if type(value) in ATOMS else pack(value), None])
 
 
@@ -136,10 +112,10 @@ def encode_error(error: Exception) -> bytes:
     return encode([classes, arguments, attributes])
 
 
-def decode_outcome(data: bytes) -> Any:
+def decode_outcome(data: Any) -> Any:
     """Return the value, or raise the exception as the nearest class that is already imported."""
-    if data == _NO_RESULT:
-        return None
+    if type(data) is not bytes:
+        return data
     classes, value, attributes = decode_unchecked(data)
     if classes is None:
         return value
@@ -167,13 +143,6 @@ def _rebuild(cls: Any, arguments: list[Any]) -> Exception | None:
 
 
 # -- proxies ---------------------------------------------------------------------------------------
-
-
-class Caller(Protocol):
-    """Sends calls and obtains their results, in either API."""
-
-    def command(self, name: str, arguments: tuple[Any, ...]) -> Any: ...
-    def query(self, name: str, arguments: tuple[Any, ...]) -> Any: ...
 
 
 class Proxy:

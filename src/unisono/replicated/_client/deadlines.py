@@ -19,6 +19,8 @@ class _Scope:
 
 
 _scope: Final[ContextVar[_Scope | None]] = ContextVar("unisono_deadline", default=None)
+current_scope: Final = _scope.get
+"""Returns None outside of all `timeout` blocks, without running any Python code."""
 
 
 @contextmanager

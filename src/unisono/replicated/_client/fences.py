@@ -47,7 +47,7 @@ class Fence:
         """A log index that is not before the grant, or 0 if none is known."""
         self.is_lifted = self.is_removed = False
         self._reset = _origin.set(None)
-        _fences.set((*list_all(), self))
+        _fences.set((*list_all(), self) if attached() else (self,))
 
     def remove(self) -> None:
         """Stop fencing the context that created this fence. This is idempotent.
@@ -57,7 +57,7 @@ class Fence:
         if self.is_removed:
             return
         self.is_lifted = not self.is_local()
-        _fences.set(tuple([each for each in list_all() if each is not self]))
+        _fences.set(tuple([each for each in attached() if not (each is self or each.is_lifted)]))
         self.is_removed = True
 
     def lift_unless_granted(self) -> None:
@@ -77,6 +77,8 @@ class Fence:
 _fences: Final[ContextVar[tuple[Fence, ...]]] = ContextVar("unisono_fences", default=())
 _origin: Final[ContextVar[None]] = ContextVar("unisono_fence_origin")
 """Its tokens identify a context. Those of `_fences` would keep all earlier fences alive."""
+attached: Final = _fences.get
+"""Returns a superset of `current()`, without running any Python code."""
 
 
 def current() -> tuple[Fence, ...]:

@@ -76,7 +76,7 @@ class Handle(Generic[S]):
         session = self.session
         session.subscribe(self)
         if not is_builtin(self._cls):
-            await session.commit(b"")
+            await session.catch_up()
         while (target := await self._prepare(verify_replay=verify_replay)) is None:
             pass
         opened = self._connect(target)
@@ -344,11 +344,6 @@ class Handle(Generic[S]):
         catalog = self.session.catalog
         is_same_log = ticket.lineage == catalog.token_base and self._name in catalog.objects
         return self.error is None and is_same_log and ticket.position <= self.machine.position
-
-    def redeem(self, ticket: Ticket) -> Any:
-        """Return an executed call's result or `Failure`. Raises CommitUnknown if it has expired."""
-        results = self.machine.results.get(ticket.client, ticket.position)
-        return None if results is None else results[ticket.offset]
 
     async def catch_up(self) -> None:
         """Wait until the replica has applied, and verified, all commands committed so far."""

@@ -64,8 +64,8 @@ class LeaseState:
 
     def on_written(self, sent_at: float) -> None:
         """Count a write as a renewal, except for held locks: its reply would not report a break."""
-        if not self.armed:
-            self.confirmed_at = max(self.confirmed_at, sent_at)
+        if not self.armed and sent_at > self.confirmed_at:
+            self.confirmed_at = sent_at
 
 
 class Hold:
@@ -105,7 +105,7 @@ class Hold:
 
     def arm(self, grace: float | None = None, ttl: float | None = None) -> bool:
         """Start enforcing the deadline. Return False if the lease has to be confirmed first."""
-        return not self.is_inherited and bool(self.keeper.step(self._arm, grace, ttl))
+        return not self.keeper.is_inherited and bool(self.keeper.step(self._arm, grace, ttl))
 
     def _arm(self, grace: float | None, ttl: float | None) -> bool:
         keeper, now = self.keeper, self.keeper.now()
@@ -123,7 +123,7 @@ class Hold:
 
     def poll(self) -> str:
         """Compare the deadline with the clock, and return the reason if the hold is lost."""
-        if self.is_inherited:
+        if self.keeper.is_inherited:
             return INHERITED
         if not self.loss and (now := self.keeper.now()) >= self.deadline:
             self.keeper.step(self.check, now)
@@ -131,7 +131,7 @@ class Hold:
 
     def release(self) -> None:
         """Stop renewing the lease for the sake of this hold. This is idempotent."""
-        if not self.is_inherited:
+        if not self.keeper.is_inherited:
             self.keeper.step(self.keeper.remove, self)
 
     def check(self, now: float) -> None:
@@ -162,7 +162,7 @@ class Keeper:
 
     def __init__(self, roster: Roster, data: Channel, step: Callable[..., Any]) -> None:
         self.channel = Channel(roster, self)
-        self.now, self.step = roster.host.now, step
+        self.now, self.step = roster.host.clock, step
         self.leases: dict[LeaseState, None] = {}
         self.callbacks: deque[Callable[[], object]] = deque()
         """What the driver calls after the current step, so that nothing re-enters the core."""

@@ -11,6 +11,7 @@ from abc import ABC, abstractmethod
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from itertools import chain, count
 from typing import Final, Protocol, TypeAlias
 
@@ -119,12 +120,17 @@ class Session(ABC):
 
     async def commit(self, operation: bytes) -> None:
         """Submit an operation and wait until it has been executed here. It may be empty."""
+        await self._wait_for(partial(self.submit, (operation,)))
+
+    async def catch_up(self) -> None:
+        """Wait until everything that has been committed anywhere has run here."""
+        await self._wait_for(self.read)
+
+    async def _wait_for(self, start: Callable[[CommitCallback], None]) -> None:
         unknown = None
         if not self.is_stopping:
             done: asyncio.Future[CommitUnknown | None] = asyncio.Future()
-            self.submit(
-                (operation,), lambda outcome: None if done.done() else done.set_result(outcome)
-            )
+            start(lambda outcome: None if done.done() else done.set_result(outcome))
             unknown = await done
         if self.is_stopping:
             await self.close()

@@ -1,29 +1,24 @@
-"""The asyncio driver that connects a `ReplicaCore` to its process group, store and timer."""
+"""The asyncio driver that connects a `ReplicaCore` to its group, links, store and timer."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from collections.abc import AsyncGenerator, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from typing import Final
 
 from unisono._base.errors import ClusterError, CommitUnknown, CsError, StorageError, UsageError
-from unisono._base.limits import MIB
 from unisono._base.values import Batch, BatchEvent, Gap, Ring, View
 from unisono._os.entropy import random_bytes
 from unisono._os.wall_clock import wall_time
-from unisono.replicated._log.direct_reads import DirectReads
+from unisono.replicated._limits import READS_MAX
+from unisono.replicated._log.disk_writer import DiskWriter
 from unisono.replicated._log.envelope import SEALED_HELLO, unwrap, wrap
 from unisono.replicated._log.events import Synced, Waiting, Watch
-from unisono.replicated._log.interfaces import (
-    DirectProvider,
-    DrainedGroup,
-    GroupProvider,
-    OrderedGroup,
-    Store,
-)
+from unisono.replicated._log.interfaces import GroupProvider, OrderedGroup, Store
+from unisono.replicated._log.links import MARKER, Links
 from unisono.replicated._log.pacing import run_in_slices
 from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._log.protocol.configuration import ProcessId
@@ -32,13 +27,9 @@ from unisono.replicated._log.protocol.log import Position, ViewRecord
 from unisono.replicated._log.protocol.negotiation import check_level
 from unisono.replicated._log.protocol.replica import Established, Mismatch, ReplicaCore
 from unisono.replicated._log.protocol.settings import TICK_SECONDS, ReplicaSettings
-from unisono.replicated._log.protocol.storage import Contents, Transaction
+from unisono.replicated._log.protocol.storage import Contents
 
 LOG: Final = logging.getLogger("unisono")
-WRITE_RETRY_SECONDS: Final = 1.0
-SLOW_WRITE_SECONDS: Final = 2.0
-FINAL_CHECKPOINT_BYTES_MAX: Final = 64 * MIB
-"""The largest snapshot that is rewritten on shutdown. A larger one would delay it by seconds."""
 CLOSE_SECONDS_MAX: Final = 30.0
 """How long shutdown waits for the disk. Everything that was acknowledged is already on it."""
 KEY_MISSING: Final = (
@@ -70,8 +61,6 @@ class ReplicaDriver:
         """
         assert settings.is_durable == (store is not None)
         self.core = ReplicaCore(settings, machine, random_bytes, wall_time)
-        self.storage_error: StorageError | None = None
-        """The error of the last write, while the store is refusing writes."""
         self.stored_release = ""
         """The release that had last written the store when it was loaded, or ""."""
         self.on_status: Callable[[], object] = lambda: None
@@ -83,25 +72,47 @@ class ReplicaDriver:
         self._needs_ring_quorum = needs_ring_quorum
         self._loop = asyncio.get_running_loop()
         self._members: tuple[ProcessId, ...] = ()
+        """The members of the group, or none while this replica is paused."""
+        self._group_members: tuple[ProcessId, ...] = ()
         self._was_synced = False
         self._is_in_doubt = False
         """Whether the daemon has lost its quorum, and perhaps its ring, since the view started."""
         self._is_paused = False
         """Whether the daemon lacks a quorum that this replica needs. It then joins no view."""
-        self._is_closing = False
         self._is_disconnected = False
         self._has_warned_of_no_store = False
-        self._may_send = asyncio.Event()
-        self._may_write = asyncio.Event()
-        self._has_space = asyncio.Event()
-        self._direct_reads: DirectReads | None = None
-        self._tick_due = False
+        self._may_multicast = asyncio.Event()
+        self._has_space: asyncio.Event | None = None
+        self._has_sent_last = True
+        self._links = Links(
+            deliver=self._deliver,
+            on_delivered=self._flush_now,
+            on_multicasts=self._may_multicast.set,
+            counters=self.core.counters,
+        )
+        self._disk = store and DiskWriter(
+            self.core, store, on_stored=self._flush_now, on_status=self._on_disk_status
+        )
+        self._failure: Exception | None = None
+        """An error from a callback, which a task of `run` raises again."""
+        self._is_running = False
+        self._is_flush_due = False
         self._timer: asyncio.TimerHandle | None = None
 
     @property
     def is_synced(self) -> bool:
         """Whether the replica takes part in an established view."""
         return self.core.is_synced and not (self._is_in_doubt or self.stopped.is_set())
+
+    @property
+    def storage_error(self) -> StorageError | None:
+        """The error of the last write, while the store is refusing writes."""
+        return self._disk.error if self._disk else None
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the caller should wait before it submits further operations or reads."""
+        return self.core.client.is_full or len(self.core.reads.unsent) > READS_MAX
 
     @property
     def is_blocked(self) -> bool:
@@ -153,7 +164,7 @@ class ReplicaDriver:
     def submit(self, operations: tuple[bytes, ...], callback: CommitCallback) -> None:
         """Submit operations, and call `callback` right after the last one has been executed here.
 
-        An empty operation does not reach the state machine, so it can serve as a read barrier.
+        The operations of one loop iteration share their messages and their disk write.
 
         Raises:
             ClusterError: With code TOO_BIG, if an operation exceeds the message size limit.
@@ -162,26 +173,42 @@ class ReplicaDriver:
         if self.stopped.is_set():
             raise UsageError("cannot submit operations: the replica has stopped")
         self.core.client.submit(operations, callback)
-        self._may_send.set()
+        self.poll()
 
     def commit(self, *operations: bytes) -> asyncio.Future[None]:
         """Submit operations, or a barrier if there are none, and return a future for the commit."""
         future = self._loop.create_future()
-        self.submit(operations or (b"",), partial(_finish, future))
+        if operations:
+            self.submit(operations, partial(_finish, future))
+        else:
+            self.barrier(partial(_finish, future))
         return future
 
     def read(self, callback: CommitCallback) -> None:
-        """Call `callback`, perhaps immediately, once all earlier operations have run here.
+        """Call `callback` once everything that any replica has committed so far has run here.
 
-        Those are the operations that any replica has committed, and those submitted to this one.
+        It gets CommitUnknown if the replica stops first. Raises UsageError if it has stopped.
         """
-        if self._direct_reads is None or not self._direct_reads.try_read(callback):
-            self.submit((b"",), callback)
+        if self.stopped.is_set():
+            raise UsageError("cannot read: the replica has stopped")
+        self.core.reads.submit(callback)
+        self.poll()
+
+    def barrier(self, callback: CommitCallback) -> None:
+        """Like `read`, but also wait for the operations that have been submitted here."""
+        if self.stopped.is_set():
+            raise UsageError("cannot read: the replica has stopped")
+
+        def read(_unknown: CommitUnknown | None) -> None:
+            self.core.reads.submit(callback)
+            self.poll()
+
+        self.core.client.after_pending(read)
 
     async def wait_for_space(self) -> None:
-        """Wait until the buffer of pending operations has room, or the replica has stopped."""
-        while self.core.client.is_full:
-            self._has_space.clear()
+        """Wait until `is_full` is False, or the replica has stopped."""
+        while self.is_full:
+            self._has_space = self._has_space or asyncio.Event()
             await self._has_space.wait()
 
     def compact(self) -> None:
@@ -200,10 +227,87 @@ class ReplicaDriver:
     def discard_state(self) -> None:
         """Start replacing the local state with another replica's, because it is wrong."""
         self.core.discard_state()
+        self._report_status()
         self.poll()
 
     def poll(self) -> None:
         """Act on the core's output. Call this after calling one of its methods directly."""
+        if not self._is_flush_due:
+            self._is_flush_due = True
+            self._loop.call_soon(self._flush)
+
+    def _flush_now(self) -> None:
+        """Save a loop iteration, unless there is other output to share the datagrams with."""
+        if not self._is_flush_due:
+            self._flush()
+
+    def _flush(self) -> None:
+        """Send and store everything that one loop iteration has produced."""
+        core, state, self._is_flush_due = self.core, self.core.state, False
+        if not self._is_running:
+            return
+        try:
+            executed = state.executor.position.index
+            if messages := core.take_direct():
+                self._links.send(messages)
+            if self._disk and state.writes.is_dirty:
+                self._disk.start()
+            if state.commit > executed:
+                if state.executor.position.index == executed:
+                    core.execute()
+                self.poll()
+            if core.may_multicast:
+                self._may_multicast.set()
+            if core.events or core.view is None or state.is_damaged:
+                self._report_status()
+        except Exception as error:  # noqa: BLE001  # raised again by `run`
+            self._fail(error)
+        if self._has_space is not None and not self.is_full:
+            self._has_space.set()
+            self._has_space = None
+        if self._timer is None:
+            self._timer = self._loop.call_later(TICK_SECONDS, self._on_timer)
+
+    def _deliver(self, message: bytes | memoryview, sender: ProcessId) -> None:
+        if self._is_running:
+            try:
+                self.core.receive(message, sender)
+            except Exception as error:  # noqa: BLE001  # it must not stop the ring
+                self._fail(error)
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        if self._is_running:
+            needs_tick = self.core.needs_tick
+            try:
+                self.core.tick()
+            except Exception as error:  # noqa: BLE001  # raised again by `run`
+                self._fail(error)
+            if needs_tick:
+                self.poll()
+            if not self._has_sent_last:
+                self._attract_token()
+
+    def _attract_token(self) -> None:
+        """Keep the idle token at the primary, so that the token stops as soon as the primary fails.
+
+        A survivor would pass it on once more, which extends the lease that a failover waits for.
+        """
+        view = self.core.view
+        if view is not None and view.primary == self.me and not self.core.settings.is_mergeable:
+            self._has_sent_last = True
+            self._links.attract_token()
+
+    def _fail(self, error: Exception) -> None:
+        self._failure, self._is_running = error, False
+        self._may_multicast.set()
+
+    def _on_disk_status(self) -> None:
+        self._report_status()
+        self.on_status()
+        self.poll()
+
+    def _report_status(self) -> None:
         core = self.core
         if self._is_paused and self._members and (core.view is None or core.settings.is_mergeable):
             self._members = ()
@@ -224,11 +328,6 @@ class ReplicaDriver:
         if self.is_synced != self._was_synced:
             self._was_synced = self.is_synced
             self.on_status()
-        if not core.is_quiet or (self._timer is None and core.needs_tick):
-            self._may_send.set()
-        self._has_space.set()
-        if core.state.writes.is_dirty:
-            self._may_write.set()
 
     def _log_view(self, event: Established) -> None:
         record = event.record
@@ -269,23 +368,24 @@ class ReplicaDriver:
             if self._store is not None:
                 await self._store.open(partial(self._load, self._store))
             async with asyncio.TaskGroup() as tasks:
-                writer = self._store and tasks.create_task(self._write(self._store))
+                writer = self._disk and tasks.create_task(self._disk.run())
                 async with _replica_group(node, name) as group:
                     self.me = group.me
                     group._on_lost = self.on_daemon_lost
-                    running = [
-                        tasks.create_task(self._receive(group)),
-                        tasks.create_task(self._send(group)),
-                    ]
-                    try:
-                        with self._confirm_reads(node, group):
+                    with self._links.open(node, group, name):
+                        running = [
+                            tasks.create_task(self._receive(group)),
+                            tasks.create_task(self._multicast(group)),
+                        ]
+                        self._is_running = True
+                        try:
                             yield
-                    finally:
-                        for task in running:
-                            task.cancel()
-                self._is_closing = True
-                self._may_write.set()
-                if writer:
+                        finally:
+                            self._is_running = False
+                            for task in running:
+                                task.cancel()
+                if self._disk and writer:
+                    self._disk.close()
                     deadline = self._loop.time() + CLOSE_SECONDS_MAX
                     await asyncio.wait([writer], timeout=CLOSE_SECONDS_MAX)
                     writer.cancel()
@@ -295,26 +395,6 @@ class ReplicaDriver:
             self._stop()
             if self._store is not None:
                 await self._close(self._store, deadline or self._loop.time() + CLOSE_SECONDS_MAX)
-
-    @contextmanager
-    def _confirm_reads(self, node: GroupProvider, group: OrderedGroup) -> Iterator[None]:
-        """Let reads bypass the log during the block, if the node has a direct channel."""
-        channel = node._direct_channel() if isinstance(node, DirectProvider) else None
-        if channel is None or not isinstance(group, DrainedGroup):
-            yield
-            return
-        self._direct_reads = DirectReads(self.core, channel, group, self._read_through_log)
-        with self._direct_reads.run():
-            try:
-                yield
-            finally:
-                self._direct_reads = None
-
-    def _read_through_log(self, callback: CommitCallback) -> None:
-        if self.stopped.is_set():
-            callback(CommitUnknown("the replica stopped before the read was confirmed"))
-        else:
-            self.submit((b"",), callback)
 
     async def _close(self, store: Store, deadline: float) -> None:
         try:
@@ -330,8 +410,11 @@ class ReplicaDriver:
             self._timer.cancel()
         if not self.stopped.is_set():
             self.stopped.set()
+            self._is_running = False
             self.core.client.abandon()
-            self._has_space.set()
+            self.core.reads.abandon()
+            if self._has_space is not None:
+                self._has_space.set()
             self.on_status()
 
     async def _load(self, store: Store, contents: Contents) -> None:
@@ -370,14 +453,17 @@ class ReplicaDriver:
     # -- tasks -------------------------------------------------------------------------------------
 
     async def _receive(self, group: OrderedGroup) -> None:
-        receive = self.core.receive
         async for event in group.batches():
             if type(event) is Batch:
+                self._has_sent_last = event.sender == self.me
                 for data in event.payloads:
                     if (message := unwrap(data, event.sender)) is None:
                         self._on_unreadable(data)
+                    elif message and message[0] == MARKER:
+                        self._links.receive_multicast(message, event.sender)
                     else:
-                        receive(message, event.sender, is_safe=not event.transitional)
+                        self._deliver(message, event.sender)
+                self._report_status()
                 self.poll()
             else:
                 self.me = group.me
@@ -395,18 +481,23 @@ class ReplicaDriver:
         match event:
             case View(members=members, quorate=quorate):
                 self._is_disconnected = False
+                self._group_members = tuple(members)
+                self._links.on_members(self.me, self._group_members)
                 self._on_view(tuple(members), quorate)
             case Ring():
                 # Members may have delivered different messages even if none has left the group.
+                self._links.on_members(self.me, self._group_members)
                 self._members = () if self._is_paused else self._members
                 self.core.on_members(self.me, self._members)
             case Gap():
                 self._is_disconnected = True
-                self._members = ()
-                self.core.on_gap()
+                self._members = self._group_members = ()
+                self._links.on_members(self.me, ())
+                self.core.on_members(self.me, ())
             case _:
                 return
         self._watch(event)
+        self._report_status()
         self.poll()
 
     def _on_view(self, members: tuple[ProcessId, ...], quorate: bool | None) -> None:
@@ -424,84 +515,14 @@ class ReplicaDriver:
             if not self._is_paused:
                 self.core.propose_view()
 
-    async def _send(self, group: OrderedGroup) -> None:
-        core = self.core
+    async def _multicast(self, group: OrderedGroup) -> None:
         while not self.stopped.is_set():
-            self._may_send.clear()
-            if self._tick_due:
-                self._tick_due = False
-                core.tick()
-                self.poll()
-            if core.state.can_execute:
-                core.execute()
-                self.poll()
-                await asyncio.sleep(0)
-            if messages := core.take_messages():
+            self._may_multicast.clear()
+            if self._failure is not None:
+                raise self._failure
+            if messages := self._links.take_multicasts() + self.core.take_messages():
                 await group.send_many([wrap(each, self.me) for each in messages])
-            requests, is_safe = core.take_requests()
-            if requests:
-                await group.send_many([wrap(each, self.me) for each in requests], safe=is_safe)
-            if self._timer is None and core.needs_tick:
-                self._timer = self._loop.call_later(TICK_SECONDS, self._on_timer)
-            await self._may_send.wait()
-
-    def _on_timer(self) -> None:
-        self._timer, self._tick_due = None, True
-        self._may_send.set()
-
-    async def _write(self, store: Store) -> None:
-        core = self.core
-        while not self._is_closing:
-            self._may_write.clear()
-            await run_in_slices(core.state.prepare_transaction())
-            if transaction := core.take_transaction():
-                if not await self._write_with_retries(store, transaction):
-                    return
-                core.on_stored()
-                self.poll()
-            else:
-                await self._may_write.wait()
-        try:
-            for transaction in core.close(FINAL_CHECKPOINT_BYTES_MAX):
-                await store.write(transaction)
-        except StorageError as error:  # everything that was acknowledged is already on disk
-            LOG.warning("Failed to write the final checkpoint: %s", error)
-
-    async def _write_and_time(self, store: Store, transaction: Transaction) -> None:
-        """Write a transaction, and warn if it is slow, even if it never completes."""
-        started_at = self._loop.time()
-        text = "Slow disk: still writing %s after %.0f s"
-        warning = self._loop.call_later(
-            SLOW_WRITE_SECONDS, LOG.warning, text, store.location, SLOW_WRITE_SECONDS
-        )
-        try:
-            await store.write(transaction)
-        finally:
-            warning.cancel()
-        if (seconds := self._loop.time() - started_at) > SLOW_WRITE_SECONDS:
-            LOG.warning("Slow disk: writing %s took %.1f s", store.location, seconds)
-
-    async def _write_with_retries(self, store: Store, transaction: Transaction) -> bool:
-        """Write a transaction, withdrawing while it fails. Return False if closed before then."""
-        while True:
-            try:
-                await self._write_and_time(store, transaction)
-            except StorageError as error:
-                is_first, self.storage_error = self.storage_error is None, error
-                if is_first:
-                    LOG.error("Replica suspended until it can write again: %s", error)
-                    self.core.suspend()
-                    self.poll()
-                    self.on_status()
-                if self._is_closing:
-                    return False
-                await asyncio.sleep(WRITE_RETRY_SECONDS)
-            else:
-                if self.storage_error is not None:
-                    LOG.warning("%s accepts writes again; rejoining the cluster", store.location)
-                    self.storage_error = None
-                    self.on_status()
-                return True
+            await self._may_multicast.wait()
 
 
 def _replica_group(

@@ -5,11 +5,15 @@ The client's `Node` and `unisono.Group` implement all of them. The AIS daemon im
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from typing import Any, Protocol, TypeAlias, runtime_checkable
+from contextlib import AbstractAsyncContextManager
+from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
 
 from unisono._base.values import BatchEvent, Member
+from unisono.replicated._log.protocol.configuration import ProcessId
 from unisono.replicated._log.protocol.storage import Contents, Transaction
+
+DIRECT_BYTES_MAX: Final = 60_000
+"""The largest datagram of a `DirectChannel`. It leaves room for the headers of the layers below."""
 
 
 class OrderedGroup(Protocol):
@@ -32,38 +36,42 @@ class OrderedGroup(Protocol):
         ...
 
 
-@runtime_checkable
-class DrainedGroup(Protocol):
-    """A group that can tell whether its reader has caught up."""
-
-    def _is_drained(self) -> bool:
-        """Return True if the group is joined and every event that has arrived has been read."""
-        ...
-
-
 class DirectChannel(Protocol):
-    """Unreliable datagrams between nodes, which bypass the ring."""
+    """Authenticated datagrams between the processes of one group, which bypass the ring.
 
-    @property
-    def is_drained(self) -> bool:
-        """Whether the node is on a ring, and has passed all that it has received to its groups."""
+    Datagrams may be lost, duplicated, reordered or replayed, and the channel may be dead for any
+    length of time. `links.Links` makes up for all of that.
+    """
+
+    def send(self, target: ProcessId, datagram: bytes) -> None:
+        """Send up to `DIRECT_BYTES_MAX` bytes, or drop them. This never blocks or calls back."""
         ...
 
-    def send(self, node: int, data: bytes) -> None:
-        """Send a datagram to all receivers on another node."""
+    def close(self) -> None:
+        """Stop calling the receiver."""
         ...
 
-    def listen(self, receiver: Callable[[memoryview, int], object]) -> AbstractContextManager[None]:
-        """Pass each datagram and the ID of its sender to `receiver` during the block."""
+
+class DirectReceiver(Protocol):
+    """The consumer of a `DirectChannel`."""
+
+    def on_datagram(self, datagram: bytes | memoryview, sender: ProcessId) -> None:
+        """Process a datagram, whose memory must not be reused. It is checked against the group."""
+        ...
+
+    def on_batch_end(self) -> None:
+        """Act on the datagrams so far, because no more are waiting."""
         ...
 
 
 @runtime_checkable
 class DirectProvider(Protocol):
-    """A node that has its ring member in the same process."""
+    """A node or a joined group that can bypass the ring. The node is asked first."""
 
-    def _direct_channel(self) -> DirectChannel | None:
-        """Return the member's direct channel, if it has one."""
+    def _open_direct(
+        self, name: bytes, me: ProcessId, receiver: DirectReceiver
+    ) -> DirectChannel | None:
+        """Open the channel of the group `name`, which outlasts reconnections, if there is one."""
         ...
 
 
@@ -137,6 +145,15 @@ class Store(Protocol):
         """Lock and verify the store, creating it if necessary. Raises StorageError.
 
         `load` receives the contents before any file is changed, and may raise to refuse them.
+        """
+        ...
+
+    def begin_write(
+        self, transaction: Transaction, done: Callable[[BaseException | None], object]
+    ) -> None:
+        """Start a `write`. Only one may be in flight.
+
+        The loop later calls `done` with the error, or None, unless the store is closed first.
         """
         ...
 

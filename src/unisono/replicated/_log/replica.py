@@ -109,7 +109,6 @@ async def create_driver(
         voters or await node._count_nodes(),
         is_durable=store is not None,
         is_mergeable=is_mergeable,
-        has_safe_delivery=node.protocol != "qb",
     )
     return ReplicaDriver(
         settings, machine, store=store, watch=watch, needs_ring_quorum=needs_ring_quorum
@@ -217,7 +216,7 @@ class Replica:
     @property
     def is_full(self) -> bool:
         """Whether the buffer of pending operations is full, so that `commit` would wait."""
-        return self._core.client.is_full
+        return self._driver.is_full
 
     def write(self, *operations: bytes) -> asyncio.Future[None]:
         """Submit operations without waiting, even if `is_full` is True.

@@ -145,8 +145,11 @@ def find_slow_disks(core: ReplicaCore, index: int) -> set[bytes]:
     if (view := core.view) is None:
         return set()
     durable = {each.member for each in core.peers.values() if each.is_durable}
-    participants = {each.member for each in view.record.participants}
-    return {member for member in durable & participants if not view.has_stored(member, index)}
+    return {
+        each.member
+        for each in view.record.participants
+        if each.member in durable and not view.has_stored(each.process, index)
+    }
 
 
 def _find_present(core: ReplicaCore) -> set[bytes]:

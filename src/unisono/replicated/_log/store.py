@@ -1,6 +1,7 @@
 """The asyncio interface to a log in a data directory."""
 
 import asyncio
+import os
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -9,7 +10,7 @@ from contextvars import ContextVar, copy_context
 from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias, TypeVar
 
 from unisono._base.errors import StorageError
 from unisono._base.inline_calls import run_inline
@@ -18,9 +19,10 @@ from unisono.replicated._log.interfaces import Loader, Store
 from unisono.replicated._log.protocol.storage import Contents, Transaction
 from unisono.replicated._log.storage.layout import LogFiles
 from unisono.replicated._log.storage.log_store import LogStore
+from unisono.replicated._log.storage.records import storage_errors
 
 _T = TypeVar("_T")
-_Call: TypeAlias = tuple[Callable[[], Any], asyncio.Future[Any]]
+_Done: TypeAlias = Callable[[BaseException | None], object]
 
 store_factory: Final[ContextVar[Callable[[LogFiles, bytes], Store] | None]] = ContextVar(
     "unisono_store_factory", default=None
@@ -48,19 +50,17 @@ class ThreadedStore:
     def __init__(self, files: LogFiles, name: bytes) -> None:
         self.location = str(files.directory if files.is_main else files.database)
         self._log = LogStore(files, name)
-        self._calls: SimpleQueue[_Call | None] | None = None
-        """The running thread's queue. Callers await each call, so it stays short."""
+        self._thread: _StoreThread | None = None
+        self._context = copy_context()
+        self._inline_write: asyncio.Task[None] | None = None
         self._closed: asyncio.Future[None] | None = None
 
     async def open(self, load: Loader | None = None) -> Contents:
         """Lock and verify the store, creating it if necessary. Raises StorageError."""
-        if not run_inline.get() and self._calls is None:
-            self._calls = SimpleQueue()
-            arguments = self._serve, self._calls
-            # Use a daemon thread, so that a hung disk does not keep the process from exiting.
-            threading.Thread(
-                None, copy_context().run, "unisono-store", arguments, daemon=True
-            ).start()
+        self._context = copy_context()
+        if not run_inline.get() and self._thread is None:
+            with storage_errors("open", Path(self.location)):
+                self._thread = _StoreThread(self._log)
             forks.watch(self)
         try:
             contents = await self._call(self._read)
@@ -83,17 +83,35 @@ class ThreadedStore:
             chunks=_drain(deque(contents.chunks)), entries=_drain(deque(contents.entries))
         )
 
+    def begin_write(self, transaction: Transaction, done: _Done) -> None:
+        """Start a `write`, and have the loop call `done` with its error or None."""
+        if (thread := self._thread) is not None:
+            thread.on_written = done
+            thread.jobs.put(transaction)
+        else:
+            task = self._context.run(asyncio.create_task, self.write(transaction))
+            task.add_done_callback(
+                partial(self._on_inline_write, done), context=self._context.copy()
+            )
+            self._inline_write = task
+
+    def _on_inline_write(self, done: _Done, task: asyncio.Task[None]) -> None:
+        error = asyncio.CancelledError() if task.cancelled() else task.exception()
+        if task is self._inline_write:
+            done(error)
+
     async def write(self, transaction: Transaction) -> None:
         """Make a transaction durable. After StorageError, the caller may try it again."""
         await self._call(partial(self._log.write, transaction))
 
     async def close(self) -> None:
         """Wait for any write in progress and release the store. This is idempotent."""
-        calls, self._calls = self._calls, None
-        if calls is not None:
-            self._closed = asyncio.get_running_loop().create_future()
-            calls.put((self._log.close, self._closed))
-            calls.put(None)
+        task, self._inline_write = self._inline_write, None
+        if task is not None:
+            task.cancel()
+        thread, self._thread = self._thread, None
+        if thread is not None:
+            self._closed = thread.stop()
         if self._closed is None:
             self._log.close()
         else:
@@ -101,13 +119,13 @@ class ThreadedStore:
 
     def disown(self) -> None:
         """Forget the thread, which does not exist in a forked child."""
-        self._calls = self._closed = None
+        if self._thread is not None:
+            os.close(self._thread.signal)
+        self._thread = self._closed = None
 
     async def _call(self, function: Callable[[], _T]) -> _T:
-        if self._calls is not None:
-            future: asyncio.Future[_T] = asyncio.get_running_loop().create_future()
-            self._calls.put((function, future))
-            return await future
+        if self._thread is not None:
+            return await self._thread.call(function)
         if not run_inline.get():
             raise StorageError(f"cannot write to {self.location}: it is not open in this process")
         try:
@@ -115,10 +133,56 @@ class ThreadedStore:
         finally:
             self._log.checkpoint_if_due()
 
-    def _serve(self, calls: SimpleQueue[_Call | None]) -> None:
-        while call := calls.get():
-            _run(*call)
-            del call  # a transaction or the store's contents can be large
+
+class _StoreThread:
+    """The thread that uses a `LogStore`.
+
+    It reports writes through an eventfd, which costs the loop one system call and no future.
+    """
+
+    def __init__(self, log: LogStore) -> None:
+        self.jobs: SimpleQueue[Transaction | Callable[[], None] | None] = SimpleQueue()
+        """Callers wait for each job, so the queue stays short."""
+        self.on_written: _Done = lambda error: None
+        self.signal = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
+        self._log = log
+        self._error: Exception | None = None
+        self._loop = asyncio.get_running_loop()
+        self._loop.add_reader(self.signal, self._on_signal)
+        # Use a daemon thread, so that a hung disk does not keep the process from exiting.
+        threading.Thread(
+            None, copy_context().run, "unisono-store", [self._serve], daemon=True
+        ).start()
+
+    def call(self, function: Callable[[], _T]) -> asyncio.Future[_T]:
+        future: asyncio.Future[_T] = self._loop.create_future()
+        self.jobs.put(partial(_run, function, future))
+        return future
+
+    def stop(self) -> asyncio.Future[None]:
+        """Close the log after the queued jobs, and let the thread exit."""
+        self._loop.remove_reader(self.signal)
+        self.jobs.put(partial(os.close, self.signal))
+        closed = self.call(self._log.close)
+        self.jobs.put(None)
+        return closed
+
+    def _on_signal(self) -> None:
+        os.eventfd_read(self.signal)
+        error, self._error = self._error, None
+        self.on_written(error)
+
+    def _serve(self) -> None:
+        while job := self.jobs.get():
+            if isinstance(job, Transaction):
+                try:
+                    self._log.write(job)
+                except Exception as error:  # noqa: BLE001  # passed to the caller
+                    self._error = error
+                os.eventfd_write(self.signal, 1)
+            else:
+                job()
+            del job  # a transaction or the store's contents can be large
             # Checkpoint after replying, while the acknowledgement is travelling to the peers.
             self._log.checkpoint_if_due()
 

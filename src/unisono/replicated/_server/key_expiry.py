@@ -66,7 +66,7 @@ class KeyExpiry:
         if clock is not None and (clock.target, clock.machine) != (target, target.machine):
             self._clocks.pop(target.state.name).cancel()
             clock = None
-        if clock is None and target.machine.object._link.indexes.schedule:
+        if clock is None and target.machine.object._key_timers:
             clock = self._clocks[target.state.name] = _Clock(self._session, target)
         if clock is not None and not self._is_closed:
             clock.poll()

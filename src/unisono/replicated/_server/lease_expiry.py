@@ -9,6 +9,8 @@ Mutual exclusion rests on four rules (Gray and Cheriton, 1989), none of which co
 4. Their expiry takes effect only if the log has no later renewal.
 
 Expiring later is always safe, so members do not count time in which the holder could not renew.
+Nor does it matter how far a member lags behind the log: it sees a renewal later (rule 3), and an
+expiry that it submits in the meantime is void (rule 4).
 """
 
 import asyncio
@@ -18,7 +20,10 @@ from functools import partial
 from heapq import heapify, heappop, heappush
 from itertools import islice
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from unisono._base.errors import CommitUnknown
 from unisono._linux.process_table import process_table
@@ -46,7 +51,7 @@ CLIENT_EXIT_POLLS_SECONDS: Final = (0.01, 0.05, 0.25, 1.0, 4.0)
 STALE_COUNTDOWNS_MAX: Final = 1_024
 
 
-class _Countdown(NamedTuple):
+class _Countdown(Struct, frozen=True, gc=False):
     renewed_at: int
     due: float
     reprieves: int = 0
@@ -146,7 +151,7 @@ class LeaseExpiry(Observer):
         """Skip time for the leases that outlive their processes. This is for tests."""
         for number, countdown in self._countdowns.items():
             if not self._table.live[number].client:
-                self._countdowns[number] = countdown._replace(due=countdown.due - seconds)
+                self._countdowns[number] = replace(countdown, due=countdown.due - seconds)
         self._rebuild_heap()
         self._tick()
         while self._overdue or self._table.ending:
@@ -156,7 +161,10 @@ class LeaseExpiry(Observer):
     # -- countdowns --------------------------------------------------------------------------------
 
     def on_renewal(self, lease: LeaseRecord) -> None:
-        """Restart a lease's countdown."""
+        """Restart a lease's countdown. For a session that holds nothing, that can wait."""
+        is_plain_session = lease.client and not (lease.holdings or lease.opened or lease.origin)
+        if is_plain_session and lease.id in self._countdowns:
+            return
         self._restart(lease)
         if self._horizon is not None:
             self._horizon.cover(lease)
@@ -165,7 +173,8 @@ class LeaseExpiry(Observer):
 
     def on_attached(self, lease: LeaseRecord) -> None:
         """Start counting for a session that has been left alone because it held nothing."""
-        if lease.id not in self._countdowns and lease.id not in self._overdue:
+        countdown = self._countdowns.get(lease.id) or self._overdue.get(lease.id)
+        if countdown is None or countdown.renewed_at != lease.renewed_at:
             self._restart(lease)
         if self._horizon is not None:
             self._horizon.cover(lease)
@@ -240,7 +249,9 @@ class LeaseExpiry(Observer):
             heappush(self._heap, (countdown.due, number))
             return
         del self._countdowns[number]
-        if not self._is_left_alone(self._table.live[number]):
+        if (lease := self._table.live[number]).renewed_at != countdown.renewed_at:
+            self._restart(lease)
+        elif not self._is_left_alone(lease):
             self._overdue[number] = countdown
 
     def _is_left_alone(self, lease: LeaseRecord) -> bool:
@@ -257,7 +268,11 @@ class LeaseExpiry(Observer):
             self._is_expiring = True
             first = islice(self._overdue.items(), LEASES_PER_ENTRY_MAX)
             leases = tuple((number, each.renewed_at) for number, each in first)
-            self._submit(Expire(self._catalog.view_index, leases), self._on_expired)
+            expiry = Expire(self._catalog.view_index, leases)
+            # A primary that is partitioned unawares would append this, and commit it after the
+            # outage. A read only finishes in the next view then, where the expiry is void.
+            if not self._session.is_stopping:
+                self._session.driver.read(lambda _: self._submit(expiry, self._on_expired))
 
     def _on_expired(self, _unknown: CommitUnknown | None) -> None:
         self._is_expiring = False

@@ -173,7 +173,6 @@ class Member:
             size,
             is_durable=store is not None,
             is_mergeable=mergeable_class is not None,
-            has_safe_delivery=self._node.protocol != "qb",
             levels=LEVELS,
             oldest_level=FIRST_LEVEL,
         )

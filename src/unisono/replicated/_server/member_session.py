@@ -68,7 +68,7 @@ class MemberSession(Session):
 
     def read(self, callback: CommitCallback) -> None:
         """Call `callback` once everything committed anywhere or submitted here has run here."""
-        self.driver.read(callback)
+        self.driver.barrier(callback)
 
     def _on_status(self) -> None:
         if self.is_stopping:

@@ -1,57 +1,60 @@
 """The way of clients' writes, reads and renewals into a member's log."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from math import inf
-from time import thread_time
-from typing import Final, TypeAlias
+from typing import Any, Final, TypeAlias
+
+from msgspec import Struct
 
 from unisono._base.errors import CommitUnknown
-from unisono._base.inline_calls import run_inline
+from unisono._os.entropy import random_bytes
+from unisono.replicated._client.class_calls import HOSTED_KIND
 from unisono.replicated._limits import LEASES_PER_ENTRY_MAX
 from unisono.replicated._log.protocol.client import CommitCallback
+from unisono.replicated._log.protocol.log import Entry
+from unisono.replicated._server.gateway.budget import Demand
 from unisono.replicated._server.member_session import MemberSession
+from unisono.replicated._server.stopwatch import Stopwatch
+from unisono.replicated._state.class_requests import find_results
 from unisono.replicated._state.leases import Outcome
 from unisono.replicated._state.operations import Renewal, Request, encode_operation
-from unisono.replicated._state.requests import RequestObserver
 
 RENEWAL_SPACING_SECONDS: Final = 0.02
 """The minimum time between a member's entries with renewals, so that many share one."""
+_SEED_BYTES: Final = 7
+_SEEDS_PER_DRAW: Final = 128
 
 _Key: TypeAlias = tuple[int, int, int]
 
 
-class Execution:
+class Execution(Struct, gc=False):
     """What this member has seen of a request."""
 
-    __slots__ = ("cpu_seconds", "outcome", "was_seen")
+    was_seen: bool = False
+    """Whether its entry was applied here, rather than skipped by a state transfer."""
+    outcome: Outcome | None = None
+    """None if the entry was void."""
+    cpu_seconds: float = 0.0
+    results: list[Any] | None = None
+    """The results of a proxy's commands, which the next entries may displace from the object."""
 
-    def __init__(self) -> None:
-        self.was_seen = False
-        """Whether its entry was applied here, rather than skipped by a state transfer."""
-        self.outcome: Outcome | None = None
-        """None if the entry was void."""
-        self.cpu_seconds = 0.0
 
-
-class Submitter(RequestObserver):
+class Submitter:
     """Is shared by all connections of a member."""
 
     def __init__(self, session: MemberSession) -> None:
-        self.cpu_time: Callable[[], float] = (lambda: 0.0) if run_inline.get() else thread_time
-        """Unlike elapsed time, it does not blame a client for a pause of this process.
-
-        In a simulation, which must be deterministic, it is always zero.
-        """
+        self.stopwatch = Stopwatch()
+        self.connection_demand, self.identity_demand = Demand(), Demand()
+        self.seeds = _draw_seeds()
         self._session = session
+        self._requests = session.catalog.requests
         self._loop = asyncio.get_running_loop()
         self._executions: dict[_Key, Execution] = {}
-        self._current: Execution | None = None
-        self._readers: list[CommitCallback] = []
         self._renewals: list[tuple[int, CommitCallback]] = []
         self._renewed_at = -inf
-        session.catalog.requests.observer = self
+        session.catalog.execute_request = self._execute
 
     def submit(self, operation: object, callback: CommitCallback) -> None:
         """Log an operation. If the member has stopped, the callback gets CommitUnknown."""
@@ -71,30 +74,30 @@ class Submitter(RequestObserver):
 
         self.submit(request, finish)
 
-    def before_request(self, request: Request) -> None:
-        """Start measuring a request if it is one of this member's."""
-        self._current = self._executions.get((request.lease, request.attempt, request.number))
-        if self._current is not None:
-            self._current.cpu_seconds = -self.cpu_time()
+    def _execute(self, entry: Entry, request: Request) -> None:
+        """Execute a request, and record its outcome and its cost if it is one of this member's."""
+        execution = self._executions.get((request.lease, request.attempt, request.number))
+        if execution is None:
+            self.note_demand()
+            self._requests.execute(entry, request)
+            return
+        started_at = self.stopwatch.start()
+        execution.outcome = self._requests.execute(entry, request)
+        execution.was_seen, execution.cpu_seconds = True, self.stopwatch.stop(started_at)
+        if request.kind == HOSTED_KIND:
+            execution.results = find_results(self._session.catalog, request)
 
-    def after_request(self, outcome: Outcome | None) -> None:
-        """Record the outcome of that request."""
-        if (execution := self._current) is not None:
-            execution.cpu_seconds += self.cpu_time()
-            execution.was_seen, execution.outcome, self._current = True, outcome, None
+    def note_demand(self) -> None:
+        """Record that a client without a budget here is waiting, such as one of another member."""
+        self.connection_demand.party = self.identity_demand.party = None
+        self.connection_demand.seen_at = self.identity_demand.seen_at = self._loop.time()
 
     def read(self, callback: CommitCallback) -> None:
-        """Call back after a read barrier, which the reads of one loop iteration share."""
-        if not self._readers:
-            self._loop.call_soon(self._start_barrier)
-        self._readers.append(callback)
-
-    def _start_barrier(self) -> None:
-        readers, self._readers = self._readers, []
+        """Call back once all committed writes have run here. Pending ones are not waited for."""
         if self._session.is_stopping:
-            _call_all(readers, CommitUnknown("the member has stopped"))
+            self._loop.call_soon(callback, CommitUnknown("the member has stopped"))
         else:
-            self._session.read(partial(_call_all, readers))
+            self._session.driver.read(callback)
 
     def renew(self, lease: int, callback: CommitCallback) -> None:
         """Log a renewal. It does not wait for earlier ones, or an expiry could overtake it."""
@@ -108,6 +111,13 @@ class Submitter(RequestObserver):
         for start in range(0, len(renewals), LEASES_PER_ENTRY_MAX):
             leases, callbacks = zip(*renewals[start : start + LEASES_PER_ENTRY_MAX], strict=True)
             self.submit(Renewal(leases), partial(_call_all, [*callbacks]))
+
+
+def _draw_seeds() -> Iterator[int]:
+    while True:
+        data = random_bytes(_SEED_BYTES * _SEEDS_PER_DRAW)
+        for start in range(0, len(data), _SEED_BYTES):
+            yield int.from_bytes(data[start : start + _SEED_BYTES])
 
 
 def _call_all(callbacks: list[CommitCallback], unknown: CommitUnknown | None) -> None:

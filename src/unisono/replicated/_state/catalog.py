@@ -89,6 +89,8 @@ class Catalog(Tables):
         """Create an empty catalog. A log whose partitions merge needs the class of its object."""
         super().__init__(QUOTA_BYTES if mergeable_class is None else None)
         self.requests = Requests(self)
+        self.execute_request: Callable[[Entry, Request], object] = self.requests.execute
+        """A member wraps this in order to learn the outcomes and the costs of its own requests."""
         self.bequest: Inherit | None = None
         """What this replica has yet to report about the locks of level 1. It is not replicated."""
         self.on_merge_mismatch: Callable[[Diverged], object] | None = None
@@ -106,12 +108,17 @@ class Catalog(Tables):
         Return True if it may have taken so long that the caller should let other work run first.
         """
         used_bytes, self.leases.index = self.used_bytes, entry.index
+        operation: object
         try:
             if self.level == FIRST_LEVEL:
                 entry, operation = self._level1.unwrap(entry)
             else:
                 operation = decode_entry(entry.data)
-            if self._dispatch(entry, operation):
+            if type(operation) is Request:
+                self.execute_request(entry, operation)
+                if operation.kind == "leases":  # it may have removed thousands of holdings
+                    return True
+            elif self._dispatch(entry, operation):
                 return True
         except (DecodeError, UnicodeDecodeError, WireError):
             self.malformed_operations += 1
@@ -119,9 +126,6 @@ class Catalog(Tables):
 
     def _dispatch(self, entry: Entry, operation: object) -> bool:
         """Return True for a tiny operation that may have touched thousands of timers or tickets."""
-        if type(operation) is Request:
-            self.requests.execute(entry, operation)
-            return operation.kind == "leases"
         if isinstance(operation, LeaseOperation):
             self.requests.maintain(entry, operation)
         elif isinstance(operation, Operation):

@@ -120,9 +120,8 @@ class CatalogObject:
         state.position = state.written = state.position + 1
         state.step_bytes += len(batch.runs)
         writer = entry.sender[0], entry.sender[1]  # commands may store it, so it must be plain
-        self.execute(
-            Calls(state.position, entry.index, token_base, writer, entry.client, batch, is_full)
-        )
+        head = state.position, entry.index, token_base, writer, entry.client
+        self.execute(Calls(*head, batch, is_full, is_session))
 
     def remove(self, clients: Set[bytes], index: int, token_base: int) -> None:
         """Remove `clients` from the holders and the writers."""

@@ -5,19 +5,15 @@ Their outcomes are replicated, so they do not depend on whether this member has 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from hashlib import blake2b
-from itertools import chain, groupby, islice
-from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
-from msgspec import DecodeError, msgpack
+from msgspec import DecodeError, Raw, msgpack
 
-from unisono._base.errors import QuotaExceeded, Unavailable, UsageError, WireError
-from unisono.replicated._limits import CLIENT_COMMANDS_PER_BATCH_MAX
+from unisono._base.errors import CommitUnknown, QuotaExceeded, Unavailable, UsageError, WireError
 from unisono.replicated._log.protocol.log import Entry
 from unisono.replicated._state.class_tickets import encode_ticket
-from unisono.replicated._state.command_batch import Run, capture, join_runs
+from unisono.replicated._state.command_batch import Run
 from unisono.replicated._state.leases import CLIENT_ID_BYTES, LeaseRecord
 from unisono.replicated._state.operations import (
     Batch,
@@ -30,8 +26,7 @@ from unisono.replicated._state.operations import (
     RequestImage,
     Vote,
 )
-from unisono.replicated._state.outcomes import Failure
-from unisono.replicated._state.plain_values import ATOMS, encode
+from unisono.replicated._state.plain_values import encode
 from unisono.replicated._state.program import Program, compare_classes
 from unisono.replicated._state.replicated_object import QUOTA_MESSAGE
 
@@ -43,10 +38,7 @@ SECRET_BYTES: Final = 16
 MIRRORS_MAX: Final = 4_096
 """Maximum number of objects that one session mirrors."""
 _CONTROL: Final = msgpack.Decoder(Open | Close | Vote | RequestImage | ImageChunk | Override)
-_Call: TypeAlias = tuple[tuple[str, int | None], int, tuple[str, tuple[Any, ...]]]
-"""The name and version of the caller's class; the position up to which the caller has its results,
-plus that position's lineage; and the command with its arguments."""
-_HEAD_FIELDS: Final = 4
+_RAW_RUNS: Final = msgpack.Decoder(list[tuple[str, int, Raw]])
 
 
 def derive_holder(secret: bytes) -> bytes:
@@ -100,49 +92,57 @@ def run_class_request(
         case _ if state is None:
             raise Unavailable("the cluster has lost the object, and it has not been created again")
         case _:
-            return _run_calls(catalog, session, request, [*chain(*map(_parse_run, runs))])
+            return _run_calls(catalog, session, request, runs)
 
 
-def _parse_run(run: Run) -> Iterator[_Call]:
-    """Check the calls a column at a time, which is several times faster."""
-    label, width, flat = run
-    if label != "call" or width < _HEAD_FIELDS:
-        raise WireError("malformed call")
-    names, versions, collected, commands = (flat[n::width] for n in range(_HEAD_FIELDS))
-    numbers = [each for each in versions if each is not None]
-    types = {*map(type, names + commands)}, {*map(type, collected + numbers)}
-    if types != ({str}, {int}) or max(map(abs, numbers), default=0) >= 2**64:
-        raise WireError("malformed call")
-    arguments = [tuple(flat[n + _HEAD_FIELDS : n + width]) for n in range(0, len(flat), width)]
-    if not ATOMS.issuperset(map(type, flat)):
-        arguments = [capture(each)[0] for each in arguments]
-    releases = zip(names, versions, strict=True)
-    return zip(releases, collected, zip(commands, arguments, strict=True), strict=True)
+def split_label(label: str) -> tuple[str, str]:
+    """Return the class and the command that a run of calls names."""
+    class_name, _, command = label.rpartition(".")
+    return class_name, command
+
+
+def _strip_class(state: ObjectState, request: Request) -> bytes:
+    """Return the runs as a batch has them. Raises UsageError unless they fit the object."""
+    try:
+        runs = [(*split_label(run[0]), *run[1:]) for run in _RAW_RUNS.decode(request.runs)]
+    except DecodeError as error:
+        raise WireError(f"malformed calls: {error}") from error
+    for class_name in dict.fromkeys([run[0] for run in runs]):
+        if not class_name:
+            raise WireError("malformed call")
+        if reason := find_mismatch(state, class_name, request.version):
+            raise UsageError(reason)
+    return encode([run[1:] for run in runs])
 
 
 def _run_calls(
-    catalog: Tables, session: LeaseRecord, request: Request, calls: list[_Call]
-) -> list[Any]:
-    """Append the calls to the history, and return a ticket or a `Failure` for each."""
-    state, lineage = catalog.objects[request.name].state, catalog.token_base
-    entry = _create_entry(catalog, session, session.client)
-    collected = min(map(itemgetter(1), calls), default=0) - lineage
-    received = collected if 0 < collected <= state.position else 0  # or it is of another lineage
-    results: list[Any] = []
-    for release, group in groupby(calls, itemgetter(0)):
-        reason, commands = find_mismatch(state, *release), map(itemgetter(2), group)
-        while step := [*islice(commands, CLIENT_COMMANDS_PER_BATCH_MAX)]:
-            position = state.position + 1
-            if not reason:
-                inputs = request.time_ns, request.seed ^ len(results), encode(join_runs(step))
-                catalog.execute(entry, Batch(request.name, release[1], position, received, *inputs))
-            if state.position < position:
-                error = UsageError(reason) if reason else QuotaExceeded(QUOTA_MESSAGE)
-                results += [Failure(error)] * len(step)
-            else:
-                head = lineage, session.client, position
-                results += [encode_ticket(*head, offset) for offset in range(len(step))]
-    return results
+    catalog: Tables, session: LeaseRecord, request: Request, runs: list[Run]
+) -> list[bytes]:
+    """Append the calls to the history. Return their tickets, or for a proxy only the last."""
+    state = catalog.objects[request.name].state
+    count = sum([len(arguments) // (width or 1) for _, width, arguments in runs])
+    if not count:
+        raise WireError("malformed batch")
+    head = request.name, request.version, request.number, request.received
+    batch = Batch(*head, request.time_ns, request.seed, _strip_class(state, request))
+    position = state.position + 1
+    catalog.execute(_create_entry(catalog, session, session.client), batch)
+    if state.position < position:
+        raise QuotaExceeded(QUOTA_MESSAGE)
+    place = catalog.token_base, session.client, position, request.number
+    first = count - 1 if request.kind == "hosted" else 0
+    return [encode_ticket(*place, offset) for offset in range(first, count)]
+
+
+def find_results(catalog: Tables, request: Request) -> list[Any] | None:
+    """Return a request's results if this member has them. The list is empty if all are None."""
+    target, session = catalog.objects.get(request.name), catalog.leases.find(request.lease)
+    if target is None or target.machine is None or session is None:
+        return None
+    try:
+        return target.machine.results.get(session.client, request.number) or []
+    except CommitUnknown:
+        return None
 
 
 def _control(catalog: Tables, session: LeaseRecord, holder: bytes, operation: Operation) -> None:
@@ -155,6 +155,7 @@ def _control(catalog: Tables, session: LeaseRecord, holder: bytes, operation: Op
         catalog.close_object(name, previous)
     if name in catalog.objects or (type(operation) is Open and not catalog.is_full):
         session.opened[name] = holder
+        catalog.leases.observer.on_attached(session)
     catalog.execute(_create_entry(catalog, session, holder), operation)
     if type(operation) is Close:
         session.opened.pop(name, None)

@@ -3,9 +3,8 @@
 from struct import Struct
 from typing import Final, NamedTuple
 
-_HEAD: Final = Struct(">Q20sQH")
-encode_ticket: Final = _HEAD.pack
-"""Encodes all fields but the outcome, which may be appended."""
+_LAYOUT: Final = Struct(">Q20sQQH")
+encode_ticket: Final = _LAYOUT.pack
 
 
 class Ticket(NamedTuple):
@@ -15,11 +14,11 @@ class Ticket(NamedTuple):
     """The log's token base, which changes whenever positions may be used again."""
     client: bytes
     position: int
+    number: int
+    """The number of the client's write, under which replicas keep the results."""
     offset: int
-    outcome: bytes = b""
-    """The encoded return value or exception, if the member has it."""
 
 
 def decode_ticket(data: bytes) -> Ticket:
-    """Decode a ticket, with or without its outcome."""
-    return tuple.__new__(Ticket, (*_HEAD.unpack_from(data), data[_HEAD.size :]))
+    """Decode a ticket."""
+    return tuple.__new__(Ticket, _LAYOUT.unpack(data))

@@ -26,6 +26,8 @@ all the calls. If the width is 0, `arguments` holds one None per call."""
 
 COMMAND_BYTES: Final = 40
 """The estimated size of a call, not counting strings, bytes and containers."""
+_RUN_TYPES: Final = [str, int, list]
+_MALFORMED: Final = "malformed batch: expected runs of [command, width, arguments]"
 
 
 class CommandBatch:
@@ -106,18 +108,19 @@ def join_runs(calls: Iterable[tuple[str, tuple[Any, ...]]]) -> list[Run]:
 
 def check_runs(runs: Any, calls_max: int = COMMANDS_PER_BATCH_MAX) -> list[Run]:
     """Validate and return decoded runs. Raises WireError if they are malformed."""
-    if type(runs) is not list or not all(map(_is_run, runs)):
-        raise WireError("malformed batch: expected runs of [command, width, arguments]")
-    if sum(len(arguments) // (width or 1) for _, width, arguments in runs) > calls_max:
+    if type(runs) is not list:
+        raise WireError(_MALFORMED)
+    calls = 0
+    for run in runs:
+        if type(run) is not list or [*map(type, run)] != _RUN_TYPES:
+            raise WireError(_MALFORMED)
+        width, count = run[1], len(run[2])
+        if not 0 <= width <= count or count % (width or 1):
+            raise WireError(_MALFORMED)
+        calls += count // (width or 1)
+    if calls > calls_max:
         raise WireError(f"malformed batch: more than {calls_max} commands")
     return runs
-
-
-def _is_run(run: Any) -> bool:
-    if type(run) is not list or [*map(type, run)] != [str, int, list]:
-        return False
-    _, width, arguments = run
-    return 0 <= width <= len(arguments) and not len(arguments) % (width or 1)
 
 
 def split_run(width: int, arguments: list[Any]) -> Iterable[tuple[Any, ...]]:

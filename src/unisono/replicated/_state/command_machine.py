@@ -45,7 +45,7 @@ from unisono.replicated._state.replicated_object import (
     Replicated,
 )
 from unisono.replicated._state.results import Results
-from unisono.replicated._state.tracked_values import DictImage, TrackedDict
+from unisono.replicated._state.tracked_values import CLOSED_UNDO_LOG, DictImage, TrackedDict
 
 S = TypeVar("S", bound=Replicated)
 
@@ -69,6 +69,8 @@ class CommandMachine(Generic[S]):
         """The lease table, which the catalog sets for a built-in type."""
         self.on_changes: Callable[[list[Change]], object] | None = None
         """Called with the successful commands of each batch."""
+        self.on_results: set[Callable[[bytes, int, list[Any]], object]] = set()
+        """Called with the client, the number and the results of each batch."""
         self.forked_by = b""
         """The client that has accepted this replica's changed effects, until its `Fork` arrives."""
         self.shrunk_at = 0
@@ -136,11 +138,6 @@ class CommandMachine(Generic[S]):
         if expired and self.on_changes is not None:
             self.on_changes([Change("expired", tuple(expired))])
 
-    def batch_size_max(self, client: bytes) -> int:
-        """Return the number of commands that one batch of `client` may have."""
-        is_limited = self._is_verified and is_remote(client)
-        return CLIENT_COMMANDS_PER_BATCH_MAX if is_limited else COMMANDS_PER_BATCH_MAX
-
     def measure(self) -> int:
         """Return the approximate memory of a built-in object."""
         return self.cls._measure(vars(self.object)) + self.results.size
@@ -169,12 +166,11 @@ class CommandMachine(Generic[S]):
     def _begin(self, context: CommandContext, trace: list[Any]) -> None:
         link = self._link
         link.context, context.leases = context, self.leases
-        link.journal.open()
-        link.journal.trace = trace
+        link.journal.undo, link.journal.trace = [], trace
 
     def _end(self) -> None:
         link = self._link
-        link.journal.close()
+        link.journal.undo = CLOSED_UNDO_LOG
         link.context = link.random = None
 
     def run_commands(self, context: CommandContext, runs: list[Run], trace: list[Any]) -> list[Any]:
@@ -186,7 +182,9 @@ class CommandMachine(Generic[S]):
                 self._run_near_quota(context.room_bytes, runs, trace, results)
                 return results
             for name, width, arguments in runs:
-                if self._must_not_grow or not self._run_in_bulk(name, width, arguments, results):
+                if len(arguments) == width > 0:
+                    self._run_each(name, (arguments,), trace, results)
+                elif self._must_not_grow or not self._run_in_bulk(name, width, arguments, results):
                     self._run_each(name, split_run(width, arguments), trace, results)
         finally:
             self._end()
@@ -205,7 +203,9 @@ class CommandMachine(Generic[S]):
 
     def _run_batch(self, step: Calls, trace: list[Any]) -> None:
         batch = step.batch
-        runs = decode_runs(batch.runs, self.batch_size_max(step.client))
+        is_limited = self._is_verified and not step.is_vetted and is_remote(step.client)
+        calls_max = CLIENT_COMMANDS_PER_BATCH_MAX if is_limited else COMMANDS_PER_BATCH_MAX
+        runs = decode_runs(batch.runs, calls_max)
         context = CommandContext(
             step.writer,
             step.client.hex(),
@@ -218,6 +218,8 @@ class CommandMachine(Generic[S]):
         )
         results = self.run_commands(context, runs, trace)
         self.results.add(step.client, batch.number, batch.received, results)
+        for callback in self.on_results.copy():
+            callback(step.client, batch.number, results)
         if self.on_changes is not None:
             self.on_changes(
                 [
@@ -260,7 +262,7 @@ class CommandMachine(Generic[S]):
     ) -> None:
         target, journal = self.object, self._link.journal
         function = self._commands.get(name) or self._substitute(name)
-        undo, must_not_grow = journal.undo, self._must_not_grow
+        undo, must_not_grow = journal.undo, self._is_verified and self._must_not_grow
         for arguments in calls:
             start = len(trace)
             try:
@@ -416,8 +418,10 @@ def decode_runs(data: bytes, calls_max: int = COMMANDS_PER_BATCH_MAX) -> list[Ru
     """Decode the commands of a batch. A malformed batch has none, in every replica alike."""
     try:
         runs = check_runs(decode_unchecked(data), calls_max)
-        if not all(are_atom_types(map(type, arguments)) for _, _, arguments in runs):
-            check_nesting(runs)
+        for _, _, arguments in runs:
+            if not are_atom_types(map(type, arguments)):
+                check_nesting(runs)
+                break
     except (WireError, ValueError, TypeError):
         return []
     return runs

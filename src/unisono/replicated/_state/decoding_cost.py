@@ -37,7 +37,7 @@ _ARRAY_HEADER_BYTES: Final = dict.fromkeys(range(0x90, 0xA0), 1) | {0xDC: 3, 0xD
 _MAP_HEADER_BYTES: Final = dict.fromkeys(range(0x80, 0x90), 1) | {0xDE: 3, 0xDF: 5}
 _EXTENSION_HEADER_BYTES: Final = {0xC7: 3, 0xC8: 4, 0xC9: 6}
 _MAY_CONTAIN_ITEMS: Final = frozenset(
-    {*_ARRAY_HEADER_BYTES, *_MAP_HEADER_BYTES, 0xC7, *range(0xD4, 0xD9)}
+    {*_ARRAY_HEADER_BYTES, *_MAP_HEADER_BYTES, *_EXTENSION_HEADER_BYTES, *range(0xD4, 0xD9)}
 )
 _SALTED: Final = frozenset({str, bytes})
 _TABLE_SLOTS_MIN: Final = 8
@@ -67,7 +67,9 @@ class _Allowance:
 
 def check_client_batch(runs: bytes) -> None:
     """Raise WireError if a batch fails `check_cost`, or would take the members long to decode."""
-    check_cost(runs, allowance=_Allowance(CLIENT_ITEMS_PER_BATCH_MAX, CLIENT_SCANNED_BYTES_MAX))
+    if len(runs) > SMALL_BYTES:
+        allowance = _Allowance(CLIENT_ITEMS_PER_BATCH_MAX, CLIENT_SCANNED_BYTES_MAX)
+        check_cost(runs, SMALL_BYTES, allowance)
 
 
 def check_cost(
@@ -106,11 +108,18 @@ def _check(data: memoryview, small_bytes: int, depth: int, allowance: _Allowance
     if allowance is not None:
         allowance.spend(_count_items(data), len(data))
     items = _split_map(data) if is_map else _split_array(data)
-    if allowance is not None:  # a part that is not examined may have an item in every byte
-        small = (memoryview(each) for each in items if len(each) <= small_bytes)
-        allowance.spend(sum(len(each) for each in small if each[0] in _MAY_CONTAIN_ITEMS))
-    for each in [each for each in items if len(each) > small_bytes]:
-        _check(memoryview(each), small_bytes, depth - 1, allowance)
+    large, unexamined = [], 0
+    for item in items:
+        each = memoryview(item)
+        if each[0] in _MAY_CONTAIN_ITEMS:
+            if len(each) > small_bytes:
+                large.append(each)
+            else:
+                unexamined += len(each)
+    if allowance is not None and unexamined:  # such a part may have an item in every byte
+        allowance.spend(unexamined)
+    for each in large:
+        _check(each, small_bytes, depth - 1, allowance)
     if is_map:
         _check_keys(items[::2])
 

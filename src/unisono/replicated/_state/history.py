@@ -34,6 +34,8 @@ class Calls(_Step, frozen=True, tag=1):
     batch: Batch
     is_full: bool = False
     """Whether the memory quota is used up."""
+    is_vetted: bool = False
+    """Whether a gateway has limited the number of calls. At level 1, each replica did so."""
 
 
 class Departure(_Step, frozen=True, tag=2):

@@ -12,7 +12,8 @@ no lease gets two suspects at a time.
 The indexes are not rolled back, so each command validates its arguments before it changes anything.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from heapq import merge, nsmallest
 from itertools import islice
 from struct import Struct
@@ -61,12 +62,6 @@ class Row(NamedTuple):
         """Return this row as it is when the job can be reserved."""
         return self._replace(state=READY_SUSPECT if self.is_suspect else READY, lease=0, ticket=0)
 
-    def reserved(self, lease: int, ticket: int) -> Self:
-        """Return this row as it is during the next attempt."""
-        _, attempts, backoff_ms, attempt, is_suspect, _, _, error = self
-        fields = RESERVED, attempts, backoff_ms, attempt + 1, is_suspect, lease, ticket, error
-        return tuple.__new__(type(self), fields)
-
     @property
     def pause_ms(self) -> int:
         """The back-off after the current attempt."""
@@ -77,7 +72,7 @@ class Row(NamedTuple):
 class JobIndexes(TimerIndexes):
     """What each replica derives from the rows."""
 
-    __slots__ = ("by_state", "failed_count", "offered", "tickets", "with_suspect")
+    __slots__ = ("by_state", "failed_count", "offered", "suspects", "tickets")
 
     def __init__(self) -> None:
         super().__init__()
@@ -85,8 +80,8 @@ class JobIndexes(TimerIndexes):
         self.failed_count = 0
         self.tickets: dict[int, dict[int, int]] = {}
         """The reserved jobs, by lease and ticket."""
-        self.with_suspect: set[int] = set()
-        """The leases that have reserved a suspect."""
+        self.suspects: dict[int, int] = {}
+        """The suspect that each lease has reserved, if any."""
         self.offered = 0
         """The last job for which this member has woken a consumer. Commands must not read it."""
 
@@ -104,23 +99,39 @@ class JobIndexes(TimerIndexes):
         if row.state == RESERVED:
             self.tickets.setdefault(row.lease, {})[row.ticket] = job
             if row.is_suspect:
-                self.with_suspect.add(row.lease)
+                self.suspects[row.lease] = job
 
     def remove(self, job: int, row: Row) -> None:
         """Undo `add`."""
-        self.by_state[row.state].remove(job)
-        self.failed_count -= row.state == FAILED
         if row.state == RESERVED:
-            del self.tickets[row.lease][row.ticket]
-            if not self.tickets[row.lease]:
-                del self.tickets[row.lease]
-            if row.is_suspect:
-                self.with_suspect.remove(row.lease)
+            self.remove_tickets(row.lease, [row.ticket])
+        else:
+            self.by_state[row.state].remove(job)
+            self.failed_count -= row.state == FAILED
+
+    def add_tickets(self, lease: int, tickets: list[int], jobs: list[int], state: int) -> None:
+        """Index jobs of one state as reserved. There may be more tickets than jobs."""
+        self.by_state[state].remove_many(jobs)
+        self.by_state[RESERVED].add_many(jobs)
+        self.tickets.setdefault(lease, {}).update(zip(tickets, jobs, strict=False))
+        if state == READY_SUSPECT:
+            (self.suspects[lease],) = jobs
+
+    def remove_tickets(self, lease: int, tickets: list[int]) -> list[int]:
+        """Remove the job of each ticket from the indexes, and return it, or 0 if there is none."""
+        held = self.tickets.get(lease, {})
+        jobs = [held.pop(ticket, 0) for ticket in tickets]
+        self.by_state[RESERVED].remove_many([*filter(None, jobs)])
+        if not held:
+            self.tickets.pop(lease, None)
+        if lease in self.suspects and self.suspects[lease] in jobs:
+            del self.suspects[lease]
+        return jobs
 
     def find_ready(self, lease: int, after: int = 0) -> int:
         """Return the first job with an ID above `after` that `lease` may reserve, or 0."""
         jobs = self.by_state[READY].starting_at(after + 1)
-        if self.by_state[READY_SUSPECT] and lease not in self.with_suspect:
+        if self.by_state[READY_SUSPECT] and lease not in self.suspects:
             jobs = iter(merge(jobs, self.by_state[READY_SUSPECT].starting_at(after + 1)))
         return next(jobs, 0)
 
@@ -130,6 +141,17 @@ def _validate_tickets(tickets: list[int]) -> None:
         raise UsageError("the tickets must be distinct numbers")
     validate_number("ticket", min(tickets), 0)
     validate_number("ticket", max(tickets), 0)
+
+
+def _begin_attempt(data: bytes, lease: int) -> tuple[Callable[[int], bytes], bytes, int, str]:
+    """Prepare the next attempt of all jobs with one row, such as new ones with the same options.
+
+    Return the encoder of the row up to its ticket, the rest of the row, the attempt and the error.
+    """
+    old = Row.decode(data)
+    head = RESERVED, old.attempts, old.backoff_ms, old.attempt + 1, old.is_suspect, lease
+    text = old.error.decode(errors="ignore")
+    return partial(_LAYOUT.pack, *head), old.error, old.attempt + 1, text
 
 
 class QueueState(Clocked, stored_name="Queue", version=4):
@@ -192,9 +214,7 @@ class QueueState(Clocked, stored_name="Queue", version=4):
         cast("TrackedDict", self._rows).set_many(jobs, [data] * len(jobs))
         self._last_id = first + len(jobs) - 1
         self._item_bytes += sum(map(len, values)) + len(data) * len(jobs)
-        index = self.indexes.by_state[row.state]
-        for job in jobs:
-            index.add(job)
+        self.indexes.by_state[row.state].add_many(jobs)
         return jobs
 
     def _enqueue(
@@ -259,14 +279,18 @@ class QueueState(Clocked, stored_name="Queue", version=4):
         return results + [None] * (len(tickets) - len(jobs))
 
     def _hand_out(self, jobs: list[int], tickets: list[int], deadline_ms: int | None) -> list[Any]:
-        """Reserve jobs that are ready, and return what `describe` does for each."""
-        lease, indexes, rows, results = self._context.lease, self.indexes, [], []
+        """Reserve ready jobs, and return what `describe` does, with None for a large value."""
+        lease, stored, values = self._context.lease, self._rows, self._items
         self._context.leases.attach(lease)
+        self.indexes.add_tickets(lease, tickets, jobs, self._row(jobs[0]).state)
+        rows, results = [], []
+        templates = {data: _begin_attempt(data, lease) for data in {*map(stored.__getitem__, jobs)}}
         for job, ticket in zip(jobs, tickets, strict=False):
-            indexes.remove(job, old := self._row(job))
-            indexes.add(job, new := old.reserved(lease, ticket))
-            rows.append(new.encode())
-            results.append([job, self._items[job], new.attempt, new.error.decode(errors="ignore")])
+            pack, error, attempt, text = templates[stored[job]]
+            rows.append(pack(ticket) + error)
+            value = values[job]
+            is_small = len(value) <= limits.JOB_INLINE_BYTES_MAX
+            results.append([job, value if is_small else None, attempt, text])
         cast("TrackedDict", self._rows).set_many(jobs, rows)
         if deadline_ms is not None:
             self._add_timers(jobs, deadline_ms)
@@ -289,24 +313,20 @@ class QueueState(Clocked, stored_name="Queue", version=4):
 
     def _finish_all(self, tickets: list[int]) -> list[bool]:
         _validate_tickets(tickets)
-        lease, indexes = self._context.lease, self.indexes
-        found = [*map(indexes.tickets.get(lease, {}).get, tickets)]
+        lease = self._context.lease
+        found = self.indexes.remove_tickets(lease, tickets)
         if jobs := [*filter(None, found)]:
             rows = cast("TrackedDict", self._rows).pop_many(jobs)
             values = cast("TrackedDict", self._items).pop_many(jobs)
             self._item_bytes -= sum(map(len, rows + values))
             self._remove_timers(jobs)
             self._context.leases.detach(lease)
-            for job, data in zip(jobs, rows, strict=True):
-                indexes.remove(job, Row.decode(data))
         return [*map(bool, found)]
 
     @together(_finish_all)
     @command
     def _finish(self, ticket: int) -> bool:
-        if job := self._find_reserved(ticket):
-            self._move(job, self._row(job), None)
-        return bool(job)
+        return self._finish_all([ticket])[0]
 
     @command
     def _release(self, ticket: int) -> None:

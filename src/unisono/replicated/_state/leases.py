@@ -86,7 +86,7 @@ class Observer:
         """Handle a lease that has been created or renewed."""
 
     def on_attached(self, lease: LeaseRecord) -> None:
-        """Handle a lease that has a new entry in its `holdings`."""
+        """Handle a lease that has a new entry in its `holdings` or `opened`."""
 
     def on_ended(self, lease: LeaseRecord) -> None:
         """Handle the end of a lease."""
@@ -210,12 +210,13 @@ class LeaseTable:
         """Keep the outcome of a session's last write, and discard those up to `received`."""
         outcomes = session.outcomes
         received = max(received, session.number - limits.WRITES_UNACKNOWLEDGED_MAX)
-        while outcomes and next(iter(outcomes)) <= received:
-            self._discard_oldest(session)
+        growth = _RESULT_OVERHEAD_BYTES + len(outcome[1])
+        while outcomes and (oldest := next(iter(outcomes))) <= received:
+            growth -= _RESULT_OVERHEAD_BYTES + len(outcomes.pop(oldest)[1])
         outcomes[session.number] = outcome
-        size = _RESULT_OVERHEAD_BYTES + len(outcome[1])
-        session.outcome_bytes += size
-        self._count_outcomes(session, size)
+        if growth:
+            session.outcome_bytes += growth
+            self._count_outcomes(session, growth)
         while session.outcome_bytes > limits.RESULT_BYTES_MAX:
             self._discard_oldest(session)
         if self._outcome_bytes > limits.SESSION_RESULT_BYTES_MAX:

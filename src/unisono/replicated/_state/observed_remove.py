@@ -12,7 +12,9 @@ has opened the object and written to it.
 
 Every log executes a writer's requests in order and without gaps, which the vector relies on. A
 request that is in flight when a partition begins may be executed on both sides. It has the same
-dot on both, so the merge counts it once.
+dot on both, so the merge counts it once. Two such writes to one key may be executed in opposite
+orders, which the published algorithms exclude: each has then superseded the other. The merge
+recognises this, unless both writes have since been through other merges, and keeps the later one.
 
 Concurrent writes to one key are all kept until a later write or deletion supersedes them; dropping
 the losers early would make the merge non-associative. Readers see the one with the latest
@@ -55,6 +57,11 @@ class ObservedRemoveMap(Replicated):
         """
         self._seen: dict[bytes, int] = {}
         """The version vector."""
+        self._merged: dict[bytes, int] = {}
+        """A vector that covers the writes which only one side of some merge had seen.
+
+        Any other value was written after all the writes to its key that this replica has seen.
+        """
 
     def _record_writes(self, keys: Iterable[Any]) -> None:
         context = self._context
@@ -93,8 +100,12 @@ class ObservedRemoveMap(Replicated):
             ours, theirs = self._get_writes(key), other._get_writes(key)
             if ours != theirs:
                 self._set_writes(key, self._merge_writes(ours, other, theirs))
-        for writer, number in other._seen.items():
-            self._seen[writer] = max(number, self._seen.get(writer, 0))
+        for writer in {**self._seen, **other._seen}:
+            low, high = sorted([self._seen.get(writer, 0), other._seen.get(writer, 0)])
+            earlier = max(self._merged.get(writer, 0), other._merged.get(writer, 0))
+            self._seen[writer] = high
+            if merged := high if low < high else earlier:
+                self._merged[writer] = merged
 
     def _merge_writes(
         self, ours: dict[bytes, Any], other: Self, theirs: dict[bytes, Any]
@@ -106,7 +117,15 @@ class ObservedRemoveMap(Replicated):
                 writes[version] = max(value, ours[version], key=lambda each: encode(pack(each)))
             elif not self._has_seen(version):
                 writes[version] = value
+        is_mutual = ours and theirs and not writes
+        if is_mutual and not (self._were_merged(ours) and other._were_merged(theirs)):
+            latest = max(*ours, *theirs)
+            return {latest: (ours | theirs)[latest]}
         return writes
+
+    def _were_merged(self, versions: Iterable[bytes]) -> bool:
+        dots = map(_VERSION.unpack, versions)
+        return all(number <= self._merged.get(writer, 0) for _, writer, number in dots)
 
     def _has_seen(self, version: bytes) -> bool:
         _, writer, number = _VERSION.unpack(version)

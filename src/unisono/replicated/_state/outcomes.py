@@ -7,6 +7,8 @@ nothing: it uses the first of those classes that the caller's module, Unisono or
 import builtins
 import sys
 from contextlib import suppress
+from itertools import chain
+from operator import length_hint
 from typing import Any, Final, NamedTuple
 
 from msgspec import Raw
@@ -32,6 +34,8 @@ from unisono.replicated._state.plain_values import (
 RESULT_LOST: Final = "the command was committed, but its result is no longer available"
 _SMALL_TYPES: Final = frozenset({type(None), bool, int, float})
 _SMALL_BYTES: Final = 256
+_FIELD_BYTES_MAX: Final = 64
+"""More than a character, or a number that a built-in type returns, takes when encoded."""
 
 
 class Failure(NamedTuple):
@@ -88,6 +92,8 @@ def encode_results(results: list[Any]) -> bytes:
     types = {*map(type, results)}
     if types <= _SMALL_TYPES or (types == {bytes} and sum(map(len, results)) <= BATCH_BYTES):
         return encode([results, ()])
+    if types <= {list, type(None)} and _are_modest_rows(results):
+        return encode([results, ()])
     values: list[Raw | bytes] = []
     failed, room = [], RESULT_BYTES_MAX
     for position, result in enumerate(results):
@@ -100,6 +106,14 @@ def encode_results(results: list[Any]) -> bytes:
         if is_failure:
             failed.append(position)
     return encode([values, failed])
+
+
+def _are_modest_rows(rows: list[Any]) -> bool:
+    """Return True if lists need neither packing nor a check of each one's size."""
+    fields = [*chain.from_iterable(filter(None, rows))]
+    if not ATOMS.issuperset(map(type, fields)):
+        return False
+    return sum(map(length_hint, fields)) + len(fields) <= RESULT_BYTES_MAX // _FIELD_BYTES_MAX
 
 
 def decode_results(data: bytes, module: str = "") -> list[Any]:

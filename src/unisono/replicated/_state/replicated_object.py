@@ -25,6 +25,8 @@ from typing import (
     cast,
 )
 
+from msgspec import Struct
+
 from unisono._base.errors import QuotaExceeded, UsageError
 from unisono._base.event import event
 from unisono._base.ids import SECOND
@@ -88,8 +90,7 @@ class Change:
     writer: tuple[int, int] | None = None
 
 
-@event
-class CommandContext:
+class CommandContext(Struct, gc=False):
     """The deterministic inputs that accompany a command's arguments."""
 
     writer: tuple[int, int]

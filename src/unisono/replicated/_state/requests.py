@@ -18,7 +18,7 @@ from unisono.replicated import _limits as limits
 from unisono.replicated._log.protocol.log import Entry
 from unisono.replicated._state import operations
 from unisono.replicated._state.class_requests import run_class_request
-from unisono.replicated._state.command_batch import Run, split_runs
+from unisono.replicated._state.command_batch import Run, split_run
 from unisono.replicated._state.command_machine import decode_runs
 from unisono.replicated._state.leases import LOCK_TABLE, LeaseRecord, Outcome, is_remote
 from unisono.replicated._state.operations import Request
@@ -38,42 +38,32 @@ def check_seconds(seconds: object, *, is_session: bool) -> float:
     return float(seconds)
 
 
-class RequestObserver:
-    """Lets the member that has logged a request learn its outcome and its cost."""
-
-    def before_request(self, request: Request) -> None:
-        """Handle a request that is about to be applied."""
-
-    def after_request(self, outcome: Outcome | None) -> None:
-        """Handle its outcome, which is None if it was not the next one of a current connection."""
-
-
 class Requests:
     """The part of a catalog that clients use. It has no state of its own."""
 
     def __init__(self, catalog: Tables) -> None:
-        self.observer = RequestObserver()
         self._catalog = catalog
         self._leases = catalog.leases
 
-    def execute(self, entry: Entry, request: Request) -> None:
-        """Execute a request once, in order, and only if it is from the latest connection."""
-        self.observer.before_request(request)
-        session, outcome = self._leases.live.get(request.lease), None
+    def execute(self, entry: Entry, request: Request) -> Outcome | None:
+        """Execute a request if it is the next one of its session's latest connection."""
+        session = self._leases.live.get(request.lease)
         expected = session and session.client and (session.attempt, session.number + 1)
-        if session is not None and (request.attempt, request.number) == expected:
-            session.number = request.number
-            self._leases.renew(session)
-            outcome = self._decide(entry, session, request)
-            if not session.has_ended:
-                self._leases.remember(session, request.received, outcome)
-        self.observer.after_request(outcome)
+        if session is None or (request.attempt, request.number) != expected:
+            return None
+        session.number = request.number
+        self._leases.renew(session)
+        outcome = self._decide(entry, session, request)
+        if not session.has_ended:
+            self._leases.remember(session, request.received, outcome)
+        return outcome
 
     def _decide(self, entry: Entry, session: LeaseRecord, request: Request) -> Outcome:
         if request.refusal:
             return False, request.refusal
         try:
-            self._check_fences(request.fences)
+            if request.fences:
+                self._check_fences(request.fences)
             return True, encode_results(self._run(entry, session, request) if request.runs else [])
         except WireError:  # its text may depend on the version of a library
             self._catalog.malformed_operations += 1
@@ -105,7 +95,7 @@ class Requests:
         self, entry: Entry, session: LeaseRecord, request: Request, runs: list[Run]
     ) -> list[Any]:
         catalog = self._catalog
-        is_full, is_new = catalog.is_full, request.name not in catalog.objects
+        is_new = request.name not in catalog.objects
         target = catalog.find_builtin(request.kind, request.name)
         target = target or catalog.create_builtin(request.kind, request.name)
         assert target.machine is not None
@@ -116,9 +106,9 @@ class Requests:
             request.time_ns,
             request.seed,
             entry.index,
-            catalog.token_base,
+            self._leases.token_base,
             request.number,
-            is_full,
+            room is not None and room <= 0,
             lease=session.id,
             room_bytes=room,
             creation_bytes=target.measure() if is_new else 0,
@@ -249,9 +239,10 @@ class Requests:
 
 def _run_each(execute: Callable[[str, Sequence[Any]], Any], runs: list[Run]) -> list[Any]:
     results = []
-    for command, arguments in split_runs(runs):
-        try:
-            results.append(execute(command, arguments))
-        except UnisonoError as error:
-            results.append(Failure(error))
+    for command, width, flat in runs:
+        for arguments in split_run(width, flat):
+            try:
+                results.append(execute(command, arguments))
+            except UnisonoError as error:
+                results.append(Failure(error))
     return results

@@ -137,7 +137,7 @@ class Tables:
                 is_held = machine.object._has_lease(lease)
                 (self.leases.attach if is_held else self.leases.detach)(lease, name)
             marked.clear()
-        if _find_clocked(target):
+        if machine and target.history is None and issubclass(machine.cls, Clocked):
             self.on_dict_changed(target)
         self.on_wake(name)
 

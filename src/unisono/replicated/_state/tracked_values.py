@@ -58,7 +58,7 @@ class _ClosedUndoLog(list[Any]):
         )
 
 
-_CLOSED: Final = _ClosedUndoLog()
+CLOSED_UNDO_LOG: Final = _ClosedUndoLog()
 
 
 class Journal:
@@ -67,7 +67,7 @@ class Journal:
     __slots__ = ("_needs_packing", "images", "trace", "undo")
 
     def __init__(self) -> None:
-        self.undo: list[UndoRecord] = _CLOSED
+        self.undo: list[UndoRecord] = CLOSED_UNDO_LOG
         """The running command's changes, oldest first."""
         self.trace: list[Any] = []
         """The path, key and value of each change. Replicas whose traces differ have diverged."""
@@ -81,7 +81,7 @@ class Journal:
 
     def close(self) -> None:
         """Reject further changes."""
-        self.undo = _CLOSED
+        self.undo = CLOSED_UNDO_LOG
 
     def take_back(self) -> None:
         """Undo the running command's changes. A key that it deleted moves to the end."""

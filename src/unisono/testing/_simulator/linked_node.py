@@ -301,6 +301,12 @@ class LinkedNode(SimulatedNode):
         self._report_submitted(effect.target, [effect.datagram])
         self._send_frames(effect, [effect.datagram], effect.target)
 
+    def _transmit_direct(self, target: NodeId, datagram: bytes) -> None:
+        self.frames_sent += 1
+        self._report_submitted(target, [datagram])
+        self._send_frames(SendTo(target, datagram), [datagram], target)
+        self._set_timer()
+
     def _send_all(self, effect: SendAll) -> None:
         self._observer.sent(effect.datagrams)
         self.frames_sent += len(effect.datagrams) * (len(self.world.members) - 1)
@@ -367,6 +373,8 @@ class LinkedNode(SimulatedNode):
             seal = self._seal_of(datagram)
             for listener in self._accept_listeners:
                 listener(trace.FrameAccepted(self._now, self.process, source, datagram, seal))
+        if self._take_direct(datagram, source):
+            return
         self._observer.read(datagram)
         self._ring_has_input = self._has_input = True
         core.receive(datagram, source, self._clock.now)

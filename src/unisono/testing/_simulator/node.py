@@ -62,6 +62,7 @@ from unisono._base.ring_interface import (
 from unisono._engine.core import NodeCore
 from unisono._engine.core.node_core import FAST_PATH, FastPath, Services
 from unisono._engine.limits import SEND_QUEUE_BYTES_MAX
+from unisono._engine.net.links.events import DIRECT_PREFIX
 from unisono._engine.services import ServiceManager
 from unisono._engine.services.readers import BOUNDS, Bounds, Queue
 from unisono._engine.totem import Reconfigure, Start, State, Totem
@@ -106,6 +107,12 @@ class Unread(NamedTuple):
     client: ClientId
     output_bytes: int
     taken_bytes: int
+
+
+class Bypass(NamedTuple):
+    """A client's request that waits its turn like the others, but is not for the core."""
+
+    client: ClientId
 
 
 class IpcInterface(Protocol):
@@ -204,6 +211,9 @@ class SimulatedNode:
         self.totem: Totem | None = None
         self.services: Services = create_services(node, settings)
         self.ipc: IpcInterface | None = None
+        self.on_direct: Callable[[memoryview, NodeId], None] | None = None
+        """Receives the contents of the datagrams that bypass the ring, until the next crash."""
+        self.direct_sent = 0
         self.paused = False
         self.crash_after: int | None = None
         """If set, the node crashes after executing this many more effects."""
@@ -373,7 +383,7 @@ class SimulatedNode:
         """Kill the daemon between two effects. Its stored state survives."""
         if self.totem is None:
             return
-        self.totem = self.core = None
+        self.totem = self.core = self.on_direct = None
         self.disk.lose_pending_writes()
         self.crash_after = self.crash_in_send = self.trap = None
         self.paused = False
@@ -525,6 +535,22 @@ class SimulatedNode:
             if not self.paused:
                 self._schedule_processing()
 
+    def send_direct(self, target: NodeId, datagram: bytes) -> None:
+        """Send a datagram that starts with `DIRECT_PREFIX`, unless the node is paused or down."""
+        if self.totem is not None and not self.paused:
+            self.direct_sent += 1
+            self._transmit_direct(target, datagram)
+
+    def _transmit_direct(self, target: NodeId, datagram: bytes) -> None:
+        self.world.network.send(self.node, target, datagram)
+
+    def _take_direct(self, datagram: bytes, source: NodeId) -> bool:
+        """Pass on a datagram that bypasses the ring, or return False for any other."""
+        if self.on_direct is None or not datagram.startswith(DIRECT_PREFIX):
+            return False
+        self.on_direct(memoryview(datagram)[len(DIRECT_PREFIX) :], source)
+        return True
+
     def intercept(self, wrap: Callable[[Inlet], Inlet]) -> None:
         """Wrap the callback through which datagrams reach the ring."""
         # Replace the attribute, so that callers other than the network are intercepted too.
@@ -535,7 +561,7 @@ class SimulatedNode:
 
     def _read(self, datagram: bytes, source: NodeId) -> None:
         core = self.core
-        if core is not None:
+        if core is not None and not self._take_direct(datagram, source):
             self._observer.read(datagram)
             core.receive(datagram, source, self._clock.now)
             self._drive()
@@ -608,6 +634,8 @@ class SimulatedNode:
         if waiting.on_read is not None:
             waiting.on_read()
         request, now = waiting.request, self._clock.now
+        if isinstance(request, Bypass):
+            return True
         used_fast_path = (
             isinstance(request, ClientRequest)
             and self.world.uses_core_fast_path()

@@ -59,6 +59,7 @@ from unisono._engine.net.knet.wire.packets import (
 from unisono._engine.net.links.events import (
     ALL_NODES,
     CONTROL_BYTES_MAX,
+    DIRECT_PREFIX,
     TOPICS,
     Begin,
     ControlReceived,
@@ -252,7 +253,7 @@ class KnetTransport:
         if packet is None:
             return None
         packets = [packet]
-        if target:
+        if target and datagram[:2] != DIRECT_PREFIX:
             self._hosts[target].links.last_unicast = now, packets
         return Transmit(to.paths, packets)
 
@@ -286,8 +287,9 @@ class KnetTransport:
 
     def _send(self, datagrams: Sequence[bytes], target: NodeId, now: Nanos) -> None:
         recipients = self._find_recipients(target)
+        is_token = target != ALL_NODES and datagrams[0][:2] != DIRECT_PREFIX
         if not recipients.paths:
-            if target in self._hosts and target not in self._health.excluded:
+            if is_token and target in self._hosts and target not in self._health.excluded:
                 self._hosts[target].unsent = now, datagrams
             return
         self._is_stale |= self._health.on_frames_sent(now)
@@ -296,7 +298,7 @@ class KnetTransport:
             if self._sealer.advance_seq():
                 self._announce_seq(now)
             packets = self._sealer.seal(datagram, recipients, target == ALL_NODES)
-            if target:
+            if is_token:
                 self._hosts[target].links.last_unicast = now, packets
             if len(packets) == 1:
                 small += packets

@@ -27,6 +27,8 @@ from unisono._engine.net.links.link_config import LinkConfig
 Path: TypeAlias = tuple[NodeId, int]
 """A destination, given as a node ID and a link number."""
 
+DIRECT_PREFIX: Final = b"UD"
+"""The start of a datagram that is not for the ring, in place of Totem's magic number."""
 ALL_NODES: Final = NodeId(0)
 """The target that stands for all other nodes."""
 

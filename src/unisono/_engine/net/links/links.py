@@ -80,7 +80,7 @@ class Links:
         self.uses_late_links = False
         """Whether frames are still sent while all pongs are late; set by the transport."""
         self.last_unicast: tuple[Nanos, Sequence[bytes]] | None = None
-        """The time and packets of the last frame for this peer alone; set by the transport."""
+        """The time and packets of the ring's last unicast to this peer; set by the transport."""
         self.received_at = now
         """When an authentic packet last arrived over any link."""
         self.on_heartbeat: Callable[[Nanos], None] = lambda _now: None
@@ -242,7 +242,7 @@ class Links:
     def on_received(self, link: int, now: Nanos) -> None:
         """Record that an authentic packet arrived over `link`."""
         self.received_at = now
-        if link in self._links:
+        if link in self._links and not self._links[link].is_up:
             self._links[link].on_received()
 
     def on_contact(self, link: int, *, is_late_answer: bool = False) -> None:

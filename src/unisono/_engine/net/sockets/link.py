@@ -157,7 +157,7 @@ class Link:
                 counters.port_probes += 1
                 continue
             source, node = known.get(address) or self._identify(address)
-            packets = join_read(data, ancillary)
+            packets = join_read(data, ancillary) if ancillary else [data]
             counters.reads += 1
             counters.received += len(packets)
             counters.bytes_received += len(data)

@@ -371,26 +371,25 @@ class LinkedTransport:
             if now - self._armed_ns > self._pause_ns:
                 self._report_lateness(now)
                 self._on_pause(now)
-            if rest := reads[self._receive_fast(reads, link, now) :]:
-                for packets, source, node in rest:
-                    self._machine.receive(packets, source, node, link, now)
-                self._drain(now)
+            frames: list[tuple[bytes, NodeId]] = []
+            for packets, _, node in reads:  # the leading ones that are single frames
+                if node is None or len(packets) != 1 or self._deferred:
+                    break
+                if (frame := self._machine.try_fast_receive(packets[0], node, link, now)) is None:
+                    break
+                frames.append((frame, node))
+            for each in frames:
+                self._receive([each[0]], each[1], has_more=each is not frames[-1])
+            if len(frames) < len(reads):
+                self._receive_slowly(reads[len(frames) :], link, now)
         except Exception as error:  # noqa: BLE001  the state may be inconsistent
             self._fail(error)
 
-    def _receive_fast(self, reads: list[Read], link: int, now: Nanos) -> int:
-        """Deliver the leading reads that are single frames, and return how many were consumed."""
-        frames: list[tuple[bytes, NodeId]] = []
-        for packets, _, node in reads:
-            if node is None or len(packets) != 1 or self._deferred:
-                break
-            frame = self._machine.try_fast_receive(packets[0], node, link, now)
-            if frame is None:
-                break
-            frames.append((frame, node))
-        for count, (frame, node) in enumerate(frames, 1):
-            self._receive([frame], node, has_more=count < len(frames))
-        return len(reads) if self._closed else len(frames)
+    def _receive_slowly(self, reads: list[Read], link: int, now: Nanos) -> None:
+        if not self._closed:
+            for packets, source, node in reads:
+                self._machine.receive(packets, source, node, link, now)
+            self._drain(now)
 
     def _on_hint(self, node: NodeId, link: int) -> None:
         self.counters.port_closed += 1

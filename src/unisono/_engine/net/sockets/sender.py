@@ -89,20 +89,20 @@ class Sender:
 
     def send(self, datagram: bytes, address: SocketAddress) -> None:
         """Send one datagram, counting and dropping it on error."""
-        try:
-            self._socket.sendto(datagram, address)
-        except OSError as error:
-            self._on_refused(error, datagram, address)
-            return
-        self._counters.sent += 1
-        self._counters.bytes_sent += len(datagram)
+        self.send_each((datagram,), (address,))
 
     def send_each(self, datagrams: Sequence[bytes], addresses: Sequence[SocketAddress]) -> None:
         """Send every datagram, in order, to every address."""
         if len(datagrams) == 1 or not self._segmentation:
             for address in addresses:
                 for datagram in datagrams:
-                    self.send(datagram, address)
+                    try:
+                        self._socket.sendto(datagram, address)
+                    except OSError as error:
+                        self._on_refused(error, datagram, address)
+                    else:
+                        self._counters.sent += 1
+                        self._counters.bytes_sent += len(datagram)
             return
         batches = make_batches(datagrams)
         for address in addresses:

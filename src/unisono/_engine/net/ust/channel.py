@@ -120,10 +120,11 @@ class Channel:
 
     def try_single_packet(self, packet: bytes, link: int, now: Nanos) -> bytes | None:
         """Decrypt an unfragmented GROUP packet, or return None without side effects."""
-        if self.is_gone or self._effects or self.opener.has_corrupted:
+        if self.is_gone or self._effects or self.opener.unreported:
             return None
-        frame = self.opener.open_plain(packet)
+        frame = self.peer.keys.open_plain(packet)
         if frame is not None:
+            self.opener.delivered += 1
             self.peer.on_received(now)
             self.links.on_received(link, now)
         return frame
@@ -196,7 +197,7 @@ class Channel:
             self.is_stale
             or bool(self._effects)
             or (
-                self.opener.has_corrupted
+                self.opener.unreported > 0
                 and now - self._corruption_reported_at >= CORRUPTION_REPORT_NS
             )
         )

@@ -73,7 +73,7 @@ class FrameSealer:
         random_bytes = self._entropy(_SALT_BYTES + _FRAME_BYTES)
         salt = int.from_bytes(random_bytes[:_SALT_BYTES], "big")
         if len(frame) + SEAL_BYTES <= max_payload:
-            return [own.seal(frame, salt, 0, to)]
+            return [b"".join(own.seal_parts(frame, salt, 0, to))]
         number = int.from_bytes(random_bytes[_SALT_BYTES:], "big")
         if now < self.per_fragment_until:
             bodies = encode_fragments(number, bytes(frame), max_payload - SEAL_BYTES)
@@ -92,7 +92,7 @@ class FrameOpener:
     """Reassembles and decrypts one peer's frames."""
 
     __slots__ = (
-        "_corrupted", "_corrupted_unreported", "_foreign", "_fragments", "_frames", "_keys",
+        "_corrupted", "unreported", "_foreign", "_fragments", "delivered", "_keys",
         "_lost", "_malformed", "_replayed", "_sealed", "_unknown", "_unknown_generation",
         "_unverified",
     )  # fmt: skip
@@ -103,7 +103,7 @@ class FrameOpener:
         """Fragments that cannot be authenticated until their frame is complete."""
         self._sealed: Assembly[Header] = Assembly()
         """Individually authenticated fragments, kept apart so that forgeries cannot evict them."""
-        self._frames = 0
+        self.delivered = 0
         self._malformed = 0
         self._foreign = 0
         self._unknown = 0
@@ -111,7 +111,8 @@ class FrameOpener:
         self._corrupted = 0
         self._lost = 0
         self._fragments = 0
-        self._corrupted_unreported = 0
+        self.unreported = 0
+        """The number of corrupted frames that have not been reported."""
         self._unknown_generation: int | None = None
 
     # -- status and timers -------------------------------------------------------------------------
@@ -126,7 +127,7 @@ class FrameOpener:
         """
         tables = self._unverified, self._sealed
         return {
-            "delivered": self._frames,
+            "delivered": self.delivered,
             "spoiled": self._corrupted,
             "lost": self._lost,
             "pieces": self._fragments + sum(table.dropped for table in tables),
@@ -146,13 +147,8 @@ class FrameOpener:
 
     def take_corrupted(self) -> int:
         """Return the number of frames corrupted by forged fragments since the last call."""
-        corrupted, self._corrupted_unreported = self._corrupted_unreported, 0
+        corrupted, self.unreported = self.unreported, 0
         return corrupted
-
-    @property
-    def has_corrupted(self) -> bool:
-        """Whether there are corrupted frames that have not been reported."""
-        return bool(self._corrupted_unreported)
 
     @property
     def deadline(self) -> Nanos | None:
@@ -209,15 +205,8 @@ class FrameOpener:
         if self._unverified:
             _, _, fragments, total, step, _ = fragment = decode_fragment(run[0][HEADER_BYTES:])
             self._unverified.remove((prefix, fragment.frame, fragments, total, step))
-        self._frames += 1
+        self.delivered += 1
         return opened
-
-    def open_plain(self, packet: bytes) -> bytes | None:
-        """Decrypt an unfragmented packet, or return None without side effects."""
-        frame = self._keys.open_plain(packet)
-        if frame is not None:
-            self._frames += 1
-        return frame
 
     def open_consecutive(
         self, batch: Sequence[Buffer], offset: int, frames: list[Buffer], now: Nanos
@@ -240,7 +229,7 @@ class FrameOpener:
                 except WireError:
                     self._malformed += 1
             offset += consumed
-        self._frames += len(frames) - before
+        self.delivered += len(frames) - before
         return offset
 
     def _process_packet(
@@ -313,7 +302,7 @@ class FrameOpener:
 
     def _count_corrupted(self) -> None:
         self._corrupted += 1
-        self._corrupted_unreported += 1
+        self.unreported += 1
 
 
 def _count_same_header(batch: Sequence[Buffer], offset: int) -> int:

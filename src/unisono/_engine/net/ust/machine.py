@@ -29,6 +29,7 @@ from unisono._engine.net.health.monitor import HealthMonitor, PingPeer
 from unisono._engine.net.links.events import (
     ALL_NODES,
     CONTROL_BYTES_MAX,
+    DIRECT_PREFIX,
     Begin,
     ControlReceived,
     FramesReceived,
@@ -259,7 +260,7 @@ class SecureTransport:
         count = 1 + len(datagram) // FRAME_UNIT_BYTES
         for links in used:
             links.frames_sent += count
-        if target:
+        if target and datagram[:2] != DIRECT_PREFIX:
             used[0].last_unicast = now, packets
         return Transmit(paths, packets)
 
@@ -377,7 +378,8 @@ class SecureTransport:
             return
         own, (paths, max_payload, used) = self._keys.current, recipients
         count = len(frames) + max(map(len, frames), default=0) // FRAME_UNIT_BYTES
-        if target and count == 1 and used[0].is_idle_token(now):
+        is_token = target != ALL_NODES and frames[0][:2] != DIRECT_PREFIX
+        if is_token and count == 1 and used[0].is_idle_token(now):
             self._recipients.pop(target, None)  # the fast path would not start the heartbeats
         else:
             for links in used:
@@ -385,7 +387,7 @@ class SecureTransport:
             self._is_stale |= self._health.on_frames_sent(now)
         for packets in self._batches(own, frames, max_payload, target or None, now):
             self._effects.append(Transmit(paths, packets))
-            if target:
+            if is_token:
                 used[0].last_unicast = now, packets
         if own.is_exhausted:
             self._invalidate_caches()

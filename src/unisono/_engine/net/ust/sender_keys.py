@@ -48,11 +48,8 @@ CIPHERS: Final[dict[str, Cipher]] = {"aes256": AESGCM, "chacha20": ChaCha20Poly1
 
 
 _ADDRESSED: Final = int(Flag.ADDRESSED)
-
-
-def _address(node: NodeId) -> bytes:
-    """Return the additional associated data that binds a frame to its recipient."""
-    return node.to_bytes(4, "big")
+_ADDRESS_BYTES: Final = 4
+"""The size of the node ID in the associated data, which binds a frame to its recipient."""
 
 
 class OwnKey:
@@ -107,7 +104,7 @@ class OwnKey:
         if to is not None:
             flags |= _ADDRESSED
         header = encode_group_header(flags, self.generation, self._sender, salt, counter)
-        bound = header if to is None else header + _address(to)
+        bound = header if to is None else header + to.to_bytes(_ADDRESS_BYTES)
         return header, self._aead.encrypt(header[-NONCE_BYTES:], frame, bound)
 
     def erase(self) -> None:
@@ -145,7 +142,7 @@ class PeerKeys:
     def __init__(self, cipher: Cipher, me: NodeId, sender: NodeId, linger_ns: int) -> None:
         """Create an empty set, whose keys expire `linger_ns` after a newer one is first used."""
         self._cipher = cipher
-        self._me = _address(me)
+        self._me = me.to_bytes(_ADDRESS_BYTES)
         self._sender = sender
         self._linger_ns = linger_ns
         self._generations: dict[int, _Generation] = {}

@@ -15,12 +15,14 @@ from unisono._engine.services.service import Service
 class StreamClient(LocalMember):
     """A connection that speaks the stream protocol."""
 
-    __slots__ = ("_deferred", "_sent_quorate", "group")
+    __slots__ = ("_deferred", "_sent_quorate", "group", "uses_relay")
 
     def __init__(self, service: Service, client: ClientId, credentials: Credentials) -> None:
         super().__init__(service, client, credentials)
         self.group: Group | None = None
         """The group whose messages the client receives, or None."""
+        self.uses_relay = False
+        """Whether the client and the daemon have agreed on DATAGRAM frames."""
         self._deferred: list[GroupChange | bytes] = []
         """The group changes and RING frames that are waiting for the quorum state."""
         self._sent_quorate: bool | None = None

@@ -23,6 +23,7 @@ from unisono._base.ring_interface import Buffer, Delivered, Guarantee, Multicast
 from unisono._base.wire import stream_protocol as stream
 from unisono._base.wire.batch import HEADER_BYTES, WORD_BYTES, count_batch, decode_batch
 from unisono._base.wire.ipc.cpg import Fragment
+from unisono._base.wire.relay import OFFER
 from unisono._base.wire.service import extension as ring
 from unisono._base.wire.service.cpg import McastHeaders, PartialMcast
 from unisono._base.wire.service.header import GROUP_EXTENSION
@@ -107,6 +108,7 @@ class Stream(Service):
         """Return the numbers of CPG messages and batches received, and the supported levels."""
         return {
             "messages": {"cpg": self._cpg.delivered, "batches": self.delivered},
+            "relayed": dict(self.context.relayed or {}),
             "stream_levels": list(stream.STREAM_LEVELS),
         }
 
@@ -313,9 +315,10 @@ class Stream(Service):
         members = group.members if group is not None else []
         return stream.view_body([stream.Member(*member) for member in members])
 
-    def _on_replica(self, client: StreamClient, _query: stream.Query) -> bytes:
+    def _on_replica(self, client: StreamClient, query: stream.Query) -> bytes:
         client.is_replica = True
-        return b""
+        client.uses_relay = query.argument == OFFER and self.context.relayed is not None
+        return OFFER if client.uses_relay else b""
 
     def on_dumped(self, connection: StreamClient, report: DumpReport) -> None:
         """Send the response to a DUMP query."""

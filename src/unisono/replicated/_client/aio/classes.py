@@ -13,25 +13,21 @@ from weakref import WeakKeyDictionary
 from unisono._base.errors import UnisonoError, UsageError
 from unisono.replicated._client.batcher import raise_in, submit_from_thread
 from unisono.replicated._client.class_calls import (
-    HOSTED_KIND,
     KIND,
+    Caller,
     check_class,
     create_proxy,
-    decode_outcome,
     describe_lost_result,
-    find_channel,
 )
 from unisono.replicated._client.command_future import CommandFuture
 from unisono.replicated._client.deadlines import current_deadline
 from unisono.replicated._client.merged_types import find_view
+from unisono.replicated._client.mirror_calls import MirrorCalls
 from unisono.replicated._client.mirrors import Freshness, Mirror, call_deadline, derive_class
 from unisono.replicated._client.objects import OpenObject, OpenObjects
 from unisono.replicated._client.remote.mirror import MirrorSession
-from unisono.replicated._limits import COMMANDS_PER_BATCH_MAX
 from unisono.replicated._state.calls import Call
 from unisono.replicated._state.class_tickets import Ticket
-from unisono.replicated._state.outcomes import Failure
-from unisono.replicated._state.plain_values import copy_plain
 from unisono.replicated._state.program import describe_program
 from unisono.replicated._state.replicated_object import Replicated
 
@@ -59,73 +55,50 @@ class _Result(CommandFuture):
         return super().cancel(msg)
 
 
-class _Caller:
-    """Sends calls, and gets their results from a member or from a mirror's replica."""
+class _MirrorCaller(Caller):
+    """Sends commands, and takes their results from a mirror's replica."""
 
     def __init__(
-        self, session: Session, name: str, cls: type[Replicated], replica: Handle[Any] | None = None
+        self, session: Session, name: str, replica: Handle[Any], *, is_embedded: bool
     ) -> None:
-        self._session = session
-        self._channel = find_channel(session, name)
-        self._cls = cls
+        super().__init__(session, name, replica.machine.cls, is_embedded=is_embedded)
         self._replica = replica
+        self._calls = MirrorCalls(session.core.writer, replica.machine)
         self._loop = asyncio.get_running_loop()
         self._thread = get_ident()
         self._waiting: tuple[object, asyncio.Task[None]] | None = None
         """The latest wait for the replica, which the calls of one batch share."""
 
-    def query(self, name: str, arguments: tuple[Any, ...]) -> Call[Any]:
-        call: Call[Any] = self._channel.query(self._session, self._cls, name, arguments)
-        return call
-
     def command(self, name: str, arguments: tuple[Any, ...]) -> Call[Any]:
         if get_ident() != self._thread:
             return submit_from_thread(self._loop, self.command, name, arguments)
-        channel, kind = self._channel, HOSTED_KIND if self._replica is None else KIND
-        number = channel.begin()
-        try:
-            sent = channel.send(self._session, kind, self._cls, name, arguments)
-        except BaseException:
-            channel.end(number)
-            raise
         result: Any = _Result(loop=self._loop)
-        result.source = asyncio.ensure_future(sent)
-        result.source.add_done_callback(partial(self._on_ticket, result, number))
+        self._calls.begin(result)
+        try:
+            result.source = self.request_ticket(name, arguments)
+        except BaseException:
+            self._calls.end(result)
+            raise
+        result.source.add_done_callback(partial(self._on_ticket, result))
         return result  # type: ignore[no-any-return]  # a coroutine by protocol, not by descent
 
-    def _on_ticket(self, result: _Result, number: int, sent: asyncio.Future[Ticket]) -> None:
-        settle, replica = partial(self._settle, result, number), self._replica
-        if sent.cancelled() or sent.exception() or result.done():
-            settle(sent.result)
-        elif replica is not None and replica.can_redeem(sent.result()):
-            settle(partial(_take_result, replica, sent.result()))
-        elif replica is not None:
-            take = partial(_take_when_reached, replica, sent.result())
-            waiting = self._wait_for(replica, sent.result())
-            waiting.add_done_callback(lambda task: settle(partial(take, task)))
-        elif sent.result().outcome:
-            settle(partial(decode_outcome, sent.result().outcome))
+    def _on_ticket(self, result: _Result, sent: asyncio.Future[Ticket]) -> None:
+        if sent.cancelled() or sent.exception() or self._replica.can_redeem(sent.result()):
+            self._settle(result, sent)
         else:
-            result.source = asyncio.create_task(self._fetch(sent.result()))
-            result.source.add_done_callback(lambda task: settle(task.result))
+            waiting = self._wait_for(self._replica, sent.result())
+            waiting.add_done_callback(partial(self._settle, result))
 
     def _wait_for(self, replica: Handle[Any], ticket: Ticket) -> asyncio.Task[None]:
         key = ticket.lineage, ticket.position, current_deadline()
         if self._waiting is None or self._waiting[0] != key:
-            self._waiting = key, asyncio.create_task(_reach(self._session, replica, ticket))
+            self._waiting = key, asyncio.create_task(reach(self._session, replica, ticket))
         return self._waiting[1]
 
-    async def _fetch(self, ticket: Ticket) -> Any:
+    def _settle(self, result: _Result, awaited: asyncio.Future[Any]) -> None:
         try:
-            outcome = await self._channel.fetch(self._session, ticket)
-        except UnisonoError as error:
-            raise describe_lost_result(error) from None
-        return decode_outcome(outcome)
-
-    def _settle(self, result: _Result, number: int, get: Callable[[], Any]) -> None:
-        self._channel.end(number)
-        try:
-            value = get()
+            awaited.result()
+            value = self._calls.take(result.source.result())
         except asyncio.CancelledError:
             result.cancel()
         except Exception as error:  # noqa: BLE001  # re-raised in the caller
@@ -136,32 +109,17 @@ class _Caller:
         else:
             if not result.done():
                 result.set_result(value)
+        finally:
+            self._calls.end(result)
 
 
-async def redeem(session: Session, replica: Handle[Any], ticket: Ticket) -> Any:
-    """Wait until a mirror has executed a call, and return its result or raise its exception."""
-    await _reach(session, replica, ticket)
-    return _take_result(replica, ticket)
-
-
-async def _reach(session: Session, replica: Handle[Any], ticket: Ticket) -> None:
+async def reach(session: Session, replica: Handle[Any], ticket: Ticket) -> None:
+    """Wait until a mirror has executed a call."""
     try:
         async with call_deadline(session, session.timeout):
             await replica.wait_until(partial(replica.can_redeem, ticket))
     except UnisonoError as error:
         raise describe_lost_result(error) from None
-
-
-def _take_when_reached(replica: Handle[Any], ticket: Ticket, waiting: asyncio.Task[None]) -> Any:
-    waiting.result()
-    return _take_result(replica, ticket)
-
-
-def _take_result(replica: Handle[Any], ticket: Ticket) -> Any:
-    result = replica.redeem(ticket)
-    if type(result) is Failure:
-        raise result.error
-    return copy_plain(result)
 
 
 async def open_class(
@@ -179,9 +137,8 @@ async def open_class(
     else:
         acquire = partial(member.hosts.acquire, name.encode(), kind, verify_replay=verify_replay)
         await _load(session, name, acquire)
-        find_channel(session, name).batch_max = COMMANDS_PER_BATCH_MAX
         member.hosts.keep(name.encode(), kind)
-    proxy: S = create_proxy(name, kind, _Caller(session, name, kind))
+    proxy: S = create_proxy(name, kind, Caller(session, name, kind, is_embedded=member is not None))
     return proxy
 
 
@@ -211,9 +168,8 @@ async def open_mirror(
     if view is not None:
         freshness.target = view(freshness.target, cls)
     elif writes == "majority":
-        if member is not None:
-            find_channel(session, name).batch_max = COMMANDS_PER_BATCH_MAX
-        freshness.handle.submit = _Caller(session, name, kind, freshness.handle).command
+        caller = _MirrorCaller(session, name, freshness.handle, is_embedded=member is not None)
+        freshness.handle.submit = caller.command
     try:
         await freshness.start()
     except BaseException:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Generic
 
 from unisono.replicated._client.aio.key_watch import Scan
 from unisono.replicated._client.aio.primitives import Call
+from unisono.replicated._client.remote.requests import Destination, encode_name
 from unisono.replicated._state.values import K, create_codecs
 
 if TYPE_CHECKING:
@@ -29,6 +30,7 @@ class Set(Generic[K]):
     def __init__(self, session: Session, name: str, type_arguments: tuple[Any, ...] = ()) -> None:
         self._session = session
         self._name = name
+        self._destination = Destination("Set", encode_name(name))
         (codec,) = create_codecs(type_arguments, 1)
         self._encode, self._decode = codec.encode_key, codec.decode_key
 
@@ -40,18 +42,18 @@ class Set(Generic[K]):
 
         If several clients add the same element concurrently, only one gets True.
         """
-        return self._session.command("Set", self._name, "_add", (self._encode(member),))
+        return self._session.write(self._destination, "_add", (self._encode(member),))
 
     def discard(self, member: K) -> Call[bool]:
         """Remove `member`, and return True if it was present."""
-        call: Call[bool] = self._session.command(
-            "Set", self._name, "_discard", (self._encode(member),)
+        call: Call[bool] = self._session.write(
+            self._destination, "_discard", (self._encode(member),)
         )
         return call
 
     def clear(self) -> Call[None]:
         """Atomically remove all elements."""
-        return self._session.command("Set", self._name, "clear")
+        return self._session.write(self._destination, "clear", ())
 
     def contains(self, member: K) -> Call[bool]:
         """Return True if `member` is in the set."""
@@ -84,6 +86,7 @@ class Counter:
         create_codecs(type_arguments, 0)
         self._session = session
         self._name = name
+        self._destination = Destination("Counter", encode_name(name))
 
     def __repr__(self) -> str:
         return f"<Counter {self._name!r}>"
@@ -94,7 +97,7 @@ class Counter:
         Raises:
             UsageError: If `amount` is not an int, or its magnitude exceeds 2**256.
         """
-        return self._session.command("Counter", self._name, "add", (amount,))
+        return self._session.write(self._destination, "add", (amount,))
 
     def get(self) -> Call[int]:
         """Return the current value."""

@@ -10,6 +10,7 @@ from unisono._base.errors import CommitUnknown, Unavailable, UsageError
 from unisono.replicated._client.aio.key_mirror import DictMirror
 from unisono.replicated._client.aio.key_watch import KeyWatch, Scan
 from unisono.replicated._client.aio.primitives import IS_BLOCKING, Call, defer
+from unisono.replicated._client.remote.requests import Destination, encode_name
 from unisono.replicated._limits import (
     KEY_PAGE_BYTES,
     KEYS_PER_COMMAND_MAX,
@@ -65,6 +66,7 @@ class Dict(Generic[K, V]):
     def __init__(self, session: Session, name: str, type_arguments: tuple[Any, ...] = ()) -> None:
         self._session = session
         self._name = name
+        self._destination = Destination("Dict", encode_name(name))
         self._keys, self._values = create_codecs(type_arguments, 2)
 
     def __repr__(self) -> str:
@@ -78,7 +80,8 @@ class Dict(Generic[K, V]):
     def get(self, key: K, default: T) -> Call[V | T]: ...
     def get(self, key: K, default: Any = None) -> Call[Any]:
         """Return the value of `key`, or `default` if it is missing."""
-        return self._read("get", self._keys.encode_key(key), convert=self._decode_or(default))
+        arguments, convert = (self._keys.encode_key(key),), self._decode_or(default)
+        return self._session.read("Dict", self._name, "get", arguments, convert)
 
     def entry(self, key: K) -> Call[Entry[K, V] | None]:
         """Return the value, revisions and expiry of `key`, or None if it is missing."""
@@ -187,7 +190,7 @@ class Dict(Generic[K, V]):
         """
         pair = self._keys.encode_key(key), self._values.encode(value)
         if ttl is None and lease is None and if_revision is None and not ephemeral:
-            call: Call[int] = self._session.command("Dict", self._name, "_put", pair)
+            call: Call[int] = self._session.write(self._destination, "_put", pair)
             return call
         ttl_ms, number = self._encode_expiry(ttl, lease, ephemeral=ephemeral)
         arguments = *pair, ttl_ms, number, _check_revision(if_revision)

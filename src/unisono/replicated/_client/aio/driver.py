@@ -18,12 +18,12 @@ from unisono.replicated._client.aio.dial import Dialer
 from unisono.replicated._client.command_future import CommandFuture
 from unisono.replicated._client.deadlines import context_without_deadline
 from unisono.replicated._client.remote.channel import Channel
+from unisono.replicated._client.remote.core import ClientCore
 from unisono.replicated._client.remote.driver import (
     TIMER_SECONDS_MIN,
     BaseDriver,
     T,
     Ts,
-    create_decoder,
 )
 from unisono.replicated._client.remote.link import Link
 from unisono.replicated._client.remote.requests import Command, Condition, Query
@@ -57,8 +57,7 @@ class _Connection:
         if self._is_closed:
             stream.close()
             return
-        self._link = Link(stream, self._on_input, self._on_closed, meter=self._on_event)
-        self._link.core.decoder = create_decoder()
+        self._link = Link(stream, self._on_input, self._on_closed, self._channel.on_progress)
         self._report(self._channel.on_connected)
 
     def _report(self, event: Callable[[*Ts], None], *arguments: *Ts) -> None:
@@ -66,27 +65,17 @@ class _Connection:
             self._driver.core.on_event(self._channel)
             self._driver.step(event, *arguments)
 
-    def _on_event(self, work: Callable[[], object]) -> None:
-        assert self._link is not None
-        unsent_bytes = self._link.core.unsent_bytes
-        work()
-        if self._link.core.unsent_bytes < unsent_bytes:
-            self._channel.on_progress()
-
-    def _on_input(self) -> None:
-        assert self._link is not None
-        self._report(self._channel.on_input, self._link.core.decoder)
+    def _on_input(self, data: bytes) -> None:
+        self._driver.core.on_event(self._channel)
+        self._driver.step(self._channel.on_input, data)
 
     def _on_closed(self, reason: str) -> None:
         self._report(self._channel.on_failure, OSError(reason))
 
-    def send(self, frame: bytes) -> None:
-        assert self._link is not None
-        self._link.core.queue(frame)
-
     def flush(self) -> None:
-        if self._link is not None and self._link.core.unsent_bytes:
-            self._link.flush()
+        assert self._link is not None
+        frames, self._channel.output = self._channel.output, []
+        self._link.send(b"".join(frames))
 
     def close(self) -> None:
         self._is_closed = True
@@ -125,10 +114,8 @@ class Driver(BaseDriver):
         self._is_flush_scheduled = self._is_timer_weak = False
         self._dials: set[asyncio.Task[None]] = set()
 
-    def _is_on_loop(self) -> bool:
-        """Return whether the caller is on the client's loop. A closed loop is replaced."""
-        if self._thread == get_ident() and self._loop.is_running():
-            return True
+    def bind(self) -> bool:
+        """Adopt the caller's loop. Return False if the client still has another one."""
         if self._thread and not self._loop.is_closed():
             return False
         if self._lacks_own_loop():
@@ -144,20 +131,24 @@ class Driver(BaseDriver):
         return True
 
     def _create_waiter(self) -> Any:
-        return CommandFuture(loop=self._loop) if self._is_on_loop() else _FOREIGN
+        if (self._thread == get_ident() and self._loop.is_running()) or self.bind():
+            return CommandFuture(loop=self._loop)
+        return _FOREIGN
 
     def _call(self, request: Command | Query | Condition) -> Call[Any]:
         future: Any = request.waiter
         if future is _FOREIGN:
             return self._call_from_thread(request)
-        core = self.core
-        if isinstance(request, Query) and request.waits:
-            future.add_done_callback(lambda _: self.step(core.withdraw, request))
+        if type(request) is Query and request.waits:
+            future.add_done_callback(partial(self._withdraw, self.core, request))
         if self._is_flush_scheduled:
-            core.submit(request)
+            self.core.submit(request)
         else:
             self._submit(request)
         return future  # type: ignore[no-any-return]  # a coroutine by protocol, not by descent
+
+    def _withdraw(self, core: ClientCore, query: Query, _future: object) -> None:
+        self.step(core.withdraw, query)
 
     def _submit(self, request: Command | Query | Condition) -> None:
         """Accept a request without waiting for it, and leave time for others to join its batch."""
@@ -192,14 +183,14 @@ class Driver(BaseDriver):
                 return action(*arguments)  # a finalizer; the next loop, if any, does the I/O
             if self._lacks_own_loop():
                 return action(*arguments)  # the child is leaving its parent's blocks
-            if not self._is_on_loop():
+            if not self.bind():
                 raise UsageError(_OTHER_LOOP)
         result, core = action(*arguments), self.core
         if self._is_flush_scheduled and not core.keeper.callbacks and self._loop.is_running():
             return result  # sending now would split the batch
         core.advance()
         for channel in (core.keeper.channel, core.channel):
-            if channel.transport is not None:
+            if channel.output and channel.transport is not None:
                 channel.transport.flush()
         if core.due < self._timer_due or (self._is_timer_weak and not core.is_idle):
             self._set_timer()

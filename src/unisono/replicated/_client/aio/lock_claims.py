@@ -4,8 +4,10 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
-from typing import Final, NamedTuple
+from typing import Final
 from weakref import WeakKeyDictionary
+
+from msgspec import Struct
 
 from unisono._base.errors import LeaseLost, Unavailable, UnisonoError, UsageError
 from unisono.replicated._client.aio.primitives import Event, current_owner, spawn
@@ -30,7 +32,7 @@ _owners: Final[set[tuple[int, str, object]]] = set()
 """The lease, the name and the owner of each acquired lock, for the warning about deadlocks."""
 
 
-class Terms(NamedTuple):
+class Terms(Struct, frozen=True):
     """What a claim asks for."""
 
     name: str
@@ -84,7 +86,7 @@ class Claim:
         return True
 
     def _check_terms(self) -> None:
-        grace, seconds = self._terms.grace, self._session.lease_seconds
+        grace, seconds = self._terms.grace, self.hold.state.seconds
         if self._session.may_outlive_locks:
             raise UsageError(_NOT_DURABLE)
         if grace is not None and grace > seconds * GRACE_SHARE_MAX:

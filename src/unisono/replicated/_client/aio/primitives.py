@@ -22,16 +22,33 @@ _tasks: Final[set[asyncio.Task[object]]] = set()
 class Event:
     """A flag for which tasks can wait."""
 
-    def __init__(self) -> None:
-        self._event = event = asyncio.Event()
-        self.set, self.clear, self.is_set = event.set, event.clear, event.is_set
+    _is_set = False
+    _event: asyncio.Event | None = None
+    """It is created by the first wait, since most flags never have one."""
+
+    def is_set(self) -> bool:
+        """Return the flag."""
+        return self._is_set
+
+    def set(self) -> None:
+        """Set the flag, and wake the waiters."""
+        self._is_set = True
+        if self._event is not None:
+            self._event.set()
+            self._event = None
+
+    def clear(self) -> None:
+        """Reset the flag."""
+        self._is_set = False
 
     async def wait(self, seconds: float | None = None) -> bool:
         """Wait until the flag is set. Return False if `seconds` pass first."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                return await self._event.wait()
-        return self.is_set()
+        if not self._is_set:
+            event = self._event = self._event or asyncio.Event()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(seconds):
+                    return await event.wait()
+        return self._is_set
 
 
 def spawn(work: Callable[[], Coroutine[Any, Any, object]], name: str) -> None:

@@ -8,11 +8,13 @@ from itertools import count
 from math import inf
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from unisono._base.errors import LeaseLost, Unavailable, UnisonoError, UsageError
 from unisono.replicated._client import fences
 from unisono.replicated._client.aio.driver import Driver
 from unisono.replicated._client.aio.primitives import Call, Event
-from unisono.replicated._client.deadlines import current_deadline, is_duration
+from unisono.replicated._client.deadlines import current_deadline, current_scope, is_duration
 from unisono.replicated._client.holds import Hold, LeaseState
 from unisono.replicated._client.remote import wire
 from unisono.replicated._client.remote.addresses import is_tcp
@@ -24,11 +26,11 @@ from unisono.replicated._client.remote.requests import (
     Convert,
     Destination,
     Query,
-    check_backlog,
-    check_size,
+    describe_backlog,
+    describe_excess,
     encode_name,
 )
-from unisono.replicated._limits import COMMANDS_PER_BATCH_MAX
+from unisono.replicated._limits import COMMANDS_PER_BATCH_MAX, COMMANDS_WAITING_MAX
 from unisono.replicated._state.command_batch import capture
 from unisono.replicated._state.plain_values import encode_plain
 
@@ -45,7 +47,7 @@ class Completion(Event):
 
     def done(self) -> bool:
         """Return True if the command has been executed, or its lease has ended."""
-        return self.is_set()
+        return self._is_set
 
     def set_result(self, result: Any) -> None:
         """Record the result."""
@@ -73,8 +75,6 @@ class Session(Driver):
         super()._reset()
         self.now = self.core.now
         self.next_number: Callable[[], int] = count(1).__next__
-        self._destination: tuple[tuple[Any, ...], Destination] = (), Destination("", b"")
-        """The last one, and what it was made from."""
 
     @property
     def status(self) -> wire.Status:
@@ -109,7 +109,7 @@ class Session(Driver):
     @property
     def lacks_majority(self) -> bool:
         """Whether all members have just been tried in vain, or the only one has no majority."""
-        return not self._is_dormant and self.core.channel.lacks_majority
+        return self.core.channel.lacks_majority and not self._is_dormant
 
     @property
     def may_outlive_locks(self) -> bool:
@@ -145,10 +145,13 @@ class Session(Driver):
         module: str = "",
     ) -> Call[Any]:
         """Ask a member, and return `convert(answer)`. Raises LeaseLost once `hold` is lost."""
-        check_backlog(self.core.backlog)
-        what = kind, encode_name(name), method, check_size(encode_plain([*arguments]))
-        deadline = self._find_deadline(timeout, waits)
-        query = Query(self._create_waiter(), deadline, convert, *what, waits, module)
+        if self.core.backlog >= COMMANDS_WAITING_MAX:
+            raise describe_backlog(COMMANDS_WAITING_MAX)
+        name, data = encode_name(name), encode_plain([*arguments])
+        if len(data) > wire.OPERATION_BYTES_MAX:
+            raise describe_excess(data)
+        waiter, deadline = self._create_waiter(), self._find_deadline(timeout, waits)
+        query = Query(waiter, deadline, convert, kind, name, method, data, waits, module)
         if hold is not None:
             with self.mutex:
                 if loss := hold.poll():
@@ -160,7 +163,8 @@ class Session(Driver):
 
     def read_ahead(self, kind: str, name: str, method: str) -> Completion:
         """Start a read that has no deadline, and hold later commands back until it is answered."""
-        check_backlog(self.core.backlog)
+        if self.core.backlog >= COMMANDS_WAITING_MAX:
+            raise describe_backlog(COMMANDS_WAITING_MAX)
         done, what = Completion(), (kind, encode_name(name), method, encode_plain([]))
         self.step(self.core.submit_gate, Query(done, inf, None, *what, waits=False))
         return done
@@ -191,17 +195,28 @@ class Session(Driver):
         With `lease`, it runs in that session or raises LeaseLost. With `keeps_lease`, the session
         in which it runs is renewed from then on.
         """
-        check_backlog(len(self.core.writer.queue))
-        tokens = fences.current() if is_fenced else ()
-        batch_max = 1 if alone else batch_max
-        key = kind, name, lease, tokens, batch_max, keeps_lease, version, module, window
-        last_key, to = self._destination
-        if key != last_key:
-            if len(tokens) > wire.FENCES_MAX:
-                problem = f"cannot write under {len(tokens)} locks (maximum {wire.FENCES_MAX})"
+        name, batch_max = encode_name(name), 1 if alone else batch_max
+        to = Destination(kind, name, lease, (), batch_max, keeps_lease, version, module, window)
+        return self.write(to, command, arguments, convert, is_fenced, waits, timeout)
+
+    def write(
+        self,
+        to: Destination,
+        command: str,
+        arguments: tuple[Any, ...],
+        convert: Convert = None,
+        is_fenced: bool = True,
+        waits: bool = False,
+        timeout: float | None = None,
+    ) -> Call[Any]:
+        """Execute a command like `command`, for a caller that keeps its destination."""
+        if len(self.core.writer.queue) >= COMMANDS_WAITING_MAX:
+            raise describe_backlog(COMMANDS_WAITING_MAX)
+        if is_fenced and fences.attached():
+            to = replace(to, fences=fences.current())
+            if len(to.fences) > wire.FENCES_MAX:
+                problem = f"cannot write under {len(to.fences)} locks (maximum {wire.FENCES_MAX})"
                 raise UsageError(f"{problem}: use unfenced()")
-            to = Destination(kind, encode_name(name), *key[2:])
-            self._destination = key, to
         arguments, size = capture(arguments)
         waiter, deadline = self._create_waiter(), self._find_deadline(timeout, waits)
         return self._call(Command(waiter, deadline, convert, to, command, arguments, size))
@@ -248,8 +263,7 @@ class Session(Driver):
         return timer
 
     def _find_deadline(self, timeout: float | None, waits: bool) -> float:
-        deadline = current_deadline()
-        if deadline is not None:
+        if current_scope() is not None and (deadline := current_deadline()) is not None:
             return deadline if timeout is None else min(deadline, self.now() + timeout)
         if timeout is None and not waits:
             timeout = self.timeout

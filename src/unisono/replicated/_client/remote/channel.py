@@ -58,11 +58,8 @@ class Target(NamedTuple):
 class Transport(Protocol):
     """One connection of a driver. Its methods never call the channel."""
 
-    def send(self, frame: bytes) -> None:
-        """Queue a frame."""
-
     def flush(self) -> None:
-        """Start writing the queued frames. The driver calls this at the end of each step."""
+        """Start writing the channel's `output`. The driver calls this at the end of each step."""
 
     def close(self) -> None:
         """Stop connecting, or disconnect. The channel gets no further calls."""
@@ -167,6 +164,8 @@ class Channel:
     def __init__(self, roster: Roster, user: User) -> None:
         self.target = Target(roster.addresses[0])
         self.transport: Transport | None = None
+        self.output: list[bytes] = []
+        """The frames that the transport has yet to take."""
         self.status = NO_STATUS
         """The latest status of any member."""
         self.is_started = self.is_greeted = False
@@ -176,9 +175,11 @@ class Channel:
         """When `on_timer` has to be called."""
         self.problems: dict[Target, str] = {}
         """Why each member that was tried since the last success was of no use."""
-        self._roster, self._user, self._now = roster, user, roster.host.now
+        self._roster, self._user, self._now = roster, user, roster.host.clock
         self._is_connected = self._was_useful = False
-        self._watch = _Watch()
+        self._is_idle = False
+        """Whether `due` may be more than a tick away."""
+        self._watch, self._decoder = _Watch(), _create_decoder()
         self._failures: list[Exception] = []
         self._slowness = 1
         self._delay, self._factor = RETRY_SECONDS_MIN, 1
@@ -223,8 +224,9 @@ class Channel:
         assert self.transport is not None
         if type(message) is wire.Resume:
             self._watch.resume_id = message.id
-        self.transport.send(wire.encode_frame(message))
-        self.due = min(self.due, self._now() + TICK_SECONDS)
+        self.output.append(wire.encode_frame(message))
+        if self._is_idle:
+            self.due, self._is_idle = min(self.due, self._now() + TICK_SECONDS), False
 
     def probe(self) -> bool:
         """Return True if the member has answered recently. Otherwise, ask it to."""
@@ -252,16 +254,20 @@ class Channel:
         """Note that a part of a large message has been transferred."""
         self._watch.silent = self._watch.stalled = 0
 
-    def on_input(self, decoder: FrameDecoder) -> None:
-        """Handle the frames that have arrived."""
-        transport, self._watch.silent = self.transport, 0
+    def on_input(self, data: bytes) -> None:
+        """Handle the result of one read, which is far smaller than the largest frame."""
+        decoder, self._watch.silent = self._decoder, 0
         try:
-            while self.transport is transport and (frame := decoder.next()) is not None:
+            if (frame := decoder.single_frame(data)) is not None:
                 self._handle(wire.decode_from_member(frame))
+            else:
+                decoder.feed(data)
+                while self._decoder is decoder and (frame := decoder.next()) is not None:
+                    self._handle(wire.decode_from_member(frame))
+                if decoder.buffered_bytes:
+                    self.on_progress()
         except WireError as error:
             self.on_failure(OSError(f"the member violated the protocol: {error}"))
-        if decoder.buffered_bytes:
-            self.on_progress()
         if self.is_greeted and self.status.is_stopping and not self._user.is_owed:
             self.on_failure(OSError(_STOPPING))
 
@@ -292,8 +298,8 @@ class Channel:
             watch.silent, watch.age = watch.silent + 1, watch.age + 1
         watch.unavailable = watch.unavailable + 1 if self.is_greeted and not self.is_ready else 0
         watch.stalled = watch.stalled + 1 if is_owed else 0
-        is_idle = self.is_ready and not (is_owed or watch.is_pinging)
-        self.due = self._now() + TICK_SECONDS * (IDLE_TICKS if is_idle else 1)
+        self._is_idle = self.is_ready and not (is_owed or watch.is_pinging)
+        self.due = self._now() + TICK_SECONDS * (IDLE_TICKS if self._is_idle else 1)
         problem, members = self.status.problem or _STOPPING, len(self._roster.list_targets())
         if error := watch.judge(problem, self._factor, self._slowness, has_alternative=members > 1):
             self.is_ready = False
@@ -304,20 +310,18 @@ class Channel:
     def _handle(self, message: wire.FromMember) -> None:
         if isinstance(message, wire.Status):
             self._on_status(message)
-        elif isinstance(message, wire.Refusal):
+            return
+        if isinstance(message, wire.Refusal):
             self._on_refusal(message)
-        else:
-            self._on_answer(message)
-
-    def _on_answer(self, answer: wire.Reply | wire.Failed) -> None:
+            return
         watch = self._watch
         watch.answered_at = self._now()
-        if answer.id == _PING.id:
+        if message.id == _PING.id:
             watch.is_pinging, is_useful = False, not self._user.is_owed
         else:
             watch.stalled, watch.is_throttled = 0, False
-            is_useful = answer.id != watch.resume_id  # a slow request must get longer each round
-            self._user.on_answer(answer)
+            is_useful = message.id != watch.resume_id  # a slow request must get longer each round
+            self._user.on_answer(message)
         if is_useful and self.is_ready:
             self._was_useful, self._factor = True, 1
             if watch.age > FAILOVER_TICKS * self._slowness:
@@ -360,6 +364,7 @@ class Channel:
         if self.transport is not None:
             self.transport.close()
             self.transport = None
+        self.output, self._decoder = [], _create_decoder()
         self._user.on_disconnected()
 
     def _end_round(self) -> None:
@@ -379,3 +384,7 @@ class Channel:
         elif lasting and (self.status is NO_STATUS or len(lasting) == len(failures)):
             lasting[-1].args = (self.explain(),)
             self._user.on_refused(lasting[-1])
+
+
+def _create_decoder() -> FrameDecoder:
+    return FrameDecoder(wire.LENGTH_BYTES, wire.REPLY_FRAME_BYTES_MAX, includes_header=False)

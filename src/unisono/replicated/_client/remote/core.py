@@ -56,13 +56,17 @@ class ClientCore:
     def __init__(
         self, owner: object, roster: Roster, step: Callable[..., Any], lease: float
     ) -> None:
-        self.roster, self.now = roster, roster.host.now
+        self.roster, self.now = roster, roster.host.clock
         self._ids = count(1)
         self.channel = Channel(roster, self)
         self.keeper = Keeper(roster, self.channel, step)
         self.writer = Writer(owner, self.channel, self.keeper, self._ids, lease)
         roster.on_replaced, self.writer.on_refused = self._on_replaced, self.on_refused
         self.index = 0
+        self.due = inf
+        """When `advance` has to be called again at the latest."""
+        self.has_background_work = False
+        """Whether it has to be called even if no caller is waiting."""
         self.is_closed = False
         self.warnings: deque[str] = deque()
         """For the driver to log."""
@@ -76,11 +80,6 @@ class ClientCore:
         self._last_warning = ""
 
     @property
-    def due(self) -> float:
-        """When `advance` has to be called at the latest."""
-        return min(self._sweep_due, self.channel.due, self.keeper.due, self.keeper.channel.due)
-
-    @property
     def backlog(self) -> int:
         """The number of queued commands and unanswered reads."""
         return len(self.writer.queue) + len(self._unsent) + len(self._asked)
@@ -89,13 +88,6 @@ class ClientCore:
     def is_idle(self) -> bool:
         """Whether the client has had no calls lately, and holds nothing."""
         return self._sweep_due == self.keeper.due == inf
-
-    @property
-    def has_background_work(self) -> bool:
-        """Whether the core has to be driven even if no caller is waiting."""
-        while self._clean_ups and self._clean_ups[0].waiter.done():
-            self._clean_ups.popleft()
-        return not self.is_closed and bool(self.keeper.due < inf or self._clean_ups or self.timers)
 
     @property
     def needs_attention(self) -> bool:
@@ -157,19 +149,26 @@ class ClientCore:
         """Handle the passage of time, and send what can be sent."""
         if self.is_closed:
             return
-        if (now := self.now()) >= self.due:
+        channel, keeper, writer, now = self.channel, self.keeper, self.writer, self.now()
+        if now >= self.due or now >= keeper.due or now >= self._sweep_due:
             self._on_timer(now)
-        if not self.channel.is_started and self._sweep_due < inf:
-            self.channel.start()
-        # A session that holds something follows its client, so that the member notices an exit.
-        session = self.writer.session
-        is_holding = session in self.keeper.leases and not session.end_reason
-        self.writer.flush(needs_session=self._needs_session or is_holding)
-        if self._unsent and self.channel.is_greeted:
+        if not channel.is_started and self._sweep_due < inf:
+            channel.start()
+        if (session := writer.session) is None:
+            is_unsettled = self._needs_session
+        else:
+            is_unsettled = session.end_reason != "" or not writer.is_attached
+        if writer.queue or writer.gates or is_unsettled:
+            writer.flush(needs_session=self._needs_session)
+        if self._unsent and channel.is_greeted:
             self._send_queries()
         if self._has_news and self._conditions:
             self._check_conditions()
         self._has_news = False
+        while self._clean_ups and self._clean_ups[0].waiter.done():
+            self._clean_ups.popleft()
+        self.has_background_work = bool(keeper.due < inf or self._clean_ups or self.timers)
+        self.due = min(self._sweep_due, channel.due, keeper.due, keeper.channel.due)
 
     def _send_queries(self) -> None:
         """Send each read after the writes that precede it, including the abandoned ones."""
@@ -181,7 +180,7 @@ class ClientCore:
                 for query in [each for each in unsent if each.kind == _ADMIN]:
                     self._ask(query)
                     unsent.remove(query)
-        elif writer.has_session or not writer.sent:
+        elif not writer.sent or writer.has_session:
             while unsent and not (writer.queue and writer.queue[0].order < unsent[0].order):
                 self._ask(unsent[0])
                 unsent.popleft()
@@ -194,11 +193,14 @@ class ClientCore:
             )
 
     def _check_conditions(self) -> None:
+        waiting, needs_session = [], False
         for each in self._conditions:
             if each.is_met():
                 each.finish(None)
-        self._conditions = [each for each in self._conditions if not each.waiter.done()]
-        self._needs_session = any(each.needs_session for each in self._conditions)
+            elif not each.waiter.done():
+                waiting.append(each)
+                needs_session |= each.needs_session
+        self._conditions, self._needs_session = waiting, needs_session
 
     # -- time --------------------------------------------------------------------------------------
 
@@ -260,12 +262,12 @@ class ClientCore:
 
     def on_answer(self, answer: wire.Reply | wire.Failed) -> None:
         """Handle the outcome of a request. Raises WireError."""
-        if isinstance(answer, wire.Reply):
-            self.index = max(self.index, answer.index)
+        if isinstance(answer, wire.Reply) and answer.index > self.index:
+            self.index = answer.index
         if (query := self._asked.get(answer.id)) is None:
             self.writer.on_answer(answer)
             return
-        if self._is_premature(query):
+        if (self.writer.sent or self.writer.queue) and self._is_premature(query):
             self._repeat([query])
         elif isinstance(answer, wire.Reply):
             query.finish(decode_value(answer.value))
@@ -320,7 +322,7 @@ class ClientCore:
 
     def close(self) -> None:
         """Fail all calls and holds, and disconnect."""
-        self.is_closed = True
+        self.is_closed, self.has_background_work, self.due = True, False, inf
         self.on_refused(UsageError(CLOSED))
         for state in filter(None, [*self.keeper.leases, self.writer.session]):
             self.keeper.end(state, CLOSED)

@@ -8,10 +8,8 @@ from contextlib import suppress
 from typing import Any, Final, NoReturn, TypeVar, TypeVarTuple
 
 from unisono._base.errors import UsageError
-from unisono._base.wire.framing import FrameDecoder
 from unisono._os import forks
 from unisono.replicated._client.deadlines import is_duration
-from unisono.replicated._client.remote import wire
 from unisono.replicated._client.remote.channel import Channel, Roster, Transport
 from unisono.replicated._client.remote.core import ClientCore
 from unisono.replicated._client.remote.dial import BaseDialer
@@ -56,6 +54,7 @@ class BaseDriver(ABC):
         count = self._dial.count if isinstance(self._dial, BaseDialer) else lambda _: 1
         roster = Roster(self.addresses, self._namespace, count, self._connect)
         self.core = ClientCore(self, roster, self.step, self._lease or 0)
+        self._is_calling_back = False
 
     def disown(self) -> None:
         """Start over in a forked child, without the parent's session, calls and holds."""
@@ -73,9 +72,14 @@ class BaseDriver(ABC):
         """Start connecting to the channel's target."""
 
     def _run_callbacks(self) -> None:
+        """Run the queued callbacks in turn. Their own steps must not recurse into the rest."""
         callbacks = self.core.keeper.callbacks
-        while callbacks:
-            callbacks.popleft()()
+        while callbacks and not self._is_calling_back:
+            try:
+                self._is_calling_back = True
+                callbacks.popleft()()
+            finally:
+                self._is_calling_back = False
 
     def _log_warnings(self) -> None:
         import logging
@@ -83,8 +87,3 @@ class BaseDriver(ABC):
         with suppress(IndexError):
             while True:
                 logging.getLogger("unisono").warning("%s", self.core.warnings.popleft())
-
-
-def create_decoder() -> FrameDecoder:
-    """Return a decoder for the frames of a member."""
-    return FrameDecoder(wire.LENGTH_BYTES, wire.REPLY_FRAME_BYTES_MAX, includes_header=False)

@@ -1,18 +1,19 @@
-"""Either end of a connection between a remote client and a member, on the shared socket driver."""
+"""A client's connection to a member, on an event loop."""
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import threading
+import weakref
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from unisono._base.limits import KIB
-from unisono._base.ring_interface import Buffer
-from unisono._base.wire.framing import FrameDecoder
-from unisono._os.socket_driver import SocketDriver
+from unisono._os import forks, leaks
 from unisono._os.watched_socket import Socket
-from unisono.replicated._client.remote.wire import FRAME_BYTES_MAX, LENGTH_BYTES
 
 READ_BYTES: Final = 64 * KIB
 SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
@@ -28,133 +29,97 @@ class _ReadBuffer(threading.local):
 _read_buffer: Final = _ReadBuffer()
 
 
-class FrameCore:
-    """The buffers of a connection. It implements `SocketCore`."""
-
-    def __init__(self) -> None:
-        self.decoder = FrameDecoder(LENGTH_BYTES, FRAME_BYTES_MAX, includes_header=False)
-        self.version = 0
-        """Increases with each successful read or write."""
-        self.sent_counts: list[int] = []
-        self.received_counts: list[int] = []
-        self.unsent_bytes = 0
-        self.has_frames = False
-        self._queued: list[bytes] = []
-        self._sending = memoryview(b"")
-        """TLS requires an interrupted write to be repeated with the same data."""
-
-    def queue(self, frame: bytes) -> None:
-        """Append a frame to the output."""
-        self._queued.append(frame)
-        self.unsent_bytes += len(frame)
-
-    def output(self) -> list[Buffer]:
-        """Return the next buffer to send."""
-        if not self._sending:
-            self._sending, self._queued = memoryview(b"".join(self._queued)), []
-        return [self._sending]
-
-    def sent(self, count: int = 0) -> None:
-        """Discard `count` bytes of output."""
-        self.unsent_bytes -= count
-        self._sending = self._sending[count:] or memoryview(b"")
-
-    def space(self) -> memoryview:
-        """Return the buffer for the next read."""
-        return _read_buffer.view
-
-    def received(self, count: int = 0) -> bool:
-        """Pass the bytes that were read into `space` to the decoder."""
-        self.decoder.feed(bytes(_read_buffer.view[:count]))
-        self.version += 1
-        return False
-
-    def disown(self) -> None:
-        """Do nothing, since the buffers need no cleanup after a fork."""
-
-
-class Link(SocketDriver[FrameCore]):
-    """A stream of frames. The owner takes them from `core.decoder` when it is ready for them.
+class Link:
+    """A stream of bytes, with a queue for the output that the socket does not take.
 
     Only `close` calls the owner back directly, so a failed write never re-enters its caller.
+    Whatever the peer wrote before it left is delivered, even if a write detects the loss first.
     """
 
-    __slots__ = ("_meter", "_on_closed", "_on_drained", "_on_input", "is_open", "is_reading")
+    is_open = False
+    """True until `on_closed` is called."""
 
     def __init__(
         self,
         stream: Socket,
-        on_input: Callable[[], object],
+        on_input: Callable[[bytes], object],
         on_closed: Callable[[str], object],
-        on_drained: Callable[[], object] = lambda: None,
-        meter: Callable[[Callable[[], object]], object] = lambda work: work(),
+        on_progress: Callable[[], object] = lambda: None,
     ) -> None:
-        """Start reading.
+        """Start reading. `on_progress` is called whenever a write that had blocked continues."""
+        self._on_input, self._on_closed, self._on_progress = on_input, on_closed, on_progress
+        self._loop, self._buffer = asyncio.get_running_loop(), _read_buffer.view
+        self._socket, self.is_open = stream, True
+        self._queued: list[bytes] = []
+        self._sending: bytes | memoryview = b""
+        """TLS requires an interrupted write to be repeated with the same data."""
+        stream.watch_readable(partial(leaks.call, weakref.ref(self), Link._read))
+        forks.watch(self)
 
-        `on_drained` is called when a write that had blocked is complete. `meter` runs the work for
-        each event of the socket.
-        """
-        self.is_open = True
-        """True until `on_closed` is called."""
-        self.is_reading = True
-        self._on_input, self._on_closed, self._on_drained = on_input, on_closed, on_drained
-        self._meter = meter
-        super().__init__(stream, FrameCore())
+    def __del__(self) -> None:
+        if self.is_open:
+            warning = "a connection between a client and a member was never closed"
+            leaks.close_leaked(warning, self._loop, (), self._socket.close)
 
-    @property
-    def is_writable(self) -> bool:
-        """Whether the socket is open and has taken all output."""
-        return self._is_open and not self.core.unsent_bytes
-
-    def flush(self) -> None:
-        """Start sending the queued frames."""
-        if not self._is_write_blocked:
-            self._write()
-
-    def set_reading(self, *, is_reading: bool) -> None:
-        """Resume or pause reading, which makes the peer wait."""
-        if self._is_open and is_reading is not self.is_reading:
-            self.is_reading = is_reading
-            self._socket.watch_readable(self._read_callback if is_reading else None)
+    def send(self, data: bytes) -> None:
+        """Write now, unless earlier output is still waiting."""
+        if self._sending:
+            self._queued.append(data)
+        elif self.is_open:
+            self._sending = data
+            if not self._write():
+                self._socket.watch_writable(self._on_writable)
 
     def close(self, reason: str) -> None:
         """Close the socket and call `on_closed`, unless that has already happened."""
         if self.is_open:
-            self.is_open = False
-            self._close_socket()
+            self.is_open, self._sending, self._queued = False, b"", []
+            self._socket.close()
             self._on_closed(reason)
 
-    def close_soon(self, reason: str) -> None:
-        """Close the socket now, and let the owner finish its current work before it is told."""
-        if self._is_open:
-            self._close_socket()
-            self._waiters.loop.call_soon(self._finish, reason)
-
     def disown(self) -> None:
-        """Release the socket in a forked child."""
+        """Release the socket in a forked child without touching the parent's event loop."""
         self.is_open = False
-        super().disown()
-
-    def _describe_leak(self) -> str:
-        return "a connection between a client and a member was never closed"
-
-    def _on_readable(self) -> None:
-        self._meter(self._read)
+        self._socket.disown()
 
     def _read(self) -> None:
-        self._receive()
-        self._on_input()
+        try:
+            count = self._socket.recv_into(self._buffer)
+        except BlockingIOError:
+            self._on_input(b"")  # a part of a TLS record also shows that the peer is alive
+        except OSError as error:
+            self.close(str(error))
+        else:
+            if count:
+                self._on_input(self._buffer[:count].tobytes())
+            else:
+                self.close("the peer closed the connection")
+
+    def _write(self) -> bool:
+        """Return False if the socket is full."""
+        try:
+            while self._sending:
+                count = self._socket.sendmsg([self._sending], (), SEND_FLAGS)
+                if count < len(self._sending):
+                    self._sending = memoryview(self._sending)[count:]
+                else:
+                    self._sending, self._queued = b"".join(self._queued), []
+        except BlockingIOError:
+            return False
+        except OSError as error:
+            self._loop.call_soon(self._finish, str(error))
+        return True
 
     def _on_writable(self) -> None:
-        self._meter(self._write)
-        self.core.version += 1
-        if self.is_writable:
-            self._on_drained()
-
-    def _end(self, reason: str) -> None:
-        self.close_soon(reason.replace("the daemon", "the peer"))
+        sending = self._sending
+        if self._write():
+            self._socket.watch_writable(None)
+        if self._sending is not sending:
+            self._on_progress()
 
     def _finish(self, reason: str) -> None:
-        if self.is_open:
-            self._on_input()  # the peer's last frames may say why
-            self.close(reason)
+        """Close after a failed write. The peer's last frames may say why."""
+        with suppress(OSError):
+            while self.is_open and (count := self._socket.recv_into(self._buffer)):
+                self._on_input(self._buffer[:count].tobytes())
+        self.close(reason)

@@ -1,14 +1,14 @@
 """The calls that a client has yet to answer."""
 
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple, Protocol, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 
 from msgspec import Struct
 
 from unisono._base.errors import ClusterError, CsError, UsageError
 from unisono.replicated._client.fences import Fence
 from unisono.replicated._client.remote import wire
-from unisono.replicated._limits import COMMANDS_WAITING_MAX
+from unisono.replicated._limits import COMMANDS_PER_BATCH_MAX
 
 Convert: TypeAlias = Callable[[Any], Any] | None
 CLOSED: Final = "the connection to the cluster has been closed"
@@ -63,7 +63,7 @@ class Request(Struct, eq=False):
             self.waiter.exception()
 
 
-class Destination(NamedTuple):
+class Destination(Struct, frozen=True):
     """What the commands of one write have in common."""
 
     kind: str
@@ -71,7 +71,7 @@ class Destination(NamedTuple):
     lease: int = 0
     """The only session in which they may run, or 0 for any."""
     fences: tuple[Fence, ...] = ()
-    batch_max: int = 1
+    batch_max: int = COMMANDS_PER_BATCH_MAX
     keeps_lease: bool = False
     version: int | None = None
     module: str = ""
@@ -123,16 +123,13 @@ def encode_name(name: str | bytes) -> bytes:
     return data
 
 
-def check_size(data: bytes) -> bytes:
-    """Return encoded arguments. Raises ClusterError if they do not fit into a request."""
-    if len(data) > wire.OPERATION_BYTES_MAX:
-        message = f"arguments too large: {len(data)} bytes (maximum {wire.OPERATION_BYTES_MAX})"
-        raise ClusterError(CsError.TOO_BIG, message)
-    return data
+def describe_excess(data: bytes) -> ClusterError:
+    """Return the error for encoded arguments that do not fit into a request."""
+    message = f"arguments too large: {len(data)} bytes (maximum {wire.OPERATION_BYTES_MAX})"
+    return ClusterError(CsError.TOO_BIG, message)
 
 
-def check_backlog(count: int) -> None:
-    """Raise ClusterError if no call may be queued behind `count` others."""
-    if count >= COMMANDS_WAITING_MAX:
-        problem = f"too many queued commands or reads (maximum {COMMANDS_WAITING_MAX})"
-        raise ClusterError(CsError.QUEUE_FULL, f"{problem}: await some before sending more")
+def describe_backlog(count_max: int) -> ClusterError:
+    """Return the error for a call that finds the queue full."""
+    problem = f"too many queued commands or reads (maximum {count_max})"
+    return ClusterError(CsError.QUEUE_FULL, f"{problem}: await some before sending more")

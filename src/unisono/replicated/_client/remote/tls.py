@@ -11,7 +11,7 @@ import socket
 import ssl
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from unisono._base.errors import ConfigError, PermissionDenied, UsageError
 from unisono._base.limits import KIB
@@ -37,7 +37,9 @@ class TlsStream:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         name = host if context.check_hostname else None
         self._tls = context.wrap_bio(self._incoming, self._outgoing, host is None, name)
-        self._unsent = memoryview(b"")
+        self._read: Callable[..., Any] = self._tls.read
+        """Given a buffer, it returns the size of one record. The stubs do not say so."""
+        self._unsent: bytes | memoryview = b""
         self._accepted = 0
         """The size of the plaintext from which `_unsent` was made."""
 
@@ -63,7 +65,7 @@ class TlsStream:
     def handshake(self) -> None:
         """Continue the handshake, and return if it is complete."""
         self._flush()
-        is_open = self._fill()
+        is_open = self._fill() != 0
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
@@ -101,17 +103,28 @@ class TlsStream:
             yield self.is_write_blocked
 
     def recv_into(self, buffer: memoryview, /) -> int:
-        """Read once. Only a buffer of `READ_BYTES + RECORD_BYTES_MAX` leaves nothing behind."""
-        is_open, count = self._fill(), 0
-        with suppress(ssl.SSLWantReadError):
-            while count < len(buffer):
-                if not (data := self._tls.read(min(len(buffer) - count, RECORD_BYTES_MAX))):
-                    return count
-                buffer[count : count + len(data)] = data
-                count += len(data)
-        if is_open and not count:
-            raise BlockingIOError
-        return count
+        """Read data. Only a buffer of `READ_BYTES + RECORD_BYTES_MAX` leaves nothing behind.
+
+        A larger one takes several reads of the socket, as long as they consist of large records.
+        """
+        count = total = 0
+        while True:
+            received = self._fill()
+            try:
+                while count < len(buffer):
+                    if not (size := self._read(len(buffer) - count, buffer[count:])):
+                        return count
+                    count += size
+                    if not self._incoming.pending:  # the exception would cost more than a record
+                        break
+            except ssl.SSLWantReadError:
+                if received != 0 and not count:
+                    raise BlockingIOError from None
+            total += READ_BYTES
+            if received != READ_BYTES or total - count > RECORD_BYTES_MAX + KIB:
+                return count
+            if len(buffer) - count < READ_BYTES + RECORD_BYTES_MAX:
+                return count
 
     def sendmsg(self, pieces: Sequence[Buffer], _ancillary: object, _flags: int, /) -> int:
         """Send the start of the first piece. After BlockingIOError, pass the same piece again."""
@@ -120,17 +133,18 @@ class TlsStream:
         self._flush()
         return self._accepted
 
-    def _fill(self) -> bool:
-        """Pass one read to OpenSSL. Return False at the end of the stream."""
+    def _fill(self) -> int | None:
+        """Pass one read to OpenSSL. Return its size, or None if it would block."""
         try:
-            return bool(self._incoming.write(self._stream.recv(READ_BYTES)))
+            return self._incoming.write(self._stream.recv(READ_BYTES))
         except BlockingIOError:
-            return True
+            return None
 
     def _flush(self) -> None:
         while self._unsent or self._outgoing.pending:
-            unsent = self._unsent = self._unsent or memoryview(self._outgoing.read())
-            self._unsent = unsent[self._stream.send(unsent, SEND_FLAGS) :] or memoryview(b"")
+            unsent = self._unsent = self._unsent or self._outgoing.read()
+            count = self._stream.send(unsent, SEND_FLAGS)
+            self._unsent = memoryview(unsent)[count:] if count < len(unsent) else b""
 
 
 def create_context(*, is_server: bool) -> ssl.SSLContext:

@@ -6,13 +6,15 @@ stay in `sent` until they are answered, whether or not their callers are still w
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator
 from itertools import chain
 from math import inf
+from operator import attrgetter
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from unisono._base.errors import (
     ClusterError,
@@ -28,7 +30,7 @@ from unisono.replicated._client import fences
 from unisono.replicated._client.holds import LEASE_ENDED, Keeper, LeaseState
 from unisono.replicated._client.remote import wire
 from unisono.replicated._client.remote.channel import Channel
-from unisono.replicated._client.remote.requests import Command, Query, check_size
+from unisono.replicated._client.remote.requests import Command, Query, describe_excess
 from unisono.replicated._limits import BATCH_BYTES, CLIENT_ITEMS_PER_BATCH_MAX
 from unisono.replicated._state.command_batch import join_runs
 from unisono.replicated._state.decoding_cost import check_client_batch
@@ -40,6 +42,7 @@ BATCHES_IN_FLIGHT_MAX: Final = 4
 """The same for one object. More would only make each batch smaller."""
 LEASE_SHARE: Final = 0.8
 """The part of `connect(lease=)` that a session asks for. The rest lets members move its work."""
+_get_call: Final = attrgetter("name", "arguments")
 
 
 class Batch(Struct, eq=False):
@@ -55,6 +58,8 @@ class Batch(Struct, eq=False):
     """Whether an earlier connection is known to have delivered it."""
     is_rejected: bool = False
     """Whether the current connection has answered that the session has ended."""
+    answered: int = 0
+    """The number of commands whose results have arrived."""
 
 
 class Writer:
@@ -69,6 +74,8 @@ class Writer:
         """By request ID, in the order of their numbers."""
         self.gates: deque[Query] = deque()
         """The reads that have to be answered before any later command is sent."""
+        self.retained: OrderedDict[object, int] = OrderedDict()
+        """For each call that has to `retain` its result, the last write that preceded it."""
         self.session: LeaseState | None = None
         self.watched: LeaseState | None = None
         """The last session whose end the application has to learn of, such as one with keys."""
@@ -103,6 +110,10 @@ class Writer:
         """Return the commands that are in flight or queued."""
         return chain(*[each.commands for each in self.sent.values()], self.queue)
 
+    def retain(self, call: object) -> None:
+        """Acknowledge no later write until `call` has been removed from `retained`."""
+        self.retained[call] = self._number
+
     def flush(self, *, needs_session: bool) -> None:
         """Send what can be sent."""
         while self.gates and self.gates[0].waiter.done():
@@ -114,10 +125,18 @@ class Writer:
                 return  # the answers will tell which writes were executed
             self._leave_session()
         if not self.is_attached:
-            if self._find_next() or self.sent or needs_session:
+            # A session that holds something follows its client, so that the member notices an exit.
+            if (
+                self._find_next()
+                or self.sent
+                or needs_session
+                or self.session in self._keeper.leases
+            ):
                 self._attach()
             return
-        while (first := self._find_next()) and self._has_room(first) and self._channel.probe():
+        while self.queue and (first := self._find_next()):
+            if not (self._has_room(first) and self._channel.probe()):
+                break
             self._send_next(first)
 
     def _find_next(self) -> Command | None:
@@ -152,14 +171,14 @@ class Writer:
         return not count or count + len(self._gather(first)) <= first.destination.window
 
     def _send_next(self, first: Command) -> None:
-        commands = self._gather(first)
+        commands = self._gather(first) if len(self.queue) > 1 else [first]
         try:
             runs = _encode_runs(commands)
         except (ClusterError, UsageError) as error:
             if len(commands) == 1:
                 first.throw(error)
             for each in commands:  # isolate the offending command
-                each.destination = each.destination._replace(batch_max=len(commands) // 2)
+                each.destination = replace(each.destination, batch_max=len(commands) // 2)
             return
         assert self.session is not None
         if first.destination.keeps_lease:
@@ -187,15 +206,21 @@ class Writer:
         return commands
 
     def _transmit(self, request: int, batch: Batch) -> None:
-        head = request, batch.number, next(iter(self.sent.values())).number - 1
+        number = batch.number
+        received = (next(iter(self.sent.values())).number if len(self.sent) > 1 else number) - 1
+        if self.retained:
+            received = min(received, next(iter(self.retained.values())))
         if not batch.commands:
-            self._channel.send(wire.Write(*head))
+            self._channel.send(wire.Write(request, number, received))
             return
-        to, tokens = batch.commands[0].destination, []
-        if to.fences:
-            selected = fences.select(to.fences, self._owner, self._channel.status.cluster)
-            tokens = [each.token for each in selected]
-        self._channel.send(wire.Write(*head, (*tokens,), to.kind, to.name, to.version, batch.runs))
+        to = batch.commands[0].destination
+        tokens = self._list_tokens(to.fences) if to.fences else ()
+        body = to.kind, to.name, to.version, batch.runs, batch.answered
+        self._channel.send(wire.Write(request, number, received, tokens, *body))
+
+    def _list_tokens(self, held: tuple[fences.Fence, ...]) -> tuple[int, ...]:
+        selected = fences.select(held, self._owner, self._channel.status.cluster)
+        return tuple([each.token for each in selected])
 
     # -- the session -------------------------------------------------------------------------------
 
@@ -227,6 +252,7 @@ class Writer:
         elif type(value) is not int:
             raise WireError(f"malformed session: {value!r:.40}")
         elif isinstance(message, wire.OpenSession):
+            self.retained = OrderedDict.fromkeys(self.retained, 0)
             self.session = LeaseState(value, message.seconds, sent_at, message.secret)
             self._number, self.is_attached = 0, True
         else:
@@ -264,7 +290,11 @@ class Writer:
         if isinstance(answer, wire.Reply):
             self.session.on_written(batch.sent_at)
             self.expects_crowd = len(batch.commands) > 1
-            _deliver(batch.commands, answer.value)
+            batch.answered += _deliver(batch.commands[batch.answered :], answer.value)
+            if batch.answered < len(batch.commands):
+                batch.was_executed, batch.runs = True, b""
+                self._transmit(answer.id, batch)
+                return
         elif answer.has_session_ended:
             is_dropped = isinstance(decode_error(answer.error), Unavailable)
             self._keeper.end(self.session)
@@ -288,7 +318,9 @@ def describe_doubt(reason: object) -> CommitUnknown:
 
 def _encode_runs(commands: list[Command]) -> bytes:
     """Encode a batch. Raises ClusterError if it would make the member disconnect this client."""
-    data = check_size(encode(join_runs([(each.name, each.arguments) for each in commands])))
+    data = encode(join_runs(map(_get_call, commands)))
+    if len(data) > wire.OPERATION_BYTES_MAX:
+        raise describe_excess(data)
     # No byte counts as more than two items, so a small batch is always within the limits.
     if 2 * len(data) > CLIENT_ITEMS_PER_BATCH_MAX:
         try:
@@ -298,14 +330,19 @@ def _encode_runs(commands: list[Command]) -> bytes:
     return data
 
 
-def _deliver(commands: list[Command], data: bytes) -> None:
-    if not commands:
-        return
+def _deliver(commands: list[Command], data: bytes) -> int:
+    """Pass on the results in a reply, and return their number."""
+    if not (commands and data):
+        return 0
     results = decode_results(data, commands[0].destination.module) or [None] * len(commands)
-    if len(results) != len(commands):
+    if len(results) > len(commands):
         raise WireError(f"{len(results)} results for {len(commands)} commands")
-    for command, result in zip(commands, results, strict=True):
+    for position, result in enumerate(results):
+        command = commands[position]
         if type(result) is Failure:
             command.throw(result.error)
-        else:
+        elif command.convert is not None:
             command.finish(result)
+        elif not command.waiter.done():
+            command.waiter.set_result(result)
+    return len(results)

@@ -20,9 +20,9 @@ from types import FunctionType
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from unisono.replicated._client.aio import classes
-from unisono.replicated._client.class_calls import KIND
+from unisono.replicated._client.class_calls import KIND, Caller, create_proxy
+from unisono.replicated._client.mirror_calls import MirrorCalls
 from unisono.replicated._client.mirrors import Freshness, derive_class
-from unisono.replicated._state.class_tickets import Ticket
 from unisono.replicated._state.plain_values import ATOMS
 from unisono.replicated._state.replicated_object import COMMAND_ATTRIBUTE, QUERY_ATTRIBUTE
 
@@ -33,6 +33,28 @@ if TYPE_CHECKING:
     from unisono.replicated._client.sync.session import Session
 
 T = TypeVar("T")
+
+
+class _MirrorCaller(Caller):
+    """Sends commands, and takes their results from a mirror's replica."""
+
+    def __init__(self, session: Session, name: str, binding: Binding) -> None:
+        super().__init__(session, name, binding.cls)
+        self._binding = binding
+
+    def command(self, name: str, arguments: tuple[Any, ...]) -> Any:
+        session, (loop, freshness) = self._session, self._binding.get()
+        calls = MirrorCalls(session.core.writer, freshness.handle.machine)
+        try:
+            with session.mutex:
+                calls.begin(calls)
+            ticket = self.request_ticket(name, arguments)
+            loop.run(classes.reach, freshness.session, freshness.handle, ticket)
+            with loop.paused():
+                return calls.take(ticket)
+        finally:
+            with session.mutex:
+                calls.end(calls)
 
 
 class Binding:
@@ -59,6 +81,8 @@ class Binding:
         self._bind = bind
         self._bound = bind()
         self.cls: Any = self._bound[1].target.__class__
+        if options["writes"] == "majority":
+            self.commands = create_proxy(name, self.cls, _MirrorCaller(session, name, self))
         self.mirror = derive_class(BlockingMirror, self.cls)(self)
 
     def get(self) -> tuple[LoopThread, Freshness]:
@@ -79,11 +103,6 @@ class Binding:
         if not freshness.is_mergeable:
             self._session.read(KIND, self._name, "mark")
         loop.run(freshness.catch_up)
-
-    def redeem(self, ticket: Ticket) -> Any:
-        """Return the result of a committed call, once the replica has executed it."""
-        loop, freshness = self.get()
-        return loop.run(classes.redeem, freshness.session, freshness.handle, ticket)
 
     def read(self, function: Callable[[Any], Any]) -> Any:
         """Return a copy of what `function` makes of the object."""

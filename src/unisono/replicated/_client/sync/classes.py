@@ -7,20 +7,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Self, TypeAlias, TypeVar
 
-from unisono._base.errors import UnisonoError
 from unisono.replicated._client.class_calls import (
-    HOSTED_KIND,
     KIND,
+    Caller,
     check_class,
     create_proxy,
-    decode_outcome,
-    describe_lost_result,
-    find_channel,
 )
 from unisono.replicated._state import replicated_object
-from unisono.replicated._state.class_tickets import Ticket
 from unisono.replicated._state.program import describe_program
 
 if TYPE_CHECKING:
@@ -68,40 +63,6 @@ class Replicated(replicated_object.Replicated):
         def close_mirror(self) -> None: ...  # type: ignore[override]  # the mirror waits
 
 
-class BlockingCaller:
-    """Sends calls, and waits for their results."""
-
-    def __init__(
-        self, session: Session, name: str, cls: type[replicated_object.Replicated]
-    ) -> None:
-        self.redeem: Callable[[Ticket], Any] = self._redeem
-        """Returns the result of a committed call, or raises its exception."""
-        self.kind = HOSTED_KIND
-        self._session = session
-        self._channel = find_channel(session, name)
-        self._cls = cls
-
-    def query(self, name: str, arguments: tuple[Any, ...]) -> Any:
-        """Return the result of a query."""
-        return self._channel.query(self._session, self._cls, name, arguments)
-
-    def command(self, name: str, arguments: tuple[Any, ...]) -> Any:
-        """Return the result of a command."""
-        number = self._channel.begin()
-        try:
-            ticket = self._channel.send(self._session, self.kind, self._cls, name, arguments)
-            return self.redeem(ticket)
-        finally:
-            self._channel.end(number)
-
-    def _redeem(self, ticket: Ticket) -> Any:
-        try:
-            outcome = ticket.outcome or self._channel.fetch(self._session, ticket)
-        except UnisonoError as error:
-            raise describe_lost_result(error) from None
-        return decode_outcome(outcome)
-
-
 def open_class(
     session: Session,
     name: str,
@@ -119,7 +80,7 @@ def open_class(
 
         loop, twin, member = background()
         loop.run(partial(classes.open_class, twin, name, kind, member, verify_replay=verify_replay))
-    proxy: S = create_proxy(name, kind, BlockingCaller(session, name, kind))
+    proxy: S = create_proxy(name, kind, Caller(session, name, kind))
     return proxy
 
 
@@ -138,9 +99,5 @@ def open_mirror(
 
     options = {"max_staleness": max_staleness, "writes": writes, "verify_replay": verify_replay}
     binding = Binding(session, name, cls, background, options)
-    if writes == "majority":
-        caller = BlockingCaller(session, name, check_class(cls))
-        caller.kind, caller.redeem = KIND, binding.redeem
-        binding.commands = create_proxy(name, check_class(cls), caller)
     mirror: S = binding.mirror
     return mirror

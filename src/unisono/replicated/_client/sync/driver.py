@@ -20,13 +20,15 @@ from functools import partial
 from math import ceil, inf
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
+from msgspec import Struct
+
 from unisono._base.errors import UnisonoError, UsageError
 from unisono._base.limits import KIB
 from unisono._os import native
 from unisono.replicated._client.deadlines import timeout
 from unisono.replicated._client.remote.channel import TICK_SECONDS, Channel
 from unisono.replicated._client.remote.dial import Wait
-from unisono.replicated._client.remote.driver import BaseDriver, T, Ts, create_decoder
+from unisono.replicated._client.remote.driver import BaseDriver, T, Ts
 from unisono.replicated._client.remote.requests import Command, Condition, Query
 from unisono.replicated._client.sync.dial import Dial, start_dial
 
@@ -41,6 +43,8 @@ UNREAD_SECONDS_MAX: Final = 0.005
 EXIT_SECONDS_MAX: Final = 3.0
 """How long an exiting process waits for each client that it has not closed."""
 _SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
+_READ: Final = getattr(select, "POLLIN", 1)
+_READ_WRITE: Final = _READ | getattr(select, "POLLOUT", 4)
 
 
 class _Connection:
@@ -53,9 +57,7 @@ class _Connection:
         self.opened = opened
         self._steps = start_dial(dial, *channel.target, opened)
         self._stream: RawSocket | None = None
-        self._decoder = create_decoder()
-        self._queued: list[bytes] = []
-        self._sending = memoryview(b"")
+        self._sending: bytes | memoryview = b""
         self._error: Exception | None = None
 
     def receive(self, buffer: memoryview) -> bool:
@@ -71,8 +73,7 @@ class _Connection:
         except OSError as error:
             count, self._error = 0, _check_origin(error)
         if count:
-            self._decoder.feed(bytes(buffer[:count]))
-            self.channel.on_input(self._decoder)
+            self.channel.on_input(buffer[:count].tobytes())
         else:
             self.channel.on_failure(self._error or OSError("the peer closed the connection"))
         return True
@@ -89,18 +90,16 @@ class _Connection:
             return False
         return True
 
-    def send(self, frame: bytes) -> None:
-        self._queued.append(frame)
-
     def flush(self) -> None:
         if self._stream is None or self._error is not None:
             return
         try:
-            while self._sending or self._queued:
+            while self._sending or self.channel.output:
                 if not self._sending:  # TLS requires a blocked write to be repeated unchanged
-                    self._sending, self._queued = memoryview(b"".join(self._queued)), []
+                    self._sending, self.channel.output = b"".join(self.channel.output), []
                 count = self._stream.sendmsg([self._sending], (), _SEND_FLAGS)
-                self._sending = self._sending[count:] or memoryview(b"")
+                is_partial = count < len(self._sending)
+                self._sending = memoryview(self._sending)[count:] if is_partial else b""
                 if self.wait.is_writing:
                     self.channel.on_progress()
         except BlockingIOError:
@@ -112,6 +111,11 @@ class _Connection:
 
     def close(self) -> None:
         self.is_closed = True
+
+
+def _list_waits(channel: Channel) -> list[Wait]:
+    connection = channel.transport
+    return [connection.wait] if type(connection) is _Connection and not connection.is_closed else []
 
 
 def _check_origin(error: Exception) -> Exception:
@@ -142,48 +146,57 @@ class _Poller:
             self.until = -inf
 
     def wait(self, waits: list[Wait], seconds: float) -> None:
-        streams = {self._reader: False}
-        for stream, is_writing, limit in waits:
-            seconds = min(seconds, limit)
-            if stream is not None:
-                streams[stream] = is_writing
+        poll = (
+            self._find("poll")() if hasattr(select, "poll") else _SelectPoll(self._find("select"))
+        )
         try:
-            if self._poll(streams, max(seconds, 0)):
-                self._reader.recv(KIB)
+            poll.register(reader := self._reader.fileno(), _READ)
+            for wait in waits:
+                if wait.stream is None:
+                    seconds = min(seconds, wait.seconds)
+                else:
+                    poll.register(wait.stream.fileno(), _READ_WRITE if wait.is_writing else _READ)
+            for descriptor, _ in poll.poll(ceil(seconds * 1000) if seconds > 0 else 0):
+                if descriptor == reader:
+                    self._reader.recv(KIB)
         except BlockingIOError:
             pass
         except (OSError, ValueError):
+            streams = [self._reader, *[each.stream for each in waits if each.stream]]
             if all(each.fileno() >= 0 for each in streams):  # otherwise, closed in the meantime
                 raise
 
-    def _poll(self, streams: dict[socket.socket, bool], seconds: float) -> bool:
-        if not hasattr(select, "poll"):
-            writing = [each for each, is_writing in streams.items() if is_writing]
-            return self._reader in self._find("select")([*streams], writing, writing, seconds)[0]
-        poll = self._find("poll")()
-        for stream, is_writing in streams.items():
-            poll.register(stream, select.POLLIN | select.POLLOUT * is_writing)
-        return self._reader.fileno() in dict(poll.poll(ceil(seconds * 1000)))
+
+class _SelectPoll:
+    """As much of `select.poll` as a `_Poller` needs, for the platforms that lack it."""
+
+    def __init__(self, wait: Callable[..., Any]) -> None:
+        self._wait = wait
+        self._events: dict[int, int] = {}
+        self.register = self._events.__setitem__
+
+    def poll(self, milliseconds: int) -> list[tuple[int, int]]:
+        writing = [each for each, events in self._events.items() if events == _READ_WRITE]
+        readable, *_ = self._wait([*self._events], writing, writing, milliseconds / 1000)
+        return [(each, _READ) for each in readable]
 
 
-class _Caller:
+class _Caller(Struct, eq=False):
     """The `Waiter` of a thread or greenlet."""
 
-    __slots__ = ("error", "is_done", "owner", "result", "wakeup")
-
-    def __init__(self) -> None:
-        self.owner = threading.get_ident()
-        self.is_done = False
-        self.result: Any = None
-        self.error: Exception | None = None
-        self.wakeup: native.Wakeup | None = None
+    owner: int = 0
+    is_done: bool = False
+    result: Any = None
+    error: Exception | None = None
+    wakeup: native.Wakeup | None = None
 
     def done(self) -> bool:
         return self.is_done
 
     def set_result(self, result: Any) -> None:
         self.result, self.is_done = result, True
-        self.wake()
+        if self.wakeup is not None:
+            self.wake()
 
     def set_exception(self, error: Exception) -> None:
         self.error = error
@@ -210,7 +223,7 @@ class Driver(BaseDriver):
         super()._reset()
         self.mutex = native.new_rlock()
         self._buffer = memoryview(bytearray(READ_BYTES))
-        self._connections: list[_Connection] = []
+        self._connections: tuple[_Connection, ...] = ()
         self._sockets: dict[int, list[socket.socket]] = {0: []}
         """Those of the pollers, and those of each connection by its `id`."""
         self._leader: _Caller | None = None
@@ -239,7 +252,7 @@ class Driver(BaseDriver):
     def _connect(self, channel: Channel) -> _Connection:
         connection = _Connection(channel, self._dial, [])
         self._sockets[id(connection)] = connection.opened
-        self._connections.append(connection)
+        self._connections += (connection,)
         return connection
 
     # -- steps -------------------------------------------------------------------------------------
@@ -247,42 +260,45 @@ class Driver(BaseDriver):
     def step(self, action: Callable[[*Ts], T], *arguments: *Ts) -> T:
         """Run something that changes the core, and do the I/O that follows. This never waits."""
         with self.mutex:
+            core = self.core
             if self._is_stepping:  # a finalizer or a signal handler is releasing something
-                self.core.keeper.callbacks.append(lambda: self.step(action, *arguments))
+                core.keeper.callbacks.append(partial(self.step, action, *arguments))
                 return None  # type: ignore[return-value]  # such actions have no result
             try:
                 self._is_stepping = True
-                result = self._run_step(action, *arguments)
+                if self._needs_repair or core.now() - self._read_at > UNREAD_SECONDS_MAX:
+                    self._catch_up()
+                self._needs_repair = True
+                result = action(*arguments)
+                core.advance()
+                for each in self._connections:
+                    if each.is_closed:
+                        self._discard(each)
+                    elif each.channel.output or each.wait.is_writing:
+                        each.flush()
+                self._needs_repair = False
             finally:
                 self._is_stepping = False
-            if self.core.keeper.callbacks:
+            if core.keeper.callbacks:
                 self._run_callbacks()
-            self._alert_pollers()
+            is_polled = self._front is not None and self._front.until > -inf
+            if is_polled or core.has_background_work or self._keeper is not None:
+                self._alert_pollers()
             return result
 
-    def _run_step(self, action: Callable[[*Ts], T], *arguments: *Ts) -> T:
-        core = self.core
+    def _catch_up(self) -> None:
+        """Recover from an aborted step, and read what has arrived since the last one."""
         if self._needs_repair:
             for each in self._connections:
                 each.close()
-            core.repair()
+            self.core.repair()
         self._needs_repair = True
-        if core.now() - self._read_at > UNREAD_SECONDS_MAX:
-            if self._is_dormant:
-                core.channel.refresh()
-            self._receive()
-        result = action(*arguments)
-        core.advance()
-        for each in [*self._connections]:
-            if each.is_closed:
-                self._discard(each)
-            else:
-                each.flush()
-        self._needs_repair = False
-        return result
+        if self._is_dormant:
+            self.core.channel.refresh()
+        self._receive()
 
     def _receive(self) -> None:
-        for each in [*self._connections]:
+        for each in self._connections:
             if not each.is_closed and each.receive(self._buffer):
                 self.core.on_event(each.channel)
         self._read_at = self.core.now()
@@ -293,17 +309,14 @@ class Driver(BaseDriver):
             for stream in connection.opened:
                 stream.close()
             self._sockets.pop(id(connection), None)
-            self._connections.remove(connection)
-
-    def _list_waits(self, *channels: Channel) -> list[Wait]:
-        return [x.wait for x in self._connections if x.channel in channels and not x.is_closed]
+            self._connections = tuple([x for x in self._connections if x is not connection])
 
     def _alert_pollers(self) -> None:
         """Wake the pollers whose plans are out of date, and start the thread if it is needed."""
         core, front, back = self.core, self._front, self._back
         if front is not None and front.until > -inf:
             is_over = self._leader is None or self._leader.is_done or core.due < front.until
-            if is_over or front.waits != self._list_waits(core.channel):
+            if is_over or front.waits != _list_waits(core.channel):
                 front.wake()
         if self._keeper is None:
             if core.has_background_work and not sys.is_finalizing():
@@ -363,18 +376,21 @@ class Driver(BaseDriver):
             if self._leader is caller and self._front is not None:
                 self._front.waits, self._front.until = [], -inf
             if not caller.is_done:
+                self._read_at = (
+                    core.now()
+                )  # or else a slow answer would be followed by a second read
                 self.step(self._receive)
         if core.warnings:
             self._log_warnings()
 
     def _plan_wait(self, caller: _Caller, deadline: float) -> Callable[[], None]:
-        now, leader = self.core.now(), self._leader
+        now, leader, caller.owner = self.core.now(), self._leader, threading.get_ident()
         is_absent = now - self._led_at > 2 * WAIT_SECONDS_MAX
         # With the same owner, this is a signal handler that has interrupted the leader.
         if leader is None or leader.is_done or leader.owner == caller.owner or is_absent:
             self._front = front = self._front or _Poller(self._sockets[0], _find_cooperative)
             self._leader, self._led_at = caller, now
-            front.waits = self._list_waits(self.core.channel)
+            front.waits = _list_waits(self.core.channel)
             front.until = min(self.core.due, now + WAIT_SECONDS_MAX)
             return partial(front.wait, front.waits, front.until - now)
         wakeup = caller.wakeup = native.Wakeup()
@@ -402,8 +418,8 @@ class Driver(BaseDriver):
         """Return what the thread polls. It leaves the callers' connection to them if it can."""
         core = self.core
         if self._leader is None and core.needs_attention:
-            return self._list_waits(core.keeper.channel, core.channel)
-        return self._list_waits(core.keeper.channel)
+            return _list_waits(core.keeper.channel) + _list_waits(core.channel)
+        return _list_waits(core.keeper.channel)
 
     def _keep(self, token: object) -> None:
         try:

@@ -1,22 +1,19 @@
 # Generated from ../aio/job_queue.py by tools/generate_blocking.py.
 """A job queue with retries, deadlines and dead letters."""
 
-import logging
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
-from math import ceil, inf
+from contextlib import AbstractContextManager
+from math import inf
 from types import CoroutineType
-from typing import Any, Final, Generic
+from typing import Any, Generic
 
-from unisono._base.errors import CommitUnknown, LeaseLost, Unavailable, UsageError
-from unisono.replicated._client.deadlines import seconds_left
+from unisono._base.errors import UsageError
 from unisono.replicated._client.job import Job
-from unisono.replicated._client.sync.reservation import KIND, Reservation, describe_error
+from unisono.replicated._client.remote.requests import Destination, encode_name
+from unisono.replicated._client.sync.reservation import KIND, LOG, Consumer, Reservation, to_ms
 from unisono.replicated._client.sync.session import Session
-from unisono.replicated._limits import JOB_ATTEMPTS_MAX, TTL_SECONDS_MAX
+from unisono.replicated._limits import JOB_ATTEMPTS_MAX
 from unisono.replicated._state.values import Codec, V
-
-LOG: Final = logging.getLogger("unisono")
 
 
 class Queue(Generic[V]):
@@ -42,7 +39,9 @@ class Queue(Generic[V]):
     def __init__(self, session: Session, name: str, type_arguments: tuple[Any, ...] = ()) -> None:
         self._session = session
         self._name = name
+        self._to = Destination(KIND, encode_name(name))
         self._codec = Codec(*type_arguments)
+        self._consumer: Consumer[V] = Consumer(session, name, self._codec.decode)
 
     def __repr__(self) -> str:
         return f"Queue({self._name!r})"
@@ -64,13 +63,17 @@ class Queue(Generic[V]):
         if type(attempts) is not int or not 1 <= attempts <= JOB_ATTEMPTS_MAX:
             raise UsageError(f"attempts must be from 1 to {JOB_ATTEMPTS_MAX}, got {attempts!r}")
         data = self._codec.encode(value)
-        arguments = data, _to_ms("delay", delay), attempts, _to_ms("backoff", backoff)
-        return self._session.command(KIND, self._name, "_put", arguments, int)
+        arguments = (
+            data,
+            0 if delay == 0 else to_ms("delay", delay),
+            attempts,
+            to_ms("backoff", backoff),
+        )
+        return self._session.write(self._to, "_put", arguments)
 
-    @contextmanager
     def reserve(
         self, *, deadline: float | None = 1800, timeout: float | None = None
-    ) -> Iterator[Job[V]]:
+    ) -> AbstractContextManager[Job[V]]:
         """Wait for a job, and reserve it for the duration of an `with` block.
 
         The job is deleted if the block completes. The attempt fails if the block raises, if the
@@ -82,8 +85,8 @@ class Queue(Generic[V]):
             timeout: Maximum time to wait for a job, in seconds. Reserving one is a write, which has
                 the connection's timeout. None waits indefinitely, also through outages.
 
-        Yields:
-            The job.
+        Returns:
+            A context manager that yields the job.
 
         Raises:
             Unavailable: If there is no job in time. It is a `TimeoutError`.
@@ -92,17 +95,10 @@ class Queue(Generic[V]):
                 the connection's timeout. The client keeps trying.
             UsageError: If an argument is out of range, or the connection is closed.
         """
-        deadline_ms = None if deadline is None else _to_ms("deadline", deadline, low=0.001)
+        deadline_ms = None if deadline is None else to_ms("deadline", deadline, low=0.001)
         if timeout is not None and timeout != inf:
-            _to_ms("timeout", timeout)
-        reservation, job = self._wait_for_job(deadline_ms, seconds_left(timeout))
-        try:
-            reservation.begin(f"job {job.id} of queue {self._name!r}", deadline)
-            yield job
-        except BaseException as error:
-            reservation.abort(error)
-            raise
-        reservation.finish()
+            to_ms("timeout", timeout)
+        return Reservation(self._consumer, deadline_ms, timeout)
 
     def consume(
         self, handler: Callable[[Job[V]], object], *, deadline: float | None = 1800
@@ -130,50 +126,6 @@ class Queue(Generic[V]):
                 if job is None:
                     raise
                 LOG.exception("Job %d of %r failed in attempt %d", job.id, self, job.attempt)
-
-    def _wait_for_job(
-        self, deadline_ms: int | None, timeout: float | None
-    ) -> tuple[Reservation, Job[V]]:
-        session = self._session
-        end = inf if timeout is None else session.now() + timeout
-        while True:
-            limit = None if end == inf else max(end - session.now(), session.timeout or inf)
-            limit = None if limit == inf else limit
-            reservation = Reservation(session, self._name, session.hold(waits=True, timeout=limit))
-            try:
-                if row := reservation.request(deadline_ms, limit):
-                    if self._is_decodable(job := Job(row, self._codec.decode), reservation):
-                        return reservation, job
-                    continue
-            except CommitUnknown:
-                reservation.release()
-            except BaseException as error:
-                has_lapsed = isinstance(error, LeaseLost) and reservation.hold.loss
-                reservation.release()
-                if not has_lapsed:
-                    raise
-                continue
-            self._poll(reservation.hold.lease, end)
-
-    def _poll(self, lease: int, end: float) -> None:
-        session = self._session
-        if (left := end - session.now()) > 0:
-            limit = None if end == inf else left
-            with suppress(Unavailable):
-                session.read(KIND, self._name, "wait", (lease,), waits=True, timeout=limit)
-            if session.now() < end:
-                return
-        reason = "none is ready" if session.is_synced else session.explain_unavailability()
-        raise Unavailable(f"timed out waiting for a job of queue {self._name!r}: {reason}")
-
-    def _is_decodable(self, job: Job[V], reservation: Reservation) -> bool:
-        try:
-            _ = job.value
-        except Exception as error:  # noqa: BLE001  # the application's validators have run
-            reservation.fail(describe_error(error))
-            LOG.warning("Job %d of %r cannot be decoded: %s", job.id, self, error)
-            return False
-        return True
 
     def count(self) -> int:
         """Return the number of jobs that are ready, delayed or reserved."""
@@ -204,12 +156,6 @@ class Queue(Generic[V]):
         If the job is reserved, its block raises `LeaseLost` when it ends.
         """
         return self._session.command(KIND, self._name, "_discard", (job_id,), bool)
-
-
-def _to_ms(name: str, seconds: object, low: float = 0) -> int:
-    if not (isinstance(seconds, int | float) and low <= seconds <= TTL_SECONDS_MAX):
-        raise UsageError(f"{name} must be from {low} to {TTL_SECONDS_MAX} seconds, got {seconds!r}")
-    return ceil(seconds * 1000)
 
 
 def _check_finished(result: object) -> None:

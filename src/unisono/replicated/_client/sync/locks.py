@@ -4,12 +4,13 @@
 import os
 import weakref
 from collections.abc import Callable, Generator
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from types import TracebackType
-from typing import Self
+from typing import Final, Self
 
 from unisono._base.errors import CommitUnknown, LeaseLost, Unavailable, UsageError
 from unisono.replicated._client import deadlines, fences
+from unisono.replicated._client.exit_watch import watch_exit, watched_exit
 from unisono.replicated._client.fences import Fence
 from unisono.replicated._client.lock_checks import (
     KIND,
@@ -24,7 +25,10 @@ from unisono.replicated._client.sync.lock_claims import Claim, Terms
 from unisono.replicated._client.sync.primitives import IS_BLOCKING, LossGuard
 from unisono.replicated._client.sync.session import Session
 
+_NO_VALUE: Final = check_value(None)
 
+
+@watched_exit
 class Lock:
     """A cluster-wide lock or one permit of a semaphore, created by `Cluster.lock`.
 
@@ -71,19 +75,20 @@ class Lock:
             self._name,
             check_count("permits", permits),
             bool(shared),
-            check_value(value),
-            check_seconds("ttl", ttl, may_be_zero=False),
-            check_seconds("grace", grace),
+            _NO_VALUE if value is None else check_value(value),
+            None if ttl is None else check_seconds("ttl", ttl, may_be_zero=False),
+            None if grace is None else check_seconds("grace", grace),
         )
         if shared and permits != 1:
             raise UsageError(f"a shared lock has no limit on its holders: omit permits={permits}")
-        self._timeout = check_seconds("timeout", timeout)
+        self._timeout = None if timeout is None else check_seconds("timeout", timeout)
         self._user_pid = 0
         """The process that is holding or acquiring this object. A forked child may use it anew."""
         self._claim: Claim | None = None
         self._fence: Fence | None = None
         self._callers_fence: Fence | None = None
         self._guard: LossGuard | None = None
+        self._exit_watch: object = None
 
     @property
     def token(self) -> int:
@@ -155,7 +160,11 @@ class Lock:
                 )
             self._user_pid, self._claim = os.getpid(), None
         try:
-            is_acquired = self._acquire_within(seconds, waits=bool(wait) and seconds != 0)
+            if seconds:
+                with deadlines.timeout(seconds):
+                    is_acquired = self._persist(waits=bool(wait))
+            else:
+                is_acquired = self._persist(waits=bool(wait) and seconds is None)
         except BaseException:
             self._let_go()
             raise
@@ -165,18 +174,18 @@ class Lock:
                 raise Unavailable(f"lock {self._name!r} was not acquired in time: it is not free")
         return is_acquired
 
-    def _acquire_within(self, seconds: float | None, *, waits: bool) -> bool:
-        try:
-            with deadlines.timeout(seconds) if seconds else nullcontext():
-                while True:
-                    with suppress(LeaseLost):  # a waiter loses its place with its lease
-                        return self._attempt(waits=waits)
-        except (Unavailable, CommitUnknown) as error:
-            reason = self._session.explain_unavailability() or (
-                self._was_queued and "it is not free"
-            )
-            message = f"lock {self._name!r} was not acquired in time: {reason or error}"
-            raise Unavailable(message) from None
+    def _persist(self, *, waits: bool) -> bool:
+        while True:
+            try:
+                return self._attempt(waits=waits)
+            except LeaseLost:  # a waiter loses its place with its lease
+                continue
+            except (Unavailable, CommitUnknown) as error:
+                reason = self._session.explain_unavailability() or (
+                    self._was_queued and "it is not free"
+                )
+                message = f"lock {self._name!r} was not acquired in time: {reason or error}"
+                raise Unavailable(message) from None
 
     def _attempt(self, *, waits: bool) -> bool:
         session = self._session
@@ -215,8 +224,12 @@ class Lock:
             self._end_claim(claim)
             raise
         finally:
-            self._user_pid = 0
+            self._user_pid, self._exit_watch = 0, None
         return claim
+
+    def _on_exit_aborted(self, _watch: object) -> None:
+        self._guard = None
+        self._let_go()
 
     def _end_claim(self, claim: Claim | None) -> None:
         if self._guard is not None:
@@ -303,6 +316,8 @@ class Lock:
         try:
             claim, self._guard = self._acquired, LossGuard()
             claim.hold.watchers, claim.on_loss = claim.hold.watchers + 1, self._guard.cancel
+            if IS_BLOCKING:
+                self._exit_watch = watch_exit(self, self._on_exit_aborted)
         except BaseException:  # a KeyboardInterrupt
             self._let_go()
             raise
@@ -319,7 +334,7 @@ class Lock:
             assert guard is not None
             guard.stop()
             # A block that never yields has not been told.
-            loss = self._acquired.hold.poll() if self.token else ""
+            loss = self._claim.hold.poll() if self._claim and self.token else ""
         finally:
             claim = self._let_go()
         guard.close(f"lock {self._name!r}", error)

@@ -1,105 +1,113 @@
-"""Commit tracking during normal operation.
+"""A view that has started, and the rule that commits its entries.
 
-An entry is committed when two conditions hold:
+An entry is committed once a majority of the voters has stored it. A slow disk in the minority
+therefore delays nothing. In a cluster that keeps its data in memory, to receive is to store.
 
-1. *Every* participant has received it. In Viewstamped Replication the primary makes the logs of a
-   view prefixes of each other. A process group does not: while a ring breaks up, its members can
-   deliver different messages. This condition confines such differences to uncommitted entries, so
-   the longest log of the latest view still contains all committed ones.
-2. A majority of the voters has stored it. A slow disk in the minority therefore delays nothing.
+The view record must also have reached every participant, which each announces through the group.
+Point-to-point messages are sent only after that, so none can arrive before its view.
 
-Safe delivery proves the first condition without acknowledgements, because the daemon of every
-participant then holds the message and all its predecessors.
+If partitions merge, any one replica can start a view. Commits and reads then need an answer from
+every participant, so that the quorums still intersect (Howard et al., "Flexible Paxos").
 """
 
 from unisono.replicated._log.protocol.configuration import Configuration, ProcessId, is_quorum
-from unisono.replicated._log.protocol.log import Position
-from unisono.replicated._log.protocol.messages import PrepareOk, StartView
+from unisono.replicated._log.protocol.messages import StartView, ViewStarted
 
 
 class ActiveView:
     """A view in which this replica takes part, and the acknowledgements received in it."""
 
-    def __init__(self, start: StartView, configurations: tuple[Configuration, ...]) -> None:
+    def __init__(
+        self, start: StartView, configurations: tuple[Configuration, ...], *, needs_all: bool
+    ) -> None:
+        configuration = start.record.configuration
         self.id = start.view_id
         self.record = start.record
-        self.uses_safe_delivery = start.uses_safe_delivery
+        self.primary = start.primary
         self.warning = start.warning
         self.first_index = start.position.index + 1
         """The index of the view record."""
         self.participants = {each.process: each for each in start.record.participants}
+        self.voters = start.record.voting_processes
+        self.quorum_size = configuration.quorum_size
+        self.needs_all = needs_all
+        """Whether every participant must receive each entry and confirm each read."""
+        self.confirmers = (*self.participants,) if needs_all else self.voters
+        """The participants whose confirmation of a read counts."""
+        self.confirmations_needed = len(self.confirmers) if needs_all else self.quorum_size
+        self.received = dict.fromkeys(self.participants, 0)
+        """With `needs_all`, the last index that each participant is known to have received."""
+        self.is_durable = configuration.is_durable
         self.is_established = False
         """Whether the view record has been executed here, after which requests may be sent."""
+        self.commit_index = 0
+        """The highest index that this view is known to have committed, or 0."""
+        self.awaited = {*self.participants}
+        """The participants that are not known to have the view record."""
+        self.stored = dict.fromkeys(self.voters, 0)
+        """The last index of this view that each voter has acknowledged."""
+        self.surveyed: dict[ProcessId, int] = {}
+        """The same according to `ViewOk`, for operators. Reads rely on it committing nothing."""
+        self.announced: ViewStarted | None = None
         self._configurations = configurations
-        self._is_durable = start.record.configuration.is_durable
-        self._received = dict.fromkeys(self.participants, 0)
-        self._received_by_all = 0
-        self._stored: dict[bytes, int] = {}
-        self._stored_by_majority = 0
-        self._reported_received = self._reported_stored = 0
+        self._have_stored_record: set[bytes] = set()
 
-    @property
-    def commit_index(self) -> int:
-        """The highest index that this view has committed, or 0."""
-        if self._is_durable:
-            return min(self._received_by_all, self._stored_by_majority)
-        return self._received_by_all  # the participants include a majority of the voters
+    def on_started(self, process: ProcessId, *, is_stored: bool) -> None:
+        """Record that a participant has the view record.
 
-    def on_safe_delivery(self, index: int) -> None:
-        """Record that the entry at `index` was delivered safely in a regular configuration."""
-        if self.uses_safe_delivery:
-            self._received_by_all = index
+        Entries from earlier views commit only together with it. Until a majority has stored it, a
+        later view could still prefer a log without them.
+        """
+        self.awaited.discard(process)
+        if is_stored:
+            self._have_stored_record.add(self.participants[process].member)
+        if not self.awaited and is_quorum(self._configurations, self._have_stored_record):
+            self.on_committed(self.first_index)
 
-    def on_received(self, process: ProcessId, index: int) -> None:
-        """Record that a participant's log matches ours up to `index`."""
-        if index >= self.first_index:
-            self._received[process] = index
-            self._received_by_all = max(self._received_by_all, min(self._received.values()))
-            self._retire_configurations()
+    def on_committed(self, index: int) -> None:
+        """Record that the view has committed up to `index`, which retires the earlier voters."""
+        self.commit_index = max(self.commit_index, index)
+        self._configurations = self._configurations[-1:]
+        self.awaited.clear()
 
     def on_stored(self, process: ProcessId, index: int) -> None:
-        """Record that a participant has stored this view's log up to `index`.
+        """Record that a participant has stored this view's log up to `index`."""
+        stored = self.stored
+        if process in stored and index > stored[process]:
+            stored[process] = index
+            if index > self.commit_index > 0:
+                self._count()
 
-        Entries from earlier views commit only together with the view record. Until a majority has
-        stored that, a later view could still prefer a log without them.
-        """
-        member = self.participants[process].member
-        if index >= self.first_index and index > self._stored.get(member, 0):
-            self._stored[member] = index
-            self._stored_by_majority = min(
-                configuration.majority_index(self._stored) for configuration in self._configurations
-            )
-            self._retire_configurations()
+    def on_received(self, process: ProcessId, index: int) -> None:
+        """Record that a participant has this view's log up to `index`."""
+        if self.needs_all and self.commit_index and index > self.received[process]:
+            self.received[process] = index
+            self._count()
 
-    def _retire_configurations(self) -> None:
-        """Stop counting the earlier voters once the view record has committed."""
-        if self.commit_index:
-            self._configurations = self._configurations[-1:]
+    def _count(self) -> None:
+        index = sorted(self.stored.values())[-self.quorum_size]
+        if self.needs_all:
+            index = min(index, *self.received.values())
+        self.commit_index = max(self.commit_index, index)
 
-    def has_stored(self, member: bytes, index: int) -> bool:
-        """Return True if a member has reported in this view that it has stored up to `index`."""
-        return self._stored.get(member, 0) >= index
+    def has_stored(self, process: ProcessId, index: int) -> bool:
+        """Return True if a participant has reported that it has stored up to `index`."""
+        if (
+            index <= self.first_index
+            and self.participants[process].member in self._have_stored_record
+        ):
+            return True
+        return max(self.stored.get(process, 0), self.surveyed.get(process, 0)) >= index
 
-    def owes_acknowledgement(self, head: Position, stored: int) -> bool:
-        """Return True if the others need to hear of this replica's progress."""
-        is_implied = self.uses_safe_delivery and self._reported_received > 0
-        has_received = head.index > self._reported_received and not is_implied
-        has_stored = self._is_durable and stored > self._reported_stored
-        return has_received or has_stored
-
-    def take_acknowledgement(self, head: Position, stored: int) -> PrepareOk | None:
-        """Return an acknowledgement if one is owed."""
-        if not self.owes_acknowledgement(head, stored):
+    def take_announcement(self, stored: int) -> ViewStarted | None:
+        """Return what the others have yet to hear about this replica's view record."""
+        announcement = ViewStarted(self.id, stored >= self.first_index)
+        if announcement == self.announced:
             return None
-        self._reported_received, self._reported_stored = head.index, stored
-        return PrepareOk(self.id, head, stored)
+        self.announced = announcement
+        return announcement
 
-    def find_evictable(self, head: int, *, needs_quorum: bool) -> set[ProcessId]:
-        """Return the participants that hold up the next entry, if the view can spare them."""
-        awaited = max(self._received_by_all + 1, self.first_index)
-        if awaited > head or (self.uses_safe_delivery and self._received_by_all):
-            return set()
-        late = {process for process, index in self._received.items() if index < awaited}
+    def can_spare(self, late: set[ProcessId]) -> bool:
+        """Return True if a view could start without the given participants."""
         others = {each.member for each in self.record.participants if each.process not in late}
-        can_continue = is_quorum(self._configurations, others) if needs_quorum else bool(others)
-        return late if can_continue else set()
+        return bool(others) if self.needs_all else is_quorum(self._configurations, others)

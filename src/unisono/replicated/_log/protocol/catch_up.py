@@ -4,15 +4,19 @@ A participant fetches the view's log in one transfer. Any other replica fetches 
 in rounds while the writers continue, and asks to join once it is close or stops gaining on them.
 """
 
+from collections.abc import Mapping
 from typing import Final
 
+from unisono.replicated._log.protocol.configuration import ProcessId
 from unisono.replicated._log.protocol.local_state import LocalState
-from unisono.replicated._log.protocol.messages import GetState, StartView
+from unisono.replicated._log.protocol.messages import DoViewChange, GetState, StartView
 from unisono.replicated._log.protocol.settings import ReplicaSettings
 from unisono.replicated._log.protocol.transfer import Fetch, Trailer
 
 STAGNANT_ROUNDS_MAX: Final = 8
 """How many fetches may fail to narrow the gap before a replica joins, pausing the writers."""
+RECENT_ENTRIES: Final = 64
+"""How many entries show which replica is busy."""
 
 
 class CatchUp:
@@ -35,12 +39,20 @@ class CatchUp:
         self._remaining = 0
         self._stagnant_rounds = 0
 
-    def begin_fetch(self, transfer: bytes, start: StartView, *, is_participant: bool) -> GetState:
-        """Begin a transfer from the view's donor, and return the request to send."""
+    def begin_fetch(
+        self,
+        transfer: bytes,
+        start: StartView,
+        reports: Mapping[ProcessId, DoViewChange],
+        *,
+        is_participant: bool,
+    ) -> GetState:
+        """Begin a transfer for a view, and return the request to send."""
         state = self._state
         known = () if state.is_damaged else (state.log.head, state.log.position(state.commit))
         until = start.position if is_participant else None
-        request = GetState(transfer, start.donor, known, until, start.record.number)
+        donor = start.donor if is_participant else _choose_donor(start, reports)
+        request = GetState(transfer, donor, known, until, start.record.number)
         # A request to join that is still pending would interrupt this transfer, or another's.
         self.is_done, self.wait_ticks = False, 0
         self.fetch = Fetch(request, state, self._settings)
@@ -62,3 +74,23 @@ class CatchUp:
         tuning = self._settings.tuning
         self.is_done, self.wait_ticks = True, self.join_delay
         self.join_delay = min(2 * self.join_delay + tuning.eviction_ticks, tuning.backoff_ticks_max)
+
+
+def is_busy(state: LocalState, client: bytes) -> bool:
+    """Return True if `client` submitted more than three quarters of the recent entries."""
+    log = state.log
+    recent = log.between(max(log.head.index - RECENT_ENTRIES, log.base.index), log.head.index)
+    return 4 * sum(entry.client == client for entry in recent) > 3 * RECENT_ENTRIES
+
+
+def _choose_donor(start: StartView, reports: Mapping[ProcessId, DoViewChange]) -> ProcessId:
+    """Return a source of committed entries, sparing first a busy replica and then the primary."""
+    # A voter that missed the last view may itself receive a snapshot, and so retain no entries.
+    latest = max((report.normal_view for report in reports.values()), default=0)
+    current = [
+        each
+        for each in start.record.voting_processes
+        if each in reports and reports[each].was_participant and reports[each].normal_view == latest
+    ]
+    busy = {process for process, report in reports.items() if report.is_busy}
+    return min((start.donor, *current), key=lambda each: (each in busy, each == start.primary))

@@ -2,13 +2,13 @@
 
 from collections import deque
 from collections.abc import Callable
-from itertools import islice
 from typing import Final, TypeAlias
 
 from unisono._base.errors import ClusterError, CommitUnknown, CsError
 from unisono._base.limits import CPG_ATOMIC_BYTES_MAX
 from unisono.replicated._limits import OPERATIONS_BYTES_MAX
-from unisono.replicated._log.protocol.messages import Request
+from unisono.replicated._log.protocol.log import ENTRY_OVERHEAD_BYTES
+from unisono.replicated._log.protocol.messages import BATCH_BYTES, Request
 from unisono.replicated._log.protocol.snapshot import Session
 
 REQUEST_OVERHEAD_BYTES: Final = 32
@@ -28,20 +28,21 @@ class Client:
         self._pending_bytes = 0
         self._session = Session(0, 0)
         """This client's row in the client table. The first pending operation follows its number."""
-        self._sent = 0
-        """The number of pending operations that have been sent in the current view."""
+        self.unsent: deque[bytes] = deque()
+        """The last of the pending operations, which have not been sent in the current view."""
+        self._sent_bytes = 0
+        self.idle_ticks = 0
+        """How long the first pending operation has been the first in the current view."""
+        self._completed = 0
+        self._barriers: deque[tuple[int, CommitCallback]] = deque()
         self._ever_sent = 0
         """The number of pending operations that have been sent in any view."""
 
     @property
     def is_full(self) -> bool:
         """Whether the caller should wait for commits before it submits more."""
-        return self._pending_bytes > OPERATIONS_BYTES_MAX
-
-    @property
-    def has_unsent(self) -> bool:
-        """Whether any operation has not been sent in the current view."""
-        return self._sent < len(self.pending)
+        barrier_bytes = len(self._barriers) * REQUEST_OVERHEAD_BYTES
+        return self._pending_bytes + barrier_bytes > OPERATIONS_BYTES_MAX
 
     def submit(self, operations: tuple[bytes, ...], callback: CommitCallback) -> None:
         """Queue operations, with a callback for the last one.
@@ -56,15 +57,25 @@ class Client:
         for count, operation in enumerate(operations, 1):
             self.pending.append((operation, callback if count == len(operations) else None))
             self._pending_bytes += len(operation) + REQUEST_OVERHEAD_BYTES
+        self.unsent += operations
 
-    def take_requests(self, view_id: bytes) -> list[Request]:
-        """Return the requests that have not been sent in this view."""
-        if self._sent == len(self.pending):
-            return []
-        unsent = enumerate(islice(self.pending, self._sent, None), self._sent + 1)
-        requests = [Request(view_id, self._session.number + n, data) for n, (data, _) in unsent]
-        self._sent = self._ever_sent = len(self.pending)
-        return requests
+    def after_pending(self, callback: CommitCallback) -> None:
+        """Call back, perhaps immediately, once the operations submitted so far have ended."""
+        if self.pending:
+            self._barriers.append((self._completed + len(self.pending), callback))
+        else:
+            callback(None)
+
+    def take_request(self, view_id: bytes, window_bytes: int) -> Request | None:
+        """Return the next operations to send in this view, if the window allows any."""
+        unsent, operations = self.unsent, []
+        sent = len(self.pending) - len(unsent)
+        end = min(window_bytes, self._sent_bytes + BATCH_BYTES)
+        while unsent and self._sent_bytes < end:
+            operations.append(unsent.popleft())
+            self._sent_bytes += len(operations[-1]) + ENTRY_OVERHEAD_BYTES
+        self._ever_sent = max(self._ever_sent, sent + len(operations))
+        return Request(view_id, self._session.number + sent + 1, operations) if operations else None
 
     def start_view(self, session: Session) -> None:
         """Prepare to resend whatever earlier views did not commit."""
@@ -74,13 +85,15 @@ class Client:
             reason = "the replica was absent for so long that the cluster forgot its requests"
             self._complete(self._ever_sent, CommitUnknown(reason))
         self.acknowledge(session)
-        self._sent = 0
+        self.unsent = deque(operation for operation, _ in self.pending)
+        self._sent_bytes = self.idle_ticks = 0
 
     def acknowledge(self, session: Session) -> None:
         """Complete the operations that the client table shows as executed."""
         count = session.number - self._session.number
         self._session = session
-        self._complete(min(count, self._ever_sent), None)
+        if count:
+            self._complete(min(count, self._ever_sent), None)
 
     def abandon(self) -> None:
         """Fail all pending operations."""
@@ -91,6 +104,13 @@ class Client:
         for _ in range(count):
             operation, callback = self.pending.popleft()
             self._pending_bytes -= len(operation) + REQUEST_OVERHEAD_BYTES
-            self._sent, self._ever_sent = max(self._sent - 1, 0), max(self._ever_sent - 1, 0)
+            if len(self.unsent) > len(self.pending):
+                self.unsent.popleft()
+            else:
+                self._sent_bytes -= len(operation) + ENTRY_OVERHEAD_BYTES
+            self._ever_sent, self.idle_ticks = max(self._ever_sent - 1, 0), 0
+            self._completed += 1
             if callback is not None:
                 callback(unknown)
+        while self._barriers and self._barriers[0][0] <= self._completed:
+            self._barriers.popleft()[1](None)

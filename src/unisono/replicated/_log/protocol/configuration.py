@@ -1,6 +1,6 @@
 """The set of voters, and the one definition of a majority."""
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable
 from typing import Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
@@ -68,11 +68,6 @@ class Configuration(Struct, frozen=True, array_like=True):
     def has_majority(self, members: Collection[bytes]) -> bool:
         """Return True if the given member IDs include a quorum of the voters."""
         return sum(voter.id in members for voter in self.voters) >= self.quorum_size
-
-    def majority_index(self, indexes: Mapping[bytes, int]) -> int:
-        """Return the highest log index that a quorum of the voters has reached."""
-        reached = sorted([indexes.get(voter.id, 0) for voter in self.voters])
-        return reached[-self.quorum_size]
 
 
 def is_quorum(configurations: Iterable[Configuration], members: Collection[bytes]) -> bool:

@@ -1,7 +1,7 @@
 """Evidence that a replica's disk still works.
 
-The primary relies on the replicas that report to store its view, and may make them voters. Storing
-a promise normally shows that they can. A replica that has stored its promises in advance must
+A new view relies on the replicas that report to store its record, and may make them voters.
+Storing a promise normally shows that they can. A replica that has stored promises in advance must
 instead have completed a write recently, or it would keep reporting while its disk hangs.
 """
 

@@ -40,6 +40,11 @@ from unisono.replicated._log.protocol.write_queue import WriteQueue
 
 RESERVED_VIEWS: Final = 16
 """How many promises are stored in advance. With one, two slow replicas would evict each other."""
+COMMIT_DELAY_TICKS: Final = 10
+"""How long the disk must be idle before the commit index gets a transaction of its own.
+
+It is normally stored with the next entry, which would otherwise risk waiting for two syncs.
+"""
 
 
 class LocalState:
@@ -74,6 +79,9 @@ class LocalState:
         self.disk = DiskMonitor(self._tuning)
         self._reserved_view = 0
         self._is_checking_disk = False
+        self._idle_ticks = 0
+        self._record_index = 0
+        """The index of the last view record that was appended."""
         self._stored: Metadata | None = None
         self._writing: Metadata | None = None
 
@@ -117,10 +125,6 @@ class LocalState:
             yield
         self._restore(header, receiver)
 
-    def renew_identity(self) -> None:
-        """Stop voting under the current ID, because entries acknowledged with it may be missing."""
-        self.member = self._random_bytes(MEMBER_ID_BYTES)
-
     # -- the log -----------------------------------------------------------------------------------
 
     @property
@@ -155,6 +159,7 @@ class LocalState:
             self.check_configuration(configuration)
             self.cluster, self.level = configuration.cluster, configuration.level
             self.normal_view = max(self.normal_view, entry.number)
+            self._record_index = entry.index
         self.log.append(entry)
         self.writes.append(entry)
 
@@ -312,9 +317,13 @@ class LocalState:
         return is_timing_write or self.disk.is_slow or not self.is_commit_stored
 
     def tick(self) -> None:
-        """Count a tick, and request a write if the commit index has advanced."""
+        """Count a tick, and request a write if the commit index has waited long enough for one."""
         self.disk.tick()
-        self.writes.is_dirty |= not self.is_commit_stored
+        self._idle_ticks += 1
+        if (latest := self._writing or self._stored) and latest.commit != self.commit:
+            # The commit of a view record decides which voters a restarted replica waits for.
+            is_urgent = latest.commit < self._record_index
+            self.writes.is_dirty |= is_urgent or self._idle_ticks >= COMMIT_DELAY_TICKS
 
     def prepare_transaction(self) -> Iterator[None]:
         """Encode the next transaction's part of a checkpoint, yielding after each chunk.
@@ -351,6 +360,7 @@ class LocalState:
     def on_stored(self) -> None:
         """Record that the last transaction is durable."""
         self._stored, self._writing = self._writing, None
+        self._idle_ticks = 0
         self._is_checking_disk = False
         if self.has_reservation:
             self.disk.on_write_completed()

@@ -6,6 +6,7 @@ Entries form a hash chain, so two logs that share a `Position` are identical up 
 from hashlib import blake2b
 from itertools import islice
 from struct import Struct as Layout
+from struct import error as LayoutError
 from typing import Final, NamedTuple
 from zlib import crc32
 
@@ -68,7 +69,10 @@ def make_entry(
 
 def follows(entry: Entry, previous: Position) -> bool:
     """Return True if `entry` is intact and directly follows `previous`."""
-    return make_entry(previous, entry.client, entry.number, entry.sender, entry.data) == entry
+    try:
+        return make_entry(previous, entry.client, entry.number, entry.sender, entry.data) == entry
+    except LayoutError:  # a field is out of range
+        return False
 
 
 class Participant(NamedTuple):
@@ -97,6 +101,12 @@ class ViewRecord(Struct, frozen=True, array_like=True):
     """The configurations that a forced view also needs until this record commits: the unanimous
     one of a bootstrap, or the earlier ones of an interrupted reconfiguration with their places
     refilled. Their voters could otherwise carry on alone."""
+
+    @property
+    def voting_processes(self) -> tuple[ProcessId, ...]:
+        """The participants that are voters in this view."""
+        voters = {voter.id for voter in self.configuration.voters}
+        return tuple(each.process for each in self.participants if each.member in voters)
 
     def to_entry(self, previous: Position) -> Entry:
         """Return the log entry for this record."""

@@ -1,4 +1,4 @@
-"""The messages that replicas multicast to their group, named as in Viewstamped Replication.
+"""The messages between replicas, named as in Viewstamped Replication.
 
 Each message is a MessagePack array whose first element is its tag. The tags include the protocol
 version, so replicas of different versions drop each other's messages. That splits the cluster, so a
@@ -12,19 +12,26 @@ from msgspec import DecodeError, Meta, Struct, msgpack
 
 from unisono._base.errors import WireError
 from unisono._base.levels import Levels
-from unisono._base.limits import NODES_MAX
+from unisono._base.limits import KIB, NODES_MAX
 from unisono.replicated._log.protocol.configuration import Configuration, ProcessId
-from unisono.replicated._log.protocol.log import Position, ViewRecord
+from unisono.replicated._log.protocol.log import Entry, Position, ViewRecord
 
-PROTOCOL_VERSION: Final = 2
+PROTOCOL_VERSION: Final = 3
 ID_BYTES: Final = 8
 """The size of client, view and transfer IDs."""
 MEMBER_ID_BYTES: Final = 16
 """The size of member and cluster IDs."""
+BATCH_BYTES: Final = 256 * KIB
+"""The size at which a `Request` or a `Prepare` takes no further operations."""
 _TAGS_PER_VERSION: Final = 16
 _TAG: Final = _TAGS_PER_VERSION * PROTOCOL_VERSION
 
 Number: TypeAlias = Annotated[int, Meta(ge=0, le=1 << 62)]
+Addressed: TypeAlias = tuple[tuple[ProcessId, ...], bytes, bool]
+"""The recipients of a point-to-point message, its encoding, and whether it only reports progress.
+
+A report needs no acknowledgement, because a replica that waits for one sends `CheckView`.
+"""
 
 
 class _Message(Struct, frozen=True, array_like=True):
@@ -38,23 +45,64 @@ class _Tagged(Struct, array_like=True):
 
 
 class Request(_Message, tag=_TAG, frozen=True):
-    """An operation. Its place in the group's order is its log index, so there is no PREPARE."""
+    """Operations for the primary to order."""
 
     view_id: bytes
     number: Number
-    data: bytes
+    """The request number of the first operation."""
+    operations: list[bytes]
+
+
+class Prepare(_Message, tag=_TAG + 8, frozen=True):
+    """The primary's next entries and its progress. Without entries, it is the paper's COMMIT."""
+
+    view_id: bytes
+    entries: list[Entry]
+    stored: Number
+    commit: Number
 
 
 class PrepareOk(_Message, tag=_TAG + 1, frozen=True):
-    """A participant's acknowledgement of the entries that it has received and stored."""
+    """A backup's acknowledgement of the entries that it has received and stored."""
 
     view_id: bytes
-    received: Position
+    received: Number
+    received_bytes: Number
+    """The total size of the entries received in this view, for flow control."""
     stored: Number
 
 
+class CheckView(_Message, tag=_TAG + 9, frozen=True):
+    """A reader's request to confirm that the recipient is still in a view."""
+
+    view_id: bytes
+    round: Number
+    """The reader's round, or 0 if no read depends on the answer."""
+
+
+class ViewOk(_Message, tag=_TAG + 10, frozen=True):
+    """The positive response to `CheckView`. There is no negative one."""
+
+    view_id: bytes
+    round: Number
+    index: Number
+    """From the primary, how far the reader must execute the log."""
+    stored: Number
+
+
+class ViewStarted(_Message, tag=_TAG + 11, frozen=True):
+    """A participant's announcement that it has appended the view record."""
+
+    view_id: bytes
+    is_stored: bool
+
+
+class Withdraw(_Message, tag=_TAG + 12, frozen=True):
+    """A replica's notice that the others should not wait for it until they hear from it again."""
+
+
 class StartViewChange(_Message, tag=_TAG + 2, frozen=True):
-    """A proposal for a new view. Its sender is the primary, which alone may start that view."""
+    """A proposal for a new view. Its sender is the coordinator, which alone may start it."""
 
     view_id: bytes
     number: Number
@@ -76,7 +124,6 @@ class DoViewChange(_Message, tag=_TAG + 3, frozen=True):
     """The number of voters according to the replica's own settings."""
     is_durable: bool
     is_mergeable: bool
-    has_safe_delivery: bool
     cluster: bytes
     normal_view: Number
     head: Position
@@ -91,18 +138,23 @@ class DoViewChange(_Message, tag=_TAG + 3, frozen=True):
     """The format levels that the replica supports."""
     release: str
     has_slow_disk: bool = False
-    """A hint that the view should not depend on this replica's disk. A primary may ignore it."""
+    """A hint that the view should not depend on this replica's disk."""
+    was_participant: bool = False
+    """Whether it took part in `normal_view`, and so lacks at most one window of its entries."""
+    is_busy: bool = False
+    """Whether it submitted most of the recent operations, which makes it a poor donor."""
 
 
 class StartView(_Message, tag=_TAG + 4, frozen=True):
-    """The primary's decision. Participants adopt the log up to `position` and append `record`."""
+    """The coordinator's decision: adopt the log up to `position`, and append `record`."""
 
     view_id: bytes
     record: ViewRecord
     position: Position
     donor: ProcessId
     """A participant that has that log."""
-    uses_safe_delivery: bool
+    primary: ProcessId
+    """The voter that orders the requests."""
     rejected: tuple[tuple[ProcessId, str], ...]
     """The replicas that can never join this cluster, each with the reason."""
     warning: str
@@ -151,7 +203,12 @@ class MoreState(_Message, tag=_TAG + 7, frozen=True):
 
 Message: TypeAlias = (
     Request
+    | Prepare
     | PrepareOk
+    | CheckView
+    | ViewOk
+    | ViewStarted
+    | Withdraw
     | StartViewChange
     | DoViewChange
     | StartView
@@ -160,7 +217,7 @@ Message: TypeAlias = (
     | MoreState
 )
 
-encode_message: Final = msgpack.encode
+encode_message: Final = msgpack.Encoder().encode
 _decode: Final = msgpack.Decoder(Message).decode
 
 

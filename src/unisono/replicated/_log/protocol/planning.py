@@ -10,7 +10,7 @@ Reports: TypeAlias = Mapping[ProcessId, DoViewChange]
 
 
 class Proposal(NamedTuple):
-    """The primary's own input to a decision."""
+    """The coordinator's own input to a decision."""
 
     cluster: bytes
     """A random ID, in case a cluster is bootstrapped."""

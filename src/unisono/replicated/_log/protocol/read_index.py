@@ -1,137 +1,128 @@
 """Linearizable reads that need no log entry, no disk write and no clock.
 
 This is the read-only protocol of Ongaro, "Consensus: Bridging Theory and Practice" (2014), section
-6.4, except that any participant can use it, not only a leader. A read may use the local state if:
+6.4. The reader collects the confirmations itself, so a read takes one round trip at any replica.
+It may use the local state once two things have happened since it began:
 
-1. The replica has executed everything that its view has committed anywhere. An entry commits only
-   after every participant has received it, so it is enough that nothing received is outstanding.
-2. No later view has started. A later view needs reports from a majority of the voters, and a
-   replica leaves its view before it reports. It is therefore enough that a majority confirms, after
-   the read has begun, that it is still in this view.
-
-The messages are datagrams that bypass the process group, so they may be lost, duplicated or
-reordered. A read that cannot meet both conditions promptly goes through the log instead.
+1. The primary has named an index that covers all commits of the view, and the replica has executed
+   the log up to there.
+2. A majority has confirmed that it is still in the view. No later view had started then, since that
+   needs reports from a majority, and a replica leaves its view before it reports.
 """
 
-from collections.abc import Callable
-from itertools import count
-from typing import Final, NamedTuple
+from collections import deque
+from dataclasses import dataclass
 
-from msgspec import DecodeError, Struct, msgpack
-
+from unisono._base.errors import CommitUnknown
 from unisono.replicated._limits import READ_ROUNDS_MAX
 from unisono.replicated._log.protocol.active_view import ActiveView
 from unisono.replicated._log.protocol.client import CommitCallback
-from unisono.replicated._log.protocol.log import ViewRecord
-from unisono.replicated._log.protocol.replica import ReplicaCore
-
-READ_TICK_SECONDS: Final = 0.01
-"""A read waits for confirmations for at least this long, and for at most twice as long."""
+from unisono.replicated._log.protocol.configuration import ProcessId
+from unisono.replicated._log.protocol.messages import Addressed, CheckView, ViewOk, encode_message
 
 
-class CheckView(Struct, frozen=True, array_like=True, gc=False, tag=1):
-    """A request to confirm that the recipient is still in a view."""
-
-    view_id: bytes
+@dataclass(slots=True)
+class _Round:
     number: int
-
-
-class ViewOk(Struct, frozen=True, array_like=True, gc=False, tag=2):
-    """The positive response to `CheckView`. There is no negative one."""
-
-    view_id: bytes
-    number: int
-    member: bytes
-
-
-_encode: Final = msgpack.Encoder().encode
-_decode: Final = msgpack.Decoder(CheckView | ViewOk).decode
-
-
-class _Round(NamedTuple):
-    view: ActiveView
-    awaited: set[bytes]
-    """The voters that have yet to confirm the view."""
-    tick: int
-    callback: CommitCallback
+    callbacks: list[CommitCallback]
+    confirmed_by: set[ProcessId]
+    index: int | None
+    is_old: bool = False
 
 
 class ReadIndex:
-    """The reads of one replica that are waiting for confirmation, and its responses to others."""
+    """The reads of one replica that are waiting for confirmation."""
 
-    def __init__(self, core: ReplicaCore, send: Callable[[int, bytes], object]) -> None:
-        """Create the state machine. `send` transmits a datagram to the replica on a node."""
-        self.rounds: dict[int, _Round] = {}
-        self._core = core
-        self._send = send
-        self._numbers = count()
-        self._ticks = 0
-        self._view: ActiveView | None = None
-        self._peers: dict[bytes, int] = {}
-        """The nodes of the voters that are asked in `_view`."""
+    def __init__(self) -> None:
+        self.unsent: list[CommitCallback] = []
+        self.rounds: deque[_Round] = deque()
+        self._number = 0
+        self._peers: tuple[ProcessId, ...] | None = None
+        """The voters to ask: those that answered first when all were last asked."""
 
-    def try_read(self, callback: CommitCallback) -> bool:
-        """Start a read, or return False if it has to go through the log.
+    def submit(self, callback: CommitCallback) -> None:
+        """Queue a read for the next round."""
+        self.unsent.append(callback)
 
-        The caller must have passed every message that its node has received to the core, including
-        any that were still waiting for safe delivery. `callback` may be called immediately.
+    def start_round(
+        self, view: ActiveView, me: ProcessId, index: int | None, outbox: list[Addressed]
+    ) -> None:
+        """Ask for one confirmation of all queued reads. Only the primary knows their `index`."""
+        if len(self.rounds) < READ_ROUNDS_MAX:
+            self._number += 1
+            voters = {me} if me in view.confirmers else set()
+            self.rounds.append(_Round(self._number, self.unsent, voters, index))
+            self.unsent = []
+            self._ask(view, me, outbox)
+
+    def _ask(self, view: ActiveView, me: ProcessId, outbox: list[Addressed]) -> None:
+        peers = self._peers
+        if peers is None:
+            is_primary_enough = (
+                len({me, view.primary} & {*view.confirmers}) >= view.confirmations_needed
+            )
+            candidates = (view.primary,) if is_primary_enough else view.confirmers
+            peers = tuple(each for each in candidates if each != me)
+        if peers:
+            outbox.append((peers, encode_message(CheckView(view.id, self._number)), False))
+
+    def on_view_ok(
+        self, message: ViewOk, sender: ProcessId, view: ActiveView, me: ProcessId
+    ) -> None:
+        """Count a confirmation, which also holds for all earlier rounds."""
+        if sender not in view.confirmers:
+            return
+        for each in self.rounds:
+            if each.number > message.round:
+                break
+            each.confirmed_by.add(sender)
+            if each.index is None and sender == view.primary:
+                each.index = message.index
+            if (
+                self._peers is None
+                and len(first := each.confirmed_by | {view.primary}) == view.confirmations_needed
+            ):
+                self._peers = tuple(sorted(first - {me}))
+
+    def finish(self, view: ActiveView, executed: int) -> int:
+        """Complete the rounds that are confirmed and executed, and return their number."""
+        rounds, count = self.rounds, 0
+        while rounds:
+            first = rounds[0]
+            if (
+                len(first.confirmed_by) < view.confirmations_needed
+                or first.index is None
+                or first.index > executed
+            ):
+                break
+            count += 1
+            for callback in rounds.popleft().callbacks:
+                callback(None)
+        return count
+
+    def tick(self, view: ActiveView, me: ProcessId, outbox: list[Addressed]) -> set[ProcessId]:
+        """Ask again, and more widely, if a round has been unconfirmed for a whole tick.
+
+        Return the participants without which it cannot be confirmed.
         """
-        core = self._core
-        view, state = core.view, core.state
-        if view is None or not core.is_synced or core.settings.is_mergeable:
-            return False
-        if state.executor.position.index < state.log.head.index:
-            return False
-        if core.client.pending or len(self.rounds) >= READ_ROUNDS_MAX:
-            return False  # a read follows the caller's own earlier writes
-        if view is not self._view:
-            self._view, self._peers = view, choose_peers(view.record, state.member)
-        if not self._peers:
-            callback(None)
-            return True
-        number = next(self._numbers)
-        self.rounds[number] = _Round(view, {*self._peers}, self._ticks, callback)
-        request = _encode(CheckView(view.id, number))
-        for node in self._peers.values():
-            self._send(node, request)
-        return True
+        for each in self.rounds:
+            if len(each.confirmed_by) < view.confirmations_needed or each.index is None:
+                if each.is_old:
+                    self._peers = None
+                    self._ask(view, me, outbox)
+                each.is_old = True
+                return {*view.confirmers} - each.confirmed_by if view.needs_all else set()
+        return set()
 
-    def receive(self, data: bytes | memoryview, node: int) -> None:
-        """Handle a datagram, which may be meant for a replica of another log."""
-        core = self._core
-        try:
-            message = _decode(data)
-        except (DecodeError, UnicodeError, RecursionError):
-            core.counters["malformed_messages"] += 1
-            return
-        if core.view is None or message.view_id != core.view.id:
-            return
-        if isinstance(message, CheckView):
-            self._send(node, _encode(ViewOk(message.view_id, message.number, core.state.member)))
-        elif (waiting := self.rounds.get(message.number)) and waiting.view is core.view:
-            waiting.awaited.discard(message.member)
-            if not waiting.awaited and core.is_synced:
-                del self.rounds[message.number]
-                core.counters["confirmed_reads"] += 1
-                waiting.callback(None)
+    def restart(self) -> None:
+        """Keep the unfinished reads for the next view."""
+        self.unsent[:0] = [callback for each in self.rounds for callback in each.callbacks]
+        self.rounds.clear()
+        self._peers = None
 
-    def tick(self) -> list[CommitCallback]:
-        """Advance by `READ_TICK_SECONDS`, and return the reads that must go through the log."""
-        self._ticks += 1
-        overdue = [number for number, each in self.rounds.items() if each.tick < self._ticks - 1]
-        return [self.rounds.pop(number).callback for number in overdue]
-
-
-def choose_peers(record: ViewRecord, member: bytes) -> dict[bytes, int]:
-    """Return the nodes of just enough voters to make a quorum with `member`.
-
-    Each replica asks those that follow it in the view, which spreads the load.
-    """
-    configuration, participants = record.configuration, record.participants
-    voters = {voter.id for voter in configuration.voters}
-    own = next(n for n, each in enumerate(participants) if each.member == member)
-    others = (*participants[own + 1 :], *participants[:own])
-    needed = configuration.quorum_size - (member in voters)
-    chosen = [each for each in others if each.member in voters][:needed]
-    assert len(chosen) == needed, "the participants of a view include a quorum"
-    return {each.member: each.process[0] for each in chosen}
+    def abandon(self) -> None:
+        """Fail all reads."""
+        self.restart()
+        callbacks, self.unsent = self.unsent, []
+        for callback in callbacks:
+            callback(CommitUnknown("the replica stopped before the read was confirmed"))

@@ -1,38 +1,45 @@
 """The replica: normal operation, view changes and recovery.
 
-`ReplicaCore` is a state machine without I/O. Its owner passes it the group's events in order, sends
-what `take_messages` returns, and writes what `take_transaction` returns. Safety does not depend on
-timing, and it depends on the group only for the meaning of safe delivery.
+`ReplicaCore` is a state machine without I/O. Its owner passes it messages and membership changes,
+multicasts what `take_messages` returns, sends what `take_direct` returns, and writes what
+`take_transaction` returns. Safety depends neither on timing nor on the delivery of messages.
 """
 
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator
-from typing import NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import StorageError, WireError
 from unisono._base.levels import Levels, describe_mismatch
 from unisono.replicated._log.protocol.active_view import ActiveView
-from unisono.replicated._log.protocol.catch_up import CatchUp
+from unisono.replicated._log.protocol.backup import Backup
+from unisono.replicated._log.protocol.catch_up import CatchUp, is_busy
 from unisono.replicated._log.protocol.client import Client
 from unisono.replicated._log.protocol.configuration import ProcessId, Reconfiguration
 from unisono.replicated._log.protocol.executor import StateMachine
 from unisono.replicated._log.protocol.local_state import LocalState
-from unisono.replicated._log.protocol.log import ViewRecord, make_entry
+from unisono.replicated._log.protocol.log import ViewRecord
 from unisono.replicated._log.protocol.messages import (
     ID_BYTES,
     MEMBER_ID_BYTES,
     PROBE,
     PROTOCOL_VERSION,
+    Addressed,
+    CheckView,
     DoViewChange,
     GetState,
     Message,
     MoreState,
     NewState,
     Part,
+    Prepare,
     PrepareOk,
     Request,
     StartView,
     StartViewChange,
+    ViewOk,
+    ViewStarted,
+    Withdraw,
     decode_message,
     encode_message,
     find_foreign_version,
@@ -40,10 +47,15 @@ from unisono.replicated._log.protocol.messages import (
 from unisono.replicated._log.protocol.negotiation import find_incompatible
 from unisono.replicated._log.protocol.peer_timer import PeerTimer
 from unisono.replicated._log.protocol.planning import Blocked, Proposal
+from unisono.replicated._log.protocol.primary import Primary
+from unisono.replicated._log.protocol.read_index import ReadIndex
 from unisono.replicated._log.protocol.settings import ReplicaSettings
 from unisono.replicated._log.protocol.storage import Transaction
 from unisono.replicated._log.protocol.transfer import Donations, Fetch, Trailer
 from unisono.replicated._log.protocol.view_change import ViewChange
+
+PROMPT_BYTES_MAX: Final = 4_096
+"""The size up to which an entry is executed as soon as it commits."""
 
 
 class Established(NamedTuple):
@@ -78,6 +90,7 @@ class ReplicaCore:
         self.settings = settings
         self.state = LocalState(settings, machine, random_bytes)
         self.client = Client(random_bytes(ID_BYTES))
+        self.reads = ReadIndex()
         self.events: deque[Event] = deque()
         """Events for the owner to consume."""
         self.counters: Counter[str] = Counter()
@@ -100,11 +113,25 @@ class ReplicaCore:
         self._unresponsive: set[ProcessId] = set()
         """The members for which a view change does not wait."""
         self._outbox: list[Message] = []
+        self._direct: list[Addressed] = []
+        self._role: Primary | Backup | None = None
+        self._handlers: dict[type, Callable[[Any, ProcessId, ActiveView], None]] = {
+            Request: self._on_request,
+            Prepare: self._on_prepare,
+            PrepareOk: self._on_prepare_ok,
+            CheckView: self._on_check_view,
+            ViewOk: self._on_view_ok,
+        }
+        """The handlers of the messages of normal operation."""
+        self._last_view = 0
+        """The number of the last view in which this process has taken part."""
+        self._suspects: set[ProcessId] = set()
+        """The participants that have been late ever since the peer timer started."""
         self._view_change: ViewChange | None = None
         self._highest_view = 0
         self._start: StartView | None = None
         """The latest view, whether or not this replica takes part in it."""
-        self._early_acks: dict[ProcessId, PrepareOk] = {}
+        self._early_acks: dict[ProcessId, ViewStarted] = {}
         """The acknowledgements in that view that arrived while its log was being fetched."""
         self._donations = Donations(self._tuning)
         self._catch_up = CatchUp(settings, self.state)
@@ -140,18 +167,9 @@ class ReplicaCore:
         self._retries = 0
         self.propose_view()
 
-    def on_gap(self) -> None:
-        """Handle the loss of the connection to the daemon, with any messages that it held."""
-        view = self.view
-        if view and view.uses_safe_delivery and not view.record.configuration.is_durable:
-            # Those messages counted as acknowledged, so this is amnesia. As in Michael et al.,
-            # "Recovering Shared Objects Without Stable Storage", the replica votes again only after
-            # a majority has recorded its new incarnation.
-            self.state.renew_identity()
-        self.on_members(self._me, ())
-
     def _leave_view(self) -> None:
-        self.view = self._view_change = self._start = self.blocked = None
+        self.view = self._role = self._view_change = self._start = self.blocked = None
+        self.reads.restart()
         self._wants_to_join = False
         self._reset_timeouts()
         self.state.retained_bytes = max(self.state.retained_bytes, self._tuning.retained_bytes_max)
@@ -164,20 +182,24 @@ class ReplicaCore:
 
     # -- messages ----------------------------------------------------------------------------------
 
-    def receive(self, data: bytes | memoryview, sender: ProcessId, *, is_safe: bool) -> None:
-        """Handle a message. `is_safe` is False if it was delivered while the ring was breaking up.
+    def receive(self, data: bytes | memoryview, sender: ProcessId) -> None:
+        """Handle a message, whether it was multicast or sent point to point.
 
         Raises:
             StorageError: If this replica's data cannot be reconciled with the cluster's.
         """
         try:
-            message = decode_message(data)
+            message: Any = decode_message(data)
         except WireError:
             self.counters["malformed_messages"] += 1
             self._check_protocol(data, sender)
             return
-        if type(message) is Request:
-            self._on_request(message, sender, is_safe=is_safe)
+        if handler := self._handlers.get(type(message)):
+            view = self.view
+            if view is not None and message.view_id == view.id and sender in view.participants:
+                handler(message, sender, view)
+                if view.commit_index > self.state.commit:
+                    self._commit(view.commit_index)
         elif type(message) is StartViewChange and message.number == PROBE.number:
             self._on_probe(sender)
         elif sender in self._members:
@@ -201,8 +223,10 @@ class ReplicaCore:
 
     def _dispatch(self, message: Message, sender: ProcessId) -> None:
         match message:
-            case PrepareOk():
-                self._on_prepare_ok(message, sender)
+            case ViewStarted():
+                self._on_view_started(message, sender)
+            case Withdraw() if sender != self._me:
+                self._on_withdraw(sender)
             case StartViewChange():
                 self._on_start_view_change(message, sender)
             case DoViewChange() if self._view_change and message.view_id == self._view_change.id:
@@ -210,88 +234,124 @@ class ReplicaCore:
                 self._try_to_start_view()
             case StartView():
                 self._on_start_view(message, sender)
-            case GetState() if message.donor == self._me:
+            case GetState() if message.donor == self._me != sender:
                 self._donations.on_request(message, sender)
             case MoreState():
-                self._donations.on_credit(message, sender)
+                self._on_more_state(message, sender)
             case NewState():
                 self._on_new_state(message, sender)
             case _:
                 pass
 
     @property
-    def is_quiet(self) -> bool:
-        """Whether it is certain that there is nothing to send or to execute."""
-        view, state = self.view, self.state
-        return (
-            view is not None
-            and not (self._outbox or self._catch_up.fetch or self._donations or state.can_execute)
-            and not (self.client.has_unsent or self._view_change)
-            and not view.owes_acknowledgement(state.log.head, state.stored_index)
-        )
+    def may_multicast(self) -> bool:
+        """Whether `take_messages` may return anything. It does not in normal operation."""
+        view = self.view
+        if view is None or view.announced is None or self._outbox:
+            return True
+        return self.settings.is_durable and not view.announced.is_stored
 
     def take_messages(self) -> list[bytes]:
-        """Return the protocol messages to multicast next, with agreed delivery."""
+        """Return the messages to multicast next, with agreed delivery."""
         state, messages = self.state, self._outbox
         view_change = self._view_change
         if view_change and not view_change.has_reported and state.can_report:
             view_change.has_reported = True
             messages.append(self._report(view_change.id))
-        if self.view and (
-            ack := self.view.take_acknowledgement(state.log.head, state.stored_index)
-        ):
-            messages.append(ack)
-        fetch = self._catch_up.fetch
-        if fetch and not self._is_disk_behind and (credit := fetch.take_credit()):
-            messages.append(credit)
-        if self._donations:
-            messages += self._donations.take(state)
+        if view := self.view:
+            stored = state.stored_index if view.is_durable else state.log.head.index
+            if announcement := view.take_announcement(stored):
+                messages.append(announcement)
         self._outbox = []
         return [*map(encode_message, messages)]
 
-    def take_requests(self) -> tuple[list[bytes], bool]:
-        """Return the requests to multicast next, and whether they need safe delivery."""
-        view = self.view
-        if view is None or not view.is_established:
-            return [], False
-        return [*map(encode_message, self.client.take_requests(view.id))], view.uses_safe_delivery
+    def take_direct(self) -> list[Addressed]:
+        """Act on new operations and reads, and return the messages to send point to point.
+
+        This can append and execute entries, so call it before the other `take` methods.
+        """
+        view, role = self.view, self._role
+        if view is not None and role is not None:
+            if view.is_established and self.reads.unsent:
+                index = role.choose_read_index(self._me) if isinstance(role, Primary) else None
+                self.reads.start_round(view, self._me, index, self._direct)
+                if view.confirmations_needed == 1:
+                    self._finish_reads(view)
+            if view.is_established and self.client.unsent:
+                self._send_requests(view)
+            role.send(self._direct)
+            if view.commit_index > self.state.commit:
+                self._commit(view.commit_index)
+            writes = self.state.writes
+            if view.is_durable and writes.backlog_bytes > self._tuning.backlog_bytes_max:
+                self.suspend()
+        if self._donations.active or self._catch_up.fetch:
+            self._continue_transfers()
+        messages, self._direct = self._direct, []
+        return messages
 
     # -- normal operation --------------------------------------------------------------------------
 
-    def _on_request(self, request: Request, sender: ProcessId, *, is_safe: bool) -> None:
-        view, state = self.view, self.state
-        if self._catch_up.fetch is not None:
-            self._catch_up.fetch.on_request()
-        if view is None or request.view_id != view.id or sender not in view.participants:
-            return
-        client = view.participants[sender].client
-        state.append(make_entry(state.log.head, client, request.number, sender, request.data))
-        if is_safe:
-            view.on_safe_delivery(state.log.head.index)
-        # The sender has seen the view record commit, or it would not have sent a request.
-        self._commit(max(view.commit_index, view.first_index))
-        if state.writes.backlog_bytes > self._tuning.backlog_bytes_max:
-            self.suspend()
+    def _send_requests(self, view: ActiveView) -> None:
+        client, window_bytes = self.client, self._tuning.window_bytes
+        while client.unsent and (request := client.take_request(view.id, window_bytes)):
+            if view.primary == self._me:
+                self._on_request(request, self._me, view)
+            else:
+                self._direct.append(((view.primary,), encode_message(request), False))
 
-    def _on_prepare_ok(self, message: PrepareOk, sender: ProcessId) -> None:
-        view, log = self.view, self.state.log
-        if view is None and self._start is not None and message.view_id == self._start.view_id:
-            self._early_acks[sender] = message
-        if view is None or message.view_id != view.id or sender not in view.participants:
-            return
-        if log.contains(message.received):
-            view.on_received(sender, message.received.index)
-            view.on_stored(sender, min(message.stored, message.received.index))
-            self._commit(view.commit_index)
-        elif message.received.index >= log.base.index:
+    def _on_request(self, request: Request, sender: ProcessId, view: ActiveView) -> None:
+        if not (isinstance(self._role, Primary) and self._role.on_request(request, sender)):
+            self.counters["malformed_messages"] += 1
+        elif not view.commit_index:
+            view.on_committed(view.first_index)  # or the sender would not have sent a request
+
+    def _on_prepare(self, message: Prepare, sender: ProcessId, view: ActiveView) -> None:
+        if sender != view.primary or not isinstance(self._role, Backup):
+            self.counters["malformed_messages"] += 1
+        elif not self._role.on_prepare(message):
             self.counters["log_mismatches"] += 1
             self.propose_view()
 
+    def _on_prepare_ok(self, message: PrepareOk, sender: ProcessId, _view: ActiveView) -> None:
+        if isinstance(self._role, Primary):
+            self._role.on_prepare_ok(message, sender)
+
+    def _on_check_view(self, message: CheckView, sender: ProcessId, view: ActiveView) -> None:
+        index = self._role.choose_read_index(sender) if isinstance(self._role, Primary) else 0
+        reply = ViewOk(view.id, message.round, index, self.state.stored_index)
+        self._direct.append(((sender,), encode_message(reply), False))
+
+    def _on_view_ok(self, message: ViewOk, sender: ProcessId, view: ActiveView) -> None:
+        view.surveyed[sender] = message.stored
+        if sender == view.primary and isinstance(self._role, Backup):
+            self._role.silent_ticks = 0
+        self.reads.on_view_ok(message, sender, view, self._me)
+        self._finish_reads(view)
+
+    def _finish_reads(self, view: ActiveView) -> None:
+        state = self.state
+        if not state.is_damaged and (
+            count := self.reads.finish(view, state.executor.position.index)
+        ):
+            self.counters["confirmed_reads"] += count
+            if state.commit == state.log.head.index:
+                self._stalled_ticks = 0
+
+    def survey(self) -> None:
+        """Ask the other participants how far they have stored the log, to inform an operator."""
+        if (view := self.view) and view.is_established:
+            view.surveyed[self._me] = self.state.stored_index
+            if others := tuple(each for each in view.participants if each != self._me):
+                self._direct.append((others, encode_message(CheckView(view.id, 0)), False))
+
     def _commit(self, index: int) -> None:
         if index > self.state.commit:
-            self._reset_timeouts()
+            self._stalled_ticks = 0
             self.state.advance_commit(index)
-            if not self.state.should_yield:
+            # A large entry waits until the others have been told, so that all execute in parallel.
+            is_large = len(self.state.log[index].data) > PROMPT_BYTES_MAX
+            if not (self.state.should_yield or is_large):
                 self.execute()
 
     def execute(self) -> None:
@@ -304,12 +364,15 @@ class ReplicaCore:
         session = state.executor.sessions[self.client.id]
         if view.is_established:
             self.client.acknowledge(session)
+            if self.reads.rounds:
+                self._finish_reads(view)
         else:
             self._establish(view)
             self.client.start_view(session)
 
     def _establish(self, view: ActiveView) -> None:
         view.is_established = True
+        self._reset_timeouts()
         self._retries = 0
         record = view.record
         if not record.lagging:
@@ -355,7 +418,6 @@ class ReplicaCore:
             size=settings.size,
             is_durable=settings.is_durable,
             is_mergeable=settings.is_mergeable,
-            has_safe_delivery=settings.has_safe_delivery,
             cluster=state.cluster,
             normal_view=state.normal_view,
             head=state.log.head,
@@ -366,10 +428,12 @@ class ReplicaCore:
             levels=settings.levels,
             release=settings.release,
             has_slow_disk=state.disk.is_slow,
+            was_participant=0 < self._last_view == state.normal_view,
+            is_busy=is_busy(state, self.client.id),
         )
 
     def _try_to_start_view(self) -> None:
-        """Decide once every responsive member has reported. Only the primary's decision counts."""
+        """Decide once every responsive member has reported. Only the coordinator announces it."""
         view_change = self._view_change
         if view_change is None or view_change.has_decided or not view_change.reports:
             return
@@ -387,7 +451,7 @@ class ReplicaCore:
             return
         self._refuse_incompatible(view_change, decision.record.configuration.level)
         view_change.has_decided, self.blocked, self._stalled_ticks = True, None, 0
-        if view_change.primary == self._me:
+        if view_change.coordinator == self._me:
             self._outbox.append(decision)
 
     def _has_waited(self, view_change: ViewChange) -> bool:
@@ -399,7 +463,7 @@ class ReplicaCore:
         return not late or view_change.was_blocked or self._peer_timer.has_expired
 
     def _refuse_incompatible(self, view_change: ViewChange, level: int) -> None:
-        """Stop if this replica lacks `level`, since it could garble the view record as primary."""
+        """Stop if this replica lacks `level`, since it could garble the view record."""
         for process, reason in find_incompatible(view_change.reports, level).items():
             if process == self._me:
                 raise StorageError(reason)
@@ -407,9 +471,15 @@ class ReplicaCore:
 
     def _on_start_view(self, start: StartView, sender: ProcessId) -> None:
         view_change = self._view_change
-        if view_change is None or (start.view_id, sender) != (view_change.id, view_change.primary):
+        if view_change is None or start.view_id != view_change.id:
             return
-        if start.record.number != view_change.number or not start.record.configuration.voters:
+        if sender != view_change.coordinator:
+            return
+        voters = {*start.record.voting_processes}
+        is_viable = (
+            start.primary in voters and len(voters) >= start.record.configuration.quorum_size
+        )
+        if start.record.number != view_change.number or not is_viable:
             self.counters["malformed_messages"] += 1
             return
         for process, reason in start.rejected:
@@ -426,6 +496,36 @@ class ReplicaCore:
             self._catch_up.end_fetch()  # its donor may await a commit, which now needs this replica
         self._synchronize()
 
+    def _enter_view(self, start: StartView) -> None:
+        state, window_bytes = self.state, self._tuning.window_bytes
+        state.start_view(start.position, start.record)
+        state.advance_commit(min(start.commit, start.position.index))
+        self.view = view = ActiveView(
+            start, state.configurations, needs_all=self.settings.is_mergeable
+        )
+        self._last_view = start.record.number
+        if view.primary == self._me:
+            self._role = Primary(view, state, window_bytes)
+        else:
+            self._role = Backup(view, state, window_bytes, self._me)
+        for sender, ack in self._early_acks.items():
+            self._on_view_started(ack, sender)
+
+    def _on_view_started(self, message: ViewStarted, sender: ProcessId) -> None:
+        if self._start is None or message.view_id != self._start.view_id:
+            return
+        if self.view is None:
+            self._early_acks[sender] = message
+        elif sender in self.view.participants:
+            self.view.on_started(sender, is_stored=message.is_stored)
+            self._commit(self.view.commit_index)
+
+    def _on_withdraw(self, sender: ProcessId) -> None:
+        self._unresponsive.add(sender)
+        if self.view is not None and sender in self.view.participants:
+            self.propose_view()
+        self._try_to_start_view()
+
     # -- state transfer ----------------------------------------------------------------------------
 
     def _synchronize(self) -> None:
@@ -435,25 +535,36 @@ class ReplicaCore:
             return
         is_participant = self._takes_part(start)
         if is_participant and not state.is_damaged and state.log.contains(start.position):
-            state.start_view(start.position, start.record)
-            state.advance_commit(min(start.commit, start.position.index))
-            self.view = ActiveView(start, state.configurations)
-            for sender, ack in self._early_acks.items():
-                self._on_prepare_ok(ack, sender)
+            self._enter_view(start)
             return
         transfer = self._random_bytes(ID_BYTES)
         if self.settings.is_mergeable and not is_participant:
             self._finish_catching_up()  # states are merged only while all writers are paused
             return
-        request = self._catch_up.begin_fetch(transfer, start, is_participant=is_participant)
+        request = self._catch_up.begin_fetch(
+            transfer, start, self.peers, is_participant=is_participant
+        )
         self._outbox.append(request)
 
     def _takes_part(self, start: StartView) -> bool:
         return any(each.client == self.client.id for each in start.record.participants)
 
+    def _continue_transfers(self) -> None:
+        for recipient, chunk in self._donations.take(self.state):
+            self._direct.append(((recipient,), encode_message(chunk), False))
+        fetch = self._catch_up.fetch
+        if fetch and not self._is_disk_behind and (credit := fetch.take_credit()):
+            if fetch.until is None:
+                self._direct.append(((fetch.donor,), encode_message(credit), False))
+            else:
+                self._outbox.append(credit)  # all participants wait for as long as it progresses
+
+    def _on_more_state(self, message: MoreState, sender: ProcessId) -> None:
+        if self.view is not None and sender in self.view.awaited:
+            self._reset_timeouts()
+        self._donations.on_credit(message, sender)
+
     def _on_new_state(self, message: NewState, sender: ProcessId) -> None:
-        if self.view is not None and not self.view.is_established:
-            self._reset_timeouts()  # a participant is fetching the view's log
         fetch = self._catch_up.fetch
         if fetch is None or (message.transfer, sender) != (fetch.id, fetch.donor):
             return
@@ -541,6 +652,7 @@ class ReplicaCore:
     def suspend(self) -> None:
         """Withdraw from the cluster until the disk has caught up, or accepts writes again."""
         self.is_suspended = True
+        self._outbox = [Withdraw()]
         self._catch_up.end_fetch()
         self._leave_view()
 
@@ -550,14 +662,18 @@ class ReplicaCore:
     def needs_tick(self) -> bool:
         """Whether any timeout is running. An idle replica needs no timer."""
         state = self.state
-        if self._donations or state.needs_tick:
+        if self._donations.active or state.needs_tick:
             return True
         if not self.is_synced:
             return bool(self._members) and not self.is_suspended
-        return (
-            bool(self.client.pending or self._catch_up.join_delay)
-            or state.commit < state.log.head.index
-        )
+        if self._is_waiting or self._catch_up.join_delay:
+            return True
+        return self._role is not None and self._role.needs_tick
+
+    @property
+    def _is_waiting(self) -> bool:
+        state = self.state
+        return bool(self.client.pending or self.reads.rounds) or state.commit < state.log.head.index
 
     def tick(self) -> None:
         """Advance all timeouts by `TICK_SECONDS`."""
@@ -580,27 +696,44 @@ class ReplicaCore:
             self._retry_if_stalled()
 
     def _tick_fetch(self, fetch: Fetch) -> None:
-        fetch.tick()
         fetch.idle_ticks += not self._is_disk_behind
         if fetch.idle_ticks > self._retry_ticks:
             self._catch_up.end_fetch()
 
     def _tick_view(self, view: ActiveView) -> None:
-        state = self.state
+        assert self._role is not None
+        # A replica that is behind with executing is waiting for itself.
+        is_waiting = self._is_waiting and not self.state.can_execute
+        if not view.commit_index:
+            late = view.awaited
+        elif isinstance(self._role, Primary):
+            late = self._role.tick(self._direct)
+        else:
+            late = self._role.tick(self._direct, is_waiting=is_waiting)
+        self._watch_peers(view, late | self.reads.tick(view, self._me, self._direct))
         if view.is_established:
             self._catch_up.join_delay = max(self._catch_up.join_delay - 1, 0)
-        if not (self.client.pending or state.commit < state.log.head.index or state.is_damaged):
-            self._reset_timeouts()
-            return
-        needs_quorum = not self.settings.is_mergeable
-        late = view.find_evictable(state.log.head.index, needs_quorum=needs_quorum)
-        if late and self._me not in late:
+            self.client.idle_ticks += is_waiting and bool(self.client.pending)
+        if self.client.idle_ticks >= self._tuning.backoff_ticks_max:
+            self.client.idle_ticks = 0
+            self.propose_view()  # a request is lost, and the commits of others hide the stall
+        if is_waiting or self.state.is_damaged:
+            self._retry_if_stalled()
+        else:
+            self._stalled_ticks = 0
+
+    def _watch_peers(self, view: ActiveView, late: set[ProcessId]) -> None:
+        """Propose a view without the participants that stay late, if it can do without them."""
+        self._suspects &= late
+        if not self._suspects:
+            self._suspects = {*late}
+            self._peer_timer.reset()
+        if late and self._me not in late and view.can_spare(late):
             self._tick_peer_timer()
             if self._peer_timer.has_expired:
-                self._unresponsive |= late
+                self._unresponsive |= self._suspects
                 self._peer_timer.reset()
                 self.propose_view()
-        self._retry_if_stalled()
 
     def _tick_view_change(self, view_change: ViewChange) -> None:
         if view_change.silent and not view_change.has_decided:

@@ -26,13 +26,14 @@ class Tuning:
     retry_ticks: int = 30
     """How long a stalled step waits before a new view is proposed. It doubles with each attempt."""
     backoff_ticks_max: int = 300
+    window_bytes: int = 2 * MIB
+    """How far the primary's log may be ahead of a backup's, and a replica's requests of its log.
+
+    It is well below `retained_bytes`, so that a view change needs no snapshot.
+    """
     chunk_bytes: int = 512 * KIB
     transfer_window: int = 2
     """The number of chunks of a state transfer that may be in flight."""
-    transfer_ticks: int = 2
-    """How long a snapshot is transferred at a time while others are writing."""
-    transfer_pause_ticks: int = 3
-    """How long the writers then have the ring to themselves, so that they keep half their rate."""
     round_bytes: int = 4 * MIB
     """The size of the entries that a replica fetches per request while it catches up."""
     join_entries_max: int = 64
@@ -61,8 +62,6 @@ class ReplicaSettings:
     """Whether the replica has a store."""
     is_mergeable: bool = False
     """Whether every partition accepts writes, and their states are merged when they meet."""
-    has_safe_delivery: bool = False
-    """Whether the group implements safe delivery and flags transitional messages."""
     tuning: Tuning = Tuning()  # immutable
     levels: Levels = _FIRST_LEVEL_ONLY
     """The format levels of the state machine. One that has its own versioning keeps the default."""

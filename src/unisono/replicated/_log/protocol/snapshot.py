@@ -39,17 +39,16 @@ class SnapshotHeader(Struct, frozen=True, array_like=True):
 
 def cut_into_chunks(records: Iterable[bytes], chunk_bytes: int) -> Iterator[bytes]:
     """Frame `records` and yield them in chunks of at most `chunk_bytes`."""
-    parts: list[bytes] = []
+    parts: list[bytes | memoryview] = []
     size = 0
     for record in records:
-        parts += len(record).to_bytes(_LENGTH_BYTES, "little"), record
-        size += _LENGTH_BYTES + len(record)
-        if size >= chunk_bytes:
-            data = b"".join(parts)
-            whole = size - size % chunk_bytes
-            for start in range(0, whole, chunk_bytes):
-                yield data[start : start + chunk_bytes]
-            parts, size = [data[whole:]], size - whole
+        for part in (len(record).to_bytes(_LENGTH_BYTES, "little"), memoryview(record)):
+            start = 0
+            while (end := start + chunk_bytes - size) <= len(part):
+                yield b"".join((*parts, part[start:end]))
+                parts, size, start = [], 0, end
+            parts.append(part[start:])
+            size += len(part) - start
     if size:
         yield b"".join(parts)
 
@@ -58,26 +57,34 @@ class RecordAssembler:
     """The inverse of `cut_into_chunks`."""
 
     def __init__(self) -> None:
-        self._buffer = bytearray()
+        self._parts: list[memoryview] = []
+        """The start of the current field, which is a length or a record. It is copied only once."""
+        self._missing = _LENGTH_BYTES
+        self._is_in_record = False
 
     @property
     def is_complete(self) -> bool:
         """Whether the chunks so far end at a record boundary."""
-        return not self._buffer
+        return not (self._is_in_record or self._parts)
 
     def feed(self, chunk: bytes) -> list[bytes]:
         """Return the records that `chunk` completes. Raises WireError for an oversized record."""
-        self._buffer += chunk
-        records, start = [], 0
-        with memoryview(self._buffer) as buffer:
-            while (body := start + _LENGTH_BYTES) <= len(buffer):
-                length = int.from_bytes(buffer[start:body], "little")
-                if length > RECORD_BYTES_MAX:
-                    limit = f"maximum {RECORD_BYTES_MAX}"
-                    raise WireError(f"snapshot record too large: {length} bytes ({limit})")
-                if body + length > len(buffer):
-                    break
-                start = body + length
-                records.append(bytes(buffer[body:start]))
-        del self._buffer[:start]
+        view, records, start = memoryview(chunk), [], 0
+        while (end := start + self._missing) <= len(view):
+            field = b"".join((*self._parts, view[start:end]))
+            self._parts, start = [], end
+            if self._is_in_record:
+                records.append(field)
+            self._missing = _LENGTH_BYTES if self._is_in_record else _decode_length(field)
+            self._is_in_record = not self._is_in_record
+        if start < len(view):
+            self._parts.append(view[start:])
+            self._missing -= len(view) - start
         return records
+
+
+def _decode_length(field: bytes) -> int:
+    length = int.from_bytes(field, "little")
+    if length > RECORD_BYTES_MAX:
+        raise WireError(f"snapshot record too large: {length} bytes (maximum {RECORD_BYTES_MAX})")
+    return length

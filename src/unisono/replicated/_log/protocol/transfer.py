@@ -1,6 +1,6 @@
 """State transfer: a donor streams the entries that a replica lacks, or else a snapshot.
 
-The recipient paces the stream, so that it neither starves requests nor outruns its disk.
+The recipient paces the stream, so that it does not outrun its disk.
 Nothing is installed until the whole response has arrived.
 """
 
@@ -103,38 +103,36 @@ class Donations:
 
     def __init__(self, tuning: Tuning) -> None:
         self._tuning = tuning
-        self._active: dict[ProcessId, Donation] = {}
-
-    def __bool__(self) -> bool:
-        return bool(self._active)
+        self.active: dict[ProcessId, Donation] = {}
 
     def on_request(self, request: GetState, recipient: ProcessId) -> None:
         """Begin a transfer, replacing any earlier one to the same recipient."""
-        self._active[recipient] = Donation(request, self._tuning)
+        self.active[recipient] = Donation(request, self._tuning)
 
     def on_credit(self, credit: MoreState, recipient: ProcessId) -> None:
         """Open the window of the transfer that `credit` refers to."""
-        donation = self._active.get(recipient)
+        donation = self.active.get(recipient)
         if donation is not None and donation.id == credit.transfer:
             donation.on_consumed(credit.consumed)
 
     def on_members(self, members: Collection[ProcessId]) -> None:
         """Abandon the transfers to processes that have left the group."""
-        self._active = {key: each for key, each in self._active.items() if key in members}
+        self.active = {key: each for key, each in self.active.items() if key in members}
 
-    def take(self, state: LocalState) -> Iterator[NewState]:
-        """Yield the chunks that the windows allow."""
-        for recipient, donation in [*self._active.items()]:
-            yield from donation.take(state)
+    def take(self, state: LocalState) -> Iterator[tuple[ProcessId, NewState]]:
+        """Yield the chunks that the windows allow, each with its recipient."""
+        for recipient, donation in [*self.active.items()]:
+            for chunk in donation.take(state):
+                yield recipient, chunk
             if donation.is_finished:
-                del self._active[recipient]
+                del self.active[recipient]
 
     def tick(self) -> None:
         """Abandon the transfers that have been idle for too long."""
-        for recipient, donation in [*self._active.items()]:
+        for recipient, donation in [*self.active.items()]:
             donation.idle_ticks += 1
             if donation.idle_ticks > self._tuning.backoff_ticks_max:
-                del self._active[recipient]
+                del self.active[recipient]
 
 
 def _take_bytes(entries: list[Entry], limit: int) -> list[Entry]:
@@ -178,36 +176,15 @@ class Fetch:
         self._records_to_merge: list[bytes] = []
         self._entries: list[Entry] = []
         self._received = self._reported = self._chunks = 0
-        self._tuning = settings.tuning
-        self._busy_ticks = 0
-        """The number of consecutive ticks in which other replicas have sent requests."""
-        self._has_seen_request = False
 
     @property
     def has_started(self) -> bool:
         """Whether the donor has begun to respond."""
         return self._received > 0
 
-    def on_request(self) -> None:
-        """Record that another replica is writing."""
-        self._has_seen_request = True
-
-    def tick(self) -> None:
-        """Advance the schedule on which the transfer and the writers take turns."""
-        self._busy_ticks = self._busy_ticks + 1 if self._has_seen_request else 0
-        self._has_seen_request = False
-
-    @property
-    def _is_paused(self) -> bool:
-        # Taking turns costs less than smaller chunks, each of which needs a token rotation. Entries
-        # are never held back, because the recipient has to gain on the writers.
-        tuning = self._tuning
-        phase = self._busy_ticks % (tuning.transfer_ticks + tuning.transfer_pause_ticks)
-        return self.has_snapshot and self.until is None and phase >= tuning.transfer_ticks
-
     def take_credit(self) -> MoreState | None:
         """Return a message that asks for more chunks, if any have been consumed."""
-        if self._reported == self._received or self._is_paused:
+        if self._reported == self._received:
             return None
         self._reported = self._received
         return MoreState(self.id, self._received)

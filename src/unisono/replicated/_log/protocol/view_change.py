@@ -1,4 +1,4 @@
-"""The primary's decision at the end of a view change, as a pure function of the reports.
+"""The coordinator's decision at the end of a view change, as a pure function of the reports.
 
 A view starts in one of three ways:
 
@@ -53,7 +53,7 @@ class ViewChange:
 
     id: bytes
     number: int
-    primary: ProcessId
+    coordinator: ProcessId
     members: frozenset[ProcessId]
     """The processes in the group."""
     reports: dict[ProcessId, DoViewChange] = field(default_factory=dict)
@@ -109,17 +109,25 @@ class ViewChange:
         record = ViewRecord(
             self.number, configuration, participants, lagging, plan.is_forced, plan.outgoing
         )
-        is_safe = all(report.has_safe_delivery for report in plan.participants.values())
         return StartView(
             self.id,
             record,
             position,
             plan.donor,
-            is_safe,
+            _choose_primary(record, reports),
             tuple(rejected.items()),
             plan.warning,
             commit,
         )
+
+
+def _choose_primary(record: ViewRecord, reports: Reports) -> ProcessId:
+    """Return a voter, if possible one that has a fast disk and has not just been absent."""
+    behind = {each.process for each in record.participants if each.was_behind}
+    return min(
+        record.voting_processes,
+        key=lambda each: (reports[each].has_slow_disk, each in behind, each),
+    )
 
 
 def _plan(
@@ -219,7 +227,11 @@ def _select_participants(members: Reports, best: DoViewChange, join_entries_max:
         process: report
         for process, report in members.items()
         if not report.is_damaged
-        and (report.has_caught_up or best.head.index - report.head.index <= join_entries_max)
+        and (
+            report.has_caught_up
+            or (report.was_participant and report.normal_view == best.normal_view)
+            or best.head.index - report.head.index <= join_entries_max
+        )
     }
     # No replica can catch up until the view has committed, so that must not depend on a slow disk.
     fast = {report.member for report in nearby.values() if not report.has_slow_disk}

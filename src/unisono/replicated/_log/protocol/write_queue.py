@@ -39,8 +39,13 @@ class WriteQueue:
     @property
     def needs_checkpoint(self) -> bool:
         """Whether the log is large enough to justify rewriting the snapshot."""
-        is_due = self.log_bytes > max(self._checkpoint_bytes, 2 * self.snapshot_bytes)
+        is_due = self._checkpoint_bytes < self.log_bytes > 2 * self.snapshot_bytes
         return is_due and self._checkpoint is None and not self.is_receiving
+
+    @property
+    def is_checkpointing(self) -> bool:
+        """Whether the next transaction includes part of a checkpoint, which is slow to encode."""
+        return self._checkpoint is not None or self.needs_checkpoint
 
     def append(self, entry: Entry) -> None:
         """Queue an entry."""
@@ -106,7 +111,7 @@ class WriteQueue:
 
     def take(self) -> list[Change]:
         """Return the changes for the next transaction."""
-        while self.advance_checkpoint():
+        while self._checkpoint is not None and self.advance_checkpoint():
             pass
         self._queued_checkpoint_bytes = 0
         changes, self._changes = self._changes, []

@@ -9,7 +9,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from unisono._base.limits import MIB
+from unisono._base.limits import KIB, MIB
 from unisono._linux.atomic_file import write_atomically
 from unisono.replicated._log.storage.layout import LogFiles
 from unisono.replicated._log.storage.records import FORMAT_VERSION, Manifest, seal
@@ -18,6 +18,8 @@ SQLITE_MAGIC: Final = b"SQLite format 3\0"
 APPLICATION_ID: Final = int.from_bytes(b"UNSN")
 WAL_FORMAT: Final = slice(18, 20)
 """The bytes of SQLite's header that are 2 in a database with a write-ahead log."""
+PAGE_BYTES: Final = 16 * KIB
+"""The page size of new databases. Most of their writes are large, and cost system calls by page."""
 _WAL_HEADER_BYTES: Final = 32
 _WAL_BYTE_ORDERS: Final = {b"\x37\x7f\x06\x82": "<", b"\x37\x7f\x06\x83": ">"}
 TABLES: Final = ("manifest_a", "manifest_b", "entries", "chunks")
@@ -25,7 +27,7 @@ SCHEMA: Final = [f"CREATE TABLE {name} (key INTEGER PRIMARY KEY, data BLOB)" for
 COMMIT: Final = "INSERT INTO transactions VALUES (?, ?, ?)"
 """The statement that stores a sealed manifest and, optionally, the key and data of a batch.
 
-A typical transaction is just this statement. That matters because the writer competes with the
+A large append is just this statement. That matters because the writer competes with the
 event loop for the GIL after each call into SQLite.
 """
 _WRITER_SETUP: Final = f"""
@@ -46,6 +48,7 @@ END;
 def create_database(path: Path, manifest: Manifest) -> None:
     """Atomically create a database, so that an incomplete one always means damage."""
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as database:
+        database.execute(f"PRAGMA page_size = {PAGE_BYTES}")
         database.execute("PRAGMA auto_vacuum = INCREMENTAL")
         database.execute(f"PRAGMA application_id = {APPLICATION_ID}")
         database.execute(f"PRAGMA user_version = {FORMAT_VERSION}")

@@ -14,7 +14,14 @@ from unisono._os import forks
 
 MAIN_STEM: Final = "main"
 RESTORE_MARKER: Final = "restore-incomplete"
-_LEFTOVERS: Final = ("object-*.db*", "object-*.witness", "*.damaged-*", f"{MAIN_STEM}.db-shm")
+_LEFTOVERS: Final = (
+    "object-*.db*",
+    "object-*.witness",
+    "object-*.journal",
+    "*.damaged-*",
+    f"{MAIN_STEM}.journal",
+    f"{MAIN_STEM}.db-shm",
+)
 """What may remain of our own files when the main log has been deleted."""
 SET_ASIDE_MAX: Final = 3
 """The number of damaged databases that are kept for each log."""
@@ -52,6 +59,11 @@ class LogFiles(NamedTuple):
         return self.directory / f"{self.stem}.db-shm"
 
     @property
+    def journal(self) -> Path:
+        """The journal of the transactions that follow the database's last one."""
+        return self.directory / f"{self.stem}.journal"
+
+    @property
     def witness(self) -> Path:
         """The witness file."""
         return self.directory / f"{self.stem}.witness"
@@ -70,6 +82,7 @@ class LogFiles(NamedTuple):
         paths = [path for path in (self.database, self.wal) if exists(path)]
         if not paths:
             return 0
+        paths += filter(exists, [self.journal])
         number = max(numbers, default=0) + 1
         target = self.damaged(number).directory
         target.mkdir(0o700)

@@ -22,6 +22,7 @@ from unisono.replicated._log.storage.database import (
     create_database,
     prepare_for_writing,
 )
+from unisono.replicated._log.storage.journal import JournalWriter
 from unisono.replicated._log.storage.layout import (
     ExclusiveLock,
     LogFiles,
@@ -31,6 +32,7 @@ from unisono.replicated._log.storage.records import (
     STORE_ID_BYTES,
     Extent,
     Manifest,
+    storage_error,
     storage_errors,
 )
 from unisono.replicated._log.storage.verification import StoredLog
@@ -52,6 +54,7 @@ class LogStore:
         self._resources = ExitStack()
         self._witness: WitnessWriter | None = None
         self._database: sqlite3.Connection | None = None
+        self._journal: JournalWriter | None = None
         self._stored: StoredLog | None = None
         self._writer: Writer | None = None
         self._inodes: list[int] = []
@@ -129,9 +132,12 @@ class LogStore:
             create_witness(files.witness, witnessed)
             witness = resources.enter_context(closing(WitnessWriter(files.witness)))
         manifest = stored.best_manifest or Manifest(self._name, random_bytes(STORE_ID_BYTES))
-        if witnessed is not None:
-            sequence = max(manifest.sequence, witnessed.sequence)
-            manifest = replace(manifest, store_id=witnessed.store_id, sequence=sequence)
+        store_id = (witnessed or manifest).store_id
+        # No record that is left in the journal may seem to follow the next transaction.
+        sequence = max(
+            manifest.sequence, (witnessed or manifest).sequence, stored.durable_sequence(store_id)
+        )
+        manifest = replace(manifest, store_id=store_id, sequence=sequence)
         if stored.new_damage:
             manifest = _describe_damage(manifest, stored, files.set_aside())
         if stored.manifest is None or stored.new_damage:
@@ -139,44 +145,61 @@ class LogStore:
         database = self._database = resources.enter_context(closing(connect(files.database)))
         prepare_for_writing(database)
         manifest = replace(manifest, witness=witness.file_id, is_rolled_back=False)
-        return Writer(database, witness, manifest)
+        journal = JournalWriter(
+            files.journal, store_id, [] if manifest.damage else stored.journaled
+        )
+        self._journal = resources.enter_context(closing(journal))
+        return Writer(database, journal, witness, manifest)
 
     def write(self, transaction: Transaction) -> None:
         """Make a transaction durable. After StorageError, the caller may try it again."""
         if self._writer is None:
             raise StorageError(f"cannot write to {self._files.database}: it is not open")
-        with storage_errors("write to", self._files.database):
-            self._check_files()
+        try:
+            if monotonic() >= self._next_check:
+                self._check_files()
             self._writer.write(transaction)
+        except (OSError, sqlite3.Error) as error:
+            raise storage_error("write to", self._files.database, error) from error
 
     def _check_files(self) -> None:
         """Refuse to write to deleted files, which would accept data that no restart could find."""
-        if (now := monotonic()) < self._next_check:
-            return
         if self._identify_files() != self._inodes:
             raise StorageError(
-                f"{self._files.database} or its witness has been deleted, moved or replaced: "
-                "restart the member"
+                f"{self._files.database}, its journal or its witness has been deleted, moved or "
+                "replaced: restart the member"
             )
-        self._next_check = now + FILE_CHECK_SECONDS
+        self._next_check = monotonic() + FILE_CHECK_SECONDS
 
     def _identify_files(self) -> list[int]:
-        paths = self._files.database, self._files.witness
+        paths = self._files.database, self._files.journal, self._files.witness
         return [path.stat().st_ino for path in paths if path.exists()]
 
     def disable_fsync(self) -> None:
         """Stop flushing commits to the disk. Only for simulations, which the kernel outlives."""
         assert self._database is not None
         self._database.execute("PRAGMA synchronous = OFF")
+        assert self._journal is not None
+        self._journal.disable_fsync()
 
     def checkpoint_if_due(self) -> None:
         """Recycle the WAL if it is large. Call this after reporting the result of each write."""
-        if self._writer is not None:
+        if self._writer is not None and self._writer.wal_room <= 0:
             with suppress(sqlite3.Error):  # the WAL keeps the data; a lasting error fails a write
-                self._writer.checkpoint_if_due()
+                self._writer.checkpoint()
 
     def close(self) -> None:
-        """Close the log and release its locks. This is idempotent."""
+        """Move the journal into the database and release the log. This is idempotent."""
+        try:
+            if self._writer is not None:
+                with suppress(OSError, sqlite3.Error, StorageError):  # the journal keeps the data
+                    self._check_files()
+                    self._writer.finish()
+        finally:
+            self.abort()
+
+    def abort(self) -> None:
+        """Close the files and release their locks, without another transaction."""
         self._writer = self._stored = None
         self._resources.close()
 

@@ -70,9 +70,9 @@ def read_verified_prefix(files: LogFiles, witness: Witness | None) -> StoredLog:
 
 
 def _stat(files: LogFiles) -> list[tuple[int, int, int]]:
-    """Return the inode, size and modification time of the database and the WAL, if they exist."""
+    """Return the inode, size and modification time of each file that holds data."""
     result = []
-    for path in (files.database, files.wal):
+    for path in (files.database, files.wal, files.journal):
         try:
             status = path.stat()
         except FileNotFoundError:

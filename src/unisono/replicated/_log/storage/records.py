@@ -22,6 +22,11 @@ from unisono.replicated._log.protocol.storage import Metadata
 
 FORMAT_VERSION: Final = 2
 """The version of the database, the witness and backups. `Metadata.level` covers what they hold."""
+JOURNALED_VERSION: Final = 3
+"""The version of a manifest whose log may continue in the journal, until it is closed cleanly.
+
+A release that would overlook the journal refuses such a log.
+"""
 BATCH_BYTES: Final = MIB
 """The size at which a batch of entries is closed."""
 STORE_ID_BYTES: Final = 16
@@ -92,10 +97,13 @@ class Manifest(Struct, frozen=True, array_like=True):
     is_rolled_back: bool = False
 
 
-def seal(manifest: Manifest) -> bytes:
+def seal(manifest: Manifest, *, is_journaled: bool = False) -> bytes:
     """Encode a manifest with the format version and a checksum."""
     payload = msgpack.encode(manifest)
-    body = _ENVELOPE.pack(FORMAT_VERSION, len(payload)) + payload
+    body = (
+        _ENVELOPE.pack(JOURNALED_VERSION if is_journaled else FORMAT_VERSION, len(payload))
+        + payload
+    )
     return _UINT32.pack(crc32(body)) + body
 
 
@@ -112,7 +120,8 @@ def find_latest(copies: Iterable[object], path: Path) -> Manifest | None:
         if isinstance(data, bytes) and len(data) >= start:
             version, length = _ENVELOPE.unpack_from(data, _UINT32.size)
             if _UINT32.unpack_from(data) == (crc32(data[_UINT32.size : start + length]),):
-                check_version(version, path)
+                if version != JOURNALED_VERSION:
+                    check_version(version, path)
                 with known_encoding(path):
                     manifests.append(msgpack.decode(data[start : start + length], type=Manifest))
     latest = max(manifests, key=lambda manifest: manifest.sequence, default=None)
@@ -165,9 +174,14 @@ def storage_errors(action: str, path: Path) -> Iterator[None]:
     try:
         yield
     except (OSError, sqlite3.Error) as error:
-        code = getattr(error, "sqlite_errorname", "")
-        detail = f"{error} ({code})" if code else getattr(error, "strerror", None) or error
-        raise StorageError(f"cannot {action} {path}: {detail}") from error
+        raise storage_error(action, path, error) from error
+
+
+def storage_error(action: str, path: Path, error: OSError | sqlite3.Error) -> StorageError:
+    """Return the StorageError for an error of the operating system or of SQLite."""
+    code = getattr(error, "sqlite_errorname", "")
+    detail = f"{error} ({code})" if code else getattr(error, "strerror", None) or error
+    return StorageError(f"cannot {action} {path}: {detail}")
 
 
 def is_io_error(error: StorageError) -> bool:

@@ -25,6 +25,7 @@ from unisono.replicated._log.storage.database import (
     TABLES,
     WAL_FORMAT,
 )
+from unisono.replicated._log.storage.journal import JournalImage
 from unisono.replicated._log.storage.layout import LogFiles, exists, read_start
 from unisono.replicated._log.storage.records import (
     Extent,
@@ -57,6 +58,21 @@ class StoredLog:
     entries: list[Entry] = field(default_factory=list)
     new_damage: str = ""
     """The first problem with the current files."""
+    journaled: list[Entry] = field(default_factory=list)
+    """The last entries, which only the journal holds."""
+    _earlier_journal: JournalImage = field(init=False)
+    _journal: JournalImage = field(init=False)
+
+    def __post_init__(self) -> None:
+        # The member may be writing. Data moves from the journal to the database, so the journal is
+        # read first, and what serves as a lower bound is read before that.
+        self._earlier_journal = JournalImage(self.files.journal)
+        self._journal = JournalImage(self.files.journal)
+
+    def durable_sequence(self, store_id: bytes) -> int:
+        """Return the last transaction that the witness or the journal shows was durable."""
+        witnessed = self.witnessed.sequence if self.witnessed else 0
+        return max(witnessed, self._earlier_journal.durable_sequence(store_id))
 
     @property
     def witnessed(self) -> Manifest | None:
@@ -65,7 +81,7 @@ class StoredLog:
 
     @property
     def best_manifest(self) -> Manifest | None:
-        """The database's manifest, or else the witness's, which may be out of date."""
+        """The log's manifest, or else the witness's, which may be out of date."""
         return self.manifest or self.witnessed
 
     @property
@@ -76,9 +92,9 @@ class StoredLog:
             return bool(self.new_damage)
         if manifest.is_rolled_back or self.witness is None:
             return True
-        return witnessed is not None and (
-            witnessed.store_id != manifest.store_id or witnessed.sequence > manifest.sequence
-        )
+        if witnessed is not None and witnessed.store_id != manifest.store_id:
+            return True
+        return self.durable_sequence(manifest.store_id) > manifest.sequence
 
     def to_contents(self) -> Contents:
         """Return what the replica may rely on."""
@@ -130,6 +146,7 @@ class StoredLog:
         database.execute("BEGIN")
         with self._recording_damage():
             self._read_manifest(database)
+            self._read_journal()
             manifest = self.best_manifest
             if manifest is not None and not manifest.damage:
                 self._read_snapshot(database, manifest.snapshot, on_bytes)
@@ -160,6 +177,17 @@ class StoredLog:
                 (version,) = database.execute("PRAGMA user_version").fetchone()
                 check_version(version, self.files.database)
 
+    def _read_journal(self) -> None:
+        """Advance the manifest through the transactions that follow the database's last one."""
+        if (known := self.best_manifest) is None:
+            return
+        for manifest, entries in self._journal.transactions(known.store_id):
+            if self.manifest is not None:  # otherwise the entries can at best be salvaged
+                if manifest.sequence != self.manifest.sequence + 1:
+                    return
+                self.manifest = manifest
+            self.journaled += entries
+
     def _read_snapshot(
         self, database: sqlite3.Connection, expected: Extent, on_bytes: Callable[[int], object]
     ) -> None:
@@ -184,18 +212,22 @@ class StoredLog:
         query = "SELECT key, data FROM entries WHERE key > ? ORDER BY key"
         for key, data in database.execute(query, (manifest.obsolete_key,)):
             batch = decode_entries(data) if isinstance(data, bytes) else []
-            for entry in batch:
-                if entry.index > base.index:
-                    if not follows(entry, head):
-                        raise _Damage(f"entry {head.index + 1} fails its checksum")
-                    self.entries.append(entry)
-                    head = Position(entry.index, entry.digest)
+            head = self._extend(head, [entry for entry in batch if entry.index > base.index])
             if not batch or key != manifest.key_offset + head.index:
                 raise _Damage(f"the entries after {head.index} are misplaced")
             on_bytes(len(data))
+        head = self._extend(head, self.journaled)
         expected = manifest.metadata.head if manifest.metadata else ORIGIN
         if head != expected:
             raise _Damage(f"the log ends at entry {head.index}, expected entry {expected.index}")
+
+    def _extend(self, head: Position, entries: list[Entry]) -> Position:
+        for entry in entries:
+            if not follows(entry, head):
+                raise _Damage(f"entry {head.index + 1} fails its checksum")
+            self.entries.append(entry)
+            head = Position(entry.index, entry.digest)
+        return head
 
 
 def _check_structure(database: sqlite3.Connection) -> None:

@@ -1,9 +1,11 @@
 """The witness file, which reveals that a database has been rolled back or copied.
 
 SQLite silently ignores its write-ahead log from the first bad frame onwards, and opens a database
-whose log is missing as an older state. Neither can be told from a crash without outside evidence,
-so each manifest is also written to the witness *after* it is durable. The witness is then a lower
-bound, which stays valid if its own update is lost or torn, and so needs no fsync.
+whose log is missing as an older state. Neither that nor the loss of the journal's end can be told
+from a crash without outside evidence.
+
+Each manifest is therefore also written to the witness *after* it is durable. The witness is then a
+lower bound, which stays valid if its own update is lost or torn, and so needs no fsync.
 """
 
 import fcntl
@@ -64,9 +66,9 @@ class WitnessWriter(ExclusiveLock):
         self.file_id = _identify(self.descriptor)
         self._updates = 0
 
-    def update(self, sealed: bytes) -> None:
-        """Record a manifest that is already durable in the database."""
-        if self._updates:
+    def update(self, sealed: bytes, *, is_last: bool = False) -> None:
+        """Record a manifest that is already durable. `is_last` leaves no earlier one."""
+        if self._updates and not is_last:
             os.pwrite(self.descriptor, sealed, self._updates % 2 * SLOT_BYTES)
         else:
             # Durably replace both slots, which may be those of an empty or a foreign store.

@@ -1,7 +1,6 @@
-"""Transactions on an open database, and the reclaiming of its space."""
+"""Transactions on an open log, and the reclaiming of its space."""
 
 import sqlite3
-from contextlib import suppress
 from typing import Final
 
 from msgspec import DecodeError, msgpack
@@ -18,6 +17,7 @@ from unisono.replicated._log.protocol.storage import (
 from unisono.replicated._log.storage.database import (
     COMMIT,
 )
+from unisono.replicated._log.storage.journal import JournalWriter
 from unisono.replicated._log.storage.records import (
     Extent,
     Manifest,
@@ -33,72 +33,116 @@ GARBAGE_STEP_BYTES: Final = MIB
 """The garbage that a transaction deletes, in addition to twice the size of its own data."""
 FREE_BYTES_MIN: Final = 32 * MIB
 """The free space that stays in the file for reuse, in addition to thrice the snapshot's size."""
-_PAGE_BYTES: Final = 4 * KIB
-_TRANSACTION_BYTES: Final = 3 * _PAGE_BYTES
+_TRANSACTION_PAGES: Final = 4
 _KEY_MAX: Final = 2**63 - 1
 
 
 class Writer:
-    """Turns transactions into rows.
+    """Turns transactions into records of the journal if they are small appends, and else into rows.
 
     Installing a snapshot changes only the manifest, so it takes constant time. The rows that it
     supersedes are deleted a few at a time by later transactions.
     """
 
     def __init__(
-        self, database: sqlite3.Connection, witness: WitnessWriter, manifest: Manifest
+        self,
+        database: sqlite3.Connection,
+        journal: JournalWriter,
+        witness: WitnessWriter,
+        manifest: Manifest,
     ) -> None:
         self._database = database
+        self._journal = journal
         self._witness = witness
         self._manifest = manifest
         self._staged: Extent | None = None
         self._has_garbage = True
         self._data_bytes = 0
         """The size of the rows that the current transaction adds."""
-        self._wal_bytes = 0
+        self._has_written = False
+        self._page_bytes: int = database.execute("PRAGMA page_size").fetchone()[0]
+        self.wal_room = CHECKPOINT_BYTES
+        """About how many more bytes the WAL takes before `checkpoint` is due."""
 
     def write(self, transaction: Transaction) -> None:
-        """Commit a transaction, or raise and leave everything as it was."""
-        before = self._manifest, self._staged
+        """Commit a transaction. If that raises, the caller may try it again."""
+        manifest = self._manifest
+        stored, entries = manifest.metadata, self._find_plain_append(transaction)
+        if stored is None or entries is None:
+            sealed = self._write_rows(transaction, None)
+        else:
+            manifest = replace(
+                manifest, sequence=manifest.sequence + 1, metadata=transaction.metadata
+            )
+            sealed = seal(manifest, is_journaled=True)
+            if self._journal.append(sealed, stored.head, entries):
+                self._manifest = manifest
+            else:
+                sealed = self._write_rows(transaction, entries)
         try:
-            sealed = self._commit(transaction)
+            self._witness.update(sealed)
+        except OSError:
+            return  # the transaction is durable, and an older bound is still valid
+
+    def finish(self) -> None:
+        """Leave a database that is complete without the journal, unless nothing was written."""
+        if self._has_written and (metadata := self._manifest.metadata):
+            sealed = self._write_rows(Transaction(metadata, []), [], is_last=True)
+            self._witness.update(sealed, is_last=True)
+            self._journal.truncate()
+
+    def _find_plain_append(self, transaction: Transaction) -> list[Entry] | None:
+        """Return the entries, if any, of a transaction that only extends the log, or else None."""
+        stored, (metadata, changes) = self._manifest.metadata, transaction
+        if self._has_garbage or stored is None:
+            return None
+        if not changes:
+            return [] if metadata.head == stored.head else None
+        change = changes[0]
+        if change is changes[-1] and type(change) is AppendEntries and (entries := change.entries):
+            return entries if entries[0].index == stored.head.index + 1 else None
+        return None
+
+    def _write_rows(
+        self, transaction: Transaction, appended: list[Entry] | None, *, is_last: bool = False
+    ) -> bytes:
+        """Commit the journal's entries and a transaction to the database, and return the manifest.
+
+        `appended` is the result of `_find_plain_append`.
+        """
+        before, self._data_bytes = (self._manifest, self._staged), 0
+        try:
+            key, data = self._begin(transaction, appended)
+            sequence = self._manifest.sequence + 1
+            self._manifest = replace(
+                self._manifest, sequence=sequence, metadata=transaction.metadata
+            )
+            sealed = seal(self._manifest, is_journaled=not is_last)
+            self._database.execute(COMMIT, (sealed, key, data))
+            self._database.commit()
         except BaseException:
             self._manifest, self._staged = before
             self._has_garbage = True
-            self._wal_bytes += CHECKPOINT_BYTES  # reusing the WAL needs no space
+            self.wal_room = 0  # reusing the WAL needs no space
             self._database.rollback()
             raise
-        self._wal_bytes += _TRANSACTION_BYTES + self._data_bytes
-        with suppress(OSError):  # the transaction is durable, and an older bound is still valid
-            self._witness.update(sealed)
-
-    def _commit(self, transaction: Transaction) -> bytes:
-        self._data_bytes = 0
-        batches = self._find_plain_append(transaction)
-        if batches is None:
-            self._database.execute("BEGIN IMMEDIATE")
-            self._apply(transaction)
-        key, data = self._encode(batches[0]) if batches else (None, None)
-        sequence = self._manifest.sequence + 1
-        self._manifest = replace(self._manifest, sequence=sequence, metadata=transaction.metadata)
-        sealed = seal(self._manifest)
-        self._database.execute(COMMIT, (sealed, key, data))
-        self._database.commit()
+        self._has_written = True
+        self._journal.restart()
+        self.wal_room -= _TRANSACTION_PAGES * self._page_bytes + self._data_bytes
         return sealed
 
-    def _find_plain_append(self, transaction: Transaction) -> list[list[Entry]] | None:
-        """Return the batch, if any, of a transaction that needs only `COMMIT`; otherwise None."""
-        stored = self._manifest.metadata
-        if self._has_garbage or stored is None:
-            return None
-        match transaction.changes:
-            case []:
-                return []
-            case [AppendEntries([first, *_] as entries)] if first.index > stored.head.index:
-                batches = [*cut_into_batches(entries)]
-                return batches if len(batches) == 1 else None
-            case _:
-                return None
+    def _begin(
+        self, transaction: Transaction, appended: list[Entry] | None
+    ) -> tuple[int | None, bytes | None]:
+        """Make the changes that `COMMIT` cannot, and return the key and data that it should add."""
+        rows = [*map(self._encode, cut_into_batches(self._journal.entries + (appended or [])))]
+        if appended is not None and len(rows) <= 1:
+            return rows[0] if rows else (None, None)
+        self._database.execute("BEGIN IMMEDIATE")
+        self._database.executemany("INSERT INTO entries VALUES (?, ?)", rows)
+        if appended is None:
+            self._apply(transaction)
+        return None, None
 
     def _apply(self, transaction: Transaction) -> None:
         for change in transaction.changes:
@@ -171,11 +215,11 @@ class Writer:
             if budget <= 0:
                 return True
         (free_pages,) = self._database.execute("PRAGMA freelist_count").fetchone()
-        excess = free_pages * _PAGE_BYTES - FREE_BYTES_MIN - 3 * snapshot.size
-        for _ in range(min(excess, budget) // _PAGE_BYTES):
+        excess = free_pages * self._page_bytes - FREE_BYTES_MIN - 3 * snapshot.size
+        for _ in range(min(excess, budget) // self._page_bytes):
             # sqlite3 steps this statement only once, which frees one page whatever the argument.
             self._database.execute("PRAGMA incremental_vacuum(1)").close()
-            self._wal_bytes += _PAGE_BYTES
+            self.wal_room -= self._page_bytes
         return bool(excess > budget)
 
     def _delete(self, table: str, first_key: int, end_key: int, budget: int) -> int:
@@ -195,8 +239,7 @@ class Writer:
             limit = min(4 * limit, (budget - size) * limit // (step or 1) + 1)
         return size
 
-    def checkpoint_if_due(self) -> None:
-        """Copy a large WAL into the database, without waiting for readers."""
-        if self._wal_bytes >= CHECKPOINT_BYTES:
-            self._wal_bytes = 0
-            self._database.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
+    def checkpoint(self) -> None:
+        """Copy the WAL into the database, without waiting for readers."""
+        self.wal_room = CHECKPOINT_BYTES
+        self._database.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()

@@ -16,7 +16,7 @@ from unisono.replicated._log.status import StoreStatus
 from unisono.replicated._server.admin.format_level import raise_level
 from unisono.replicated._server.admin.quota import MemoryQuota, change_quota
 from unisono.replicated._server.admin.voters import change_voters
-from unisono.replicated._server.admin.waiting import catch_up, observe, time_limit
+from unisono.replicated._server.admin.waiting import observe, time_limit, wait_until
 
 if TYPE_CHECKING:
     from unisono.replicated._log.driver import ReplicaDriver
@@ -145,5 +145,7 @@ class StoreAdmin:
 async def read_catalogs(member: Member, timeout: float | None) -> list[Catalog]:
     """Return a member's catalogs, once the shared one has every write committed before the call."""
     async with time_limit(member.driver, timeout, "read the objects"):
-        await catch_up(member.driver)
+        # An abandoned read stays queued, so start none while there is no majority.
+        await wait_until(member.driver, lambda: member.driver.is_synced)
+        await member.driver.commit()
     return member.catalogs

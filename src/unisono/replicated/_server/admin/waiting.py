@@ -32,6 +32,8 @@ async def observe(driver: ReplicaDriver) -> StoreStatus:
     index = core.state.commit
 
     def has_settled() -> bool:
+        core.survey()
+        driver.poll()
         return not find_slow_disks(core, index) if driver.is_synced else core.blocked is not None
 
     with suppress(TimeoutError, UsageError):
@@ -41,7 +43,11 @@ async def observe(driver: ReplicaDriver) -> StoreStatus:
 
 
 async def catch_up(driver: ReplicaDriver) -> None:
-    """Wait until the replica has executed everything that was committed before this call."""
+    """Wait until the replica has executed everything that was committed before this call.
+
+    This logs an empty operation, with which a majority also stores the commit index. After a mere
+    read, a power cut could make the cluster wait again for voters that have just been removed.
+    """
     # An abandoned barrier stays queued, so submit none while there is no majority.
     await wait_until(driver, lambda: driver.is_synced and not driver.core.client.is_full)
     outcome: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()

@@ -1,4 +1,9 @@
-"""A share of the event loop's time, enforced with a token bucket."""
+"""Work-conserving shares of the event loop's time.
+
+The rule is that of Floyd and Jacobson ("Link-sharing and Resource Management Models for Packet
+Networks", 1995): a party may exceed its share unless another, which is within its own, is waiting.
+Each party has a token bucket, and work beyond its share is free while there is no such competitor.
+"""
 
 import asyncio
 from collections.abc import Callable, Hashable
@@ -6,51 +11,47 @@ from math import inf
 from typing import Final, NamedTuple
 
 CALLBACKS_PER_TURN_MAX: Final = 16
-LONE_RATE: Final = 0.75
-"""The share for work that no other client competes with. The rest is left to the ring."""
-LONE_BURST_PART: Final = 0.2
-"""The last part of a burst. Only there is such work cheaper, so that bursts stay short."""
-QUIET_SECONDS: Final = 1.0
-"""For how long after its last request a client counts as competing."""
+SLICE_SECONDS: Final = 0.005
+"""The free work after which a party waits for one iteration of the loop, in which the ring runs."""
+ANTICIPATION_SECONDS: Final = 0.025
+"""For how long after a request or a reply a party counts as waiting, since another usually follows
+(Iyer and Druschel, "Anticipatory Scheduling", 2001)."""
+RESERVE_PART: Final = 0.5
+"""The part of its burst that a party keeps, so that an occasional competitor does not stop it."""
+MODEST_PART: Final = 0.75
+"""The part that it must have left in order to count as being within its share."""
 
 
 class Share(NamedTuple):
     """The parameters of a `Budget`."""
 
     rate: float
-    """CPU seconds per second."""
+    """CPU seconds per second, while others are waiting."""
     burst_seconds: float
 
 
-class Activity:
-    """Tells whether only one party has been making requests."""
+class Demand:
+    """The last sign that one of several parties is waiting although it is within its share."""
 
     def __init__(self) -> None:
-        self._now = asyncio.get_running_loop().time
-        self._last: Budget | None = None
-        self._last_at = self._other_at = -inf
-
-    def record(self, party: "Budget") -> None:
-        """Note a request."""
-        if party is not self._last:
-            self._last, self._other_at = party, self._last_at
-        self._last_at = self._now()
-
-    def is_alone(self, party: "Budget") -> bool:
-        """Return True if all recent requests are from `party`."""
-        return party is self._last and self._now() - self._other_at > QUIET_SECONDS
+        self.party: object = None
+        self.seen_at = -inf
 
 
 class Budget:
-    """Work is charged after it is done, so the balance can be negative. Further work then waits."""
+    """Work is recorded after it is done, so the balance can be negative. Further work waits."""
 
-    def __init__(self, share: Share) -> None:
+    def __init__(self, share: Share, demand: Demand) -> None:
+        """Create a full budget, which competes with the others that have the same `demand`."""
         self.is_held = False
         """Whether work has to wait regardless of the balance."""
-        self._share = share
+        self.is_contended = False
+        """Whether new work has to `wait`, either for the balance or for its turn."""
+        self._share, self._demand = share, demand
         self._loop = asyncio.get_running_loop()
         self._balance = share.burst_seconds
         self._updated_at = self._loop.time()
+        self._slice_left = SLICE_SECONDS
         self._waiting: dict[Hashable, dict[Callable[[], object], None]] = {}
         """The callbacks of each party. The parties take turns."""
         self._timer: asyncio.Handle | None = None
@@ -61,21 +62,28 @@ class Budget:
         return self.is_held or (self._balance < 0 and self._refill() < 0)
 
     @property
-    def is_contended(self) -> bool:
-        """Whether new work has to `wait`, either for the balance or for its turn."""
-        return bool(self._waiting) or self.is_exhausted
-
-    @property
     def is_unused(self) -> bool:
         """Whether a new budget would be the same as this one."""
         return not self.is_contended and self._refill() >= self._share.burst_seconds
 
-    def charge(self, seconds: float, activity: Activity | None = None) -> None:
-        """Record work that has been done. It counts for less if `activity` shows no competitor."""
-        balance, (rate, burst) = self._refill(), self._share
-        if activity and balance - seconds < burst * LONE_BURST_PART and activity.is_alone(self):
-            seconds *= rate / LONE_RATE
-        self._balance = balance - seconds
+    def spend(self, seconds: float, now: float) -> None:
+        """Record work that has ended at the loop's time `now`, and may be free."""
+        (rate, burst), demand = self._share, self._demand
+        before = min(burst, self._balance + (now - self._updated_at) * rate)
+        self._balance, self._updated_at = before - seconds, now
+        if self._balance > burst * MODEST_PART:
+            demand.party, demand.seen_at = self, now
+            return
+        if demand.party is self or now - seconds - demand.seen_at > ANTICIPATION_SECONDS:
+            self._balance = max(self._balance, min(before, burst * RESERVE_PART))
+            self._slice_left -= seconds
+        if self._balance < 0 or self._slice_left < 0:
+            self._schedule()
+
+    def charge(self, seconds: float) -> None:
+        """Record work that is never free, because it delays parties that `Demand` does not show."""
+        self._balance = self._refill() - seconds
+        self._schedule()
 
     def set_held(self, *, is_held: bool) -> None:
         """Suspend or resume the turns."""
@@ -95,6 +103,7 @@ class Budget:
             self._waiting.pop(party, None)
         if not self._waiting:
             self._stop_timer()
+            self._schedule()
 
     def _stop_timer(self) -> None:
         if self._timer is not None:
@@ -108,14 +117,16 @@ class Budget:
         return self._balance
 
     def _schedule(self) -> None:
-        if self._waiting and self._timer is None and not self.is_held:
+        self.is_contended = bool(self._waiting) or self._slice_left < 0 or self.is_exhausted
+        if self.is_contended and self._timer is None and not self.is_held:
             delay = max(0.0, -self._refill() / self._share.rate)
             self._timer = self._loop.call_later(delay and delay + 0.001, self._serve_next)
 
     def _serve_next(self) -> None:
+        self._slice_left = SLICE_SECONDS
         try:
             for _ in range(CALLBACKS_PER_TURN_MAX):
-                if self.is_exhausted or not self._waiting:
+                if self.is_exhausted or self._slice_left < 0 or not self._waiting:
                     break
                 party = next(iter(self._waiting))
                 callbacks = self._waiting[party] = self._waiting.pop(party)

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable
-from functools import partial
+import asyncio
 from math import inf
 
 from msgspec.structs import replace
@@ -14,12 +12,12 @@ from unisono._base.levels import Levels, clean_release, describe_mismatch
 from unisono._base.version import VERSION
 from unisono._os.watched_socket import Socket
 from unisono.replicated._client.remote import wire
-from unisono.replicated._client.remote.link import Link
 from unisono.replicated._server.gateway import limits
 from unisono.replicated._server.gateway.budget import Budget
 from unisono.replicated._server.gateway.host import Host
 from unisono.replicated._server.gateway.identity import Identity
 from unisono.replicated._server.gateway.reads import Reads
+from unisono.replicated._server.gateway.stream import Stream
 from unisono.replicated._server.gateway.writes import Writes
 from unisono.replicated._server.queries import Query
 from unisono.replicated._state.outcomes import encode_value
@@ -43,28 +41,29 @@ class Connection:
         """The client's first message. It has a scope only if the kernel confirms its `pid`."""
         self.expiry_ns = expiry_ns
         """When the client's certificate expires, which TLS only checks during the handshake."""
-        self.reads = Reads(self)
+        self.stream = Stream(stream, self._on_readable, self.serve)
         self.writes = Writes(self)
+        self.reads = Reads(self, self.writes)
+        self._driver = host.member.driver
+        self._now = asyncio.get_running_loop().time
         self._pid = pid
-        self._budget = Budget(limits.CONNECTION_SHARE)
+        self._budget = Budget(limits.CONNECTION_SHARE, host.connection_demand)
         self._shared = identity.renewal_budget
         """The identity's budget that applies. It changes with the first request for data."""
         self._deferred: wire.FromClient | None = None
-        """That request, while it waits for the other budget."""
-        self._reads_after: Budget | None = None
-        """The budget for which reading is waiting."""
-        self._outbox: deque[bytes] = deque()
-        self._outbox_bytes = 0
-        self._is_status_due = self._has_written = False
+        """The next request, if it has been decoded and has to wait."""
+        self._awaited: Budget | None = None
+        """The budget from which the connection is expecting a turn."""
+        self._has_input = False
+        """Whether a request may have been received and not handled."""
+        self._is_serving = self._is_status_due = self._has_written = False
         self._heard = -1, 0.0
-        """The link's version at the last check, and the seconds since it changed."""
-        on_drained = partial(host.expedite, self)
-        self._link = Link(stream, self._read, self._on_closed, on_drained, self._metered)
+        """The stream's progress at the last check, and the seconds since it changed."""
 
     @property
     def is_open(self) -> bool:
         """Whether the client is still connected."""
-        return self._link.is_open
+        return self.stream.is_open
 
     @property
     def is_busy(self) -> bool:
@@ -85,16 +84,78 @@ class Connection:
             self._budget.charge(seconds)
             self._shared.charge(seconds)
 
-    def _metered(self, work: Callable[[], object]) -> None:
-        """Do work that costs only this member, which can tell whether others are waiting."""
+    def spend(self, seconds: float) -> None:
+        """Record CPU time that is free if no other client is waiting."""
         if self.identity.is_privileged:
-            work()
+            self.host.member.submitter.note_demand()
+        else:
+            now = self._now()
+            self._budget.spend(seconds, now)
+            self._shared.spend(seconds, now)
+
+    # -- turns -------------------------------------------------------------------------------------
+
+    def _on_readable(self) -> None:
+        if self._has_input:
+            self.stream.set_reading(is_reading=False)
+        else:
+            self.serve(is_readable=True)
+
+    def wake(self) -> None:
+        """Serve the client now, or soon if more of its replies may follow.
+
+        This is called while the log is being executed, so further requests are left for later.
+        """
+        if self._is_serving:
             return
-        started_at = self.host.cpu_time()
-        work()
-        seconds = self.host.cpu_time() - started_at
-        self._budget.charge(seconds, self.host.connection_activity)
-        self._shared.charge(seconds, self.host.identity_activity)
+        if self.writes.count or self.writes.renewals or self._has_input:
+            self.host.expedite(self)
+        else:
+            self.serve()
+
+    def serve(self, *, is_readable: bool = False, has_turn: bool = False) -> None:
+        """Do a bounded part of the client's work, and write what the socket will take."""
+        stream, reads, stopwatch = self.stream, self.reads, self.host.stopwatch
+        if not stream.is_open:
+            return
+        started_at, self._is_serving = stopwatch.start(), True
+        try:
+            if is_readable:
+                self._receive()
+            if reads.behind_writes:
+                reads.follow_writes()
+            if not self._budget.is_contended and (has_turn or not self._shared.is_contended):
+                if self._has_input:
+                    self._handle_frames()
+                if reads.ready:
+                    reads.answer_ready(started_at + limits.TURN_SECONDS)
+            if stream.unsent_bytes or self._is_status_due:
+                self._write()
+        finally:
+            seconds, self._is_serving = stopwatch.stop(started_at), False
+        self.spend(seconds)
+        if seconds > limits.STEP_SECONDS_MAX:
+            self.charge(seconds * limits.LONG_TURN_PART)
+        if self._has_input or reads.ready or reads.woken or not stream.is_reading:
+            self._schedule_rest()
+
+    def _schedule_rest(self) -> None:
+        stream = self.stream
+        if not stream.is_open:
+            return
+        if not (self._has_input or stream.is_reading):
+            stream.set_reading(is_reading=True)
+        self.reads.schedule_wakeups()
+        has_answers = self.reads.ready and stream.unsent_bytes <= limits.WRITE_BYTES
+        if self._awaited is None and (has_answers or (self._has_input and self._has_room)):
+            self._awaited = self._budget if self._budget.is_contended else self._shared
+            if self._awaited.is_exhausted:
+                self.host.counters["throttled_requests"] += 1
+            self._awaited.wait(self._on_turn)
+
+    def _on_turn(self) -> None:
+        has_turn, self._awaited = self._awaited is self._shared, None
+        self.serve(has_turn=has_turn)
 
     # -- input -------------------------------------------------------------------------------------
 
@@ -102,68 +163,46 @@ class Connection:
     def _has_room(self) -> bool:
         reads, writes = self.reads, self.writes
         return (
-            self._link.is_open
-            and not self.is_congested
+            self.stream.is_open
+            and self.stream.unsent_bytes <= limits.WRITE_BYTES
             and writes.count < limits.REQUESTS_IN_FLIGHT_MAX
             and reads.count + writes.renewals < limits.READS_IN_FLIGHT_MAX
             and reads.size + writes.size < limits.REQUEST_BYTES_IN_FLIGHT_MAX
         )
 
-    def _read(self, *, has_turn: bool = False) -> None:
-        """Handle a bounded number of frames, and stop reading while any have to wait."""
-        is_due = not (self._budget.is_exhausted or (self._shared.is_contended and not has_turn))
+    def _receive(self) -> None:
+        self._has_input, self.reads.batch = self.stream.receive(self.host.read_buffer), None
+        if not self._has_input:
+            self.close("the client has disconnected")
+
+    def _handle_frames(self) -> None:
         try:
-            if is_due and self._handle_frames():
-                self._link.set_reading(is_reading=True)
-                return
+            for _ in range(limits.FRAMES_PER_TURN_MAX):
+                if (message := self._deferred) is None:
+                    if (frame := self.stream.decoder.next()) is None:
+                        self._has_input = False
+                        return
+                    message = self._deferred = wire.decode_from_client(frame)
+                if self._shared is not self.identity.budget and self._changes_budget(message):
+                    return
+                if self._shared.is_held or not self._has_room:
+                    return
+                self._deferred = None
+                self._handle(message)
         except WireError as error:
             self.host.counters["malformed_messages"] += 1
             self.refuse(CsError.MESSAGE_ERROR, str(error))
-        self._link.set_reading(is_reading=False)
-        self._schedule_read()
 
-    def _handle_frames(self) -> bool:
-        """Return True if no complete frame is left."""
-        for _ in range(limits.FRAMES_PER_TURN_MAX):
-            if not self._has_room or self._shared.is_held:
-                break
-            message, self._deferred = self._deferred, None
-            if message is None:
-                if (frame := self._link.core.decoder.next()) is None:
-                    return True
-                message = wire.decode_from_client(frame)
-            if self._shared is not self.identity.budget and self._defer(message):
-                break
-            self._handle(message)
-        return False
-
-    def _defer(self, message: wire.FromClient) -> bool:
-        if not isinstance(message, wire.Hello | wire.Ping | wire.Renew):
-            self._shared = self.identity.budget
-            self._deferred = message if self._shared.is_contended else None
-        return self._deferred is not None
-
-    def _schedule_read(self) -> None:
-        has_answers = self.reads.ready and not self.is_congested
-        has_input = not self._link.is_reading and self._has_room
-        if self._reads_after is None and (has_answers or has_input):
-            self._reads_after = self._budget if self._budget.is_exhausted else self._shared
-            if self._reads_after.is_exhausted:
-                self.host.counters["throttled_requests"] += 1
-            self._reads_after.wait(self._on_read_turn)
-
-    def _on_read_turn(self) -> None:
-        has_turn, self._reads_after = self._reads_after is self._shared, None
-        if self.reads.ready:
-            self.flush()
-        self._metered(partial(self._read, has_turn=has_turn))
+    def _changes_budget(self, message: wire.FromClient) -> bool:
+        """Return True if this is the first request for data, and it has to wait for a turn."""
+        if isinstance(message, wire.Hello | wire.Ping | wire.Renew):
+            return False
+        self._shared = self.identity.budget
+        return self._shared.is_contended
 
     def _handle(self, message: wire.FromClient) -> None:
         if (self.hello is None) is not (type(message) is wire.Hello):
             raise WireError(f"unexpected message {type(message).__name__}")
-        if type(message) is wire.Read or type(message) is wire.Write:
-            self.host.connection_activity.record(self._budget)
-            self.host.identity_activity.record(self.identity.budget)
         match message:
             case wire.Read():
                 self.reads.start(message)
@@ -207,20 +246,17 @@ class Connection:
 
     # -- output ------------------------------------------------------------------------------------
 
-    @property
-    def is_congested(self) -> bool:
-        """Whether the client has to read its replies before more are computed."""
-        return self._outbox_bytes + self._link.core.unsent_bytes > limits.WRITE_BYTES
-
     def reply(self, request: int, value: bytes) -> None:
-        """Queue a `Reply`."""
-        self.send(wire.Reply(request, self.host.member.driver.position.index, value))
+        """Send a `Reply`."""
+        self.send(wire.Reply(request, self._driver.position.index, value))
 
-    def send(self, message: wire.FromMember) -> None:
-        """Queue a message."""
-        if self._link.is_open and self._outbox_bytes <= limits.BACKLOG_BYTES_MAX:
-            self._outbox.append(frame := wire.encode_frame(message))
-            self._outbox_bytes += len(frame)
+    def send(self, message: wire.FromMember, *, may_serve: bool = True) -> None:
+        """Send a message. If it `may_serve`, reads may be answered before it returns."""
+        if self.stream.unsent_bytes <= limits.BACKLOG_BYTES_MAX:
+            self.stream.queue(wire.encode_frame(message))
+        if may_serve:
+            self.wake()
+        else:
             self.host.expedite(self)
 
     def on_status(self) -> None:
@@ -234,37 +270,27 @@ class Connection:
             self._is_status_due = True
             self.host.expedite(self)
 
-    def flush(self) -> None:
-        """Answer the reads that are ready, and write what the socket will take."""
-        if self._outbox_bytes > limits.BACKLOG_BYTES_MAX:
+    def _write(self) -> None:
+        stream = self.stream
+        if stream.unsent_bytes > limits.BACKLOG_BYTES_MAX:
             self.host.counters["slow_clients"] += 1
             self.close("the client has fallen too far behind")
-        elif self._link.is_open:
-            self._metered(self._write)
-            self._schedule_read()
-            self.reads.schedule_wakeups()
-
-    def _write(self) -> None:
-        link, outbox = self._link, self._outbox
-        if self.reads.ready and not (self._budget.is_exhausted or self._shared.is_exhausted):
-            self.reads.answer_ready()
-        if link.is_writable and (outbox or self._is_status_due):
+            return
+        if stream.is_write_blocked:
+            stream.flush()
+        if stream.is_open and not stream.is_write_blocked:
             if self._is_status_due:
-                link.core.queue(self.host.status_frame)
+                stream.queue(self.host.status_frame, is_urgent=True)
             self._is_status_due, self._has_written = False, True
-            while outbox:
-                link.core.queue(outbox.popleft())
-            self._outbox_bytes = 0
-            link.flush()
+            stream.flush()
 
     # -- supervision -------------------------------------------------------------------------------
 
     @property
     def buffered_bytes(self) -> int:
         """The approximate memory that the member holds for this client's input and output."""
-        core = self._link.core
         held = self.reads.size + self._deferred_bytes
-        return core.decoder.buffered_bytes + core.unsent_bytes + self._outbox_bytes + held
+        return self.stream.decoder.buffered_bytes + self.stream.unsent_bytes + held
 
     @property
     def _deferred_bytes(self) -> int:
@@ -286,13 +312,16 @@ class Connection:
 
     def check_liveness(self, seconds: float) -> None:
         """Close the connection if the client has been silent too long. Call it every `seconds`."""
-        link, (version, silence) = self._link, self._heard
-        is_kept_waiting = not link.is_reading and not link.core.unsent_bytes
+        stream, (version, silence) = self.stream, self._heard
+        if stream.is_broken:
+            self.close("the client has disconnected")
+            return
+        is_kept_waiting = self._has_input and not stream.unsent_bytes
         if is_kept_waiting and not self._has_written:
             self.on_status()  # its pings are not being read
-            self.flush()
+            self.serve()
         self._has_written = False
-        current = link.core.version if self.hello else -1
+        current = stream.progress if self.hello else -1
         silence = silence + seconds if current == version and not is_kept_waiting else 0.0
         self._heard = current, silence
         if silence and silence > self._silence_seconds_max:
@@ -301,20 +330,20 @@ class Connection:
 
     def refuse(self, code: CsError, reason: str) -> None:
         """Tell the client why, if the socket has room for that, and close the connection."""
-        if self._link.is_open:
-            for frame in (*self._outbox, wire.encode_frame(wire.Refusal(code, reason))):
-                self._link.core.queue(frame)
-            self._link.flush()
+        if self.stream.is_open:
+            self.stream.queue(wire.encode_frame(wire.Refusal(code, reason)))
+            self.stream.flush()
             self.close(reason)
 
-    def close(self, reason: str) -> None:
+    def close(self, _reason: str) -> None:
         """Close the connection. The client's session outlives it for a while."""
-        self._link.close(reason)
+        if self.stream.is_open:
+            self.stream.close()
+            self._on_closed()
 
-    def _on_closed(self, _reason: str) -> None:
-        self._outbox, self._outbox_bytes = deque(), 0
-        if self._reads_after is not None:
-            self._reads_after.cancel(self._on_read_turn)
+    def _on_closed(self) -> None:
+        if self._awaited is not None:
+            self._awaited.cancel(self._on_turn)
         self.reads.close()
         self.writes.leave_session()
         self.host.on_closed(self)

@@ -18,7 +18,7 @@ from unisono._os import forks
 from unisono._os.watched_socket import Socket, WatchedSocket
 from unisono.replicated._client.remote.tls import ACCEPTED, TlsStream
 from unisono.replicated._server.gateway import limits
-from unisono.replicated._server.gateway.budget import Budget
+from unisono.replicated._server.gateway.budget import Budget, Demand
 
 _IPV6_PREFIX_BYTES = 8
 
@@ -37,7 +37,7 @@ class Handshakes:
         self.context = context
         self.on_authenticated = on_authenticated
         self.counters = counters
-        self.budget = Budget(limits.HANDSHAKE_SHARE)
+        self.budget = Budget(limits.HANDSHAKE_SHARE, Demand())
         self._count_max = count_max
         self._count = 0
         self._by_source: dict[object, dict[_Handshake, None]] = {}

@@ -1,16 +1,17 @@
 """The gateway as its connections see it, and a connection as its requests see it."""
 
 from collections import Counter
-from collections.abc import Callable
 from typing import Any, Protocol, TypeVar
 
 from unisono._base.errors import CsError
 from unisono._os.lease_host import ProcessIdentity
 from unisono.replicated._client.remote import wire
-from unisono.replicated._server.gateway.budget import Activity, Budget
+from unisono.replicated._server.gateway.budget import Budget, Demand
 from unisono.replicated._server.gateway.identity import Identity
+from unisono.replicated._server.gateway.stream import Stream
 from unisono.replicated._server.member import Member
 from unisono.replicated._server.queries import Query
+from unisono.replicated._server.stopwatch import Stopwatch
 
 C_contra = TypeVar("C_contra", contravariant=True)
 
@@ -20,15 +21,15 @@ class Host(Protocol[C_contra]):
 
     member: Member
     counters: Counter[str]
-    cpu_time: Callable[[], float]
+    stopwatch: Stopwatch
     fan_out: Budget
-    connection_activity: Activity
-    identity_activity: Activity
+    connection_demand: Demand
+    read_buffer: memoryview
     origin: ProcessIdentity
     status_frame: bytes
 
     def expedite(self, connection: C_contra) -> None:
-        """Arrange for `connection.flush` to be called."""
+        """Arrange for `connection.serve` to be called."""
 
     def on_closed(self, connection: C_contra) -> None:
         """Discard a connection."""
@@ -40,14 +41,7 @@ class Peer(Protocol):
     host: Host[Any]
     identity: Identity[Any]
     hello: wire.Hello | None
-
-    @property
-    def is_open(self) -> bool:
-        """Whether the client is still connected."""
-
-    @property
-    def is_congested(self) -> bool:
-        """Whether the client has to read its replies before more are computed."""
+    stream: Stream
 
     def create_query(self, kind: str, name: bytes) -> Query:
         """Return the context for a request."""
@@ -55,11 +49,17 @@ class Peer(Protocol):
     def charge(self, seconds: float) -> None:
         """Record CPU time that this client has caused."""
 
-    def reply(self, request: int, value: bytes) -> None:
-        """Queue a `Reply`."""
+    def spend(self, seconds: float) -> None:
+        """Record CPU time that is free if no other client is waiting."""
 
-    def send(self, message: wire.FromMember) -> None:
-        """Queue a message."""
+    def wake(self) -> None:
+        """Serve the client now, or soon if more of its replies may follow."""
+
+    def reply(self, request: int, value: bytes) -> None:
+        """Send a `Reply`."""
+
+    def send(self, message: wire.FromMember, *, may_serve: bool = True) -> None:
+        """Send a message."""
 
     def refuse(self, code: CsError, reason: str) -> None:
         """Close the connection, and tell the client why."""

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator
 from typing import Generic, Protocol, TypeVar
 
 from unisono.replicated._server.gateway import limits
-from unisono.replicated._server.gateway.budget import Budget
+from unisono.replicated._server.gateway.budget import Budget, Demand
 
 
 class Buffered(Protocol):
@@ -23,17 +23,19 @@ C = TypeVar("C", bound=Buffered)
 class Identity(Generic[C]):
     """The connections that have authenticated under one name."""
 
-    def __init__(self, name: str, *, is_privileged: bool = False) -> None:
+    def __init__(self, name: str, demand: Demand, *, is_privileged: bool = False) -> None:
         self.name = name
         self.is_privileged = is_privileged
         """Whether these clients are in the member's own process, and so are not throttled."""
         self.connections: dict[C, None] = {}
         """Oldest first."""
-        self.budget = Budget(limits.IDENTITY_SHARE)
-        self.renewal_budget = Budget(limits.RENEWAL_SHARE)
+        self.budget = Budget(limits.IDENTITY_SHARE, demand)
+        self.renewal_budget = Budget(limits.RENEWAL_SHARE, demand)
         """The budget of the connections that carry no data."""
         self.poll_bytes = 0
         """The approximate memory of the long polls."""
+        self.writes = 0
+        """The number of uncommitted writes."""
         self._bytes_in_flight = self._renewals = 0
 
     @property
@@ -50,7 +52,9 @@ class Identity(Generic[C]):
     def add_in_flight(self, size: int) -> None:
         """Count uncommitted requests, behind which all others queue. `size` may be negative."""
         self._bytes_in_flight += size
-        self.budget.set_held(is_held=self._bytes_in_flight >= limits.IDENTITY_BYTES_IN_FLIGHT_MAX)
+        is_held = self._bytes_in_flight >= limits.IDENTITY_BYTES_IN_FLIGHT_MAX
+        if is_held is not self.budget.is_held:
+            self.budget.set_held(is_held=is_held)
 
 
 def find_memory_hogs(identities: Collection[Identity[C]]) -> Iterator[C]:

@@ -21,20 +21,27 @@ IMAGE_SECONDS_PER_BYTE: Final = 4e-8
 PROGRAM_BYTES_MAX: Final = 64 * KIB
 """Maximum size of a class fingerprint, which is enough for about a thousand commands."""
 REQUESTS_IN_FLIGHT_MAX: Final = 8
-REQUEST_BYTES_IN_FLIGHT_MAX: Final = 256 * KIB
+REQUEST_BYTES_IN_FLIGHT_MAX: Final = 768 * KIB
 """Size of a client's uncommitted requests above which the member stops reading from it."""
 IDENTITY_BYTES_IN_FLIGHT_MAX: Final = 2 * MIB
 """The same for all clients with one identity."""
 REQUEST_OVERHEAD_BYTES: Final = 4 * KIB
 """What each request counts for besides its size."""
-FRAMES_PER_TURN_MAX: Final = 16
+READ_BYTES: Final = 256 * KIB
+FRAMES_PER_TURN_MAX: Final = 64
 """Number of a client's messages that are handled before the event loop serves the others."""
 CONNECTION_SHARE: Final = Share(0.25, 0.05)
-"""The CPU time for reading and executing one client's requests."""
+"""The CPU time for reading and executing one client's requests, while others are waiting."""
 IDENTITY_SHARE: Final = Share(0.5, 0.5)
 """The same for all clients with one identity, which reconnecting does not reset."""
 RENEWAL_SHARE: Final = Share(0.25, 0.25)
 """The separate share for an identity's connections that only renew leases."""
+STEP_SECONDS_MAX: Final = 0.025
+"""The length from which one uninterruptible step counts as keeping the ring waiting."""
+LONG_TURN_PART: Final = 1 / 3
+"""What is charged of such a step if it holds up only this member. That leaves the ring 25%."""
+BACKLOG_SECONDS_MAX: Final = 0.1
+"""The estimated cost of an identity's uncommitted writes from which none of them is free."""
 IDENTITY_RENEWALS_MAX: Final = 16_384
 HELLO_SECONDS_MAX: Final = 5.0
 SILENCE_SECONDS_MAX: Final = 30.0

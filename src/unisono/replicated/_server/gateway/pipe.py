@@ -1,11 +1,10 @@
-"""An in-memory stream between two event loops, which may be the same one or a simulated one."""
+"""An in-memory stream between a member and a client on the same event loop."""
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Final
 
 from unisono._base.ring_interface import Buffer
@@ -16,10 +15,15 @@ UNREAD_WRITES_MAX: Final = 16
 
 
 class PipeEnd:
-    """A `Socket`. Only its own loop may use it; the two ends share nothing but atomic deques."""
+    """A `Socket`. Only its event loop may use it."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.peer: PipeEnd
+        self.is_eager = False
+        """Whether the peer's write calls this end's reader before it returns.
+
+        That saves an iteration of the loop. With only one such end, neither side is re-entered.
+        """
         self._loop = loop
         self._unread: deque[memoryview] = deque()
         self._is_closed = False
@@ -29,9 +33,8 @@ class PipeEnd:
 
     def recv_into(self, buffer: memoryview, /) -> int:
         """Read from the peer's oldest write, like `socket.recv_into`."""
-        is_at_end = self.peer._is_closed  # first, since the peer may write and then close
         if not self._unread:
-            if is_at_end:
+            if self.peer._is_closed:
                 return 0
             raise BlockingIOError
         data = self._unread[0]
@@ -53,7 +56,10 @@ class PipeEnd:
             raise BlockingIOError
         if data := b"".join(pieces):
             self.peer._unread.append(memoryview(data))
-            self.peer._schedule_poll()
+            if self.peer.is_eager and not self.peer._is_poll_scheduled:
+                self.peer._poll()
+            else:
+                self.peer._schedule_poll()
         return len(data)
 
     def watch_readable(self, call: Watcher) -> None:
@@ -77,36 +83,33 @@ class PipeEnd:
         self._on_readable = self._on_writable = None
 
     def _schedule_poll(self) -> None:
-        if not (self._is_poll_scheduled or self._is_closed):
+        if not (self._is_poll_scheduled or self._is_closed or self._loop.is_closed()):
             self._is_poll_scheduled = True
-            if asyncio._get_running_loop() is self._loop:  # waking it takes three system calls
-                self._loop.call_soon(self._poll)
-                return
-            with suppress(RuntimeError):  # the loop is closed
-                self._loop.call_soon_threadsafe(self._poll)
+            self._loop.call_soon(self._poll)
 
     def _poll(self) -> None:
         """Call the callbacks for as long as their conditions hold, as a selector would."""
         self._is_poll_scheduled = False
         try:
-            if self._on_readable is not None and self._can_read():
+            if self._on_readable is not None and (self._unread or self.peer._is_closed):
                 self._on_readable()
             if self._on_writable is not None and self._can_write():
                 self._on_writable()
+        except Exception as error:  # noqa: BLE001  # it must not reach the peer
+            context = {"message": "Exception in the callback of a pipe", "exception": error}
+            self._loop.call_exception_handler(context)
         finally:
-            wants_input = self._on_readable is not None and self._can_read()
+            wants_input = self._on_readable is not None and (self._unread or self.peer._is_closed)
             if wants_input or (self._on_writable is not None and self._can_write()):
                 self._schedule_poll()
-
-    def _can_read(self) -> bool:
-        return bool(self._unread) or self.peer._is_closed
 
     def _can_write(self) -> bool:
         return len(self.peer._unread) < UNREAD_WRITES_MAX or self.peer._is_closed
 
 
-def open_pipe(other_loop: asyncio.AbstractEventLoop) -> tuple[PipeEnd, PipeEnd]:
-    """Return an end for the running loop and one for `other_loop`."""
-    ours, theirs = PipeEnd(asyncio.get_running_loop()), PipeEnd(other_loop)
+def open_pipe(loop: asyncio.AbstractEventLoop) -> tuple[PipeEnd, PipeEnd]:
+    """Return the member's end and the client's."""
+    ours, theirs = PipeEnd(loop), PipeEnd(loop)
     ours.peer, theirs.peer = theirs, ours
+    theirs.is_eager = True
     return ours, theirs

@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from functools import partial
 from types import CoroutineType
-from typing import Any
+from typing import Any, TypeAlias
 
 from unisono._base.errors import ClusterError, CommitUnknown, CsError, UsageError, WireError
 from unisono.replicated._client.remote import wire
@@ -14,25 +14,33 @@ from unisono.replicated._limits import RESULT_BYTES_MAX
 from unisono.replicated._server.changes import Waiters, complete
 from unisono.replicated._server.gateway import limits
 from unisono.replicated._server.gateway.host import Peer
+from unisono.replicated._server.gateway.writes import Writes
 from unisono.replicated._server.queries import find_handler
 from unisono.replicated._state.decoding_cost import check_client_batch
 from unisono.replicated._state.outcomes import encode_error, encode_value
 from unisono.replicated._state.plain_values import decode_unchecked
 
+Accepted: TypeAlias = tuple[wire.Read, Callable[..., Any], int]
+"""A read, its handler, and the value of `Writes.finished` from which it may run."""
+
 
 class Reads:
     """Answers are computed only as fast as the client reads them."""
 
-    def __init__(self, peer: Peer) -> None:
+    def __init__(self, peer: Peer, writes: Writes) -> None:
         self.count = self.size = 0
         """The number of reads whose handlers have not run yet, and the size of their arguments."""
-        self.ready: deque[wire.Read] = deque()
-        """Those of them that have passed their barrier."""
+        self.batch: list[Accepted] | None = None
+        """The reads that share the latest barrier. Input that arrives after it must not join."""
+        self.behind_writes: deque[Accepted] = deque()
+        """Those that have passed their barrier, and may have to wait for the client's writes."""
+        self.ready: deque[Accepted] = deque()
+        self._writes = writes
         self._peer = peer
         self._host = peer.host
         self._loop = asyncio.get_running_loop()
         self._open: dict[int, wire.Read | asyncio.Task[Any]] = {}
-        self._woken: OrderedDict[int, Waiters] = OrderedDict()
+        self.woken: OrderedDict[int, Waiters] = OrderedDict()
         self._step_started_at = 0.0
 
     def start(self, read: wire.Read) -> None:
@@ -47,42 +55,55 @@ class Reads:
         self._open[read.id] = read
         self.count += 1
         self.size += len(read.arguments)
+        if not handler.needs_majority:
+            self.ready.append((read, handler.function, 0))
+            self._peer.wake()
+            return
         self._peer.identity.add_in_flight(len(read.arguments) + limits.READ_OVERHEAD_BYTES)
-        if handler.needs_majority:
-            self._host.member.submitter.read(partial(self._on_confirmed, read))
+        accepted = read, handler.function, self._writes.finished + self._writes.count
+        if self.batch is None:
+            self.batch = [accepted]
+            self._host.member.submitter.read(partial(self._on_confirmed, self.batch))
         else:
-            self._on_confirmed(read, None)
+            self.batch.append(accepted)
 
-    def _on_confirmed(self, read: wire.Read, unknown: CommitUnknown | None) -> None:
-        self._peer.identity.add_in_flight(-len(read.arguments) - limits.READ_OVERHEAD_BYTES)
+    def _on_confirmed(self, batch: list[Accepted], unknown: CommitUnknown | None) -> None:
+        size, self.batch = limits.READ_OVERHEAD_BYTES * len(batch), None
+        for read, _, _ in batch:
+            size += len(read.arguments)
+        self._peer.identity.add_in_flight(-size)
         if unknown is not None:
             self._peer.refuse(CsError.TRY_AGAIN, "the read was not confirmed")
-        elif self._peer.is_open:
-            self.ready.append(read)
-            self._host.expedite(self._peer)
+        elif self._peer.stream.is_open:
+            self.behind_writes += batch
+            self.follow_writes()
+            self._peer.wake()
 
-    def answer_ready(self) -> None:
-        """Run handlers for one turn."""
-        ends_at = self._host.cpu_time() + limits.TURN_SECONDS
-        while self.ready and not self._peer.is_congested:
-            read = self.ready.popleft()
+    def follow_writes(self) -> None:
+        """Release the reads that are no longer preceded by a write on this connection."""
+        while self.behind_writes and self.behind_writes[0][2] <= self._writes.finished:
+            self.ready.append(self.behind_writes.popleft())
+
+    def answer_ready(self, ends_at: float) -> None:
+        """Run handlers until the stopwatch has passed `ends_at`."""
+        while self.ready and self._peer.stream.unsent_bytes <= limits.WRITE_BYTES:
+            read, function, _ = self.ready.popleft()
             self.count -= 1
             self.size -= len(read.arguments)
             if self._open.get(read.id) is read:
                 del self._open[read.id]
-                self._run(read)
-            if self.ready and self._host.cpu_time() > ends_at:
+                self._run(read, function)
+            if self.ready and self._host.stopwatch.start() > ends_at:
                 return
 
-    def _run(self, read: wire.Read) -> None:
+    def _run(self, read: wire.Read, function: Callable[..., Any]) -> None:
         try:
             arguments = self._decode_arguments(read.arguments)
-            query = self._peer.create_query(read.kind, read.name)
-            value = find_handler(read.kind, read.method).function(query, *arguments)
+            value = function(self._peer.create_query(read.kind, read.name), *arguments)
             if type(value) is CoroutineType:
                 self._start_poll(read, value)
             else:
-                self._answer(read.id, value)
+                self._peer.reply(read.id, _encode_answer(value))
         except Exception as error:  # noqa: BLE001  # re-raised in the client
             self._fail(read.id, error)
 
@@ -94,13 +115,6 @@ class Reads:
             self._host.counters["malformed_messages"] += 1
             raise UsageError(f"invalid arguments: {error}") from None
 
-    def _answer(self, request: int, value: Any) -> None:
-        data = encode_value(value)
-        if len(data) > RESULT_BYTES_MAX:
-            text = f"result too large: {len(data)} bytes (maximum {RESULT_BYTES_MAX})"
-            raise ClusterError(CsError.TOO_BIG, f"{text}; read less at a time")
-        self._peer.reply(request, data)
-
     def _fail(self, request: int, error: Exception) -> None:
         self._peer.send(wire.Failed(request, encode_error(error)))
 
@@ -111,8 +125,9 @@ class Reads:
 
     def close(self) -> None:
         """Withdraw all reads, over several loop iterations if there are many."""
+        self.behind_writes.clear()
         self.ready.clear()
-        self._woken.clear()
+        self.woken.clear()
         self._host.fan_out.cancel(self._wake_next, self._peer.identity)
         for _ in range(min(len(self._open), limits.CANCELS_PER_TURN_MAX)):
             if isinstance(task := self._open.popitem()[1], asyncio.Task):
@@ -130,15 +145,18 @@ class Reads:
             self._host.counters["refused_polls"] += 1
             raise ClusterError(CsError.NO_RESOURCES, f"{identity.name} has too many waiting calls")
         identity.poll_bytes += size
-        with self._measure_step(self._peer.charge):
+        with self._measure_step(self._peer.spend):
             task = self._open[read.id] = self._loop.create_task(self._poll(read.id, poll))
         task.add_done_callback(partial(self._on_poll_done, poll, size))
 
     async def _poll(self, request: int, poll: Coroutine[Any, Any, Any]) -> None:
+        answer: wire.Reply | wire.Failed
         try:
-            self._answer(request, await poll)
+            value = _encode_answer(await poll)
+            answer = wire.Reply(request, self._host.member.driver.position.index, value)
         except Exception as error:  # noqa: BLE001  # re-raised in the client
-            self._fail(request, error)
+            answer = wire.Failed(request, encode_error(error))
+        self._peer.send(answer, may_serve=False)  # this step is being measured
         if self._open.get(request) is asyncio.current_task():
             del self._open[request]
 
@@ -151,27 +169,38 @@ class Reads:
         """Charge for the step of a task that the block schedules. Callbacks run in order."""
         self._loop.call_soon(self._start_step)
         yield
-        self._loop.call_soon(lambda: charge(self._host.cpu_time() - self._step_started_at))
+        self._loop.call_soon(lambda: charge(self._host.stopwatch.stop(self._step_started_at)))
 
     def _start_step(self) -> None:
-        self._step_started_at = self._host.cpu_time()
+        self._step_started_at = self._host.stopwatch.start()
 
     def release(self, waiters: Waiters) -> None:
         """Queue long polls whose topic has changed."""
-        if self._peer.is_open:
-            self._woken[id(waiters)] = waiters
+        if self._peer.stream.is_open:
+            self.woken[id(waiters)] = waiters
             self.schedule_wakeups()
 
     def schedule_wakeups(self) -> None:
         """Ask for a turn if long polls are waiting for one."""
-        if self._woken and not self._peer.is_congested:
+        if self.woken and self._peer.stream.unsent_bytes <= limits.WRITE_BYTES:
             self._host.fan_out.wait(self._wake_next, self._peer.identity)
 
     def _wake_next(self) -> None:
-        key, waiters = self._woken.popitem(last=False)
+        key, waiters = self.woken.popitem(last=False)
         if waiters:
-            with self._measure_step(self._host.fan_out.charge):
+            with self._measure_step(self._spend_on_wakeup):
                 complete(waiters.popitem(last=False)[0])
         if waiters:
-            self._woken[key] = waiters
+            self.woken[key] = waiters
         self.schedule_wakeups()
+
+    def _spend_on_wakeup(self, seconds: float) -> None:
+        self._host.fan_out.spend(seconds, self._loop.time())
+
+
+def _encode_answer(value: Any) -> bytes:
+    data = encode_value(value)
+    if len(data) > RESULT_BYTES_MAX:
+        text = f"result too large: {len(data)} bytes (maximum {RESULT_BYTES_MAX})"
+        raise ClusterError(CsError.TOO_BIG, f"{text}; read less at a time")
+    return data

@@ -1,7 +1,7 @@
 """The gateway, which serves the remote clients of one member on that member's event loop.
 
 Nothing here waits for a client. Replies go out first. Waking the long polls that follow an object
-takes a bounded share of the loop, so with more clients they get fewer, larger replies.
+has its own share of the loop, so with more clients they get fewer, larger replies.
 Requests are charged to the connection and to its identity, which are not read while in debt.
 """
 
@@ -18,12 +18,12 @@ from unisono._os.lease_host import lease_host
 from unisono._os.wall_clock import wall_time
 from unisono._os.watched_socket import Socket
 from unisono.replicated._client.remote import wire
-from unisono.replicated._client.remote.link import SEND_FLAGS
 from unisono.replicated._server.gateway import limits
-from unisono.replicated._server.gateway.budget import Activity, Budget
+from unisono.replicated._server.gateway.budget import Budget, Demand
 from unisono.replicated._server.gateway.connection import Connection
 from unisono.replicated._server.gateway.identity import Identity, find_memory_hogs
 from unisono.replicated._server.gateway.pipe import open_pipe
+from unisono.replicated._server.gateway.stream import SEND_FLAGS
 from unisono.replicated._server.member import Member
 from unisono.replicated._server.queries import load_handlers
 
@@ -39,22 +39,27 @@ class Gateway:
 
     def __init__(self, member: Member, cluster_name: str, failure_detection_seconds: float) -> None:
         self.member = member
-        self.cpu_time = member.submitter.cpu_time
+        self.stopwatch = member.submitter.stopwatch
+        self.read_buffer = memoryview(bytearray(limits.READ_BYTES))
+        """Serves all connections, since each read is copied out immediately."""
         self.origin = lease_host.get().identify()
         """The member's own process."""
         self.counters: Counter[str] = Counter()
         """How many clients were turned away, throttled or disconnected, by reason."""
         self.connections: dict[Connection, None] = {}
         self.connections_max = limits.CONNECTIONS_MAX
-        self.fan_out = Budget(limits.FAN_OUT_SHARE)
-        self.connection_activity, self.identity_activity = Activity(), Activity()
+        self.connection_demand = member.submitter.connection_demand
+        self._identity_demand = member.submitter.identity_demand
+        self.fan_out = Budget(limits.FAN_OUT_SHARE, self.connection_demand)
         self._session = member.session
         self._cluster_name = cluster_name
         self._failure_detection_seconds = failure_detection_seconds
         self._loop = asyncio.get_running_loop()
         self._last_closed_at = self._loop.time()
         self._identities: dict[str, Identity[Connection]] = {}
-        self._own_identity: Identity[Connection] = Identity("this process", is_privileged=True)
+        self._own_identity: Identity[Connection] = Identity(
+            "this process", Demand(), is_privileged=True
+        )
         self._urgent: dict[Connection, None] = {}
         self._is_stopping = False
         self._level = member.level
@@ -66,7 +71,7 @@ class Gateway:
         """Tell the clients to move, and finish their requests for as long as that is possible."""
         self._is_stopping = True
         self.on_status()
-        self._flush_urgent()
+        self._serve_urgent()
         deadline = self._loop.time() + limits.DRAIN_SECONDS_MAX
         while self.connections and self._session.is_synced and self._loop.time() < deadline:
             await asyncio.sleep(DRAIN_POLL_SECONDS)
@@ -136,7 +141,8 @@ class Gateway:
 
         `pid` is given if the client is local, and `expiry_ns` if it has shown a certificate.
         """
-        identity = self._identities.get(name) or self._identities.setdefault(name, Identity(name))
+        if (identity := self._identities.get(name)) is None:
+            identity = self._identities[name] = Identity(name, self._identity_demand)
         if self._is_stopping:
             _turn_away(stream, *self._explain_closing())
             return
@@ -221,17 +227,15 @@ class Gateway:
     # -- output ------------------------------------------------------------------------------------
 
     def expedite(self, connection: Connection) -> None:
-        """Flush a connection as soon as the current batch of entries has been executed."""
+        """Serve a connection as soon as the current batch of entries has been executed."""
         if not self._urgent:
-            self._loop.call_soon(self._flush_urgent)
+            self._loop.call_soon(self._serve_urgent)
         self._urgent[connection] = None
 
-    def _flush_urgent(self) -> None:
-        for connection in [*self._urgent]:
-            connection.flush()  # this includes the replies that it adds
-            del self._urgent[connection]
-        if self._urgent:
-            self._loop.call_soon(self._flush_urgent)
+    def _serve_urgent(self) -> None:
+        urgent, self._urgent = self._urgent, {}
+        for connection in urgent:
+            connection.serve()
 
 
 def _turn_away(stream: Socket, code: CsError, reason: str) -> None:

@@ -2,7 +2,7 @@
 
 from functools import partial
 from hmac import compare_digest
-from typing import Final
+from typing import Any, Final
 
 from unisono._base.errors import (
     CommitUnknown,
@@ -13,15 +13,14 @@ from unisono._base.errors import (
     UsageError,
     WireError,
 )
-from unisono._os.entropy import random_bytes
 from unisono._os.wall_clock import wall_time
 from unisono.replicated._client.class_calls import HOSTED_KIND
 from unisono.replicated._client.remote import wire
 from unisono.replicated._limits import REMOTE_SESSIONS_MAX
 from unisono.replicated._server.gateway import limits
 from unisono.replicated._server.gateway.host import Peer
+from unisono.replicated._server.gateway.hosted_results import HostedResults
 from unisono.replicated._server.queries import VETTERS, WrongMember
-from unisono.replicated._server.queries.classes import add_outcomes
 from unisono.replicated._server.submitter import Execution
 from unisono.replicated._state.decoding_cost import check_client_batch
 from unisono.replicated._state.leases import LeaseRecord, Outcome, derive_verifier
@@ -30,7 +29,6 @@ from unisono.replicated._state.outcomes import RESULT_LOST, encode_error, encode
 from unisono.replicated._state.plain_values import encode
 from unisono.replicated._state.requests import check_seconds
 
-_SEED_BYTES: Final = 7
 _NOT_EXECUTED: Final = encode_error(Unavailable("the session ended before the write was executed"))
 _IN_DOUBT: Final = encode_error(CommitUnknown("the session ended while the write was in flight"))
 _RESULT_LOST: Final = False, encode_error(CommitUnknown(RESULT_LOST))
@@ -42,12 +40,15 @@ class Writes:
     def __init__(self, peer: Peer) -> None:
         self.count = self.size = 0
         """The number and size of the uncommitted requests, apart from renewals."""
+        self.finished = 0
+        """The number of such requests that are over. They end in order."""
         self.renewals = 0
         self.lease = self._attempt = 0
         self._executed = self._submitted = 0
         """The numbers of the last write that has been executed, and that has been logged."""
         self._is_connecting = False
         self._peer = peer
+        self._hosted = HostedResults(peer)
         self._member = peer.host.member
         self._table = self._member.catalog.leases
 
@@ -55,6 +56,8 @@ class Writes:
         size = count * (size + limits.REQUEST_OVERHEAD_BYTES)
         self.count += count
         self.size += size
+        self.finished += count < 0
+        self._peer.identity.writes += count
         self._peer.identity.add_in_flight(size)
 
     # -- the session -------------------------------------------------------------------------------
@@ -121,12 +124,13 @@ class Writes:
         self.lease, self._attempt = row.id, row.attempt
         self._executed = self._submitted = row.number
         self._member.expiry.connected[row.id] = row.attempt
-        if not self._peer.is_open:
+        if not self._peer.stream.is_open:
             self.leave_session()
 
     def leave_session(self) -> None:
         """Let the session expire, unless the client resumes or renews it."""
         lease, self.lease = self.lease, 0
+        self._hosted.clear()
         if lease and (hello := self._peer.hello):
             self._member.expiry.on_client_lost(lease, self._attempt, hello.scope, hello.pid)
 
@@ -161,17 +165,22 @@ class Writes:
             raise
         except UnisonoError as error:
             return Request(*head, refusal=encode_error(error))
-        time_ns, seed = wall_time(), int.from_bytes(random_bytes(_SEED_BYTES))
+        time_ns, seed = wall_time(), next(self._member.submitter.seeds)
         target = write.kind, write.name, write.version
         return Request(*head, write.fences, *target, time_ns, seed, write.runs)
 
     def _on_executed(self, write: wire.Write, lease: int, execution: Execution) -> None:
-        self._peer.charge(execution.cpu_seconds)
+        seconds = execution.cpu_seconds
+        backlog = seconds * self._peer.identity.writes
+        if seconds > limits.STEP_SECONDS_MAX or backlog > limits.BACKLOG_SECONDS_MAX:
+            self._peer.charge(seconds)  # on every member, the ring or any other writer has to wait
+        else:
+            self._peer.spend(seconds)
         self._count_in_flight(-1, len(write.runs))
         if lease == self.lease:
             self._executed = write.number
         if execution.outcome is not None:
-            self._send_outcome(write, execution.outcome)
+            self._send_outcome(write, execution.outcome, execution.results)
         elif execution.was_seen and lease not in self._table.live:
             self._peer.send(wire.Failed(write.id, _NOT_EXECUTED, has_session_ended=True))
         elif execution.was_seen:
@@ -188,11 +197,13 @@ class Writes:
         else:
             self._send_outcome(write, row.outcomes.get(write.number, _RESULT_LOST))
 
-    def _send_outcome(self, write: wire.Write, outcome: Outcome) -> None:
+    def _send_outcome(
+        self, write: wire.Write, outcome: Outcome, results: list[Any] | None = None
+    ) -> None:
         has_results, data = outcome
-        if has_results:
-            if write.kind == HOSTED_KIND:
-                data = add_outcomes(self._member.hosts, write.name, data)
+        if has_results and write.kind == HOSTED_KIND:
+            self._hosted.send(write, data, results)
+        elif has_results:
             self._peer.reply(write.id, data)
         else:
             self._peer.send(wire.Failed(write.id, data))

@@ -44,7 +44,7 @@ class Query:
         self, member: Member, kind: str, name: bytes, identity: str, *, is_privileged: bool = False
     ) -> None:
         self.member = member
-        self.catalog = member.catalog
+        self.catalog = member.session.catalog
         self.kind = kind
         self.name = name
         self.identity = identity

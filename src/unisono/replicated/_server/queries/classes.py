@@ -9,11 +9,10 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from msgspec import msgpack
 
-from unisono._base.errors import CommitUnknown, Unavailable, UsageError, WireError
-from unisono._base.limits import KIB
+from unisono._base.errors import Unavailable, UsageError, WireError
 from unisono._os.entropy import random_bytes
 from unisono.replicated._client.class_calls import HOSTED_KIND, KIND, encode_error, encode_result
-from unisono.replicated._limits import CLIENT_COMMANDS_PER_BATCH_MAX, RESULT_BYTES_MAX
+from unisono.replicated._limits import CLIENT_COMMANDS_PER_BATCH_MAX
 from unisono.replicated._server.gateway import limits
 from unisono.replicated._server.queries import Query, WrongMember, answers, vets
 from unisono.replicated._state import class_feed
@@ -24,31 +23,28 @@ from unisono.replicated._state.class_requests import (
     find_class_state,
     find_mismatch,
     read_mark,
+    split_label,
 )
-from unisono.replicated._state.class_tickets import Ticket, decode_ticket
 from unisono.replicated._state.command_batch import check_runs
 from unisono.replicated._state.command_machine import decode_runs
 from unisono.replicated._state.operations import Open, RequestImage
-from unisono.replicated._state.outcomes import Failure, decode_results, encode_results
 from unisono.replicated._state.program import Program, decode_program, find_difference
 from unisono.replicated._state.replicated_object import QUERY_ATTRIBUTE
 
 if TYPE_CHECKING:
     from unisono.replicated._client.handle import Handle
     from unisono.replicated._client.remote.wire import Write
-    from unisono.replicated._server.hosts import Hosts
 
 HOST_WAIT_SECONDS: Final = 3.0
 """How long a query waits for a member that has just started to open the object."""
 REDIRECT_INTERVAL_SECONDS: Final = 30.0
-REDEEMED_BYTES_MAX: Final = RESULT_BYTES_MAX - 64 * KIB
-"""The size of the outcomes that accompany a write's tickets. The client asks for the others."""
 _IMAGE_ID_BYTES: Final = 16
 
 # -- proxies ---------------------------------------------------------------------------------------
 
 
-async def _find_host(query: Query, class_name: str, error: type[Exception]) -> Handle[Any]:
+async def find_host(query: Query, class_name: str, error: type[Exception]) -> Handle[Any]:
+    """Wait for the replica of the object. Raises `error` if the member does not host it."""
     hosts, now = query.member.hosts, asyncio.get_running_loop().time
     deadline = now() + HOST_WAIT_SECONDS
     while (handle := hosts.find(query.name)) is None:
@@ -76,7 +72,7 @@ async def check_hosted(query: Query, fingerprint: bytes) -> None:
     program = _check_program(fingerprint)
     state = find_class_state(query.catalog, query.name)
     if state is None or state.program.name == program.name:
-        await _find_host(query, program.name, UsageError)
+        await find_host(query, program.name, UsageError)
     stored = query.catalog.objects[query.name].state.program
     if reason := find_difference(msgpack.encode(stored), fingerprint):
         raise UsageError(f"cannot open {query.name.decode(errors='backslashreplace')!r}: {reason}")
@@ -86,7 +82,7 @@ async def check_hosted(query: Query, fingerprint: bytes) -> None:
 def run_query(query: Query, class_name: str, version: int | None, name: str, *rest: Any) -> Any:
     """Return the outcome of a `@query` method, once the state that it has seen is verified."""
 
-    def run(handle: Handle[Any]) -> bytes:
+    def run(handle: Handle[Any]) -> Any:
         if reason := find_mismatch(query.catalog.objects[query.name].state, class_name, version):
             raise UsageError(reason)
         function = _find_query(cast("Any", handle.machine.cls), name)
@@ -95,8 +91,8 @@ def run_query(query: Query, class_name: str, version: int | None, name: str, *re
         except Exception as error:  # noqa: BLE001  # re-raised in the client
             return encode_error(error)
 
-    async def run_when_hosted() -> bytes:
-        handle = await _find_host(query, class_name, Unavailable)
+    async def run_when_hosted() -> Any:
+        handle = await find_host(query, class_name, Unavailable)
         outcome = run(handle)
         await handle.verify()
         return outcome
@@ -112,39 +108,6 @@ def _find_query(cls: type, name: str) -> Callable[..., Any]:
     if function is None or not hasattr(function, QUERY_ATTRIBUTE):
         raise UsageError(f"the member's {cls.__name__} has no query {name!r}: upgrade the members")
     return rebuild_arguments(function)
-
-
-@answers(KIND, "result")
-async def fetch_outcome(query: Query, *fields: Any) -> bytes:
-    """Redeem a ticket."""
-    ticket, state = Ticket(*fields), find_class_state(query.catalog, query.name)
-    if state is None or ticket.lineage != query.catalog.token_base:
-        raise CommitUnknown("the command was committed, but the cluster's data has been replaced")
-    return _redeem(await _find_host(query, state.program.name, Unavailable), ticket)
-
-
-def _redeem(handle: Handle[Any], ticket: Ticket) -> bytes:
-    result = handle.redeem(ticket)
-    return encode_error(result.error) if type(result) is Failure else encode_result(result)
-
-
-def add_outcomes(hosts: Hosts, name: bytes, data: bytes) -> bytes:
-    """Complete the tickets among a write's results, which saves the client a request."""
-    handle = hosts.find(name)
-    if handle is None:
-        return data
-    results, room = decode_results(data), REDEEMED_BYTES_MAX
-    for index, each in enumerate(results):
-        if type(each) is bytes and handle.can_redeem(ticket := decode_ticket(each)):
-            try:
-                outcome = _redeem(handle, ticket)
-            except (CommitUnknown, UsageError):
-                continue
-            room -= len(outcome)
-            if room < 0:
-                break
-            results[index] += outcome
-    return encode_results(results)
 
 
 @vets(KIND)
@@ -163,8 +126,9 @@ def check_write(query: Query, write: Write) -> None:
             elif type(operation) is RequestImage and query.name in query.catalog.objects:
                 size = query.catalog.objects[query.name].charged_bytes
                 query.charge(size * limits.IMAGE_SECONDS_PER_BYTE)
-        case [["call", _, [str(class_name), *_]], *_] if query.name:
+        case [[label, _, _], *_] if query.name:
             if query.member.hosts.find(query.name) is None:  # it has failed, or been lost
+                class_name, _ = split_label(label)
                 query.member.hosts.prepare(query.name, class_name)
                 if write.kind == HOSTED_KIND:
                     _require_host(query, class_name)

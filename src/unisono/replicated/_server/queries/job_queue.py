@@ -19,6 +19,16 @@ def _count(query: Query) -> int:
     return len(queue) - queue.indexes.failed_count
 
 
+@answers("Queue", "value")
+def _read_value(query: Query, lease: int, ticket: int) -> bytes | None:
+    """Return the value of a reserved job, or None if the reservation has ended."""
+    validate_number("lease", lease, 0)
+    validate_number("ticket", ticket, 0)
+    queue: QueueState = query.find()
+    job = queue.indexes.tickets.get(lease, {}).get(ticket)
+    return None if job is None else queue.describe(job)[1]
+
+
 @answers("Queue", "reserved")
 def _list_reserved(query: Query, start: int) -> list[Any]:
     return _read_page(query.find(), RESERVED, start)

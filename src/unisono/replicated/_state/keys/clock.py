@@ -4,7 +4,7 @@ from itertools import islice, takewhile
 from typing import Any, cast
 
 from unisono.replicated._limits import KEYS_PER_STEP_MAX
-from unisono.replicated._state.keys.timers import Schedule, Timer
+from unisono.replicated._state.keys.timers import Schedule, Timer, encode_unstarted
 from unisono.replicated._state.operations import Tick
 from unisono.replicated._state.replicated_object import Replicated
 from unisono.replicated._state.tracked_values import TrackedDict
@@ -55,17 +55,16 @@ class Clocked(Replicated):
 
     def _add_timers(self, keys: list[Any], ttl_ms: int) -> None:
         """Do what `_set_timer` does for each of some keys that have no timer."""
-        first, add = max(self._serial, self._context.token_base) + 1, self._schedule.add
-        timers = [Timer(0, first + number, ttl_ms).encode() for number in range(len(keys))]
+        first = max(self._serial, self._context.token_base) + 1
+        timers = encode_unstarted(range(first, first + len(keys)), ttl_ms)
         self._serial = first + len(keys) - 1
         cast("TrackedDict", self._key_timers).set_many(keys, timers)
-        for item in zip(timers, keys, strict=True):
-            add(item)
+        self._schedule.add_many([*zip(timers, keys, strict=True)])
 
     def _remove_timers(self, keys: list[Any]) -> None:
-        timers, remove = cast("TrackedDict", self._key_timers), self._schedule.remove
-        for data in timers.pop_many([key for key in keys if key in timers]):
-            remove((data,))
+        timers = cast("TrackedDict", self._key_timers)
+        keys = [*filter(timers.__contains__, keys)]
+        self._schedule.remove_many([*zip(timers.pop_many(keys), keys, strict=True)])
 
     def _new_timer(self, ttl_ms: int) -> Timer:
         self._serial = max(self._serial, self._context.token_base) + 1
@@ -87,14 +86,17 @@ class Clocked(Replicated):
         self._ticked_by, self._ticked_at_ns = member, tick.time_ns
         unstarted = self._schedule.list_timers(is_started=False)
         seen = takewhile(lambda each: each[0].serial <= tick.serial, unstarted)
-        for timer, key in [*islice(seen, KEYS_PER_STEP_MAX)]:
-            self._start_timer(key, timer)
+        self._start_timers([*islice(seen, KEYS_PER_STEP_MAX)])
         started = self._schedule.list_timers(is_started=True)
         due = takewhile(lambda each: each[0].due_ms <= tick.clock_ms, started)
         return self._end_timers([*islice(due, KEYS_PER_STEP_MAX)])
 
-    def _start_timer(self, key: Any, timer: Timer) -> None:
-        self._replace_timer(key, timer.started(self._clock_ms))
+    def _start_timers(self, timers: list[tuple[Timer, Any]]) -> None:
+        keys = [key for _, key in timers]
+        started = [timer.started(self._clock_ms).encode() for timer, _ in timers]
+        self._remove_timers(keys)
+        cast("TrackedDict", self._key_timers).set_many(keys, started)
+        self._schedule.add_many(sorted(zip(started, keys, strict=True)))
 
     def _end_timers(self, due: list[tuple[Timer, Any]]) -> list[Any]:
         keys = []

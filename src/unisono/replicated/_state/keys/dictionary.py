@@ -65,13 +65,13 @@ class DictState(Table, stored_name="Dict", version=2):
         if self._bytes_max is not None:  # a later write must not make room for an earlier one
             growth = sum(map(measure, keys, values)) + HEADER_BYTES * len(keys)
             self._check_limits(0, self._item_bytes + growth)
-        first = self._next_revision()
+        first = self._next_revision(self._context)
         self._store_all(keys, values)
         return [first] * len(keys) if self._is_mergeable else [*range(first, first + len(keys))]
 
     def _store_all(self, keys: list[Any], values: list[bytes]) -> None:
         items, changed, added = self._items, dict[Any, bytes](), []
-        revision, growth = self._next_revision(), 0
+        revision, growth = self._next_revision(self._context), 0
         step = int(not self._is_mergeable)
         for key, value in zip(keys, values, strict=True):
             if old := changed.get(key) or items.get(key):
@@ -90,7 +90,7 @@ class DictState(Table, stored_name="Dict", version=2):
         self._item_bytes += growth
         if self._is_mergeable:
             self._record_writes(changed)
-        self._record_events("delete", [], keys, values, span=len(keys))
+        self._record_events(self._context, ("delete", [], keys, values), span=len(keys))
         self._indexes.load("_items", added, [])
 
     @together(_put_all)
@@ -112,7 +112,9 @@ class DictState(Table, stored_name="Dict", version=2):
     @command
     def _update(self, puts: dict[Any, bytes]) -> None:
         self._charge_keys(len(puts))
-        self._commit(_check_dict(puts), {})
+        for key in _check_dict(puts):
+            validate_key(key)
+        self._commit(puts, {})
 
     @command
     def _transaction(
@@ -131,6 +133,8 @@ class DictState(Table, stored_name="Dict", version=2):
             validate_key(key)
         if any(self._revision_of(key) != each for key, each in _check_dict(required).items()):
             return None
+        for key in puts:
+            validate_key(key)
         return self._commit(puts, expiries, [key for key in deletes if key in self._items])
 
     @command

@@ -1,13 +1,16 @@
 """The revisions of a `Dict`, and the bounded history from which watches read."""
 
-from typing import Any, Final, Literal, NamedTuple
+from collections.abc import Sequence
+from typing import Any, Final, Literal, NamedTuple, cast
 
 from unisono._base.errors import Compacted
 from unisono.replicated._limits import WATCH_HISTORY_BYTES_MAX, WATCH_HISTORY_BYTES_MIN
 from unisono.replicated._log.protocol.log import ViewRecord
 from unisono.replicated._state.keys.records import has_prefix
 from unisono.replicated._state.observed_remove import ObservedRemoveMap
-from unisono.replicated._state.plain_values import decode_unchecked, encode_plain
+from unisono.replicated._state.plain_values import decode_unchecked, encode
+from unisono.replicated._state.replicated_object import CommandContext
+from unisono.replicated._state.tracked_values import TrackedDict
 
 FIRST_REVISION: Final = 1
 """The revision of a `Dict` that has never changed. 0 is reserved for keys that are missing."""
@@ -18,6 +21,8 @@ _GROUPS_TRIMMED_MAX: Final = 4_096
 Kind = Literal["put", "delete", "expire"]
 RawEvent = tuple[Kind, Any, bytes | None, int]
 """A `KeyEvent` whose key and value have not been decoded."""
+Events = tuple[Kind, Sequence[Any], list[Any], list[bytes]]
+"""The last four fields of an `EventGroup`."""
 
 
 class EventGroup(NamedTuple):
@@ -78,37 +83,39 @@ class Revisioned(ObservedRemoveMap):
         self._revision = self._compacted = revision
         self._history, self._history_bytes, self._has_all_events = {}, 0, False
 
-    def _next_revision(self) -> int:
+    def _next_revision(self, context: CommandContext) -> int:
         """Return the revision that the next call of `_record_events` starts with."""
         if self._is_mergeable:
             return FIRST_REVISION
-        return max(self._revision, self._context.token_base) + 1
+        return max(self._revision, context.token_base) + 1
 
-    def _record_events(
-        self, removal: Kind, removed: list[Any], keys: list[Any], values: list[bytes], span: int = 1
-    ) -> None:
-        """Add an `EventGroup` that takes `span` revisions."""
+    def _record_events(self, context: CommandContext, events: Events, span: int = 1) -> None:
+        """Add an `EventGroup` that takes `span` revisions. The command must not fail afterwards."""
         if self._is_mergeable:
             return
-        self._skip_lost_revisions()
-        group = span.to_bytes(_SPAN_BYTES) + encode_plain([removal, removed, keys, values])
-        self._history[self._revision + 1] = group
-        self._revision += span
-        self._history_bytes += len(group) + _GROUP_OVERHEAD_BYTES
-        limit = WATCH_HISTORY_BYTES_MIN if self._context.is_full else WATCH_HISTORY_BYTES_MAX
+        if context.token_base > self._revision:
+            self._skip_lost_revisions()
+        group = self._history[self._revision + 1] = span.to_bytes(_SPAN_BYTES) + encode(events)
+        fields = self.__dict__  # no undo records are needed
+        fields["_revision"] += span
+        fields["_history_bytes"] += len(group) + _GROUP_OVERHEAD_BYTES
+        limit = WATCH_HISTORY_BYTES_MIN if context.is_full else WATCH_HISTORY_BYTES_MAX
         if self._history_bytes > limit:
             self._trim_history(limit)
 
     def _trim_history(self, limit: int) -> None:
         """Discard old groups, and an eighth more than necessary. The last one always remains."""
         history, size, compacted = self._history, self._history_bytes, self._compacted
+        doomed = []
         for _ in range(min(len(history) - 1, _GROUPS_TRIMMED_MAX)):
             if size <= limit - limit // 8:
                 break
-            group = history.pop(compacted + 1)
+            doomed.append(compacted + 1)
+            group = history[compacted + 1]
             size -= len(group) + _GROUP_OVERHEAD_BYTES
             compacted += int.from_bytes(group[:_SPAN_BYTES])
-        if compacted > self._compacted:
+        if doomed:
+            cast("TrackedDict", history).pop_many(doomed)
             self._history_bytes, self._compacted, self._has_all_events = size, compacted, False
 
     def _is_compacted(self, after: int) -> bool:

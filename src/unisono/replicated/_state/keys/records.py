@@ -40,6 +40,8 @@ def measure(key: Any, record: bytes) -> int:
 
 def validate_key(key: Any) -> None:
     """Raise UsageError unless `key` can be stored."""
+    if type(key) is str and 4 * len(key) <= KEY_BYTES_MAX:
+        return
     check_stored_key(key)
     if (size := measure_key(key)) > KEY_BYTES_MAX:
         raise UsageError(f"key too long: {size} bytes (maximum {KEY_BYTES_MAX})")

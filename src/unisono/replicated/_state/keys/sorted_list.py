@@ -43,6 +43,32 @@ class SortedList:
         if not block and self._bounds:
             del self._blocks[number], self._bounds[min(number, len(self._bounds) - 1)]
 
+    def add_many(self, items: list[Any]) -> None:
+        """Insert ascending items that are not in the list, in one step if they will be adjacent."""
+        if not items:
+            return
+        number = bisect_left(self._bounds, items[0])
+        block = self._blocks[number]
+        start = bisect_left(block, items[0])
+        has_room = len(block) + len(items) <= BLOCK_ITEMS_MAX
+        last = bisect_left(self._bounds, items[-1]), bisect_left(block, items[-1])
+        if has_room and last == (number, start):
+            block[start:start] = items
+        else:
+            for item in items:
+                self.add(item)
+
+    def remove_many(self, items: list[Any]) -> None:
+        """Remove items that are in the list, in one step if they are adjacent and ascending."""
+        if len(items) > 1:
+            block = self._blocks[bisect_left(self._bounds, items[0])]
+            start = bisect_left(block, items[0])
+            if block[start : start + len(items)] == items:
+                del block[start + 1 : start + len(items)]
+                items = items[:1]  # `remove` also drops the block if that empties it
+        for item in items:
+            self.remove(item)
+
     def starting_at(self, low: Any) -> Iterator[Any]:
         """Iterate over the items that are not less than `low`. The list must not change."""
         number = bisect_left(self._bounds, low)

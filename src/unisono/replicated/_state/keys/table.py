@@ -21,7 +21,6 @@ from unisono.replicated._state.keys.records import (
     SESSION_LEASE,
     measure,
     measure_key,
-    validate_key,
     validate_number,
     validate_ttl,
 )
@@ -34,6 +33,7 @@ Expiry: TypeAlias = Sequence[int | None]
 LEASE_BYTES: Final = 400
 """The approximate memory that a lease occupies in each `Dict` in which it has keys."""
 _EVICTION_CANDIDATES: Final = 512
+_are_bytes: Final = frozenset({bytes}).issuperset
 
 
 class Indexes(TimerIndexes):
@@ -70,7 +70,8 @@ class Table(Clocked, Revisioned):
     def _measure(attributes: Mapping[str, Any]) -> int:
         timers = len(attributes["_key_timers"])
         overhead = TIMER_BYTES * timers + LEASE_BYTES * len(attributes["_leases"])
-        return cast("int", attributes["_item_bytes"] + attributes["_history_bytes"] + overhead)
+        size: int = attributes["_item_bytes"] + attributes["_history_bytes"] + overhead
+        return size
 
     @property
     def _indexes(self) -> Indexes:
@@ -95,33 +96,31 @@ class Table(Clocked, Revisioned):
     ) -> int:
         """Write and delete keys in one revision, and return the revision of the object.
 
-        `deletes` must be distinct keys that exist and are not in `puts`.
+        The keys of `puts` must be valid. `deletes` must be distinct other keys that exist.
         """
+        context = self._context
         if puts:
-            self._validate_puts(puts)
+            if not _are_bytes(map(type, puts.values())):
+                found = next(type(each) for each in puts.values() if type(each) is not bytes)
+                raise UsageError(f"expected an encoded value, got {found.__name__}")
             if expiries:
                 self._validate_expiries(expiries)
-            deletes = [*deletes, *self._make_room(puts, expiries, deletes)]
+            if context.is_full or self._keys_max is not None or self._bytes_max is not None:
+                deletes = [*deletes, *self._make_room(puts, expiries, deletes)]
         elif not deletes:
             return self._revision
-        revision, growth = self._next_revision(), 0
+        revision, growth = self._next_revision(context), 0
         for key in deletes:
             growth -= self._discard(key)
         for key, value in puts.items():
             growth += self._store(key, value, revision, expiries.get(key))
-        self._item_bytes += growth
+        self.__dict__["_item_bytes"] += growth  # no undo record is needed
         if self._is_mergeable:
             self._record_removals(deletes)
             if puts:
                 self._record_writes(puts)
-        self._record_events(removal, [*deletes], [*puts], [*puts.values()])
+        self._record_events(context, (removal, deletes, [*puts], [*puts.values()]))
         return revision
-
-    def _validate_puts(self, puts: Mapping[Any, bytes]) -> None:
-        for key, value in puts.items():
-            validate_key(key)
-            if type(value) is not bytes:
-                raise UsageError(f"expected an encoded value, got {type(value).__name__}")
 
     def _validate_expiries(self, expiries: Mapping[Any, Expiry]) -> None:
         joining = Counter[int]()
@@ -163,7 +162,7 @@ class Table(Clocked, Revisioned):
         if len(self._items) <= KEYS_PER_COMMAND_MAX:
             self._commit({}, {}, [*self._items])
             return
-        self._forget_history(self._next_revision())
+        self._forget_history(self._next_revision(self._context))
         self._remove_all()
         self._item_bytes, self._key_timers = 0, {}
         self._link.indexes = Indexes()
@@ -229,8 +228,6 @@ class Table(Clocked, Revisioned):
         self, puts: Mapping[Any, bytes], expiries: Mapping[Any, Expiry], deletes: Sequence[Any]
     ) -> list[Any]:
         """Return the keys that have to be evicted for a change. Raises QuotaExceeded."""
-        if self._keys_max is None and self._bytes_max is None and not self._context.is_full:
-            return []
         items = self._items
         replaced = [*deletes, *(key for key in puts if key in items)]
         keys = len(puts) - len(replaced)

@@ -10,6 +10,7 @@ read its clock. A timer therefore starts after its command was sent, and cannot 
 """
 
 from collections.abc import Iterator
+from itertools import repeat
 from struct import Struct
 from typing import Any, Final, NamedTuple, Self
 
@@ -33,7 +34,7 @@ class Timer(NamedTuple):
     @classmethod
     def decode(cls, data: bytes) -> Self:
         """Return the timer that `encode` has encoded."""
-        return cls._make(_LAYOUT.unpack(data))
+        return tuple.__new__(cls, _LAYOUT.unpack(data))
 
     def encode(self) -> bytes:
         """Return the timer as it is stored."""
@@ -46,13 +47,18 @@ class Timer(NamedTuple):
 
     def started(self, clock_ms: int) -> Self:
         """Return this timer as it is when it starts at `clock_ms`."""
-        return self._replace(due_ms=clock_ms + self.ttl_ms + self.margin_ms)
+        return tuple.__new__(type(self), (clock_ms + self.ttl_ms + self.margin_ms, *self[1:]))
 
     def remaining_ms(self, clock_ms: float) -> float:
         """Return what is left of the TTL at `clock_ms`."""
         if not self.due_ms:
             return self.ttl_ms
         return min(self.ttl_ms, max(0, self.due_ms - self.margin_ms - clock_ms))
+
+
+def encode_unstarted(serials: range, ttl_ms: int) -> list[bytes]:
+    """Return an encoded, unstarted timer for each serial number."""
+    return [*map(_LAYOUT.pack, repeat(0), serials, repeat(ttl_ms))]
 
 
 class Schedule(SortedList):

@@ -147,9 +147,11 @@ class Level1Dict(DictState, stored_name="Dict", version=2):
             self._lease_timers[key] = data = timer.encode()
             self._schedule.add((data, key))
 
-    def _start_timer(self, key: Any, timer: Timer) -> None:
-        margin_ms = 1 + max(min(timer.ttl_ms // 10, _MARGIN_MS_MAX), timer.ttl_ms // 1000)
-        self._replace_timer(key, timer._replace(due_ms=self._clock_ms + timer.ttl_ms + margin_ms))
+    def _start_timers(self, timers: list[tuple[Timer, Any]]) -> None:
+        for timer, key in timers:
+            margin_ms = 1 + max(min(timer.ttl_ms // 10, _MARGIN_MS_MAX), timer.ttl_ms // 1000)
+            due_ms = self._clock_ms + timer.ttl_ms + margin_ms
+            self._replace_timer(key, timer._replace(due_ms=due_ms))
 
     def _end_timers(self, due: list[tuple[Timer, Any]]) -> list[Any]:
         own: list[Any] = []
