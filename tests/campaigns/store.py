@@ -12,7 +12,7 @@ import pytest
 from tests.client.remote import test_faults, test_fuzzing, test_locks
 from tests.replicated.aio import test_leases, test_linearizability, test_survival
 from tests.replicated.aio.conftest import shrink_chunks
-from tests.replicated.aio.workload import disable_safe_delivery
+from tests.replicated.aio.workload import disable_direct_channel
 from tests.replicated.keys import test_batching, test_key_faults, test_model
 from tests.replicated.recipes import simulated
 from tests.simulation.replication.generator import generate_plan
@@ -66,7 +66,7 @@ def objects(seed: int) -> Counter[str]:
             case 3:
                 calls = test_linearizability.check_counter(seed, Path(directory))
             case 4:
-                disable_safe_delivery(patch)
+                disable_direct_channel(patch)
                 calls = test_linearizability.check_dict(seed)
             case _:
                 results = test_linearizability.check_transactions(seed)

@@ -100,7 +100,7 @@ def test_view_change_does_not_wait_for_a_peer_with_another_protocol() -> None:
     assert not replica.sent(StartView)
     for _ in range(2):
         foreign = msgpack.encode([16 * (PROTOCOL_VERSION + 1) + 2, b"view", 1])
-        replica.core.receive(foreign, process("c"), is_safe=True)
+        replica.core.receive(foreign, process("c"))
     assert [*map(participants, replica.sent(StartView))] == ["ab"]
     (event,) = replica.core.events
     assert isinstance(event, Mismatch)

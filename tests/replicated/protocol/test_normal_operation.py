@@ -203,3 +203,20 @@ def test_lost_request_is_noticed_although_others_commit() -> None:
         backup.prepare(b"x", stored=index)
         sent += backup.wait(1)
     assert [*map(type, sent)] == [StartViewChange]
+
+
+@pytest.mark.parametrize("primary", ["a", "b"])
+def test_busy_replica_executes_as_fast_as_it_receives(primary: str) -> None:
+    """Its loop is so slow that many messages arrive for each call of `execute`."""
+    replica = Harness(primary=primary, is_durable=False, window_bytes=400_000).establish()
+    data = bytes(50_000)
+    for number in range(1, 41):
+        if primary == "a":
+            replica.deliver(Request(VIEW, number, [data]))
+            replica.core.take_direct()
+            for name in "bc":
+                replica.deliver(PrepareOk(VIEW, number + 1, number * len(data), number + 1), name)
+        else:
+            replica.prepare(data, stored=number + 1)
+    assert replica.core.state.commit == 41
+    assert len(replica.executed) >= 32

@@ -123,6 +123,8 @@ class ReplicaCore:
             ViewOk: self._on_view_ok,
         }
         """The handlers of the messages of normal operation."""
+        self._overrun_bytes = 0
+        """How much has arrived since a message last found every committed entry executed."""
         self._last_view = 0
         """The number of the last view in which this process has taken part."""
         self._suspects: set[ProcessId] = set()
@@ -198,6 +200,10 @@ class ReplicaCore:
             view = self.view
             if view is not None and message.view_id == view.id and sender in view.participants:
                 handler(message, sender, view)
+                if self.state.executor.position.index < self.state.commit:
+                    self._keep_up(len(data))
+                else:
+                    self._overrun_bytes = 0
                 if view.commit_index > self.state.commit:
                     self._commit(view.commit_index)
         elif type(message) is StartViewChange and message.number == PROBE.number:
@@ -353,6 +359,14 @@ class ReplicaCore:
             is_large = len(self.state.log[index].data) > PROMPT_BYTES_MAX
             if not (self.state.should_yield or is_large):
                 self.execute()
+
+    def _keep_up(self, received_bytes: int) -> None:
+        """Execute as much as arrives, if one step per iteration of the loop has been too little."""
+        self._overrun_bytes += received_bytes
+        if self._overrun_bytes > self._tuning.window_bytes // 4:
+            for _ in range(0, received_bytes, self._tuning.execute_bytes):
+                if not self.state.should_yield:
+                    self.execute()
 
     def execute(self) -> None:
         """Execute some committed entries. Call this again while `state.can_execute` is True."""
