@@ -14,7 +14,7 @@ from unisono.replicated._log.protocol.messages import (
     StartViewChange,
     ViewOk,
 )
-from unisono.replicated._log.protocol.read_index import ReadIndex
+from unisono.replicated._log.protocol.read_index import ROUNDS_PER_CHOICE, ReadIndex
 
 
 class Reader(Harness):
@@ -133,6 +133,16 @@ def test_primary_asks_the_quickest_voter_until_that_one_is_late() -> None:
     assert reader.direct(CheckView) == [("bc", CheckView(VIEW, 2))]
     reader.confirm(2, "b")
     assert reader.read() == [("b", CheckView(VIEW, 3))]
+
+
+def test_primary_finds_a_voter_that_has_become_quicker() -> None:
+    reader = Reader("a")
+    reader.read()
+    reader.confirm(1, "c")
+    for _ in range(ROUNDS_PER_CHOICE):
+        ((asked, question),) = reader.read()
+        reader.confirm(question.round, asked[0])
+    assert [asked for asked, _ in reader.read()] == ["b"]
 
 
 def test_unfinished_read_starts_again_in_the_next_view() -> None:

@@ -86,12 +86,12 @@ class ReplicaDriver:
         self._has_sent_last = True
         self._links = Links(
             deliver=self._deliver,
-            on_delivered=self._flush_now,
+            on_delivered=self.poll,
             on_multicasts=self._may_multicast.set,
             counters=self.core.counters,
         )
         self._disk = store and DiskWriter(
-            self.core, store, on_stored=self._flush_now, on_status=self._on_disk_status
+            self.core, store, on_stored=self.poll, on_status=self._on_disk_status
         )
         self._failure: Exception | None = None
         """An error from a callback, which a task of `run` raises again."""
@@ -234,12 +234,9 @@ class ReplicaDriver:
         """Act on the core's output. Call this after calling one of its methods directly."""
         if not self._is_flush_due:
             self._is_flush_due = True
-            self._loop.call_soon(self._flush)
-
-    def _flush_now(self) -> None:
-        """Save a loop iteration, unless there is other output to share the datagrams with."""
-        if not self._is_flush_due:
-            self._flush()
+            # Unlike `call_soon`, a timer runs after the sockets have been read once more. Under
+            # load, that saves a third of the datagrams.
+            self._loop.call_later(0, self._flush)
 
     def _flush(self) -> None:
         """Send and store everything that one loop iteration has produced."""

@@ -12,6 +12,7 @@ It may use the local state once two things have happened since it began:
 
 from collections import deque
 from dataclasses import dataclass
+from typing import Final
 
 from unisono._base.errors import CommitUnknown
 from unisono.replicated._limits import READ_ROUNDS_MAX
@@ -19,6 +20,9 @@ from unisono.replicated._log.protocol.active_view import ActiveView
 from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._log.protocol.configuration import ProcessId
 from unisono.replicated._log.protocol.messages import Addressed, CheckView, ViewOk, encode_message
+
+ROUNDS_PER_CHOICE: Final = 32
+"""How often all voters are asked, in case another has become the quickest."""
 
 
 @dataclass(slots=True)
@@ -50,6 +54,8 @@ class ReadIndex:
         """Ask for one confirmation of all queued reads. Only the primary knows their `index`."""
         if len(self.rounds) < READ_ROUNDS_MAX:
             self._number += 1
+            if self._number % ROUNDS_PER_CHOICE == 0:
+                self._peers = None
             voters = {me} if me in view.confirmers else set()
             self.rounds.append(_Round(self._number, self.unsent, voters, index))
             self.unsent = []
