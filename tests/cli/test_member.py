@@ -26,7 +26,7 @@ from unisono._cli.member.command import parse
 from unisono._cli.member.health import Health
 from unisono._cli.member.service import import_classes
 from unisono._runtime.cli_arguments import EXIT_REFUSED
-from unisono.replicated._log.driver import ReplicaDriver
+from unisono.replicated._log.protocol.replica import ReplicaCore
 from unisono.replicated._log.storage import records
 from unisono.testing import Cluster
 
@@ -164,14 +164,14 @@ def test_service_manager_is_notified(tmp_path: Path) -> None:
 def test_member_exits_with_an_error_if_its_replica_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    poll = ReplicaDriver.poll
+    take_direct = ReplicaCore.take_direct
 
-    def poll_until_broken(driver: ReplicaDriver) -> None:
+    def take_until_broken(core: ReplicaCore) -> object:
         if (tmp_path / "broken").exists():
             raise RuntimeError("injected")
-        poll(driver)
+        return take_direct(core)
 
-    monkeypatch.setattr(ReplicaDriver, "poll", poll_until_broken)
+    monkeypatch.setattr(ReplicaCore, "take_direct", take_until_broken)
     with member("--probe", "127.0.0.1:0") as running:
         (tmp_path / "broken").touch()
         with suppress(OSError):  # the member may exit first
@@ -185,7 +185,7 @@ def test_data_of_another_release_is_a_permanent_failure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr(records, "FORMAT_VERSION", records.FORMAT_VERSION + 1)
+        patch.setattr(records, "FORMAT_VERSION", records.JOURNALED_VERSION + 1)
         create(tmp_path / "data")
     result = command("member", "--data-dir", tmp_path / "data")
     assert result.returncode == EXIT_REFUSED

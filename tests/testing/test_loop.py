@@ -40,6 +40,13 @@ def test_sleeping_tasks_wake_at_their_deadlines(loop: VirtualLoop) -> None:
     assert woken == [(seconds, seconds) for seconds in (1, 2, 30, 10_000)]
 
 
+def test_timer_set_by_a_simulated_event_is_on_time(loop: VirtualLoop, scheduler: Scheduler) -> None:
+    fired: list[float] = []
+    scheduler.after(SECOND // 4, loop.call_later, 0.25, lambda: fired.append(loop.time()))
+    loop.run_until_complete(asyncio.sleep(5))
+    assert fired == [0.5]
+
+
 def test_woken_task_runs_before_time_advances(loop: VirtualLoop, scheduler: Scheduler) -> None:
     seen: list[int] = []
 

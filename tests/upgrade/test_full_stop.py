@@ -14,10 +14,6 @@ from tests.upgrade.releases import Release
 pytestmark = [pytest.mark.slow, pytest.mark.interop, pytest.mark.timeout(600)]
 
 
-def old_peer_works(deployment: Deployment) -> None:
-    deployment.replace(3, deployment.old)
-
-
 def old_peer_is_refused(deployment: Deployment) -> None:
     assert_refused(deployment, deployment.old, deployment.new)
 
@@ -36,7 +32,7 @@ def old_clients_are_refused(deployment: Deployment) -> None:
 EXPECTED: dict[type[Deployment], list[Callable[[Deployment], None]]] = {
     EmbeddedMembers: [old_peer_is_refused],
     StandaloneMembers: [old_clients_are_refused, old_peer_is_refused],
-    Ais: [old_clients_work, old_peer_works],
+    Ais: [old_clients_work, old_peer_is_refused],
     Fencing: [old_clients_work, old_peer_is_refused],
 }
 """What each upgraded service does with the pinned release. docs/how-to/upgrade.md must agree."""

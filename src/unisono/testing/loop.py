@@ -159,6 +159,17 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         self._woken = True
         return super().call_soon(callback, *args, context=context)
 
+    def call_at(
+        self,
+        when: float,
+        callback: Callable[[Unpack[_Ts]], object],
+        *args: *_Ts,
+        context: Context | None = None,
+    ) -> asyncio.TimerHandle:
+        """Set a timer, and end any jump in progress, which could otherwise pass it."""
+        self._woken = True
+        return super().call_at(when, callback, *args, context=context)
+
     def create_future(self) -> asyncio.Future[Any]:
         """Return a future that hashes by creation order."""
         return _Future(ordinal=next(self._ordinals), loop=self)

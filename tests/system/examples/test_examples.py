@@ -82,7 +82,7 @@ def test_kv_store_resumes_after_daemon_restart(tmp_path: Path) -> None:
         one.send("get colour", "set colour red", "get colour")
         one.expect("colour = blue")
         one.expect("colour = red")
-        one.finish(warning="lost their data or their daemon")
+        one.finish()
 
 
 def test_kv_store_prints_usage_for_unknown_command(instance: str) -> None:

@@ -9,7 +9,6 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-from unisono._base.errors import UnisonoError
 from unisono._cli.http_server import PLAIN_TEXT, HttpError, Request, Response
 from unisono.replicated._client.session import Session
 
@@ -41,7 +40,7 @@ class Health:
             self._is_wanted.clear()
             committed, self._next_commit = self._next_commit, None
             assert committed is not None
-            with suppress(UnisonoError):  # the probes time out
+            with suppress(Exception):  # the probes time out, and the service reports a failure
                 await self._session.commit(b"")
                 committed.set_result(None)
             await asyncio.sleep(COMMIT_INTERVAL_SECONDS_MIN)

@@ -20,7 +20,7 @@ from unisono._base.version import VERSION
 
 CLIENT_LEVELS: Final = Levels(3, 3)
 """The levels of the client protocol."""
-GROUP_PROTOCOL: Final = 2
+GROUP_PROTOCOL: Final = 3
 NO_LEVEL: Final = 0
 """The format level of a state that is still empty. Every release supports it."""
 LEVELS: Final = Levels(1, 2)

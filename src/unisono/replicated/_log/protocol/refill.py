@@ -14,7 +14,7 @@ from unisono.replicated._log.protocol.planning import Plan, Reports
 from unisono.replicated._log.protocol.reconfiguration import can_vote
 
 MAJORITY_LOST: Final = (
-    "Most voters have lost their data or their daemon, or were started from copies. Continuing "
+    "Most voters have lost their data, or were started from copies. Continuing "
     "with the most recent data that is left, from {}; the latest writes may be missing"
 )
 
