@@ -86,7 +86,7 @@ class ReplicaDriver:
         self._has_sent_last = True
         self._links = Links(
             deliver=self._deliver,
-            on_delivered=self.poll,
+            on_delivered=self._on_delivered,
             on_multicasts=self._may_multicast.set,
             counters=self.core.counters,
         )
@@ -234,9 +234,18 @@ class ReplicaDriver:
         """Act on the core's output. Call this after calling one of its methods directly."""
         if not self._is_flush_due:
             self._is_flush_due = True
-            # Unlike `call_soon`, a timer runs after the sockets have been read once more. Under
-            # load, that saves a third of the datagrams.
-            self._loop.call_later(0, self._flush)
+            if self.core.is_waiting:
+                # More input is likely, and a timer runs after the sockets have been read once
+                # more. Under load, that saves a third of the datagrams.
+                self._loop.call_later(0, self._flush)
+            else:
+                self._loop.call_soon(self._flush)
+
+    def _on_delivered(self) -> None:
+        if self._is_flush_due or self.core.is_waiting:
+            self.poll()
+        else:
+            self._flush()
 
     def _flush(self) -> None:
         """Send and store everything that one loop iteration has produced."""

@@ -680,12 +680,13 @@ class ReplicaCore:
             return True
         if not self.is_synced:
             return bool(self._members) and not self.is_suspended
-        if self._is_waiting or self._catch_up.join_delay:
+        if self.is_waiting or self._catch_up.join_delay:
             return True
         return self._role is not None and self._role.needs_tick
 
     @property
-    def _is_waiting(self) -> bool:
+    def is_waiting(self) -> bool:
+        """Whether any operation or round of reads is in progress."""
         state = self.state
         return bool(self.client.pending or self.reads.rounds) or state.commit < state.log.head.index
 
@@ -717,7 +718,7 @@ class ReplicaCore:
     def _tick_view(self, view: ActiveView) -> None:
         assert self._role is not None
         # A replica that is behind with executing is waiting for itself.
-        is_waiting = self._is_waiting and not self.state.can_execute
+        is_waiting = self.is_waiting and not self.state.can_execute
         if not view.commit_index:
             late = view.awaited
         elif isinstance(self._role, Primary):
