@@ -195,7 +195,7 @@ def test_mutant_is_detected(mutant: Mutant) -> None:
     ("versions", "words"),
     [
         (pack("<III", 9, 1, 1) + b"4.0\0more", "(release 4.0) uses AIS group protocol level 9"),
-        (pack("<III", 2, 8, 9) + b"3\n", "(release 3?) uses AIS format level 8 to 9"),
+        (pack("<III", GROUP_PROTOCOL, 8, 9) + b"3\n", "(release 3?) uses AIS format level 8 to 9"),
     ],
 )
 def test_incompatible_daemon_is_named_until_it_leaves(versions: bytes, words: str) -> None:
