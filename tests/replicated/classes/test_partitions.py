@@ -89,7 +89,8 @@ def test_commands_that_run_on_both_sides_count_once(backups: tuple[int, int]) ->
         await delete(replicas[3], "by 3")
         sim.heal()
         await asyncio.sleep(5)
-        await check(replicas, {"by 2", "by 3"}, {"by 2", "by 3"})
+        # Node 2's write completed on its own side of the partition, so it wins over the deletion.
+        await check(replicas, {"by 2", "by 3"}, {"by 3"})
 
     run(sim, scenario)
 

@@ -1,6 +1,8 @@
 """How the built-in types merge under `writes="always"`."""
 
 import asyncio
+from itertools import permutations
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -162,18 +164,51 @@ def test_request_executed_on_both_sides_counts_once() -> None:
     )
 
 
+def start_view(replica: Any, number: int) -> Any:
+    replica._link.context = CommandContext((0, 0), "", 0, 0, 0, 0)
+    replica._on_view(0, SimpleNamespace(number=number))
+    return replica
+
+
+@pytest.mark.parametrize("kind", [SetState, DictState])
 @pytest.mark.parametrize("deletes_first", [False, True])
-def test_writes_executed_in_opposite_orders_keep_their_key(deletes_first: bool) -> None:
-    one, two = create(SetState), create(SetState)
+@pytest.mark.parametrize("first_view", [0, 255])
+def test_writes_retried_in_the_opposite_order_keep_their_key(
+    kind: Any, deletes_first: bool, first_view: int
+) -> None:
+    write, delete = (("add", "k"), "discard") if kind is SetState else (("put", "k", 1), "delete")
+    one, two = start_view(create(kind), first_view), start_view(create(kind), first_view + 1)
     for replica, writers in (one, "ab"), (two, "ba"):
         for writer in writers:
             if deletes_first:
-                run(replica, writer, 1, "discard", "k")
-            run(replica, writer, 2, "add", "k")
-    for order in (one, two), (two, one), (one, two, one, two):
-        assert [*merged(*order)._items] == ["k"]
-    run(one, "c", 1, "discard", "k")
+                run(replica, writer, 1, delete, "k")
+            run(replica, writer, 2, *write)
+    third = create(kind)
+    for left, right in permutations([one, two]):
+        assert [*merged(left, right)._export()] == ["k"]
+        assert [*merged(merged(left, third), merged(right, third))._export()] == ["k"]
+    run(two, "a", 3, delete, "k")
     assert not merged(two, one)._items
+
+
+@given(st.data())
+def test_retries_and_merges_never_lose_a_key_that_nobody_deletes(data: st.DataObject) -> None:
+    replicas = [create(SetState) for _ in range(3)]
+    executed: list[set[str]] = [set() for _ in replicas]
+    for view in range(1, 10):
+        site, other = data.draw(SITES), data.draw(st.none() | SITES)
+        if other is not None:
+            replicas[site] = merged(replicas[site], replicas[other])
+            executed[site] |= executed[other]
+        start_view(replicas[site], view)
+        for writer in data.draw(st.permutations("abc"))[: data.draw(st.integers(0, 3))]:
+            if writer not in executed[site]:  # as the client table ensures
+                executed[site].add(writer)
+                run(replicas[site], writer, 1, "add", "k")
+        assert bool(replicas[site]._items) == bool(executed[site])
+    a, b, c = replicas
+    assert state(merged(a, b, c)) == state(merged(c, merged(b, a)))
+    assert bool(merged(a, b, c)._items) == any(executed)
 
 
 def test_concurrent_writes_that_were_deleted_separately_stay_deleted() -> None:

@@ -4,17 +4,17 @@ This is the observed-remove set of Bieniusa et al., "An Optimized Conflict-free 
 (2012), with a multi-value register per key, as in Almeida, Shoker and Baquero, "Delta State
 Replicated Data Types" (2018).
 
-Each write is tagged with a *dot*: its writer and that writer's request number. A version vector
-holds the highest number seen from each writer. The vector also serves as the tombstone of every
-deleted or overwritten value: if it covers a dot that the replica does not hold, that write has been
-superseded. Deletions therefore take no space. The vector has one entry for each time that a process
-has opened the object and written to it.
+Each write is tagged with a *dot*: its writer, that writer's request number, and the view that
+executed it. A replica remembers which dots it has seen. That also serves as the tombstone of every
+deleted or overwritten value: if the replica has seen a dot that it does not hold, that write has
+been superseded. Deletions therefore take no space. A view executes a writer's requests in order and
+without gaps, so one range of numbers for each writer and view is enough.
 
-Every log executes a writer's requests in order and without gaps, which the vector relies on. A
-request that is in flight when a partition begins may be executed on both sides. It has the same
-dot on both, so the merge counts it once. Two such writes to one key may be executed in opposite
-orders, which the published algorithms exclude: each has then superseded the other. The merge
-recognises this, unless both writes have since been through other merges, and keeps the later one.
+The view is part of the dot because the algorithms assume that each event happens once. A request
+that is in flight when a partition begins may be executed on one side, and retried in a later view
+on the other, in another order relative to other requests. The retry is a new event, which
+supersedes the earlier attempts. Only a later event can thus supersede an earlier one, and no two
+writes can cancel each other.
 
 Concurrent writes to one key are all kept until a later write or deletion supersedes them; dropping
 the losers early would make the merge non-associative. Readers see the one with the latest
@@ -26,12 +26,16 @@ from hashlib import blake2b
 from struct import Struct
 from typing import Any, Final, Self
 
+from unisono.replicated._log.protocol.log import ViewRecord
 from unisono.replicated._state.plain_values import decode, encode, pack
 from unisono.replicated._state.replicated_object import Replicated
 
 _WRITER_BYTES: Final = 12
 _VERSION: Final = Struct(f">Q{_WRITER_BYTES}sQ")
-"""A timestamp, a writer and a request number. Big-endian, so that versions sort by time."""
+"""A timestamp, a writer and a request number. Big-endian, so that versions sort by time.
+
+The view number follows, in as few bytes as it needs.
+"""
 
 
 class ObservedRemoveMap(Replicated):
@@ -56,21 +60,34 @@ class ObservedRemoveMap(Replicated):
         Their values are encoded, because they would otherwise be nested one level deeper.
         """
         self._seen: dict[bytes, int] = {}
-        """The version vector."""
-        self._merged: dict[bytes, int] = {}
-        """A vector that covers the writes which only one side of some merge had seen.
+        """The highest request number of each writer."""
+        self._seen_by_view: dict[bytes, dict[int, tuple[int, int]]] = {}
+        """The first and last request number of each writer, in each view other than 0."""
+        self._view = 0
+        """The number of the current view, or 0 if the object was created in it."""
 
-        Any other value was written after all the writes to its key that this replica has seen.
-        """
+    def _on_view(self, index: int, view: ViewRecord) -> None:  # an override
+        if self._is_mergeable:
+            self._view = view.number
 
     def _record_writes(self, keys: Iterable[Any]) -> None:
         context = self._context
         writer = blake2b(context.writer_name.encode(), digest_size=_WRITER_BYTES).digest()
         version = _VERSION.pack(context.time_ns % 2**64, writer, context.number)
+        if view := self._view:
+            version += view.to_bytes((view.bit_length() + 7) // 8)
+            self._extend_range(writer, view, context.number, context.number)
         for key in keys:
             self._versions[key] = version
             self._siblings.pop(key, None)
         self._seen[writer] = context.number
+
+    def _extend_range(self, writer: bytes, view: int, first: int, last: int) -> None:
+        if writer not in self._seen_by_view:
+            self._seen_by_view[writer] = {}
+        ranges = self._seen_by_view[writer]
+        low, high = ranges.get(view, (first, last))
+        ranges[view] = min(low, first), max(high, last)
 
     def _record_removals(self, keys: Iterable[Any]) -> None:
         for key in keys:
@@ -100,12 +117,12 @@ class ObservedRemoveMap(Replicated):
             ours, theirs = self._get_writes(key), other._get_writes(key)
             if ours != theirs:
                 self._set_writes(key, self._merge_writes(ours, other, theirs))
-        for writer in {**self._seen, **other._seen}:
-            low, high = sorted([self._seen.get(writer, 0), other._seen.get(writer, 0)])
-            earlier = max(self._merged.get(writer, 0), other._merged.get(writer, 0))
-            self._seen[writer] = high
-            if merged := high if low < high else earlier:
-                self._merged[writer] = merged
+        for writer, number in other._seen.items():
+            self._seen[writer] = max(number, self._seen.get(writer, 0))
+        for writer, ranges in other._seen_by_view.items():
+            for view, (first, last) in ranges.items():
+                self._extend_range(writer, view, first, last)
+        self._view = max(self._view, other._view)
 
     def _merge_writes(
         self, ours: dict[bytes, Any], other: Self, theirs: dict[bytes, Any]
@@ -113,22 +130,18 @@ class ObservedRemoveMap(Replicated):
         """Return the writes to one key that neither replica has superseded."""
         writes = {version: ours[version] for version in ours if not other._has_seen(version)}
         for version, value in theirs.items():
-            if version in ours:  # a conditional request can have different effects on each side
+            if version in ours:  # at level 1, attempts with different effects had the same dot
                 writes[version] = max(value, ours[version], key=lambda each: encode(pack(each)))
             elif not self._has_seen(version):
                 writes[version] = value
-        is_mutual = ours and theirs and not writes
-        if is_mutual and not (self._were_merged(ours) and other._were_merged(theirs)):
-            latest = max(*ours, *theirs)
-            return {latest: (ours | theirs)[latest]}
         return writes
 
-    def _were_merged(self, versions: Iterable[bytes]) -> bool:
-        dots = map(_VERSION.unpack, versions)
-        return all(number <= self._merged.get(writer, 0) for _, writer, number in dots)
-
     def _has_seen(self, version: bytes) -> bool:
-        _, writer, number = _VERSION.unpack(version)
+        """Return True if this replica has seen a write, or a later attempt at the same request."""
+        _, writer, number = _VERSION.unpack_from(version)
+        if written_in := int.from_bytes(version[_VERSION.size :]):
+            ranges = self._seen_by_view.get(writer, {}).items()
+            return any(view >= written_in and low <= number <= high for view, (low, high) in ranges)
         return bool(number <= self._seen.get(writer, 0))
 
     def _get_writes(self, key: Any) -> dict[bytes, Any]:

@@ -69,6 +69,7 @@ class Revisioned(ObservedRemoveMap):
         """Whether the history goes back to `FIRST_REVISION`."""
 
     def _on_view(self, index: int, view: ViewRecord) -> None:  # an override
+        super()._on_view(index, view)
         if self._revision > FIRST_REVISION:
             self._skip_lost_revisions()
 
