@@ -14,6 +14,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Generator, Iterator, Sequence
+from contextlib import ExitStack
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -22,7 +23,7 @@ import pytest
 from blockbuster import BlockBuster
 from hypothesis import HealthCheck, settings
 
-from tests.support import requirements, selection
+from tests.support import process_group, requirements, selection
 from tests.support.cases import EXAMPLES
 from tests.support.quarantine import Quarantine
 
@@ -109,6 +110,10 @@ def pytest_configure(config: pytest.Config) -> None:
         # Background jobs of a shell ignore SIGINT, and the processes that tests start would inherit
         # that.
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    if not hasattr(config, "workerinput"):
+        stack = ExitStack()
+        stack.enter_context(process_group.anchored())
+        config.add_cleanup(stack.close)
     config.stash[DESELECTED] = Counter()
     config.pluginmanager.register(Quarantine())
     reporter = config.pluginmanager.get_plugin("terminalreporter")
