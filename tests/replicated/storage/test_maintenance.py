@@ -1,5 +1,6 @@
 """Tests of inspection, backups, restores and forced clusters on the level of files."""
 
+import os
 from collections.abc import Callable
 from pathlib import Path
 
@@ -209,3 +210,34 @@ def test_damaged_snapshot_cannot_be_salvaged(tmp_path: Path) -> None:
     replace_in(tmp_path / "main.db", b"other chunk", b"wrong chunk")
     with pytest.raises(StorageError, match="no usable data"):
         force_new_cluster(tmp_path, salvage=True)
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("command", ["force", "salvage", "restore", "force in root's directory"])
+def test_root_leaves_files_to_the_service_user(tmp_path: Path, command: str) -> None:
+    create(data := tmp_path / "data")
+    backup(data, tmp_path / "backup")
+    for path in data.glob("*" if command == "restore" else "main.journal"):
+        path.unlink()
+    if command == "salvage":
+        (data / "main.witness").unlink()
+    for path in [*data.iterdir(), *([] if "root's" in command else [data])]:
+        os.chown(path, 1234, 5678)
+    if command == "restore":
+        restore(tmp_path / "backup", data)
+    else:
+        force_new_cluster(data, salvage=command == "salvage")
+    assert {(each.stat().st_uid, each.stat().st_gid) for each in data.rglob("*")} == {(1234, 5678)}
+
+
+@pytest.mark.root
+def test_root_does_not_follow_the_service_users_links(tmp_path: Path) -> None:
+    create(data := tmp_path / "data")
+    os.chown(data, 1234, 5678)
+    (victim := tmp_path / "victim").write_text("intact")
+    (data / "main.hard").hardlink_to(victim)
+    (data / "main.journal").unlink()
+    (data / "main.journal").symlink_to(victim)
+    with pytest.raises(StorageError, match="symbolic link"):
+        force_new_cluster(data)
+    assert (victim.stat().st_uid, victim.read_text()) == (0, "intact")

@@ -25,6 +25,7 @@ JOURNAL_BYTES: Final = MIB
 DATA_BYTES_MAX: Final = 128 * KIB
 """The size of the entries above which writing them twice costs more than the database does."""
 _GROWTH_BYTES: Final = 64 * KIB
+_FLAGS: Final = os.O_WRONLY | os.O_NOFOLLOW  # root may be working in another user's directory
 _HEADER: Final = Layout(f"<{STORE_ID_BYTES}sII")
 """The store's ID, and the lengths of the sealed manifest and of the body that follow.
 
@@ -44,9 +45,9 @@ class JournalWriter:
         self._store_id = store_id
         self._offset = JOURNAL_BYTES
         self._size = 0
-        os.close(os.open(path, os.O_WRONLY | os.O_CREAT, 0o600))
+        os.close(os.open(path, _FLAGS | os.O_CREAT, 0o600))
         sync_directory(path.parent)
-        self._descriptor = os.open(path, os.O_WRONLY | os.O_DSYNC)
+        self._descriptor = os.open(path, _FLAGS | os.O_DSYNC)
 
     def append(self, sealed: bytes, previous: Position, entries: list[Entry]) -> bool:
         """Durably add a manifest and the entries after `previous`. Return False if they do not fit.
@@ -85,7 +86,7 @@ class JournalWriter:
 
     def disable_fsync(self) -> None:
         """Stop flushing records to the disk."""
-        previous, self._descriptor = self._descriptor, os.open(self._path, os.O_WRONLY)
+        previous, self._descriptor = self._descriptor, os.open(self._path, _FLAGS)
         os.close(previous)
 
     def close(self) -> None:

@@ -3,6 +3,9 @@
 import fcntl
 import os
 import shutil
+import stat
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from hashlib import blake2b
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -159,3 +162,37 @@ class ExclusiveLock:
         descriptor, self.descriptor = self.descriptor, -1
         if descriptor >= 0:
             os.close(descriptor)
+
+
+@contextmanager
+def lock_for_maintenance(directory: Path) -> Iterator[None]:
+    """Lock a data directory. If root creates files in it, leave them to the member's user.
+
+    That is the owner of the directory or, if that is root, of the main database.
+    """
+    with closing(ExclusiveLock(directory)) as lock:
+        owner, database = os.fstat(lock.descriptor), LogFiles(directory).database
+        if not owner.st_uid and exists(database):
+            owner = database.lstat()
+        try:
+            yield
+        finally:
+            if owner.st_uid and os.geteuid() == 0:
+                for name in os.listdir(lock.descriptor):  # noqa: PTH208  # takes a descriptor
+                    if name.startswith((f"{MAIN_STEM}.", "object-", RESTORE_MARKER)):
+                        _give_away(name, lock.descriptor, owner)
+
+
+def _give_away(name: str, directory: int, owner: os.stat_result) -> None:
+    """Change the owner of one of root's files, unless it is a link that may lead elsewhere."""
+    status = os.lstat(name, dir_fd=directory)
+    if status.st_uid or stat.S_ISLNK(status.st_mode):
+        return
+    descriptor = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=directory)
+    try:
+        status = os.fstat(descriptor)
+        if stat.S_ISDIR(status.st_mode) or status.st_nlink == 1:
+            os.fchown(descriptor, owner.st_uid, owner.st_gid)
+            os.fsync(descriptor)
+    finally:
+        os.close(descriptor)

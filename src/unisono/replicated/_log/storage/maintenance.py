@@ -39,7 +39,7 @@ from unisono.replicated._log.protocol.storage import (
 )
 from unisono.replicated._log.protocol.view_change import MERGEABLE_CLUSTER
 from unisono.replicated._log.storage.backup_file import read_backup_file, write_backup_file
-from unisono.replicated._log.storage.layout import RESTORE_MARKER, ExclusiveLock, LogFiles
+from unisono.replicated._log.storage.layout import RESTORE_MARKER, LogFiles, lock_for_maintenance
 from unisono.replicated._log.storage.log_store import LogStore
 from unisono.replicated._log.storage.reader import read_directory, read_verified_prefix
 from unisono.replicated._log.storage.records import Progress, cut_into_batches, storage_errors
@@ -184,7 +184,7 @@ def restore(file: Path, data_dir: Path, progress: Progress | None = None) -> Non
         _check_level(contents, file)
     with storage_errors("restore into", data_dir):
         create_directory(data_dir)
-        with closing(ExclusiveLock(data_dir)):
+        with lock_for_maintenance(data_dir):
             if any(path.name != "lost+found" for path in data_dir.iterdir()):
                 raise StorageError(f"{data_dir} is not empty: restore into a new directory")
             marker = data_dir / RESTORE_MARKER
@@ -216,7 +216,7 @@ def force_new_cluster(
             lose acknowledged writes. Without it, such a main log is an error.
     """
     progress = progress or _ignore_progress
-    with storage_errors("force a new cluster from", data_dir), closing(ExclusiveLock(data_dir)):
+    with storage_errors("force a new cluster from", data_dir), lock_for_maintenance(data_dir):
         main, *others = read_directory(data_dir, progress)
         contents = main.to_contents()
         _check_level(contents, data_dir)
