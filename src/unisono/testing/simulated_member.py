@@ -9,9 +9,9 @@ from typing import Final
 
 from unisono._base.errors import ConnectionLost, UsageError
 from unisono._base.ids import NodeId
+from unisono._client.aio.stream import StreamConnection
 from unisono._engine.embedded.direct import DirectChannels
 from unisono._engine.embedded.running_member import MemberSpec
-from unisono._os.watched_socket import Socket
 from unisono.testing.process import ProcessState
 
 POLL_INTERVAL_SECONDS: Final = 0.001
@@ -29,11 +29,11 @@ class SimulatedMember:
         self.direct = DirectChannels(self._transmit)
         process.server.node.on_direct = self._on_direct
 
-    def connect(self) -> Socket:
-        """Open a socket to the member. Raises ConnectionLost if it has stopped."""
+    def connect(self) -> StreamConnection:
+        """Open a connection to the member. Raises ConnectionLost if it has stopped."""
         if not self._process.server.node.running:
             raise ConnectionLost(f"the embedded member on node {self._process.node} has stopped")
-        return self._process.open_stream()
+        return StreamConnection(self._process.open_stream())
 
     async def stop(self) -> None:
         """Leave the ring and wait until the member has stopped."""

@@ -176,3 +176,12 @@ def test_only_another_cluster_passes_on_leases_and_tokens() -> None:
     assert table.holders() == [1]
     table.end_delay(table.counters.delayed_at, 60)
     assert table.tickets[ONE, 2].token == 1_001
+
+
+def test_record_of_the_same_cluster_prolongs_a_delay_for_lost_entries() -> None:
+    table = Table()
+    table.counters.cluster, table.counters.delayed_at = b"same", 5
+    table.inherit(b"same", 60, 1_000)
+    table.end_delay(5, 0)
+    assert table.counters.delayed_at
+    assert table.counters.seconds_max > 50

@@ -57,6 +57,8 @@ class EmbeddedRoute(Route):
 
     def __init__(self, destination: Destination, node: Node, spec: StoreSpec) -> None:
         super().__init__(destination, node)
+        self.will_serve = False
+        """Whether a new cluster should wait for the record of leases that `serve` will read."""
         self._spec = spec
         self._stack = AsyncExitStack()
         self._owner_pid = 0
@@ -77,6 +79,8 @@ class EmbeddedRoute(Route):
         self._gateway = self._stack.enter_context(closing(await self._create_gateway(member)))
         if spec.serve.addresses:
             await self._stack.enter_async_context(self._serve(member, spec.serve))
+        elif member.hand_over and not self.will_serve:
+            member.hand_over.finish()
         self.member = member
 
     async def _start_member(self) -> Member:
@@ -177,6 +181,8 @@ class EmbeddedRoute(Route):
                 gateway = stack.enter_context(closing(await self._create_gateway(member)))
                 member.count_clients = gateway.count_clients
                 await stack.enter_async_context(listen(gateway, options))
+                if member.hand_over:
+                    member.hand_over.finish()
                 stack.push_async_callback(gateway.drain)
                 yield gateway
         finally:

@@ -5,6 +5,9 @@ The successor must then grant nothing until the latest of their leases has expir
 Cheriton, 1989, section 2). That time is recorded before any client learns of the renewal, and a
 little generously, so that there is about one small write per second. The file is not synced,
 because it only has to outlive the process.
+
+A member records when it appends an entry, because it may acknowledge long before it executes. So
+the majority that commits a grant or a renewal has recorded it, and `hand_over` consults a majority.
 """
 
 import asyncio
@@ -15,15 +18,25 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from msgspec import DecodeError
+
 from unisono._base.errors import ConfigError
 from unisono._os.exhaustion import EXHAUSTED
 from unisono._os.lease_host import lease_host
 from unisono._os.process_identity import boot_id
 from unisono.replicated._limits import CLOCK_RATE_RATIO_MAX, REMOTE_LEASE_SECONDS_MAX
 from unisono.replicated._log.driver import LOG
+from unisono.replicated._log.protocol.log import Entry, decode_view_record
 from unisono.replicated._server.member_session import MemberSession
 from unisono.replicated._state.leases import LOCK_TABLE, LeaseRecord
-from unisono.replicated._state.operations import Inherit, encode_operation
+from unisono.replicated._state.lock_table import KIND
+from unisono.replicated._state.operations import (
+    Connect,
+    Inherit,
+    Request,
+    decode_entry,
+    encode_operation,
+)
 
 SLACK_SECONDS: Final = 1.0
 SLACK_TOKENS: Final = 1_000_000
@@ -65,12 +78,27 @@ class LeaseHorizon:
         self._descriptor = -1
         self._has_warned = False
         self._timer: asyncio.TimerHandle | None = None
+        self._state = state = session.driver.core.state
+        self._seconds = 0.0
+        """The longest lease that may have tickets at the head of the log."""
+        self._new_seconds = 0.0
+        """The longest lease of the sessions that the table may not have yet."""
+        self._connected_at = self._locked_at = 0
+        """The indexes of the last such session, and of the last request that may add a ticket."""
+        self._token_base = 0
+        self._is_handing_over = False
         self._inherited = self._record = self._read()
         if self._inherited.token:
             self._hand_over(is_committed=False)
+        for lease in session.catalog.leases.sessions.values():
+            self.cover(lease)
+        for entry in state.log.between(state.executor.position.index, state.log.head.index):
+            self._on_append(entry)
+        state.on_append = self._on_append
 
     def close(self) -> None:
         """Stop recording. Leases that are still running remain on record."""
+        self._state.on_append = None
         self._clear_if_unused()
         if self._timer is not None:
             self._timer.cancel()
@@ -79,10 +107,40 @@ class LeaseHorizon:
 
     def cover(self, lease: LeaseRecord) -> None:
         """Make sure that the record covers a lease that has just been renewed."""
-        if not _may_outlive_table(lease):
+        if _may_outlive_table(lease):
+            self._seconds = max(self._seconds, lease.seconds)
+            self._extend()
+
+    def _on_append(self, entry: Entry) -> None:
+        """Cover whatever an entry may grant or renew, without knowing its outcome."""
+        if not entry.client:
+            token_base = decode_view_record(entry.data).configuration.token_base
+            self._token_base = max(self._token_base, token_base)
             return
-        ends_at = self._now() + lease.seconds * CLOCK_RATE_RATIO_MAX
-        record, token = self._record, self._table.next_token
+        try:
+            operation = decode_entry(entry.data)
+        except (DecodeError, UnicodeDecodeError):
+            return
+        if type(operation) is Request and operation.kind == KIND:
+            lease = self._session.catalog.leases.live.get(operation.lease)
+            if lease is None or lease.origin is None:
+                seconds = lease.seconds if lease else self._new_seconds
+                self._seconds, self._locked_at = max(self._seconds, seconds), entry.index
+        elif type(operation) is Connect and operation.origin is None:
+            earlier = self._new_seconds if self._is_unexecuted(self._connected_at) else 0.0
+            self._new_seconds, self._connected_at = max(earlier, operation.seconds), entry.index
+        elif type(operation) is Inherit and operation.cluster != self._state.cluster:
+            self._token_base = max(self._token_base, min(operation.token, TOKEN_MAX))
+        if self._seconds:
+            self._extend()
+
+    def _is_unexecuted(self, index: int) -> bool:
+        return self._state.executor.position.index < min(index, self._state.log.head.index)
+
+    def _extend(self) -> None:
+        ends_at = self._now() + self._seconds * CLOCK_RATE_RATIO_MAX
+        token = max(self._table.next_token, self._token_base + self._state.log.head.index)
+        record = self._record
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(SLACK_SECONDS, self._on_timer)
         elif ends_at <= record.ends_at and token + SLACK_TOKENS // 2 <= record.token:
@@ -90,6 +148,7 @@ class LeaseHorizon:
         self._write(max(ends_at + SLACK_SECONDS, record.ends_at), token + SLACK_TOKENS)
 
     def _hand_over(self, is_committed: bool) -> None:
+        self._is_handing_over = not is_committed
         if not (is_committed or self._session.is_stopping):
             _, cluster, ends_at, token = self._inherited
             seconds = max(ends_at - self._now(), 0.0)
@@ -113,8 +172,11 @@ class LeaseHorizon:
 
     def _clear_if_unused(self) -> None:
         table = self._table  # during a lock delay, it does not know all holders
-        leases = self._session.catalog.leases.sessions.values()
-        if self._timer and not (table.counters.delayed_at or any(map(_may_outlive_table, leases))):
+        if self._timer is None or self._is_handing_over or self._is_unexecuted(self._locked_at):
+            return
+        leases = filter(_may_outlive_table, self._session.catalog.leases.sessions.values())
+        self._seconds = max((each.seconds for each in leases), default=0.0)
+        if not (table.counters.delayed_at or self._seconds):
             self._timer.cancel()
             self._timer = None
             self._write(0.0, self._table.next_token)
@@ -158,7 +220,7 @@ class LeaseHorizon:
         return record._replace(ends_at=ends_at, token=record.token * (record.token < TOKEN_MAX))
 
     def _write(self, ends_at: float, token: int) -> None:
-        cluster, inherited = self._table.counters.cluster, self._inherited
+        cluster, inherited = self._state.cluster, self._inherited
         if self._is_delaying:  # this member may not outlive the delay either
             cluster, ends_at = inherited.cluster, max(ends_at, inherited.ends_at)
         self._record = _Record(self._boot, cluster, ends_at, max(token, inherited.token))

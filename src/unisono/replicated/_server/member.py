@@ -21,6 +21,7 @@ from unisono.replicated._log.driver import LOG, ReplicaDriver
 from unisono.replicated._log.interfaces import MemberHost
 from unisono.replicated._log.protocol.settings import ReplicaSettings
 from unisono.replicated._server.changes import Changes
+from unisono.replicated._server.hand_over import HandOver
 from unisono.replicated._server.hosts import Hosts
 from unisono.replicated._server.key_expiry import KeyExpiry
 from unisono.replicated._server.key_watches import Watches
@@ -57,6 +58,7 @@ class Member:
         self.namespace = namespace
         self.session: MemberSession
         self.submitter: Submitter
+        self.hand_over: HandOver | None = None
         self.changes = Changes()
         self.hosts = Hosts()
         self.expiry: LeaseExpiry
@@ -116,6 +118,8 @@ class Member:
         self.catalog.on_wake = self.changes.wake
         self.session.on_synced.append(self._on_synced)
         self.submitter = Submitter(self.session)
+        if self.data_dir is None:
+            self.hand_over = HandOver(self.session, self.submitter.submit)
         self.expiry = LeaseExpiry(self.session, self.lease_seconds * _SESSION_SHARE)
         self.key_expiry = KeyExpiry(self.session)
         self.hosts.start(self.session)

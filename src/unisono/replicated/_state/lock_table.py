@@ -175,6 +175,9 @@ class LockTable:
         """Respect the tokens of another cluster, and its holders for another `seconds`."""
         counters = self.counters
         if cluster == counters.cluster:
+            if counters.delayed_at:  # the lost entries may have granted a longer lease
+                lease_seconds = seconds / limits.CLOCK_RATE_RATIO_MAX
+                counters.seconds_max = max(counters.seconds_max, lease_seconds)
             return
         counters.token = max(counters.token, token)
         if not seconds:

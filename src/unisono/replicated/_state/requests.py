@@ -42,6 +42,8 @@ class Requests:
     """The part of a catalog that clients use. It has no state of its own."""
 
     def __init__(self, catalog: Tables) -> None:
+        self.on_inherit: Callable[[bytes], object] = bool
+        """Called with the client ID of each member whose `Inherit` has been executed."""
         self._catalog = catalog
         self._leases = catalog.leases
 
@@ -171,6 +173,7 @@ class Requests:
                 locks.end_delay(began_at, seconds)
             case operations.Inherit(cluster, seconds, token):
                 locks.inherit(cluster, seconds, token)
+                self.on_inherit(entry.client)
 
     def _connect(self, entry: Entry, operation: operations.Connect) -> None:
         table = self._leases
