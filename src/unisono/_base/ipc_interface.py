@@ -5,13 +5,16 @@ exec/ipc_glue.c plays this role.
 """
 
 from enum import IntEnum
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from unisono._base.errors import CsError
 from unisono._base.event import event
 from unisono._base.ids import ClientId, Pid
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer
+
+if TYPE_CHECKING:
+    from unisono._base.wire.stream_protocol import ToClient, ToDaemon
 
 
 class Service(IntEnum):
@@ -61,6 +64,14 @@ class ClientRequest:
     message: memoryview
     has_more: bool = False
     """Whether further requests of this client are known to be waiting, which may share a packet."""
+
+
+@event
+class DirectRequest:
+    """A request from a stream client on the member's own event loop, which is never framed."""
+
+    client: ClientId
+    request: "ToDaemon"
 
 
 @event
@@ -132,6 +143,14 @@ class NotifyAll:
     def split(self) -> list[Notify]:
         """Return the equivalent effects for one event each."""
         return [Notify(self.client, list(pieces)) for pieces in self.events]
+
+
+@event
+class DirectEvent:
+    """A reply or an event for a client that sends `DirectRequest`s."""
+
+    client: ClientId
+    event: "ToClient"
 
 
 @event

@@ -4,6 +4,7 @@ A batch is closed before it would exceed 32 kB, and a larger message forms a bat
 `unisono._base.wire.stream_protocol` defines the format.
 """
 
+from abc import abstractmethod
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Sequence
@@ -38,112 +39,34 @@ _COPY_BYTES_MAX: Final = 4_096
 """Payloads shorter than this are concatenated with their header; longer ones are not copied."""
 
 
-class StreamCore(Core):
-    """The state of a stream-protocol connection. It implements `SocketCore`."""
+class BatchingCore(Core):
+    """The part of the stream protocol that does not depend on frames: batches and records."""
 
-    __slots__ = (
-        "_append",
-        "_input",
-        "_output",
-        "_pending",
-        "_safe",
-        "_sent_bytes",
-        "_space",
-        "_start",
-        "datagrams",
-        "has_relay",
-        "received_counts",
-        "sent_counts",
-        "space",
-        "unsent_bytes",
-    )
+    __slots__ = ("_append", "_pending", "_safe", "_space", "has_relay", "unsent_bytes")
 
     def __init__(self) -> None:
         super().__init__()
         self.unsent_bytes = 0
         """The number of bytes ready to be sent, excluding the open batch."""
-        self.sent_counts: list[int] = []
-        """Results of `sendmsg` that `sent` has yet to process."""
-        self.received_counts: list[int] = []
-        """Results of `recv_into` that `received` has yet to process."""
         self.has_relay = False
         """Whether the daemon relays this replica's datagrams."""
-        self.datagrams: list[tuple[bytes, tuple[int, int]]] = []
-        """The datagrams of the last read, with their senders. The driver removes them."""
-        self._output: deque[Buffer] = deque()
-        self._start = 0
-        """The offset of the unsent part within the first output buffer."""
-        self._sent_bytes = 0
-        """The number of bytes that have been sent but not yet removed from the output."""
         self._pending: list[bytes] = []
         self._append = self._pending.append
         self._space = -1
         """The largest payload that fits in the open batch. Negative if no batch is open."""
         self._safe = False
-        self._input = ReceiveBuffer()
-        self.space = self._input.space
-        """Returns the buffer for the next read. It must not be called while `has_frames` is true.
-        """
 
-    # -- sending -----------------------------------------------------------------------------------
+    @abstractmethod
+    def _close_batch(self) -> None:
+        """Move the open batch, if any, to the output."""
+
+    @abstractmethod
+    def _queue_query(self, request_id: int, what: int, argument: bytes) -> None: ...
 
     def finish(self) -> None:
         """Close the open batch, if any, and add it to the output."""
         if self._pending:
             self._close_batch()
-
-    def output(self) -> list[Buffer]:
-        """Return the next buffers to send. The driver reports its progress with `sent`."""
-        pieces = list(islice(self._output, _PIECES_MAX))
-        if self._start:
-            pieces[0] = memoryview(pieces[0])[self._start :]
-        return pieces
-
-    def sent(self, count: int = 0) -> None:
-        """Discard `count` bytes of output, in addition to those recorded in `sent_counts`."""
-        counts, output = self.sent_counts, self._output
-        self._sent_bytes += count
-        while counts:
-            self._sent_bytes += counts[-1]
-            counts.pop()
-        while self._sent_bytes:
-            remaining = len(output[0]) - self._start
-            if self._sent_bytes < remaining:
-                self.unsent_bytes -= self._sent_bytes
-                self._start += self._sent_bytes
-                self._sent_bytes = 0
-            else:
-                self.unsent_bytes -= remaining
-                self._sent_bytes -= remaining
-                self._start = 0
-                output.popleft()
-
-    def start_handshake(self) -> None:
-        """Queue a HELLO frame."""
-        self._queue_frame(stream_protocol.encode_hello())
-
-    def _queue_frame(self, frame: Buffer) -> None:
-        length = len(frame)
-        self.unsent_bytes += length
-        self._output.append(frame)
-
-    def _declare_replica(self) -> None:
-        query = stream_protocol.QueryType.REPLICA
-        self._queue_frame(stream_protocol.encode_query(0, query, relay.OFFER))
-
-    def add_datagram(self, target: tuple[int, int], data: bytes) -> None:
-        """Queue a datagram for a member, unless the daemon has no relay or is not reading."""
-        if self.has_relay and self.unsent_bytes < _DATAGRAMS_UNSENT_BYTES_MAX:
-            length = relay.FRAME.size + len(data)
-            self.unsent_bytes += length
-            self._output.append(relay.FRAME.pack(length, relay.DATAGRAM, *target) + data)
-
-    def _queue_join(self) -> None:
-        self._queue_frame(stream_protocol.encode_join(self.name, rings=self._rings))
-
-    def _queue_leave(self) -> None:
-        self._close_batch()
-        self._queue_frame(stream_protocol.encode_leave())
 
     def add(self, data: Buffer, safe: bool = False) -> AddResult:
         """Queue one message, appending it to the open batch if it fits."""
@@ -216,6 +139,143 @@ class StreamCore(Core):
         super().fail(reason)
         self._space = -1
 
+    def _queued_count(self) -> int:
+        return self.commits.sent + len(self._pending)
+
+    def _declare_replica(self) -> None:
+        self._queue_query(0, stream_protocol.QueryType.REPLICA, relay.OFFER)
+
+    def request_status(self, *, diagnosis: bool = False) -> int:
+        """Queue a status query, whose response is JSON, and return its request ID."""
+        request_id = self._new_request_id()
+        argument = stream_protocol.WITH_DIAGNOSIS if diagnosis else b""
+        self._queue_query(request_id, stream_protocol.QueryType.STATUS, argument)
+        return request_id
+
+    def request_members(self, name: bytes) -> int:
+        """Queue a query for a group's members and return its request ID."""
+        request_id = self._new_request_id()
+        self._queue_query(request_id, stream_protocol.QueryType.MEMBERS, name)
+        return request_id
+
+    def decode_members(self, body: bytes) -> tuple[Member, ...]:
+        """Decode the response to a membership query, which has the body of a VIEW frame."""
+        view = stream_protocol.decode_view_body(memoryview(body))
+        return tuple(self._intern_member(entry.node_id, entry.pid) for entry in view.members)
+
+    def _on_record(self, event: stream_protocol.ToClient) -> None:
+        match event:
+            case stream_protocol.Batch(node_id, pid, batch, transitional):
+                self._on_batch(node_id, pid, batch, transitional)
+            case stream_protocol.View(members, joined, remaining, quorate):
+                parts = (
+                    [MemberEntry(*entry) for entry in part] for part in (members, joined, remaining)
+                )
+                self._on_view(*parts, quorate=quorate)
+            case stream_protocol.Ring(ring, nodes):
+                self._on_ring(Ring(ring, tuple(nodes)))
+            case stream_protocol.Reply(_, error):
+                self._on_reply(error)
+            case stream_protocol.Answer(0, _, relay.OFFER):
+                self.has_relay = True
+            case stream_protocol.Answer(request_id, error, body):
+                self._on_response(request_id, error, bytes(body))
+            case stream_protocol.Progress():
+                pass  # this core sends no request that reports progress
+            case stream_protocol.Welcome(_, node_id, pid, _):
+                self._on_handshake(node_id, pid)
+            case stream_protocol.Incompatible(daemon):
+                self.incompatible_daemon = daemon
+            case _:
+                assert_never(event)
+
+
+class StreamCore(BatchingCore):
+    """The state of a stream-protocol connection. It implements `SocketCore`."""
+
+    __slots__ = (
+        "_input",
+        "_output",
+        "_sent_bytes",
+        "_start",
+        "datagrams",
+        "received_counts",
+        "sent_counts",
+        "space",
+    )
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.sent_counts: list[int] = []
+        """Results of `sendmsg` that `sent` has yet to process."""
+        self.received_counts: list[int] = []
+        """Results of `recv_into` that `received` has yet to process."""
+        self.datagrams: list[tuple[bytes, tuple[int, int]]] = []
+        """The datagrams of the last read, with their senders. The driver removes them."""
+        self._output: deque[Buffer] = deque()
+        self._start = 0
+        """The offset of the unsent part within the first output buffer."""
+        self._sent_bytes = 0
+        """The number of bytes that have been sent but not yet removed from the output."""
+        self._input = ReceiveBuffer()
+        self.space = self._input.space
+        """Returns the buffer for the next read. It must not be called while `has_frames` is true.
+        """
+
+    # -- sending -----------------------------------------------------------------------------------
+
+    def output(self) -> list[Buffer]:
+        """Return the next buffers to send. The driver reports its progress with `sent`."""
+        pieces = list(islice(self._output, _PIECES_MAX))
+        if self._start:
+            pieces[0] = memoryview(pieces[0])[self._start :]
+        return pieces
+
+    def sent(self, count: int = 0) -> None:
+        """Discard `count` bytes of output, in addition to those recorded in `sent_counts`."""
+        counts, output = self.sent_counts, self._output
+        self._sent_bytes += count
+        while counts:
+            self._sent_bytes += counts[-1]
+            counts.pop()
+        while self._sent_bytes:
+            remaining = len(output[0]) - self._start
+            if self._sent_bytes < remaining:
+                self.unsent_bytes -= self._sent_bytes
+                self._start += self._sent_bytes
+                self._sent_bytes = 0
+            else:
+                self.unsent_bytes -= remaining
+                self._sent_bytes -= remaining
+                self._start = 0
+                output.popleft()
+
+    def start_handshake(self) -> None:
+        """Queue a HELLO frame."""
+        self._queue_frame(stream_protocol.encode_hello())
+
+    def _queue_frame(self, frame: Buffer) -> None:
+        length = len(frame)
+        self.unsent_bytes += length
+        self._output.append(frame)
+
+    def _queue_query(self, request_id: int, what: int, argument: bytes) -> None:
+        self._queue_frame(stream_protocol.encode_query(request_id, what, argument))
+
+    def add_datagram(self, target: tuple[int, int], data: bytes) -> None:
+        """Queue a datagram for a member, unless the daemon has no relay or is not reading."""
+        if self.has_relay and self.unsent_bytes < _DATAGRAMS_UNSENT_BYTES_MAX:
+            length = relay.FRAME.size + len(data)
+            self.unsent_bytes += length
+            self._output.append(relay.FRAME.pack(length, relay.DATAGRAM, *target) + data)
+
+    def _queue_join(self) -> None:
+        self._queue_frame(stream_protocol.encode_join(self.name, rings=self._rings))
+
+    def _queue_leave(self) -> None:
+        self._close_batch()
+        self._queue_frame(stream_protocol.encode_leave())
+
     def _close_batch(self) -> None:
         self._space = -1
         pending = self._pending
@@ -239,9 +299,6 @@ class StreamCore(Core):
         self.unsent_bytes += length
         self._output.extend(frame)
 
-    def _queued_count(self) -> int:
-        return self.commits.sent + len(self._pending)
-
     def _take_unsent(self, previous: Core) -> None:
         assert isinstance(previous, StreamCore), "the protocol must not change on reconnect"
         previous.sent()
@@ -257,28 +314,6 @@ class StreamCore(Core):
                 self._queue_frame(bytes(frame))
                 self.commits.sent += count_batch(sent.batch)
                 previous.commits.sent -= count_batch(sent.batch)
-
-    def request_status(self, *, diagnosis: bool = False) -> int:
-        """Queue a status query, whose response is JSON, and return its request ID."""
-        request_id = self._new_request_id()
-        argument = stream_protocol.WITH_DIAGNOSIS if diagnosis else b""
-        self._queue_frame(
-            stream_protocol.encode_query(request_id, stream_protocol.QueryType.STATUS, argument)
-        )
-        return request_id
-
-    def request_members(self, name: bytes) -> int:
-        """Queue a query for a group's members and return its request ID."""
-        request_id = self._new_request_id()
-        self._queue_frame(
-            stream_protocol.encode_query(request_id, stream_protocol.QueryType.MEMBERS, name)
-        )
-        return request_id
-
-    def decode_members(self, body: bytes) -> tuple[Member, ...]:
-        """Decode the response to a membership query, which has the body of a VIEW frame."""
-        view = stream_protocol.decode_view_body(memoryview(body))
-        return tuple(self._intern_member(entry.node_id, entry.pid) for entry in view.members)
 
     # -- receiving ---------------------------------------------------------------------------------
 
@@ -309,7 +344,7 @@ class StreamCore(Core):
             if self.has_relay and frame[relay.KIND_OFFSET] == relay.DATAGRAM:
                 self._on_datagram(frame)
             elif (batch := stream_protocol.split_batch(frame)) is None:
-                self._on_frame(frame)
+                self._on_record(stream_protocol.decode_to_client(frame))
             else:
                 self._on_batch(*batch)
             handled += 1
@@ -323,32 +358,3 @@ class StreamCore(Core):
             raise WireError(f"DATAGRAM frame of {len(frame)} bytes has no payload")
         _, _, node, pid = relay.FRAME.unpack_from(frame)
         self.datagrams.append((data, (node, pid)))
-
-    def _on_frame(self, frame: memoryview) -> None:
-        event = stream_protocol.decode_to_client(frame)
-        match event:
-            case stream_protocol.Batch(
-                node_id, pid, batch, transitional
-            ):  # normally handled by `split_batch`
-                self._on_batch(node_id, pid, batch, transitional)
-            case stream_protocol.View(members, joined, remaining, quorate):
-                parts = (
-                    [MemberEntry(*entry) for entry in part] for part in (members, joined, remaining)
-                )
-                self._on_view(*parts, quorate=quorate)
-            case stream_protocol.Ring(ring, nodes):
-                self._on_ring(Ring(ring, tuple(nodes)))
-            case stream_protocol.Reply(_, error):
-                self._on_reply(error)
-            case stream_protocol.Answer(0, _, relay.OFFER):
-                self.has_relay = True
-            case stream_protocol.Answer(request_id, error, body):
-                self._on_response(request_id, error, bytes(body))
-            case stream_protocol.Progress():
-                pass  # this core sends no request that reports progress
-            case stream_protocol.Welcome(_, node_id, pid, _):
-                self._on_handshake(node_id, pid)
-            case stream_protocol.Incompatible(daemon):
-                self.incompatible_daemon = daemon
-            case _:
-                assert_never(event)

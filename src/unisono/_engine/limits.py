@@ -121,8 +121,6 @@ CLIENTS_QUEUED_BYTES_MAX: Final = 128 * MIB
 """Size of the fair queue above which no group client's requests are read."""
 
 # -- In-process clients ----------------------------------------------------------------------------
-IN_PROCESS_BYTES_MAX: Final = 256 * KIB
-"""Maximum size of an in-process client's queued requests, similar to a socket buffer."""
 
 # -- Secure transport ------------------------------------------------------------------------------
 PAYLOAD_BYTES_BASE: Final = 1_200

@@ -1,7 +1,6 @@
 """The socket interface that the asyncio driver uses, and its implementation for real sockets.
 
-The other implementations are in `unisono.testing.simulated_socket`, for simulated daemons, and
-`unisono._engine.ipc.in_process`, for embedded members.
+Another implementation is in `unisono.testing.simulated_socket`, for simulated daemons.
 """
 
 from __future__ import annotations

@@ -20,6 +20,7 @@ from unisono._base.errors import ClusterTimeout, ConnectionLost, WireError
 from unisono._base.ring_interface import Buffer
 from unisono._client import qb_client
 from unisono._client.aio.clock import now, sleep
+from unisono._client.aio.direct import DirectConnection
 from unisono._client.aio.stream import StreamConnection, wait_until_settled
 from unisono._client.commits import Commit
 from unisono._client.core import AddResult, State
@@ -262,7 +263,7 @@ class QbConnection:
         self._client.close()
 
 
-Connection: TypeAlias = StreamConnection | QbConnection
+Connection: TypeAlias = StreamConnection | QbConnection | DirectConnection
 opener: Final[ContextVar[Callable[[Endpoint], Awaitable[Connection]] | None]] = ContextVar(
     "unisono_opener", default=None
 )

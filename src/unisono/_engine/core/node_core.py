@@ -24,6 +24,7 @@ from unisono._base.ipc_interface import (
     ClientConnected,
     ClientDisconnected,
     ClientRequest,
+    DirectRequest,
     DumpReport,
     ExpectedVotesStored,
     KeysChanged,
@@ -73,6 +74,7 @@ STALLED_CLIENT_POLL_NS: Final = 1_000 * MS
 _SERVICE_REQUESTS: Final = frozenset(
     (
         ClientRequest,
+        DirectRequest,
         ClientConnected,
         ClientDisconnected,
         DumpReport,

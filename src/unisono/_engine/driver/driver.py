@@ -16,6 +16,7 @@ from unisono._base.ipc_interface import (
     ClientConnected,
     ClientDisconnected,
     ClientRequest,
+    DirectRequest,
     Disconnect,
     HoldClient,
     Notify,
@@ -159,9 +160,14 @@ class NodeDriver:
             self._fail(error)
 
     def submit_client_event(
-        self, request: ClientConnected | ClientRequest | ClientDisconnected | ClientBehind
+        self,
+        request: ClientConnected
+        | ClientRequest
+        | DirectRequest
+        | ClientDisconnected
+        | ClientBehind,
     ) -> None:
-        """Process a client event. A batch of `ClientRequest`s must be followed by `end_batch`."""
+        """Process a client event. A batch of requests must be followed by `end_batch`."""
         if self._is_stopped:
             return
         try:
@@ -181,7 +187,7 @@ class NodeDriver:
                 self._execute_effects(now)
         except Exception as error:  # noqa: BLE001  the core may be inconsistent
             self._fail(error)
-        if type(request) is ClientRequest:
+        if type(request) is ClientRequest or type(request) is DirectRequest:
             self._is_batch_open = True  # `end_batch` will follow
         else:
             self._schedule()

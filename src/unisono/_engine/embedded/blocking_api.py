@@ -23,7 +23,7 @@ from unisono._client.sync.session import handshake
 from unisono._engine.embedded import api
 from unisono._engine.embedded.node import EmbeddedNode
 from unisono._engine.embedded.route import EmbeddedRoute
-from unisono._engine.embedded.thread_socket import open_thread_socket
+from unisono._engine.embedded.running_member import open_thread_socket
 from unisono._os.loop_thread import LoopThread
 from unisono._os.watched_socket import RawSocket
 from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
@@ -224,7 +224,7 @@ class _ThreadNode(Node):
 
     def _open_connection(self, deadline: float) -> StreamConnection:
         async def dial() -> socket.socket:
-            return open_thread_socket(self._ring._running.connect())
+            return open_thread_socket(self._ring._running)
 
         loop, _ = self._route._get_background()
         connection = StreamConnection(loop.run(dial, undo=socket.socket.close))

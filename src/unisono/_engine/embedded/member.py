@@ -16,6 +16,7 @@ from unisono._base.errors import ConfigError, ConnectionLost
 from unisono._base.ids import SECOND, NodeId
 from unisono._base.ipc_interface import (
     Credentials,
+    DirectEvent,
     DumpRequested,
     ReopenLogs,
     Service,
@@ -29,10 +30,10 @@ from unisono._engine.driver.builder import build_node
 from unisono._engine.driver.observer_driver import ObserverDriver
 from unisono._engine.embedded.background_log import BACKGROUND_LOG
 from unisono._engine.embedded.direct import DirectChannels
+from unisono._engine.embedded.local_server import LocalServer
 from unisono._engine.embedded.loop_monitor import unwatch_loop, watch_loop
 from unisono._engine.embedded.member_log import MemberLog
 from unisono._engine.ipc.clients import Clients
-from unisono._engine.ipc.in_process import ClientEnd, InProcessServer
 from unisono._engine.limits import LEAVE_SECONDS_MAX
 from unisono._engine.net.sockets.linked import LinkedTransport
 from unisono._engine.totem import Start
@@ -55,7 +56,7 @@ def first_ring_seq() -> int:
 
 
 class Member:
-    """A ring member in the running loop. Call `start`, await `formed`, then `connect` to it."""
+    """A ring member in the running loop. Call `start`, await `formed`, then use its `server`."""
 
     def __init__(
         self,
@@ -72,7 +73,7 @@ class Member:
         self._observer = ObserverDriver(settings.node_id, clock, self.fail)
         self._on_log = self._observer.tap(self._write_log)
         self.clients = Clients()
-        self._server = InProcessServer(self, self.clients, log_events=self._on_log)
+        self._server = LocalServer(self, self.clients, log_events=self._on_log)
         self.formed: asyncio.Future[None] = loop.create_future()
         """Resolves when the first configuration is agreed."""
         self.stopped: asyncio.Future[str] = loop.create_future()
@@ -102,6 +103,7 @@ class Member:
         self.submit = self._driver.submit_client_event
         self.submit_run = self._driver.submit_client_run
         self.end_batch = self._driver.end_batch
+        self._driver.register_handler(self._server.deliver, DirectEvent)
         self._driver.register_handler(self._on_end, Left, ShutDown)
         self._driver.register_handler(
             self._ignore_effect,
@@ -171,11 +173,12 @@ class Member:
         if not self.stopped.done():
             self.stopped.set_result("the member belongs to the parent of this forked process")
 
-    def connect(self) -> ClientEnd:
-        """Open a connection to this member. Raises ConnectionLost if it has stopped."""
+    @property
+    def server(self) -> LocalServer:
+        """The source of connections. Raises ConnectionLost if the member has stopped."""
         if self.stopped.done():
             raise ConnectionLost(f"the embedded member has stopped: {self.stopped.result()}")
-        return self._server.connect()
+        return self._server
 
     def reconfigure(self, settings: Settings) -> None:
         """Apply a changed list of peers and addresses."""

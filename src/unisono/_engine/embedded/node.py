@@ -11,7 +11,6 @@ from unisono._base.errors import ClusterError, ConnectionLost, UsageError
 from unisono._client.aio.backend import Connection, now
 from unisono._client.aio.node import Node
 from unisono._client.aio.session import handshake
-from unisono._client.aio.stream import StreamConnection
 from unisono._engine.embedded.running_member import (
     MemberSpec,
     RunningMember,
@@ -103,7 +102,7 @@ class EmbeddedNode(Node):
 
     async def _open_connection(self, deadline: float) -> Connection:
         """Open a connection to the member and complete its handshake. Each group has its own."""
-        connection = StreamConnection(self._running.connect())
+        connection = self._running.connect()
         await handshake(connection, deadline)
         return connection
 

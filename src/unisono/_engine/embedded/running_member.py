@@ -7,6 +7,7 @@ cleanly. The simulator replaces `start_member` through the `starter` context var
 import asyncio
 import errno
 import logging
+import socket
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
@@ -15,6 +16,7 @@ from typing import Final, Protocol, TypeAlias
 
 from unisono._base.config.settings import Failover, Settings
 from unisono._base.errors import AddressUnavailable, UnisonoError
+from unisono._client.aio.backend import Connection
 from unisono._engine.embedded.addresses import Addresses, NotResolved
 from unisono._engine.embedded.background_log import BACKGROUND_LOG
 from unisono._engine.embedded.direct import DirectChannels
@@ -25,7 +27,6 @@ from unisono._engine.embedded.names import NameResolver
 from unisono._engine.embedded.peer_table import PeerTable
 from unisono._engine.embedded.settings import make_settings
 from unisono._linux.cluster_key import ensure_key_file
-from unisono._os.watched_socket import Socket
 
 NO_KEY_FILE: Final = Path("/nonexistent")
 """Placeholder if the key is passed directly, or if a single member uses an ephemeral one."""
@@ -56,7 +57,7 @@ class RunningMember(Protocol):
         """The channels to the other members that bypass the ring."""
         ...
 
-    def connect(self) -> Socket:
+    def connect(self) -> Connection:
         """Open a connection to the member. Raises ConnectionLost if it has stopped."""
         ...
 
@@ -84,6 +85,13 @@ async def start_member(spec: MemberSpec, deadline: float) -> RunningMember:
     except BaseException:
         await handle.stop()
         raise
+
+
+def open_thread_socket(member: RunningMember) -> socket.socket:
+    """Open a connection for another thread. Call this in the loop of a real member."""
+    assert isinstance(member, _MemberHandle)
+    assert member._member is not None
+    return member._member.server.open_socket()
 
 
 class _MemberHandle:
@@ -117,9 +125,9 @@ class _MemberHandle:
         assert self._member.direct is not None
         return self._member.direct
 
-    def connect(self) -> Socket:
+    def connect(self) -> Connection:
         assert self._member is not None
-        return self._member.connect()
+        return self._member.server.connect()
 
     async def stop(self) -> None:
         try:

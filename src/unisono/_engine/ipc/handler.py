@@ -14,6 +14,7 @@ from unisono._base.ipc_interface import (
     ClientDisconnected,
     ClientRequest,
     Credentials,
+    DirectRequest,
     Service,
 )
 from unisono._base.ring_interface import Log
@@ -27,7 +28,12 @@ class Handler(Protocol):
         ...
 
     def submit(
-        self, request: ClientConnected | ClientRequest | ClientDisconnected | ClientBehind
+        self,
+        request: ClientConnected
+        | ClientRequest
+        | DirectRequest
+        | ClientDisconnected
+        | ClientBehind,
     ) -> None:
         """Process one request. This may call back into the server for any client."""
         ...

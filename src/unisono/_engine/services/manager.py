@@ -23,6 +23,7 @@ from unisono._base.ipc_interface import (
     ClientConnected,
     ClientDisconnected,
     ClientRequest,
+    DirectRequest,
     Disconnect,
     DumpReport,
     ExpectedVotesStored,
@@ -64,6 +65,7 @@ SERVICES: Final[tuple[type[Service], ...]] = (Cmap, Cfg, Cpg, Quorum, Votequorum
 Request: TypeAlias = (
     ClientConnected
     | ClientRequest
+    | DirectRequest
     | ClientDisconnected
     | DumpReport
     | ExpectedVotesStored

@@ -25,6 +25,7 @@ from unisono._base.errors import CsError
 from unisono._base.ids import NO_RING, ClientId, Nanos, NodeId, RingId
 from unisono._base.ipc_interface import (
     Credentials,
+    DirectEvent,
     Disconnect,
     DumpReport,
     DumpRequested,
@@ -70,6 +71,7 @@ Effect: TypeAlias = (
     | Reply
     | Notify
     | NotifyAll
+    | DirectEvent
     | Disconnect
     | HoldClient
     | ReleaseClient

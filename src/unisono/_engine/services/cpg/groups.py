@@ -24,7 +24,7 @@ _FIELDS_MAX: Final = 4_096
 class Group:
     """A process group: its members, and the local clients that receive its messages."""
 
-    __slots__ = ("assembler", "headers", "libcpg", "members", "name", "nodes", "stream")
+    __slots__ = ("assembler", "direct", "headers", "libcpg", "members", "name", "nodes", "stream")
 
     def __init__(self, name: bytes) -> None:
         self.name = name
@@ -33,6 +33,10 @@ class Group:
         """The number of members on each node. Nodes without members are omitted."""
         self.libcpg: list[ClientId] = []
         self.stream: list[ClientId] = []
+        self.direct: ClientId | None = None
+        """The stream client, if it takes `DirectEvent`s. It is then the only local member, because
+        an embedded member serves one process.
+        """
         self.headers = DeliverHeaders(name)
         self.assembler = Assembler(bytes_max=MESSAGE_BYTES_MAX, senders_max=CPG_PROCESSES_MAX)
         """The reassembly buffers for fragmented messages to stream clients."""

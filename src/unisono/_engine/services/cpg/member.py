@@ -16,7 +16,7 @@ from unisono._base.ring_interface import Guarantee
 from unisono._base.wire.ipc.cpg import Member, encode_confchg
 from unisono._base.wire.service.cpg import McastHeaders
 from unisono._base.wire.stream_protocol import Member as StreamMember
-from unisono._base.wire.stream_protocol import encode_view
+from unisono._base.wire.stream_protocol import View, encode_view
 from unisono._engine.services.cpg.groups import Group
 from unisono._engine.services.service import Connection, Service
 
@@ -58,10 +58,15 @@ class GroupChange:
         the same value of `quorate`.
         """
         if self._view is None:
-            parts = (self._members, self._joined, self._left)
-            lists = ([StreamMember(*member) for member in part] for part in parts)
-            self._view = encode_view(*lists, quorate=quorate)
+            view = self.as_record(quorate=quorate)
+            self._view = encode_view(view.members, view.joined, view.left, quorate=quorate)
         return self._view
+
+    def as_record(self, *, quorate: bool) -> View:
+        """Return the contents of the VIEW frame."""
+        parts = (self._members, self._joined, self._left)
+        members, joined, left = ([StreamMember(*member) for member in part] for part in parts)
+        return View(members, joined, left, quorate)
 
 
 class LocalMember(Connection, ABC):

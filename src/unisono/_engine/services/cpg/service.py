@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import Nanos, NodeId, Pid
-from unisono._base.ipc_interface import Notify, NotifyAll, ReadersBehind
+from unisono._base.ipc_interface import DirectEvent, Notify, NotifyAll, ReadersBehind
 from unisono._base.ipc_interface import Service as ServiceId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Delivered, Guarantee, Multicast
@@ -26,7 +26,7 @@ from unisono._base.wire.ipc.qb import encode_status
 from unisono._base.wire.service import cpg as wire
 from unisono._base.wire.service import extension
 from unisono._base.wire.service.header import GROUP_SERVICES
-from unisono._base.wire.stream_protocol import batch_header
+from unisono._base.wire.stream_protocol import Batch, batch_header
 from unisono._engine.limits import (
     CPG_LISTED_PER_USER_MAX,
     CPG_PROCESSES_MAX,
@@ -433,8 +433,15 @@ class Cpg(Service):
     def _deliver_to_stream(
         self, group: Group, origin: NodeId, pid: Pid, payload: memoryview | bytearray
     ) -> None:
-        batch = encode_batch([payload])
+        self.deliver_batch(group, origin, pid, encode_batch([payload]))
+
+    def deliver_batch(self, group: Group, origin: NodeId, pid: Pid, batch: Buffer) -> None:
+        """Deliver a batch to the group's stream clients, sharing the buffers among them."""
         flags = self.context.is_transitional
+        if group.direct is not None:
+            record = Batch(origin, pid, memoryview(batch), flags)
+            self.context.effects.append(DirectEvent(group.direct, record))
+            return
         buffers: list[Buffer] = [batch_header(origin, pid, len(batch), flags), batch]
         for client in group.stream:
             self.context.effects.append(Notify(client, buffers))

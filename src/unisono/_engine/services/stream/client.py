@@ -5,7 +5,7 @@ services synchronise.
 """
 
 from unisono._base.ids import ClientId
-from unisono._base.ipc_interface import Credentials
+from unisono._base.ipc_interface import Credentials, DirectEvent
 from unisono._base.wire import stream_protocol as stream
 from unisono._engine.services.cpg.groups import Group
 from unisono._engine.services.cpg.member import GroupChange, LocalMember, MemberState
@@ -15,16 +15,18 @@ from unisono._engine.services.service import Service
 class StreamClient(LocalMember):
     """A connection that speaks the stream protocol."""
 
-    __slots__ = ("_deferred", "_sent_quorate", "group", "uses_relay")
+    __slots__ = ("_deferred", "_sent_quorate", "group", "is_direct", "uses_relay")
 
     def __init__(self, service: Service, client: ClientId, credentials: Credentials) -> None:
         super().__init__(service, client, credentials)
         self.group: Group | None = None
         """The group whose messages the client receives, or None."""
+        self.is_direct = False
+        """Whether the client exchanges records instead of frames."""
         self.uses_relay = False
         """Whether the client and the daemon have agreed on DATAGRAM frames."""
-        self._deferred: list[GroupChange | bytes] = []
-        """The group changes and RING frames that are waiting for the quorum state."""
+        self._deferred: list[GroupChange | stream.Ring] = []
+        """The group and ring changes that are waiting for the quorum state."""
         self._sent_quorate: bool | None = None
         """The quorum state that was last sent to the client."""
 
@@ -32,11 +34,15 @@ class StreamClient(LocalMember):
         """Start delivering the group's messages as BATCH frames."""
         group.stream.append(self.client)
         self.group = group
+        if self.is_direct:
+            assert group.stream == [self.client]
+            group.direct = self.client
 
     def detach(self, group: Group) -> None:
         """Stop delivering the group's messages."""
         if self.client in group.stream:
             group.stream.remove(self.client)
+            group.direct = None
         self.group = None
 
     def group_changed(self, change: GroupChange) -> None:
@@ -47,9 +53,9 @@ class StreamClient(LocalMember):
         """Send a RING frame if the client subscribed to them when it joined."""
         del joined
         if self.wants_rings:
-            self._enqueue(stream.encode_ring(self.context.ring, self.context.members))
+            self._enqueue(stream.Ring(self.context.ring, list(self.context.members)))
 
-    def _enqueue(self, change: GroupChange | bytes) -> None:
+    def _enqueue(self, change: GroupChange | stream.Ring) -> None:
         self._deferred.append(change)
         # Transitional changes must stay in order with messages, which are never deferred.
         if self.context.is_synced or self.context.is_transitional:
@@ -67,6 +73,19 @@ class StreamClient(LocalMember):
                 changes.insert(0, GroupChange(group, (), ()))
         for change in changes:
             if isinstance(change, GroupChange):
-                self._sent_quorate = bool(quorate)
-                change = change.as_view(quorate=self._sent_quorate)
-            self.context.notify(self.client, change)
+                self._send_view(change, bool(quorate))
+            elif self.is_direct:
+                self.send_record(change)
+            else:
+                self.context.notify(self.client, stream.encode_ring(change.ring, change.members))
+
+    def _send_view(self, change: GroupChange, quorate: bool) -> None:
+        self._sent_quorate = quorate
+        if self.is_direct:
+            self.send_record(change.as_record(quorate=quorate))
+        else:
+            self.context.notify(self.client, change.as_view(quorate=quorate))
+
+    def send_record(self, record: stream.ToClient) -> None:
+        """Send a reply or an event to a direct client."""
+        self.context.effects.append(DirectEvent(self.client, record))

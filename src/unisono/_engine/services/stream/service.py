@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import ClientId, Nanos, NodeId, Pid
-from unisono._base.ipc_interface import DumpReport, DumpRequested, Notify
+from unisono._base.ipc_interface import DirectRequest, DumpReport, DumpRequested, Notify
 from unisono._base.ipc_interface import Service as ServiceId
 from unisono._base.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
 from unisono._base.limits import BATCH_BYTES_MAX, CPG_ATOMIC_BYTES_MAX
@@ -80,6 +80,7 @@ class Stream(Service):
             ring.BATCH: self.on_batch,
             ring.KEYRING: self.on_keyring,
         }
+        self.reports = {DirectRequest: self._on_direct}
 
     def connected(self, connection: StreamClient) -> None:
         """Register the connection with the CPG service."""
@@ -144,8 +145,10 @@ class Stream(Service):
         return effects
 
     def _on_send(self, client: StreamClient, frame: memoryview) -> None:
+        self._send(client, stream.decode_send(frame))
+
+    def _send(self, client: StreamClient, sent: stream.Send) -> None:
         # Hot path: send the batch whole, or as separate CPG messages on a mixed ring.
-        sent = stream.decode_send(frame)
         if client.headers is None:
             return
         batch = sent.batch
@@ -226,12 +229,7 @@ class Stream(Service):
             return
         batch = message.batch
         if group.stream:
-            effects = self.context.effects
-            flags = self.context.is_transitional
-            header = stream.batch_header(origin, message.pid, len(batch), flags)
-            buffers: list[Buffer] = [header, batch]
-            for client in group.stream:
-                effects.append(Notify(client, buffers))
+            self._cpg.deliver_batch(group, origin, message.pid, batch)
         if group.libcpg:
             for payload in decode_batch(batch):
                 self._deliver_libcpg(group, origin, message.pid, payload)
@@ -247,6 +245,26 @@ class Stream(Service):
 
     # -- requests ----------------------------------------------------------------------------------
 
+    def _on_direct(self, direct: DirectRequest) -> None:
+        """Serve this process's own client, which has every role and the same protocol level."""
+        client, context = self._cpg.members[direct.client], self.context
+        assert isinstance(client, StreamClient)
+        match request := direct.request:
+            case stream.Send():
+                self._send(client, request)
+            case stream.Hello():
+                client.is_direct, level = True, stream.STREAM_LEVELS.high
+                client.send_record(stream.Welcome(level, context.node_id, client.pid, context.ring))
+            case stream.Join():
+                client.send_record(stream.Reply(stream.Kind.JOIN, self._join(client, request)))
+            case stream.Leave():
+                client.send_record(stream.Reply(stream.Kind.LEAVE, self._cpg.leave(client)))
+            case _:
+                assert isinstance(request, stream.Query)
+                body = self._queries[request.what][0](client, request)
+                assert body is not None
+                client.send_record(stream.Answer(request.request, CsError.OK, memoryview(body)))
+
     def _on_hello(self, client: StreamClient, frame: memoryview) -> bytes:
         ours, theirs = stream.THIS_PROCESS, stream.decode_hello(frame).announcement
         if (level := ours.level_with(theirs)) is not None:
@@ -256,11 +274,13 @@ class Stream(Service):
         raise WireError(stream.describe_mismatch(f"process {client.pid}", theirs))
 
     def _on_join(self, client: StreamClient, frame: memoryview) -> bytes:
-        join = stream.decode_join(frame)
+        return stream.encode_reply(stream.Kind.JOIN, self._join(client, stream.decode_join(frame)))
+
+    def _join(self, client: StreamClient, join: stream.Join) -> CsError:
         error = self._cpg.join(client, join.name)
         if error is CsError.OK:
             client.wants_rings = join.rings
-        return stream.encode_reply(stream.Kind.JOIN, error)
+        return error
 
     def _on_leave(self, client: StreamClient, frame: memoryview) -> bytes:
         stream.decode_leave(frame)
