@@ -21,7 +21,6 @@ from unisono._cli.member.health import Health
 from unisono._cli.member.output import announce, start_logging
 from unisono._client.discovery import find_instance, member_socket
 from unisono._client.url import DAEMON, format_url, private_socket
-from unisono._engine.embedded.route import EmbeddedRoute
 from unisono._linux.listen_socket import UNIX, Listener
 from unisono._linux.notify import Notifier
 from unisono._linux.process import raise_descriptor_limit
@@ -82,7 +81,6 @@ class _Service:
         self._notifier = Notifier(os.environ)
         self._addresses, self._python_call = _choose_addresses(options)
         self._cluster = self._create_member()
-        assert isinstance(self._cluster._route, EmbeddedRoute)
         self._cluster._route.will_serve = True
         self._is_stopping = False
 

@@ -25,6 +25,8 @@ class Route:
         self.node = node
         self.member: Member | None = None
         """The member in this process, while there is one."""
+        self.will_serve = False
+        """Whether a new cluster should wait for the record of leases that `serve` will read."""
         self._dialer = Dialer(destination.credentials, destination.member_uid)
         self.has_classes = False
         self.session = self._create_session()

@@ -57,8 +57,6 @@ class EmbeddedRoute(Route):
 
     def __init__(self, destination: Destination, node: Node, spec: StoreSpec) -> None:
         super().__init__(destination, node)
-        self.will_serve = False
-        """Whether a new cluster should wait for the record of leases that `serve` will read."""
         self._spec = spec
         self._stack = AsyncExitStack()
         self._owner_pid = 0
