@@ -1,1 +1,1 @@
-"""A Promela model of the replication protocol, and the program that checks it. See README.md."""
+"""Promela models of replication and fencing, and the program that checks them. See README.md."""

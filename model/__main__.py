@@ -1,4 +1,4 @@
-"""Check the models of replication, reads and sessions with spin, and print each verdict."""
+"""Check the models of replication, sessions and VM ownership with spin, and print each verdict."""
 
 import argparse
 import json
@@ -40,7 +40,7 @@ def _run(verifier: Verifier, checks: Sequence[Check], options: argparse.Namespac
     failures = 0
     progress = sys.stderr if options.json else sys.stdout
     for number, check in enumerate(checks, 1):
-        print(f"[{number:2}/{len(checks)}] {check.name:40}", end="", file=progress, flush=True)
+        print(f"[{number:3}/{len(checks)}] {check.name:40}", end="", file=progress, flush=True)
         result = verifier.run(check)
         is_expected = result.verdict == check.expected
         failures += not is_expected

@@ -38,7 +38,41 @@ class SessionBounds(NamedTuple):
     locking: bool = False
 
 
-AnyBounds = Bounds | ViewBounds | SessionBounds
+class PairBounds(NamedTuple):
+    """The size of a search of pair.pml, which describes the fields."""
+
+    views: int
+    faults: int
+    delays: int = 0
+    losses: int = 0
+    device: bool = False
+    in_memory: bool = False
+    silent_refusal: bool = False
+
+
+class HostBounds(NamedTuple):
+    """The size of a search of ownership.pml, which describes the fields."""
+
+    hosts: int
+    starts: int
+    faults: int
+    script: str = ""
+    losses: int = 0
+    device: bool = False
+    no_hook: bool = False
+    any_start: bool = False
+    any_loss: bool = False
+    any_request: bool = False
+
+
+MODELS: Final[dict[type, str]] = {
+    Bounds: "replication",
+    ViewBounds: "normal_case",
+    SessionBounds: "sessions",
+    PairBounds: "pair",
+    HostBounds: "ownership",
+}
+AnyBounds = Bounds | ViewBounds | SessionBounds | PairBounds | HostBounds
 Verdict = Literal["safe", "violated", "reached"]
 
 
@@ -57,9 +91,7 @@ class Check(NamedTuple):
     @property
     def model(self) -> str:
         """The name of the model that the check searches."""
-        if isinstance(self.bounds, ViewBounds):
-            return "normal_case"
-        return "sessions" if isinstance(self.bounds, SessionBounds) else "replication"
+        return MODELS[type(self.bounds)]
 
 
 def _without(*rules: str, bounds: AnyBounds, expected: Verdict = "violated") -> Check:
@@ -67,7 +99,16 @@ def _without(*rules: str, bounds: AnyBounds, expected: Verdict = "violated") -> 
 
 
 def _reach(goal: str, bounds: AnyBounds) -> Check:
-    return Check("commit-" + _dashed(goal), bounds, "reached", goal=goal)
+    result = "off-" if isinstance(bounds, HostBounds) else "commit-"
+    return Check(result + _dashed(goal), bounds, "reached", goal=goal)
+
+
+def _scripted(
+    rule: str, script: str, *, hosts: int = 3, starts: int = 1, losses: int = 0
+) -> tuple[Check, Check]:
+    """Return the checks that one sequence of faults is safe with a rule, and only with it."""
+    bounds = HostBounds(hosts, starts, len(script.split()), script, losses)
+    return Check("with-" + _dashed(rule), bounds), _without(rule, bounds=bounds)
 
 
 def _large(name: str, bounds: AnyBounds) -> Check:
@@ -256,7 +297,109 @@ SESSIONS: Final = (
     _reach("AFTER_HANDOVER", LOCKS._replace(calls=4)),
 )
 
+PAIR_FENCING: Final = PairBounds(views=4, faults=2, delays=1, losses=1)
+PAIR_DEVICE: Final = PAIR_FENCING._replace(device=True)
+ALTERNATING: Final = PairBounds(views=6, faults=6, losses=1)
+
+PAIR: Final = (
+    Check("pair-fencing", PAIR_FENCING),
+    Check("pair-device", PAIR_DEVICE),
+    Check("pair-alternating-fencing", ALTERNATING),
+    Check("pair-alternating-device", ALTERNATING._replace(device=True)),
+    Check("pair-memory-fencing", PairBounds(views=3, faults=3, delays=1, in_memory=True)),
+    Check("pair-memory-device", PAIR_DEVICE._replace(losses=0, in_memory=True)),
+    _large("large-pair-fencing", PairBounds(views=4, faults=3, delays=1, losses=1)),
+    _large("large-pair-device", PairBounds(views=3, faults=2, delays=2, device=True)),
+    _without("RIGHT_IS_VOLATILE", bounds=PAIR_FENCING),
+    _without("RIGHT_AFTER_COMMIT", bounds=PAIR_FENCING),
+    _without("GAP_ENDS_RIGHT", bounds=PAIR_FENCING),
+    _without("CLAIM_ENDS_RIGHT", bounds=PAIR_FENCING),
+    _without("CLAIM_ENDS_PENDING", bounds=PAIR_FENCING),
+    _without("CLAIM_NAMES_VIEW", bounds=PAIR_FENCING),
+    _without("CLAIM_IS_SAFE", bounds=PAIR_FENCING),
+    _without("CLAIM_IN_SAME_RING", bounds=PAIR_DEVICE),
+    _without("EXIT_IN_SAME_RING", bounds=PAIR_DEVICE),
+    _without("VIEW_ENDS_EVIDENCE", bounds=PAIR_FENCING),
+    _without("ONE_AUTHORITY", bounds=PAIR_DEVICE),
+    _without("FENCING_IS_RECENT", bounds=ALTERNATING),
+    _without("FENCING_AFTER_RING", bounds=PAIR_FENCING),
+    _without("NEVER_REFUSED", bounds=PAIR_DEVICE),
+    _without("SAME_CONNECTION", bounds=PAIR_DEVICE),
+    _without("SOLE_STORED", bounds=PAIR_FENCING),
+    _without("JOINT_ENDS_SOLE", bounds=PAIR_FENCING),
+    _without("REFILL_IF_CURRENT", bounds=PAIR_FENCING),
+    _without("SURVIVOR_KEEPS_RIGHT", bounds=PAIR_FENCING),
+    _reach("AFTER_PEER_EXIT", ALTERNATING),
+    _reach("AFTER_PEER_HANG", ALTERNATING),
+    _reach("AFTER_PEER_FENCED", ALTERNATING),
+    _reach("AFTER_PEER_OUTVOTED", ALTERNATING._replace(device=True)),
+    _reach("AFTER_SOLE_RESTART", ALTERNATING),
+    Check("limit-silent-refusal", PAIR_DEVICE._replace(silent_refusal=True), "violated"),
+)
+
+HOSTS_2: Final = HostBounds(2, starts=2, faults=2)
+HOSTS_3: Final = HostBounds(3, starts=1, faults=2)
+
+OWNERSHIP: Final = (
+    Check("hosts-2", HOSTS_2._replace(losses=1)),
+    Check("hosts-2-device", HOSTS_2._replace(losses=1, device=True)),
+    Check("hosts-2-no-hook", HOSTS_2._replace(faults=3, no_hook=True)),
+    Check("hosts-2-device-no-hook", HOSTS_2._replace(device=True, no_hook=True)),
+    Check("hosts-3", HOSTS_3._replace(losses=1)),
+    Check("hosts-3-device", HOSTS_3._replace(device=True)),
+    Check("hosts-3-no-hook", HOSTS_3._replace(starts=2, no_hook=True)),
+    _large("large-hosts-2", HOSTS_2._replace(faults=4)),
+    _large("large-hosts-3", HOSTS_3._replace(faults=3)),
+    _without("RING_QUORUM", bounds=HOSTS_3),
+    _without("ASK_EVERY_HOLDER", bounds=HOSTS_2),
+    _without("ADMITTED_IS_ON", bounds=HOSTS_2),
+    _without("HOLDERS_CONSENT", bounds=HOSTS_2),
+    _without("READ_ONE_CURRENT", bounds=HOSTS_2),
+    _without("REBOOT_ENDS_HELD", bounds=HOSTS_2),
+    _without("FENCED_SINCE_ALIVE", bounds=HOSTS_2),
+    _without("HOLDERS_BY_VERSION", bounds=HOSTS_3),
+    _without("RESIGNED_IS_STALE", bounds=HOSTS_2),
+    _without("SUSPECT_TARGETS", bounds=HOSTS_2._replace(faults=3, no_hook=True)),
+    _without("HELD_VOUCHES", bounds=HOSTS_2),
+    _without("TENURE_IS_STORED", bounds=HOSTS_2),
+    _without("FENCING_IS_STORED", bounds=HOSTS_2),
+    _without("OWNER_FOLLOWS_RUN", bounds=HOSTS_2),
+    *_scripted("WRITE_QUORUM", "P0 C2 C1"),
+    *_scripted("WRITE_IS_STORED", "S0 C0 C1", hosts=2),
+    *_scripted("WRITE_IS_INFORMED", "P0 P1 C2"),
+    *_scripted("READ_HALF", "C2 C1 P0"),
+    *_scripted("READ_NOT_BLANK", "C2 C0 C1", losses=1),
+    *_scripted("REBOOT_RAISES_DOUBT", "P1 P0 I0", hosts=2),
+    *_scripted("LAPSE_RAISES_DOUBT", "R1 I2 C1 P0"),
+    *_scripted("RETURN_RAISES_DOUBT", "R1 H2 C1 P0"),
+    *_scripted("LAPSE_ENDS_INFORMED", "C1 I2 C1 P0"),
+    *_scripted("RIVALS_END_INFORMED", "H2 C1 P0"),
+    *_scripted("INFORMED_IF_CURRENT", "P0 S1 C1 I0", hosts=2),
+    *_scripted("VERSIONS_GROW", "C0 S1 C1 C2 C1", starts=2),
+    *_scripted("SHARED_IS_NOT_RELOADED", "S0 C0 P1 C2", starts=2),
+    *_scripted("ONLY_OWNER_RELOADS", "R0 S1 C1 C0 C2", starts=2),
+    _reach("AFTER_MIGRATION", HOSTS_2),
+    _reach("AFTER_TAKEOVER", HOSTS_2),
+    _reach("AFTER_RESIGNATION", HOSTS_2),
+    _reach("AFTER_COLD_START", HOSTS_2),
+    _reach("WITH_ONE_DAEMON", HOSTS_3),
+    Check("limit-unseen-start", HOSTS_2._replace(no_hook=True, any_start=True), "violated"),
+    Check("limit-lost-table", HOSTS_2._replace(losses=1, any_loss=True), "violated"),
+    Check("limit-one-table-of-three", HostBounds(3, 0, faults=3, any_request=True), "violated"),
+)
+
 CHECKS: Final = {
     check.name: check
-    for check in (*SAFETY, *REMOVALS, *REACHABILITY, *LIMITS, *NORMAL_CASE, *SESSIONS, *LARGE)
+    for part in (
+        SAFETY,
+        REMOVALS,
+        REACHABILITY,
+        LIMITS,
+        NORMAL_CASE,
+        SESSIONS,
+        PAIR,
+        OWNERSHIP,
+        LARGE,
+    )
+    for check in part
 }

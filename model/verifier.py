@@ -34,7 +34,7 @@ def find_missing_tools() -> list[str]:
 
 def read_constants() -> dict[str, int]:
     """Return the numbers of the rules and events that the models define."""
-    names = "parameters.pml", "normal_case.pml", "sessions.pml"
+    names = "parameters.pml", "normal_case.pml", "sessions.pml", "pair.pml", "ownership.pml"
     text = "".join((SOURCE / name).read_text() for name in names)
     return {name: int(value) for name, value in re.findall(r"(?m)^#define (\w+) +(\d+)$", text)}
 
@@ -69,7 +69,10 @@ class Verifier:
             "removed": sum(1 << self._constants[rule] for rule in check.removed),
             "goal": self._constants[check.goal] if check.goal else 0,
         }
-        environment = {name: str(int(value)) for name, value in parameters.items()}
+        environment = {
+            name: value if isinstance(value, str) else str(int(value))
+            for name, value in parameters.items()
+        }
         output = self._execute([program, "-n", "-w24" if check.is_large else "-w20"], environment)
         verdict, trace = read_verdict(output), ""
         if verdict != "safe":

@@ -1,0 +1,550 @@
+/* The ownership of one VM among two or three hosts (unisono._fencing.core).
+ *
+ * One step is a fault, a repair, or a change to the VM. After each, the daemons that can reach each
+ * other do all that they can, and the invariants ask how each would answer a request. A daemon that
+ * hangs and a disk that stalls stop that work half-way. Start at `main`, at the end. */
+
+/* Each rule has a switch. README.md describes them. */
+#define RING_QUORUM            1
+#define ASK_EVERY_HOLDER       2
+#define ADMITTED_IS_ON         3
+#define HOLDERS_CONSENT        4
+#define WRITE_QUORUM           5
+#define WRITE_IS_STORED        6
+#define WRITE_IS_INFORMED      7
+#define READ_HALF              8
+#define READ_ONE_CURRENT       9
+#define READ_NOT_BLANK         10
+#define REBOOT_ENDS_HELD       11
+#define REBOOT_RAISES_DOUBT    12
+#define LAPSE_RAISES_DOUBT     13
+#define RETURN_RAISES_DOUBT    14
+#define LAPSE_ENDS_INFORMED    15
+#define RIVALS_END_INFORMED    16
+#define INFORMED_IF_CURRENT    17
+#define FENCED_SINCE_ALIVE     18
+#define VERSIONS_GROW          19
+#define HOLDERS_BY_VERSION     20
+#define RESIGNED_IS_STALE      21
+#define SHARED_IS_NOT_RELOADED 22
+#define ONLY_OWNER_RELOADS     23
+#define SUSPECT_TARGETS        24
+#define HELD_VOUCHES           25
+#define TENURE_IS_STORED       26
+#define FENCING_IS_STORED      27
+#define OWNER_FOLLOWS_RUN      28
+
+/* The situations in which a reachability check expects "off" although a host is absent. */
+#define AFTER_MIGRATION        1
+#define AFTER_TAKEOVER         2
+#define AFTER_RESIGNATION      3
+#define AFTER_COLD_START       4
+#define WITH_ONE_DAEMON        5
+
+hidden byte HOSTS;
+hidden byte STARTS;       /* attempts to start the VM on a host, or to migrate it there */
+hidden byte FAULTS;       /* power cuts, partitions, daemons that stop or hang, and stalled disks */
+hidden byte SCRIPT[32];   /* if set, the faults in order: for each, its letter in `main` and its host */
+hidden byte LOSSES;       /* how many of the daemons that stop may lose their table */
+hidden byte DEVICE;       /* 1 for a quorum device; otherwise two_node, or a majority of three */
+hidden byte NO_HOOK;
+hidden byte ANY_START;    /* 1 to drop the assumption that applies without the hook */
+hidden byte ANY_LOSS;     /* 1 to let a host lose its table while it has one of two copies */
+hidden byte ANY_REQUEST;  /* 1 to demand an answer about a fenced host whatever else has failed */
+hidden byte GOAL;
+hidden int REMOVED;
+
+#define RULE(rule)   (!(REMOVED & (1 << rule)))
+#define ONLY(n)      (1 << (n))
+#define ALL          (ONLY(HOSTS) - 1)
+#define HAS(set, n)  (((set) >> (n)) & 1)
+#define COUNT(set)   (HAS(set, 0) + HAS(set, 1) + HAS(set, 2))
+#define IS_MAJORITY(set) (2 * COUNT(set) > HOSTS)
+#define EACH(n)      for (n : 0 .. HOSTS - 1)
+#define WHEN(condition, steps) if :: condition -> steps :: else fi
+
+/* What a table says about a host is one byte, so that the higher stamp is the greater number:
+ * 16 * version + (RESIGNED or FENCED, if it is out) + the VM's state, if it is a holder. */
+#define IDLE     (1)
+#define ARRIVING (2)
+#define RUNNING  (3)
+#define RESIGNED (4)
+#define FENCED   (8)
+#define STATE(entry)   ((entry) & 3)
+#define VERSION(entry) ((entry) >> 4)
+#define HAVING(it, bits) ((it.entry[0] & (bits) -> 1 : 0) | (it.entry[1] & (bits) -> 2 : 0) | \
+                          (it.entry[2] & (bits) -> 4 : 0))
+#define HOLDERS(it) HAVING(it, 3)
+#define OUT(it)     HAVING(it, RESIGNED | FENCED)
+#define CERTAINLY_OUT(it) (OUT(it) & ~it.doubted)
+
+#define BLANK   (0)
+#define STALE   (1)
+#define CURRENT (2)
+
+/* A host's table and tenure */
+typedef Knowledge {
+    byte entry[3];
+    byte number;      /* of the run */
+    unsigned owner : 2;
+    unsigned suspects : 3;
+    unsigned standing : 2;
+    unsigned doubted : 3;
+    bit is_held
+}
+
+Knowledge known[6];
+#define MEMORY(n) known[n]
+#define DISK(n)   known[3 + n]
+
+byte rivals[3];       /* Cluster._rivals, or 0 for None */
+byte history[3];      /* the hosts whose last fencing is later than Cluster.last_alive */
+
+/* Sets of hosts */
+byte powered, daemons, hung, stalled, lapsed;
+byte isolated;        /* at most one host is partitioned from the others */
+byte asking, arriving, running;   /* the VM waits for the hook, has been admitted, or runs */
+bool is_isolated_preferred;       /* by the quorum device */
+byte starts, faults, losses;
+
+/* History variables, which only the assumption and the invariants depend on. */
+byte entitled;        /* the hosts that have acquired the VM, and not given it up or been fenced */
+byte home;            /* the VM's only host, once all hosts that are up have stored that */
+byte steady;          /* the hosts that have not rebooted or resigned since, if no table is lost */
+byte told;            /* the hosts that have stored that `home` is fenced, while it stays off */
+
+byte h;               /* the subject of the step; 0 between steps */
+
+/* Scratch variables, which never live across a nondeterministic choice. */
+hidden Knowledge merged;
+hidden byte a, b, c, side, pass, ring, group, best, value, intact, current, vouching, storing;
+hidden byte is_read_quorum, is_informed, may_write, needed, confirmed, is_ok;
+hidden int versions;
+
+#define RING_OF(n)  (powered & (HAS(isolated, n) -> isolated : ~isolated))
+#define HAS_VOTE(set) (set == powered || (set == isolated) == is_isolated_preferred)
+#define IS_QUORATE(set) (!RULE(RING_QUORUM) || \
+                         (DEVICE -> HAS_VOTE(set) : HOSTS == 2 || IS_MAJORITY(set)))
+#define IS_AVAILABLE(n) (HAS(daemons & ~hung, n) && IS_QUORATE(RING_OF(n)))
+
+inline copy_table(to, from) {
+    to.entry[0] = from.entry[0]; to.entry[1] = from.entry[1]; to.entry[2] = from.entry[2];
+    to.number = from.number; to.owner = from.owner; to.suspects = from.suspects
+}
+
+inline copy(to, from) {
+    copy_table(to, from);
+    to.standing = from.standing; to.doubted = from.doubted; to.is_held = from.is_held
+}
+
+inline clear(it) {
+    it.entry[0] = 0; it.entry[1] = 0; it.entry[2] = 0; it.number = 0; it.owner = 0; it.suspects = 0;
+    it.standing = BLANK; it.doubted = ALL; it.is_held = false
+}
+
+/* -- the table of a group (records.py, machine_records.py) ------------------------------------- */
+
+inline merge_in(it) {
+    is_ok = it.number > merged.number ||
+            (it.number == merged.number && it.entry[it.owner] > merged.entry[it.owner]);
+    WHEN(is_ok, merged.number = it.number; merged.owner = it.owner; merged.suspects = it.suspects);
+    EACH(b) {
+        WHEN((RULE(HOLDERS_BY_VERSION) -> it.entry[b] > merged.entry[b] : is_ok),
+             merged.entry[b] = it.entry[b])
+    }
+}
+
+/* Host `a` reports `value`. Repeating its last report needs no new version within one tenure. */
+inline announce() {
+    best = merged.entry[a];
+    for (b : 0 .. 5) {
+        WHEN(known[b].entry[a] > best && RULE(VERSIONS_GROW), best = known[b].entry[a])
+    }
+    is_ok = (best & 15) == value && MEMORY(a).standing == CURRENT;
+    for (b : 0 .. 5) { /* without the rule, a version that the group lacks can stay ahead */
+        WHEN(VERSION(known[b].entry[a]) > VERSION(best), known[b].entry[a] = known[b].entry[a] + 16)
+    }
+    merged.entry[a] = 16 * (VERSION(best) + !is_ok) + value
+}
+
+/* MachineRecord.set_state */
+inline report() {
+    if
+    :: HAS(running, a) -> value = RUNNING; merged.suspects = 0
+    :: HAS(asking, a) || (HAS(arriving, a) && RULE(ADMITTED_IS_ON)) -> value = ARRIVING
+    :: else -> value = STATE(merged.entry[a]) || (merged.owner == a && !HOLDERS(merged))
+    fi;
+    announce();
+    merged.suspects = merged.suspects & ~ONLY(a)
+}
+
+/* MachineRecord.settle */
+inline follow_run() {
+    EACH(a) {
+        is_ok = HAS(group & running, a) && STATE(merged.entry[merged.owner]) != RUNNING;
+        WHEN(is_ok && RULE(OWNER_FOLLOWS_RUN), merged.owner = a; merged.number++)
+    }
+    EACH(a) {
+        is_ok = HAS(group, a) && STATE(merged.entry[a]) == IDLE && merged.owner != a;
+        WHEN(is_ok && HOLDERS(merged) != ONLY(a),
+             value = 0; announce(); entitled = entitled & ~ONLY(a))
+    }
+}
+
+/* Cluster._follow_records */
+inline adopt() {
+    EACH(b) {
+        is_ok = VERSION(merged.entry[b]) > VERSION(MEMORY(a).entry[b]);
+        WHEN(is_ok && RULE(FENCED_SINCE_ALIVE), history[a] = history[a] & ~ONLY(b))
+    }
+    copy_table(MEMORY(a), merged);
+    MEMORY(a).is_held = (MEMORY(a).is_held && STATE(merged.entry[a])) || HAS(running, a)
+}
+
+/* -- how far a host relies on it (tenure.py, cluster.py) --------------------------------------- */
+
+inline raise_doubt(it, n) {
+    it.doubted = ALL;
+    WHEN(RULE(FENCED_SINCE_ALIVE), history[n] = 0)
+}
+
+inline end_lapse() {
+    lapsed = lapsed & ~ONLY(a);
+    WHEN(RULE(LAPSE_ENDS_INFORMED), rivals[a] = 0);
+    is_ok = HOSTS == 2 || (CERTAINLY_OUT(MEMORY(a)) | ONLY(a)) == ALL;
+    WHEN(!is_ok && RULE(LAPSE_RAISES_DOUBT), raise_doubt(MEMORY(a), a))
+}
+
+/* Set `is_read_quorum`, `is_informed` and `may_write` for the daemon of host `a` in `group`. */
+inline assess() {
+    intact = 0; current = 0; vouching = 0;
+    EACH(b) {
+        if
+        :: HAS(group, b) ->
+            intact = intact + (MEMORY(b).standing != BLANK || !RULE(READ_NOT_BLANK));
+            current = current || MEMORY(b).standing == CURRENT || !RULE(READ_ONE_CURRENT);
+            vouching = vouching || (MEMORY(b).is_held && RULE(HELD_VOUCHES))
+        :: else
+        fi
+    }
+    value = CERTAINLY_OUT(MEMORY(a));
+    needed = ALL & ~group & ~value;
+    is_read_quorum = !needed || (current && (2 * intact >= HOSTS || !RULE(READ_HALF)));
+    is_informed = is_read_quorum ||
+        (rivals[a] && !IS_MAJORITY(needed) &&
+         (!IS_MAJORITY(rivals[a] & ~ONLY(a)) || !RULE(RIVALS_END_INFORMED)) &&
+         (MEMORY(a).standing == CURRENT || !RULE(INFORMED_IF_CURRENT)));
+    storing = (RULE(WRITE_IS_STORED) -> group & ~stalled : group);
+    may_write = HAS(storing, a) && (is_informed || !RULE(WRITE_IS_INFORMED)) &&
+                (IS_MAJORITY(storing) || (storing | value) == ALL || !RULE(WRITE_QUORUM))
+}
+
+#define MAY_ACQUIRE (may_write && (!(HOLDERS(MEMORY(a)) & ~storing) || !RULE(HOLDERS_CONSENT)))
+
+/* Cluster.on_available, Acquisition and keep_current. The write itself is in `meet`. */
+inline acquire() {
+    WHEN(is_read_quorum, MEMORY(a).doubted = 0; rivals[a] = ring & daemons);
+    WHEN(may_write, MEMORY(a).standing = CURRENT);
+    is_ok = MAY_ACQUIRE || (MEMORY(a).is_held && HOLDERS(merged) == ONLY(a));
+    if
+    :: is_ok && (HAS(asking, a) || STATE(merged.entry[a]) == IDLE) ->
+        MEMORY(a).is_held = true;
+        entitled = entitled | (NO_HOOK << a);
+        arriving = arriving | (asking & ONLY(a));
+        asking = asking & ~ONLY(a)
+    :: else
+    fi
+}
+
+/* -- a request (inquiry.assess, decision.py) --------------------------------------------------- */
+
+/* The daemon of host `a` has the group power the VM off, and answers unless it needs other hosts. */
+inline check_request() {
+    WHEN(is_informed || vouching, needed = 0);
+    value = HOLDERS(merged) & (RULE(ASK_EVERY_HOLDER) -> ALL : ONLY(merged.owner));
+    confirmed = HAVING(merged, FENCED) & ~MEMORY(a).doubted & ~powered;
+    needed = (needed | value | (merged.suspects & ~confirmed)) & ~group;
+
+    /* INVARIANT: no false "off" */
+    assert(needed || !((arriving | running) & ~group));
+    /* INVARIANT: a request succeeds if the VM's host is healthy and quorate */
+    assert(!needed || !(home & group & (steady | running)));
+    /* INVARIANT: it succeeds once that host has been fenced, for as long as it stays off */
+    assert(!needed || !(told & group & steady) || ((group | home) != ALL && !ANY_REQUEST));
+    /* INVARIANT: it succeeds, even after a cold start, if all absent hosts have been fenced since */
+    assert(!needed || (group | confirmed) != ALL);
+
+    if
+    :: GOAL == AFTER_MIGRATION -> is_ok = merged.number == 3 && !OUT(merged)
+    :: GOAL == AFTER_TAKEOVER -> is_ok = merged.number == 2 && running && !HAS(powered, 0) && !home
+    :: GOAL == AFTER_RESIGNATION -> is_ok = merged.entry[merged.owner] & RESIGNED
+    :: GOAL == AFTER_COLD_START -> is_ok = !steady && home
+    :: GOAL == WITH_ONE_DAEMON -> is_ok = !is_read_quorum && !vouching
+    :: else -> is_ok = false
+    fi;
+    assert(!(GOAL && is_ok && !needed && group != ALL))
+}
+
+inline note_home() {
+    is_ok = group == ALL && !(stalled | asking | arriving) && COUNT(running) == 1;
+    WHEN(is_ok, home = running; steady = ALL);
+    is_ok = home & ~powered & HAVING(merged, FENCED) && (group | home) == ALL;
+    WHEN(is_ok, told = told | (group & ~stalled))
+}
+
+/* -- what the daemons do by themselves --------------------------------------------------------- */
+
+inline meet() {
+    clear(merged);
+    EACH(a) { WHEN(HAS(group, a), merge_in(MEMORY(a))) }
+    EACH(a) { WHEN(HAS(group, a), report()) }
+    follow_run();
+    c = 0; /* heartbeats tell the others who is certainly out */
+    EACH(a) {
+        if
+        :: HAS(group, a) ->
+            adopt();
+            WHEN(HAS(lapsed, a), end_lapse());
+            c = c | CERTAINLY_OUT(MEMORY(a))
+        :: else
+        fi
+    }
+    for (pass : 0 .. 1) {
+        EACH(a) {
+            if
+            :: HAS(group, a) ->
+                MEMORY(a).doubted = MEMORY(a).doubted & ~c;
+                assess();
+                WHEN(pass == 1, check_request());
+                acquire();
+                WHEN(!HAS(stalled, a), copy(DISK(a), MEMORY(a)))
+            :: else
+            fi
+        }
+    }
+    note_home()
+}
+
+/* Only the order of the versions matters. */
+inline renumber_versions() {
+    EACH(a) {
+        versions = 1;
+        for (b : 0 .. 5) { versions = versions | ONLY(VERSION(known[b].entry[a])) }
+        for (b : 0 .. 5) {
+            best = versions & (ONLY(VERSION(known[b].entry[a])) - 1);
+            value = COUNT(best) + COUNT(best >> 3) + COUNT(best >> 6);
+            known[b].entry[a] = 16 * value + (known[b].entry[a] & 15)
+        }
+    }
+}
+
+inline settle() {
+    for (side : 0 .. 1) {
+        ring = powered & (side -> isolated : ~isolated);
+        group = ring & daemons & ~hung;
+        EACH(a) { /* a daemon that hangs reads of these events before it acts again */
+            if
+            :: HAS(ring & daemons, a) ->
+                WHEN(rivals[a], rivals[a] = rivals[a] | (ring & daemons));
+                WHEN(RULE(FENCED_SINCE_ALIVE), history[a] = history[a] & ~ring)
+            :: else
+            fi
+        }
+        if
+        :: !IS_QUORATE(ring) -> lapsed = lapsed | ring
+        :: else -> WHEN(group, meet())
+        fi
+    }
+    renumber_versions();
+    lapsed = (lapsed | ~daemons) & ALL;
+    h = 0
+}
+
+/* -- faults and repairs (owners_file.py, HostGroup._resign, confirmation.py) ------------------- */
+
+inline end_tenure() {
+    WHEN(DISK(h).standing == CURRENT, DISK(h).standing = STALE);
+    WHEN(RULE(REBOOT_ENDS_HELD), DISK(h).is_held = false);
+    WHEN(RULE(REBOOT_RAISES_DOUBT), raise_doubt(DISK(h), h))
+}
+
+inline stop_daemon() {
+    faults++;
+    daemons = daemons & ~ONLY(h);
+    hung = hung & daemons; stalled = stalled & daemons; asking = asking & daemons;
+    clear(MEMORY(h)); rivals[h] = 0;
+    printf("%d: the daemon ends\n", h)
+}
+
+inline start_daemon() {
+    WHEN(!RULE(TENURE_IS_STORED), end_tenure());
+    copy(MEMORY(h), DISK(h));
+    WHEN(COUNT(HOLDERS(DISK(h))) > 1 && RULE(SHARED_IS_NOT_RELOADED), MEMORY(h).is_held = false);
+    WHEN(DISK(h).owner != h && RULE(ONLY_OWNER_RELOADS), MEMORY(h).is_held = false);
+    daemons = daemons | ONLY(h);
+    EACH(a) {
+        is_ok = HAS(RING_OF(h) & daemons, a) && HAS(OUT(MEMORY(a)), h);
+        WHEN(is_ok && RULE(RETURN_RAISES_DOUBT), lapsed = lapsed | ONLY(a));
+        is_ok = MEMORY(h).entry[a] & FENCED && !RULE(FENCING_IS_STORED);
+        WHEN(is_ok, MEMORY(h).entry[a] = MEMORY(h).entry[a] - FENCED + IDLE)
+    }
+    printf("%d: the daemon starts\n", h)
+}
+
+inline resign() {
+    group = RING_OF(h) & daemons & ~hung; current = 0;
+    EACH(a) { current = current + (HAS(group, a) && MEMORY(a).standing == CURRENT) }
+    if
+    :: current > 1 && MEMORY(h).standing == CURRENT ->
+        is_ok = STATE(MEMORY(h).entry[h]) == IDLE;
+        EACH(a) { WHEN(HAS(group, a), MEMORY(a).entry[h] = MEMORY(a).entry[h] + RESIGNED - is_ok) }
+        WHEN(is_ok, MEMORY(h).is_held = false; entitled = entitled & ~ONLY(h));
+        WHEN(RULE(RESIGNED_IS_STALE), MEMORY(h).standing = STALE);
+        copy(DISK(h), MEMORY(h));
+        steady = steady & ~ONLY(h);
+        printf("%d resigns\n", h)
+    :: else
+    fi;
+    stop_daemon()
+}
+
+inline end_run() {
+    asking = asking & ~ONLY(h); arriving = arriving & ~ONLY(h); running = running & ~ONLY(h)
+}
+
+inline power_off() {
+    stop_daemon(); end_run(); end_tenure();
+    powered = powered & ~ONLY(h); steady = steady & powered; told = told & powered;
+    printf("%d loses power\n", h)
+}
+
+/* Its fencing stays in the history. Without the hook, a plain reboot differs from a fencing. */
+inline boot() {
+    EACH(a) { WHEN(HAS(powered, a) && !HAS(entitled, h), history[a] = history[a] | ONLY(h)) }
+    powered = powered | ONLY(h);
+    lapsed = lapsed | RING_OF(h);
+    WHEN(home == ONLY(h), told = 0);
+    printf("%d boots\n", h)
+}
+
+#define MAY_CONFIRM(n) (n < HOSTS && IS_AVAILABLE(h) && \
+    HAS((~powered | history[h]) & ~RING_OF(h), n) && \
+    (!(MEMORY(h).entry[n] & FENCED) || HAS(MEMORY(h).doubted, n)))
+
+inline confirm(n) {
+    EACH(a) {
+        if
+        :: HAS(RING_OF(h) & daemons & ~hung, a) ->
+            MEMORY(a).entry[n] = 16 * VERSION(MEMORY(a).entry[n]) + FENCED;
+            MEMORY(a).suspects = MEMORY(a).suspects & ~ONLY(n)
+        :: else
+        fi
+    }
+    MEMORY(h).doubted = MEMORY(h).doubted & ~ONLY(n);
+    entitled = entitled & ~ONLY(n);
+    printf("%d learns that %d was fenced\n", h, n)
+}
+
+/* -- the VM ------------------------------------------------------------------------------------ */
+
+/* A start while the VM runs elsewhere is a migration, either end of which may stop first. */
+inline start_vm(stage) {
+    starts++;
+    stage = stage | ONLY(h);
+    WHEN(home != ONLY(h), home = 0; steady = 0; told = 0);
+    printf("%d: the VM is started\n", h)
+}
+
+/* The assumption: the host holds the VM, or the hook would have admitted it. */
+inline start_without_hook() {
+    a = h; group = RING_OF(h) & daemons & ~hung;
+    assess();
+    if
+    :: HAS(entitled, h) || (IS_AVAILABLE(h) && MAY_ACQUIRE) || ANY_START ->
+        start_vm(running); entitled = entitled | ONLY(h)
+    :: IS_AVAILABLE(0) && running == 1 && entitled == 1 && !IS_AVAILABLE(h) &&
+       starts + 1 == STARTS && faults == FAULTS && HAS(steady, h) && !stalled && !hung ->
+        /* Beyond it: the VM migrates to a silent host, and the source reports that it has gone. */
+        start_vm(running); running = ONLY(h);
+        EACH(a) {
+            is_ok = HAS(RING_OF(0) & daemons, a) && RULE(SUSPECT_TARGETS);
+            WHEN(is_ok, MEMORY(a).suspects = ALL & ~HAVING(MEMORY(a), FENCED))
+        }
+    :: else
+    fi
+}
+
+/* -- the hosts --------------------------------------------------------------------------------- */
+
+c_decl {
+\#define PARAMETER(name) (getenv(name) ? atoi(getenv(name)) : 0)
+}
+
+#define IS_NEXT(letter) (SCRIPT[3 * faults] == letter && SCRIPT[3 * faults + 1] == '0' + h)
+#define MAY_FAIL(letter, set) (faults < FAULTS && HAS(set, h) && (!SCRIPT[0] || IS_NEXT(letter)))
+#define HAS_ONE_OF_TWO (HAS(arriving | running, h) && (asking | arriving | running) != ONLY(h))
+#define MAY_START (starts < STARTS && HAS(powered & ~(asking | arriving | running), h))
+
+active proctype main() {
+    atomic {
+        c_code {
+            HOSTS = PARAMETER("hosts");
+            STARTS = PARAMETER("starts");
+            FAULTS = PARAMETER("faults");
+            strncpy((char *) SCRIPT, getenv("script") ? getenv("script") : "", sizeof SCRIPT - 1);
+            LOSSES = PARAMETER("losses");
+            DEVICE = PARAMETER("device");
+            NO_HOOK = PARAMETER("no_hook");
+            ANY_START = PARAMETER("any_start");
+            ANY_LOSS = PARAMETER("any_loss");
+            ANY_REQUEST = PARAMETER("any_request");
+            GOAL = PARAMETER("goal");
+            REMOVED = PARAMETER("removed");
+        }
+        powered = ALL; daemons = ALL; running = 1; entitled = NO_HOOK; MEMORY(0).number = 1;
+        goto settling
+    }
+    do
+    :: atomic {
+        /* Hosts 1 and 2 are alike until something happens. */
+        if :: h = 0 :: h = 1 :: HOSTS == 3 && (starts || faults || SCRIPT[0]) -> h = 2 fi;
+        if
+        :: d_step { MAY_START && !NO_HOOK && HAS(daemons & ~hung, h) -> start_vm(asking) }
+        :: d_step { MAY_START && NO_HOOK -> start_without_hook(); skip }
+        :: HAS(arriving, h) -> end_run(); running = running | ONLY(h); printf("%d: it runs\n", h)
+        :: HAS(asking | arriving | running, h) -> end_run(); printf("%d: the VM ends\n", h)
+
+        :: d_step { MAY_FAIL('C', daemons) -> stop_daemon() }
+        :: d_step { MAY_FAIL('R', ~stalled) && IS_AVAILABLE(h) -> resign() }
+        :: d_step { MAY_FAIL('P', powered) -> power_off() }
+        :: MAY_FAIL('H', daemons & ~hung) ->
+            faults++; hung = hung | ONLY(h); printf("%d hangs\n", h)
+        :: MAY_FAIL('S', daemons & ~stalled & ~hung) ->
+            faults++; stalled = stalled | ONLY(h); printf("%d: the disk stalls\n", h)
+        :: MAY_FAIL('I', (HOSTS == 2 -> 1 : ALL)) && !isolated ->
+            faults++; isolated = ONLY(h); printf("%d is partitioned\n", h);
+            if :: is_isolated_preferred = DEVICE :: DEVICE fi
+        :: losses < LOSSES && HAS(powered & ~daemons, h) && (!HAS_ONE_OF_TWO || ANY_LOSS) ->
+            losses++; clear(DISK(h)); history[h] = 0; steady = 0;
+            printf("%d loses its table\n", h)
+
+        :: d_step { !HAS(powered, h) -> boot() }
+        :: d_step { HAS(powered & ~daemons, h) -> start_daemon() }
+        :: HAS(hung, h) -> hung = hung & ~ONLY(h); printf("%d wakes\n", h)
+        :: HAS(stalled & ~hung, h) -> stalled = stalled & ~ONLY(h); printf("%d: it writes\n", h)
+        :: HAS(isolated, h) ->
+            WHEN(isolated & powered && isolated != powered, lapsed = ALL);
+            isolated = 0; is_isolated_preferred = false; printf("the partition heals\n")
+        :: HAS(isolated, h) && DEVICE ->
+            is_isolated_preferred = !is_isolated_preferred; printf("the device changes sides\n")
+        :: d_step { MAY_CONFIRM(0) -> confirm(0) }
+        :: d_step { MAY_CONFIRM(1) -> confirm(1) }
+        :: d_step { MAY_CONFIRM(2) -> confirm(2) }
+        :: else
+        fi;
+settling:
+        skip;
+        d_step { settle() }
+       }
+    od
+}
