@@ -66,6 +66,7 @@ LONGEST = (
     "tests/interop/test_pacemaker_rounds.py",
     "tests/interop/test_move.py",
     "tests/interop/test_fencing_cluster.py",
+    "tests/interop/test_fencing_two_hosts.py",
     "tests/interop/test_votequorum.py",
     "tests/interop/test_pacemaker_guests.py",
 )

@@ -21,6 +21,7 @@ FRAMES = {
     FrameKind.HELLO: ("client", "record `Hello`; the first frame"),
     FrameKind.REQUEST: ("client", "a message; sequence numbers are consecutive and start at 1"),
     FrameKind.CONFIRMED: ("client", "none; acknowledges all responses up to this sequence number"),
+    FrameKind.RENEW: ("client", "none; renews the lease, and is answered with `Renewed`"),
     FrameKind.WELCOME: ("daemon", "record `Welcome`; the reply to `Hello`"),
     FrameKind.RESULT: ("daemon", "record `Response`, with the request's sequence number"),
     FrameKind.NOTICE: ("daemon", "a notification message, with sequence number 0"),
@@ -61,6 +62,18 @@ RECORDS = """
 The daemons keep each response until the client acknowledges it with `CONFIRMED`. While 256
 responses are unacknowledged, requests fail with TRY_AGAIN. A notification can arrive before the
 response to the request that caused it.
+
+## Leases
+
+From level 4, a client that holds or waits for locks sends `RENEW` eight times per
+[lease](../explanation/ais.md#locks-are-leases), starting before its first `Lock`. These frames have
+increasing sequence numbers of their own, and only one may be unanswered. If `Renewed` has a
+duration, the lease lasts that long from when the frame was *sent*. Use a grant only while the lease
+runs, and give up all locks for good before it ends. After a reconnection, `EndLease` frees the
+locks of the lost connection early. `Recalled` asks the client to release its locks now.
+
+A client that never sends `RENEW` keeps its locks while it is connected. It depends on its daemon to
+report their loss, which a daemon that hangs cannot do.
 
 ## Records
 

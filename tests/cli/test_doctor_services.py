@@ -226,6 +226,11 @@ def test_listener_without_its_interface_is_reported(key: str, expected: State) -
     assert "br0" in finding.text
 
 
+def test_unfenceable_vms_are_reported() -> None:
+    state, (finding,), _ = examine_fencing({"fencing": {**HEALTHY_HOST, "unfenceable": 2}}, FENCED)
+    assert (state, finding.text) == (State.DEGRADED, "2 VM(s) cannot be fenced")
+
+
 @pytest.mark.slow
 def test_host_whose_fencing_daemon_has_stopped_is_reported_by_the_others(
     tmp_path: Path, stack: ExitStack
@@ -248,7 +253,8 @@ def test_host_whose_fencing_daemon_has_stopped_is_reported_by_the_others(
     assert "hook install" in check().notes[0]
     second.stop()
     first.wait_until(lambda: "not running on 1 host" in str(check()), "notice the absence")
-    assert check().state is State.NOT_SERVING
+    assert check().state is State.DEGRADED
+    assert "1 VM(s) cannot be fenced" in str(check())
 
 
 @pytest.mark.parametrize(
@@ -260,6 +266,9 @@ def test_host_whose_fencing_daemon_has_stopped_is_reported_by_the_others(
         ({"hook": {"is_installed": True, "problem": "reload it"}}, State.DEGRADED, "reload it"),
         ({"unauthenticated": "process 7 on node 2"}, State.DEGRADED, "process 7 on node 2"),
         ({"trusts_fence_virtd": True}, State.DEGRADED, "fence_virtd cannot authenticate"),
+        ({"sources": {"the fence agent": False}}, State.DEGRADED, "from the fence agent"),
+        ({"sources": {"Pacemaker": False}}, State.HEALTHY, ""),
+        ({"storage_error": "disk full"}, State.DEGRADED, "disk full"),
         ({"answers": False}, State.NOT_SERVING, "receives no messages"),
     ],
 )

@@ -20,12 +20,12 @@ import unisono._cli.lock.holder
 from tests.cli.member_process import member
 from tests.sam.trees import TIMEOUT_SECONDS, Run, Tree, lines, wait_until
 from tests.support import forked
+from unisono._base.lease_timing import CLOCK_RATE_RATIO_MAX
 from unisono._cli.local_cluster import Daemon, await_members, make_daemons
 from unisono._cli.main import main
 from unisono._client.daemon_member import DaemonMember
 from unisono._client.url import Url
 from unisono.replicated._client.shared.launcher import Launcher
-from unisono.replicated._limits import CLOCK_RATE_RATIO_MAX
 from unisono.sam.locked_command import KILL_MARGIN_SECONDS
 
 Start: TypeAlias = Callable[..., "subprocess.Popen[str]"]

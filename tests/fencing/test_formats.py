@@ -8,8 +8,7 @@ import asyncio
 import json
 from collections.abc import Iterable
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any, get_args
+from typing import get_args
 
 import pytest
 
@@ -17,9 +16,11 @@ from tests.ais.wire.formats import describe
 from tests.fencing.core.test_records import OPERATIONS, WEB
 from tests.support.file_tree import read_tree
 from unisono._base.errors import StorageError
+from unisono._base.ids import Nanos
 from unisono._base.levels import Levels
 from unisono._base.version import VERSION
 from unisono._fencing.core.announcements import encode_announcement
+from unisono._fencing.core.cluster import Cluster
 from unisono._fencing.core.operations import Operation, decode_operation, encode_operation
 from unisono._fencing.core.records import Records
 from unisono._fencing.core.replays import FINGERPRINT_BYTES
@@ -28,7 +29,7 @@ from unisono._fencing.daemon import replay_file
 from unisono._fencing.daemon.hypervisors.domain_set import DomainSet
 from unisono._fencing.daemon.hypervisors.libvirt_hypervisor import _set_directory
 from unisono._fencing.daemon.neighbours import Neighbours
-from unisono._fencing.daemon.placement_file import PlacementFile
+from unisono._fencing.daemon.owners_file import COPY_NAME, FILE_NAME, OwnersFile, StateDirectory
 from unisono._fencing.daemon.sealed_hosts import PURPOSE
 from unisono._fencing.daemon.state_format import check_state_format
 from unisono._fencing.daemon.version_exchange import GROUP_SUFFIX
@@ -78,14 +79,22 @@ async def test_state_directory_is_unchanged(tmp_path: Path) -> None:
     def read() -> None:
         (tmp_path / "format.json").unlink()  # as if the disk had been full at the first start
         check_state_format(tmp_path)
+        assert (tmp_path / COPY_NAME).read_bytes() == (tmp_path / FILE_NAME).read_bytes()
+        (tmp_path / COPY_NAME).unlink()
         files = sorted(path for path in tmp_path.rglob("*") if path.is_file())
         lines = (f"{path.relative_to(tmp_path)} {path.read_bytes()!r}" for path in files)
         compare(f"state-level-{STATE_LEVELS.low}.txt", (x.replace(VERSION, "X") for x in lines))
 
-    group: Any = SimpleNamespace(claims={})
-    placement = await asyncio.to_thread(PlacementFile, tmp_path, group)
-    group.claims = {WEB.uuid: 3}
-    await placement.save()
+    def load_earlier_release() -> OwnersFile:
+        (tmp_path / "placement.json").write_text(json.dumps({WEB.uuid: 3}))
+        disk, cluster = StateDirectory(tmp_path), Cluster(7, Nanos(5))
+        disk.boot = "boot"
+        cluster.records.apply(OPERATIONS[0], 1)
+        return OwnersFile(disk, cluster, Nanos(5), pytest.fail)
+
+    owners = await asyncio.to_thread(load_earlier_release)
+    assert owners.placement == {WEB.uuid: 3}
+    assert await owners.save()
     replays = replay_file.ReplayFile(tmp_path / replay_file.FILE_NAME, print)
     replays.add(b"f" * FINGERPRINT_BYTES)
     assert replays._task is not None

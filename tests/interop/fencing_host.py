@@ -1,6 +1,6 @@
 """A host daemon and its agents, as real programs in two network namespaces.
 
-The daemon runs on host 1 and the agents on host 2. All processes exit with the test process.
+The daemon runs on host 1 by default, and the agents on host 2. All exit with the test process.
 """
 
 import os
@@ -36,7 +36,9 @@ class FencingHost:
         configuration: str,
         program: Sequence[str] = OURS,
         network: Network | None = None,
+        number: int = 1,
     ) -> None:
+        self._number = number
         self.directory = directory
         self.key = directory / "key"
         self.key.write_bytes(KEY)
@@ -77,7 +79,10 @@ class FencingHost:
         with self.log.open("ab") as log:
             before = log.tell()
             self.process = subprocess.Popen(
-                self.network.host(1).command(*argv), stdout=log, stderr=log, cwd=self.directory
+                self.network.host(self._number).command(*argv),
+                stdout=log,
+                stderr=log,
+                cwd=self.directory,
             )
         self.wait_for(_READY, before)
 

@@ -4,6 +4,7 @@ The guests have no disk or network. They share a PID namespace with libvirtd, so
 when the test process closes a pipe or dies. See libvirtd(8), virsh(1) and unshare(1).
 """
 
+import os
 import subprocess
 import time
 from collections.abc import Iterator
@@ -37,7 +38,11 @@ done
 cp {0}/*.conf /etc/libvirt
 echo 'host_uuid = "{1}"' >>/etc/libvirt/libvirtd.conf  # else all would seem to be one host
 libvirtd --listen </dev/null &
-cat  # the shell waits, and for the orphans of libvirtd as well
+while head -n 1 | grep -q .; do  # a line restarts; unlike `read`, this lets the shell reap orphans
+  kill $!; wait $! || :
+  libvirtd --listen </dev/null &
+  echo >{0}/restarted
+done
 """
 
 
@@ -62,13 +67,25 @@ class Libvirtd:
                 stdout=log,
                 stderr=log,
             )
+        self._await_ready()
+        return self
+
+    def restart(self) -> None:
+        """Restart libvirtd, which leaves the VMs running."""
+        assert self._daemon.stdin is not None
+        os.mkfifo(done := self._directory / "restarted")
+        os.write(self._daemon.stdin.fileno(), b"restart\n")
+        done.read_bytes()
+        done.unlink()
+        self._await_ready()
+
+    def _await_ready(self) -> None:
         end = time.monotonic() + STARTS_SECONDS_MAX
         while self._ask("list").returncode:
             if time.monotonic() > end or self._daemon.poll() is not None:
                 self.__exit__()
                 raise AssertionError((self._directory / "libvirtd.log").read_text())
             time.sleep(0.1)
-        return self
 
     def __exit__(self, *_: object) -> None:
         assert self._daemon.stdin is not None

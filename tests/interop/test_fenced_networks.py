@@ -2,6 +2,7 @@
 
 import json
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -71,7 +72,7 @@ def test_host_that_drops_tcp_is_reachable_despite_stale_neighbour_entry(
     assert run(probe) == "False\n"
 
 
-def test_hosts_that_detect_each_other_answer_only_for_running_vms(
+def test_host_does_not_vouch_while_the_other_is_up_without_its_daemon(
     network: Network, tmp_path: Path
 ) -> None:
     listener = 'interface = "eth0";'
@@ -80,6 +81,9 @@ def test_hosts_that_detect_each_other_answer_only_for_running_vms(
         with make_host(network, tmp_path / "busy", listener) as busy:
             for host in (idle, busy):
                 host.wait_for("Another host uses the same multicast group")
+            records = idle.directory / "instance" / "last-runs.json"
+            while not records.exists() or '"holders":{}' in records.read_text():
+                time.sleep(0.05)
         idle.stop()
         idle.start()  # the other host is silent now, but its VM may still be running
         assert idle.agent("fence_xvm", *ARGUMENTS, "off").returncode == 0

@@ -62,13 +62,14 @@ class Guest:
 def inaccessible(directory: Path) -> Iterator[None]:
     """Replace a directory with a symbolic link to itself, since permissions do not stop root."""
     directory.mkdir(exist_ok=True)
-    moved = directory.rename(directory.with_name("moved"))
+    moved = directory.rename(directory.with_name(f"moved-{uuid4().hex}"))
     directory.symlink_to(directory)
     try:
         yield
     finally:
-        directory.unlink()
-        moved.rename(directory)
+        link = directory.with_name("link")
+        link.symlink_to(moved)
+        link.replace(directory)  # atomically, because the daemon retries in the background
 
 
 @pytest.fixture(scope="module")
@@ -221,6 +222,12 @@ def test_transient_vm_is_off_after_off(guest: Guest) -> None:
     assert len(processes_of(guest.name)) == 1
     assert guest.fence("off") == [0]
     guest.virsh("create", str(guest.file), "--paused")  # with a new UUID
-    guest.virsh("destroy", guest.name)  # for all that the daemon knows, it has migrated
-    assert guest.fence("status", timeout=2) == [FAILED]
-    guest.host.wait_for(f"Not responding to status of {guest.name}")
+    assert guest.fence("status") == [ON]
+    guest.virsh("destroy", guest.name)
+    assert guest.fence("status", "off") == [OFF, 0]
+
+
+def test_vm_that_never_ran_needs_single_host(guest: Guest) -> None:
+    guest.virsh("define", str(guest.file))
+    assert guest.fence("status", "off", "on") == [FAILED] * 3
+    guest.host.wait_for('has not seen it run; .* set single_host = "yes"')

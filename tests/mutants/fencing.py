@@ -3,11 +3,13 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono._fencing.core import decision, heartbeats
+from unisono._fencing.core import decision, heartbeats, inquiry
 from unisono._fencing.core.cluster import Cluster
 from unisono._fencing.core.decision import HostState
 from unisono._fencing.core.records import Records
+from unisono._fencing.core.tenure import Tenure
 from unisono._fencing.daemon.local_host import LocalHost
+from unisono._fencing.daemon.owners_file import OwnersFile
 
 FENCING: Final = (
     Mutant(
@@ -15,8 +17,8 @@ FENCING: Final = (
         "A lost host counts as off without a fencing confirmation.",
         HostState,
         "is_clear",
-        "self.is_guarded or self.presence is Presence.CONFIRMED",
-        "self.is_guarded or self.presence in (Presence.CONFIRMED, Presence.LOST)",
+        "return not self.is_holder and",
+        "return self.presence is Presence.LOST or not self.is_holder and",
     ),
     Mutant(
         "silence-is-no",
@@ -31,7 +33,7 @@ FENCING: Final = (
         "Only hosts last seen running the VM are considered.",
         HostState,
         "is_clear",
-        "(self.is_guarded or self.presence is Presence.CONFIRMED)",
+        "(self.is_excluded or self.presence is Presence.CONFIRMED)",
         "True",
     ),
     Mutant(
@@ -55,7 +57,7 @@ FENCING: Final = (
         "A guarded host is assumed not to run even the VMs that it has announced.",
         HostState,
         "is_clear",
-        "not self.was_on",
+        "not self.is_holder",
         "True",
     ),
     Mutant(
@@ -71,7 +73,7 @@ FENCING: Final = (
         "Every host that receives a request responds to it.",
         Records,
         "is_coordinator",
-        "self._coordinator_of(key) == node",
+        "self.requests.get(key) == node",
         "True",
     ),
 )
@@ -94,9 +96,9 @@ RULES: Final = (
     ),
     Mutant(
         "any-fencing-counts",
-        "A fencing confirmation never expires.",
+        "A fencing confirmation never expires, even under the strict rule.",
         Cluster,
-        "find_losses",
+        "find_returns",
         "now >= self._expiry.get(node, 0)",
         "False",
     ),
@@ -112,11 +114,54 @@ RULES: Final = (
         "back-without-daemon",
         "A fenced host still counts as off after it has rejoined the ring.",
         Cluster,
-        "find_losses",
-        "(is_change or has_rejoined)",
-        "is_change",
+        "find_returns",
+        "self._last_ring.get(node, 0) > host.confirmation.ring",
+        "False",
     ),
 )
 """Mutants that the random runs detect rarely or never. `test_decision.py` and `test_cluster.py` in
 `tests/fencing/core` kill them.
 """
+OWNERSHIP: Final = (
+    Mutant(
+        "no-consent",
+        "A host acquires a VM without its owner's consent.",
+        Cluster,
+        "find_missing",
+        "if not host.confirmation",
+        "if False",
+    ),
+    Mutant(
+        "no-write-quorum",
+        "Both halves of a pair acquire a new VM.",
+        Tenure,
+        "is_write_quorum",
+        "is_majority(nodes, hosts)",
+        "True",
+    ),
+    Mutant(
+        "reboot-keeps-tenure",
+        "A host trusts its table after a reboot.",
+        OwnersFile,
+        "_load",
+        'found.boot == self._disk.boot != ""',
+        "True",
+    ),
+    Mutant(
+        "always-informed",
+        "Any quorate daemon takes its table for complete.",
+        Tenure,
+        "is_read_quorum",
+        "2 * intact >= len(hosts)",
+        "True",
+    ),
+    Mutant(
+        "vanished-is-ended",
+        "A run that has vanished is taken to have ended.",
+        inquiry,
+        "assess",
+        "node in record.suspects",
+        "False",
+    ),
+)
+"""Mutants that `tests/fencing/core/test_ownership.py` kills."""

@@ -37,7 +37,7 @@ REPLICATION: Final = (
         "Any members count towards a majority, whether or not they are voters.",
         Configuration,
         "has_majority",
-        "sum(voter.id in members for voter in self.voters)",
+        "sum(each in members for each in self.current_ids)",
         "len(members)",
     ),
     Mutant(
@@ -229,8 +229,8 @@ REPLICATION: Final = (
         "A configuration is dropped as soon as its successor is appended.",
         LocalState,
         "configurations",
-        "if entry.index <= self.commit:",
-        "if True:",
+        "entry.index <= self.commit",
+        "True",
     ),
     Mutant(
         "commit-without-disks",

@@ -512,3 +512,17 @@ def test_removal_leaves_nothing_of_unisono(node: Container, engine: str) -> None
     node.check("test ! -e /usr/lib/python3/dist-packages/unisono")
     assert node.check("find /etc/systemd -name 'unisono*'; dpkg-divert --list '*corosync*'") == ""
     node.check("ls /etc/corosync/corosync.conf /etc/corosync/authkey /var/lib/corosync/ringid_1")
+
+
+def test_removal_takes_the_libvirt_hook_along(node: Container) -> None:
+    unused = "/var/lib/unisono-fenced/hook-unused"
+    apt(node, THERE)
+    node.check(f"{CONFIGURE}{CONFIGURE_DAEMONS}\nsystemctl -q enable --now corosync unisono-fenced")
+    node.check("unisono fence hook install; systemctl restart unisono-fenced")
+    node.wait_until("unisono fence status web1 --ipaddr 127.0.0.1")
+    node.check(f"test ! -e {unused}; systemctl -q disable --now unisono-fenced")
+    node.check(f"rm {unused}")  # now the removal has to tell the cluster, without the daemon
+    node.check("rm /etc/corosync/corosync.conf")  # and before the ring stops for good
+    apt(node, "remove unisono")
+    assert node.check("ls /etc/libvirt/hooks/qemu.d") == ""
+    assert node.run("pgrep -af '[u]nisono'") == (1, "")

@@ -204,6 +204,9 @@ def _list(group: bytes, members: set[_Member], reason: int = 0) -> list[stream.M
 class _Rings(Groups):
     """The group model, with one `_Daemon` on each host in place of a process."""
 
+    is_always_quorate = False
+    """As with `two_node` and without `wait_for_all`."""
+
     def __init__(self, scheduler: Scheduler, random: Random) -> None:
         super().__init__(scheduler, random)
         self.hosts: dict[int, _Daemon] = {}
@@ -236,8 +239,9 @@ class _Rings(Groups):
         super()._form_ring(hosts)
         ring = RingId(NodeId(hosts[0]), RingSeq(self._rings))
         daemons = [self.hosts[host] for host in hosts]
+        is_quorate = self.is_always_quorate or 2 * len(hosts) > len(self.hosts)
         for daemon in daemons:
-            daemon.install(ring, daemons, is_quorate=2 * len(hosts) > len(self.hosts))
+            daemon.install(ring, daemons, is_quorate=is_quorate)
 
 
 class ModelCluster(Cluster):

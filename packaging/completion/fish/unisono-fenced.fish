@@ -65,6 +65,7 @@ complete -c unisono-fenced -n _shtab_unisono_fenced_using -s w -d 'ignored: the 
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -s l -d 'list the available listener and backend types'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -s t -d 'check the configuration and exit'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -l protect-keys -d 'like -t, but also make the key files private'
+complete -c unisono-fenced -n _shtab_unisono_fenced_using -l no-listeners -d 'accept no requests from agents; used by `unisono fence hook remove`'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -s v -d 'print the version and exit'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -s c -d 'write a configuration file and a key'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -l instance -xka "(__fish_complete_directories)" -d 'directory for state and sockets, to run several daemons on one host'
@@ -76,4 +77,5 @@ complete -c unisono-fenced -n _shtab_unisono_fenced_using -l family -xka "ipv4 i
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -l key-file -xka "(__fish_complete_path (commandline -ct))" -d 'with -c: key file, created if missing (default /etc/cluster/fence_xvm.key)'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -l backend -xka "libvirt qmp null" -d 'with -c: backend type (default libvirt)'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -l uri -x -d 'with -c: hypervisor URI or directory of QMP sockets (default qemu:///system)'
+complete -c unisono-fenced -n _shtab_unisono_fenced_using -l single-host -d 'with -c: declare that no other host can run this host'"'"'s VMs'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -l replace -d 'with -c: overwrite an existing configuration file'

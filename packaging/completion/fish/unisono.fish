@@ -50,8 +50,8 @@ function _shtab_unisono_using
   test "$_shtab_unisono_cmdpath" = "$argv"
 end
 
-set -g _shtab_unisono_commands demo run member ready get set delete watch send listen lock locks status view doctor reload keygen credentials keyring 'keyring show' 'keyring install' 'keyring use' 'keyring remove' blackbox store 'store status' 'store members' 'store objects' 'store show' 'store quota' 'store verify' 'store backup' 'store restore' 'store add-member' 'store remove-member' 'store replace-member' 'store raise-level' 'store force-new-cluster' ais fence cmapctl cfgtool quorumtool cpgtool notifyd link-tools metrics version
-set -g _shtab_unisono_opts_with_value --address --advertise --after --allow-group --allow-user --auth --callback-port --channel-address --class --cluster --config --conflict-exit-code --count --credentials --daemon --data-dir --days --exit-when-idle --failover-timeout --grace --hash --heartbeat --hosts --if --input --instance --interface --ip-family --ipaddr --ipport --key-file --kill --lease --libqb --lines --listen --multicast-address --name --namespace --output --peers --probe --random-file --restart --revision --revoked-file --seconds --serial-device --serial-params --serve --set --since --size --timeout --ttl --type --url --voters --vsock -A -C -D -E -I -P -S -T -a -c -d -e -i -k -m -n -o -p -r -s -t -v -w
+set -g _shtab_unisono_commands demo run member ready get set delete watch send listen lock locks status view doctor reload keygen credentials keyring 'keyring show' 'keyring install' 'keyring use' 'keyring remove' blackbox store 'store status' 'store members' 'store objects' 'store show' 'store quota' 'store verify' 'store backup' 'store restore' 'store add-member' 'store remove-member' 'store replace-member' 'store raise-level' 'store force-new-cluster' pair ais fence cmapctl cfgtool quorumtool cpgtool notifyd link-tools metrics version
+set -g _shtab_unisono_opts_with_value --address --advertise --after --agents-file --allow-group --allow-user --auth --callback-port --channel-address --class --cluster --command --config --conflict-exit-code --count --credentials --daemon --data-dir --days --exit-when-idle --failover-timeout --grace --hash --heartbeat --hosts --if --input --instance --interface --ip-family --ipaddr --ipport --key-file --kill --lease --libqb --lines --listen --multicast-address --name --namespace --output --peers --probe --random-file --restart --revision --revoked-file --seconds --serial-device --serial-params --serve --set --since --size --timeout --ttl --type --url --voters --vsock -A -C -D -E -I -P -S -T -a -c -d -e -i -k -m -n -o -p -r -s -t -v -w
 
 complete -c unisono -e
 complete -c unisono -f
@@ -322,6 +322,13 @@ complete -c unisono -n '_shtab_unisono_using store force-new-cluster' -l json -d
 complete -c unisono -n '_shtab_unisono_using store force-new-cluster' -l salvage -d 'if the data is damaged, keep its intact part and lose the rest'
 complete -c unisono -n '_shtab_unisono_using store force-new-cluster' -l yes -d 'do not ask for confirmation'
 complete -c unisono -n '_shtab_unisono_using store force-new-cluster; and test $_shtab_unisono_npos -eq 0' -ka "(__fish_complete_directories)" -d 'data directory of a member'
+complete -c unisono -n '_shtab_unisono_using; and test $_shtab_unisono_npos -eq 0' -a pair -d 'report that the other of two nodes has been fenced'
+complete -c unisono -n '_shtab_unisono_using pair' -s h -l help -d 'show this help message and exit'
+complete -c unisono -n '_shtab_unisono_using pair' -l yes -d 'confirm without asking'
+complete -c unisono -n '_shtab_unisono_using pair' -l agents-file -xka "(__fish_complete_path (commandline -ct))" -d 'watch the power status through the fence agents in this private file'
+complete -c unisono -n '_shtab_unisono_using pair' -l command -x -d 'watch a command that gets a node'"'"'s name and ID, and prints when it was last fenced'
+complete -c unisono -n '_shtab_unisono_using pair' -l instance -xka "(__fish_complete_directories)" -d 'instance directory of the daemon (default: $UNISONO_INSTANCE, or the system-wide daemon)'
+complete -c unisono -n '_shtab_unisono_using pair; and test $_shtab_unisono_npos -eq 0' -ka "confirm watch" -d 'confirm: state that the other node is off now; watch: keep passing on what Pacemaker, a fence agent or a command reports'
 complete -c unisono -n '_shtab_unisono_using; and test $_shtab_unisono_npos -eq 0' -a ais -d 'inspect AIS objects, their permissions and the audit log'
 complete -c unisono -n '_shtab_unisono_using ais' -s h -l help -d 'show this help message and exit'
 complete -c unisono -n '_shtab_unisono_using ais' -l admin -d 'include all objects regardless of their policies (root only; recorded in the audit log)'

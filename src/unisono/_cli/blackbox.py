@@ -12,6 +12,7 @@ import stat
 import sys
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -24,8 +25,14 @@ from unisono._client.daemon_status import find_process
 from unisono._client.discovery import ais_status_endpoint, fenced_endpoint, find_instance
 from unisono._client.request import REQUEST_ID, call
 from unisono._os.process_identity import boot_id, start_ticks
-from unisono._runtime.blackbox.dump_directory import DUMP_SIGNAL, dump_subdirectory, list_dumps
+from unisono._runtime.blackbox.dump_directory import (
+    DUMP_SIGNAL,
+    dump_prefix,
+    dump_subdirectory,
+    list_dumps,
+)
 from unisono._runtime.blackbox.formatting import format_records
+from unisono._runtime.blackbox.save_directory import SUBDIRECTORY, list_saves
 from unisono._runtime.blackbox.wire.dump import Dump, decode_dump, is_dump
 from unisono._runtime.blackbox.wire.dump_file import DIED
 from unisono._runtime.blackbox.wire.entry import PRIORITIES, Entry
@@ -154,9 +161,14 @@ def signal_for_dump(daemon: str, instance: Path | None, directory: Path) -> Path
 
 
 def newest_dump(directory: Path, hint: str) -> Path:
-    """Return the newest dump in a directory. Raises DumpError, with `hint`, if there is none."""
-    if names := _dump_names(directory):
-        return directory / max(names)
+    """Return a directory's newest dump or save, or else raise DumpError with `hint`."""
+    dump = max(_dump_names(directory), default="")
+    with suppress(OSError):
+        for save in list_saves(directory / SUBDIRECTORY)[-1:]:
+            if dump < dump_prefix(save.unix_ms * _NANOS_PER_MILLISECOND):
+                return directory / SUBDIRECTORY / save.name
+    if dump:
+        return directory / dump
     raise DumpError(f"{directory} contains no dump; {hint}")
 
 

@@ -29,8 +29,8 @@ def read_keys(file: Path) -> KeyMap | None:
     return read_key_map(parse(text, str(file)), Diagnostics(str(file)))
 
 
-def state_directory() -> Path:
-    """Return the state directory of the local daemon."""
-    keys = read_keys(configuration_file())
+def state_directory(config: Path | None = None) -> Path:
+    """Return the state directory of the local daemon, or of one that uses the file `config`."""
+    keys = read_keys(configuration_file(config))
     override = keys.section("system").explicit_text("state_dir") if keys else None
     return Path(resolve_path(PathSetting.STATE_DIR, os.environ, configured=override).path)

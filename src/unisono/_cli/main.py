@@ -47,6 +47,7 @@ COMMANDS: Final[dict[str, Command]] = {
     "keyring": Command("show or rotate the keys of a running cluster", module=".keyring"),
     "blackbox": Command("print a daemon's blackbox dump", module=".blackbox"),
     "store": Command("inspect, back up and repair replicated data", module=".store.command"),
+    "pair": Command("report that the other of two nodes has been fenced", module=".pair"),
     "ais": Command(
         "inspect AIS objects, their permissions and the audit log",
         module="unisono.ais._cli.command",

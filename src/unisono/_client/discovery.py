@@ -78,6 +78,13 @@ def fenced_control_path(directory: Path | None) -> Path:
     return (directory or FENCED_RUN_DIR) / "fenced-control.sock"
 
 
+def unused_hook_path(control_socket: Path) -> Path:
+    """Return the file that exists only while no host relies on that daemon's libvirt hook."""
+    is_system_wide = control_socket.parent == FENCED_RUN_DIR
+    directory = Path("/var/lib/unisono-fenced") if is_system_wide else control_socket.parent
+    return directory / "hook-unused"
+
+
 def ais_endpoint(directory: Path | None) -> Endpoint:
     """Return the endpoint on which unisono-aisd accepts clients."""
     return Endpoint("unisono-aisd", (directory or AIS_RUN_DIR) / "ais.sock")

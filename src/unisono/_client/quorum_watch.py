@@ -52,6 +52,11 @@ class QuorumWatch:
         """Whether a notification has arrived on the current connection."""
         return self._latest is not None
 
+    @property
+    def latest(self) -> quorum.Notification | None:
+        """The last notification on the current connection, if any."""
+        return self._latest
+
     def is_known(self, ring: int) -> bool:
         """Return True if the latest notification refers to the ring with this sequence number."""
         return self._latest is not None and self._latest.ring_seq == ring
@@ -115,7 +120,7 @@ class QuorumWatch:
             while True:
                 try:
                     await asyncio.to_thread(self._connect, flags)  # the libqb handshake blocks
-                except (ClusterError, UsageError):
+                except (ClusterError, UsageError, OSError, RuntimeError):  # or no thread can start
                     await asyncio.sleep(RETRY_SECONDS)
                     continue
                 await self._track_until_lost()

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from unisono._base.limits import KIB, MIB, NODES_MAX
+from unisono._base.limits import KIB, NODES_MAX
 
 # -- Single host -----------------------------------------------------------------------------------
 FENCING_SECTION_DEPTH_MAX: Final = 16
@@ -60,10 +60,6 @@ FENCING_TRACKED_REQUESTS_MAX: Final = 1_024
 """Maximum number of requests whose coordinator is recorded; enough for several minutes."""
 FENCING_PENDING_QUERIES_MAX: Final = 1_024
 """Maximum number of status queries that may still be followed by a power command."""
-FENCING_SOURCE_SECONDS_MAX: Final = 10
-"""Timeout for a program that reports when a host was fenced."""
-FENCING_SOURCE_BYTES_MAX: Final = MIB
-"""Maximum output size of a fencing history program. Pacemaker keeps 500 entries."""
 FENCING_CONTROL_SECONDS_MAX: Final = 15
 """Timeout for handling one request on the control socket."""
 FENCING_CONTROL_BYTES_MAX: Final = 4 * KIB

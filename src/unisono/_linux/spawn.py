@@ -18,6 +18,7 @@ from unisono._linux.syscalls import P_PIDFD, pidfd_open, pidfd_send_signal
 
 FIRST_FD: Final = 3
 """The number of the first inherited descriptor in the new process."""
+KILL_TIMEOUT_SECONDS: Final = 2.0
 _SCRATCH_FD_MIN: Final = 64
 _BLOCKED_SIGNALS: Final = (
     signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2,
@@ -61,7 +62,8 @@ def spawn_module(module: str, descriptors: Sequence[int]) -> int:
 def reap_child(pid: int, timeout_seconds: float) -> None:
     """Reap a child process, killing it if it does not exit within `timeout_seconds`.
 
-    Do nothing if no descriptor is available for the pidfd.
+    Do nothing if no descriptor is available for the pidfd. A child that survives SIGKILL, because
+    it is waiting for a hung disk, is left behind.
     """
     with suppress(OSError):
         pidfd = pidfd_open(pid)
@@ -72,6 +74,7 @@ def reap_child(pid: int, timeout_seconds: float) -> None:
             poll.register(pidfd, select.POLLIN)
             if not poll.poll(timeout_seconds * 1000):
                 pidfd_send_signal(pidfd, signal.SIGKILL)
-            os.waitid(P_PIDFD, pidfd, os.WEXITED)
+                poll.poll(KILL_TIMEOUT_SECONDS * 1000)
+            os.waitid(P_PIDFD, pidfd, os.WEXITED | os.WNOHANG)
         finally:
             os.close(pidfd)

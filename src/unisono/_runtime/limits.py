@@ -33,6 +33,12 @@ BLACKBOX_FOR_LIBQB_BYTES_MAX: Final = 8 * MIB
 """Largest dump that is also converted to libqb's format, which takes ten times its size in RAM."""
 BLACKBOX_REQUEST_SECONDS_MIN: Final = 1
 """Minimum interval between dump requests."""
+BLACKBOX_INCIDENT_SECONDS: Final = 60
+"""The time that is saved before and after a loss of the token or of quorum."""
+BLACKBOX_STALL_SECONDS: Final = 2
+"""The time without a heartbeat from the daemon after which its dumper writes a save."""
+BLACKBOX_SAVE_BYTES_MAX: Final = 512 * KIB
+"""Maximum size of a save. Its oldest entries are dropped to fit."""
 BLACKBOX_DEFECTS_MAX: Final = 100
 """Maximum number of defects listed for a damaged dump. The rest are only counted."""
 FAULT_REPORT_BYTES: Final = 32 * KIB

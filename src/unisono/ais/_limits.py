@@ -40,7 +40,10 @@ AIS_LOST_CONNECTIONS_MAX: Final = 1_024
 AIS_LOST_CONNECTION_TTL_NS: Final = 60 * SECOND
 """How long the responses of a lost connection are kept for its client to query."""
 AIS_LOCK_DELAY_NS: Final = 5 * SECOND
-"""How long the locks of an excluded node stay in force. It is part of the format level."""
+"""How long the locks of an excluded node stay in force at format level 2."""
+AIS_LEASE_SECONDS: Final = 8
+"""The shortest default for the lease of a client that uses locks."""
+AIS_LEASE_SECONDS_MAX: Final = 3_600
 AIS_GRACE_SECONDS: Final = 600
 """The default time for which objects count as open after their holder has lost its daemon."""
 AIS_SECTION_BYTES_MAX: Final = 512 * KIB

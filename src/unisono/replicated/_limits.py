@@ -118,8 +118,6 @@ SESSION_RESULT_BYTES_MAX: Final = 128 * MIB
 """Size of the results that all sessions keep. Large ones are discarded first."""
 SESSIONS_GUARANTEED: Final = 4_096
 """The sessions that one identity may have once half of the session table is in use."""
-CLOCK_RATE_RATIO_MAX: Final = 1.1
-"""How much faster one process's clock may run than another's. Mutual exclusion depends on this."""
 LEASES_PER_ENTRY_MAX: Final = 1_000
 """Number of leases that one log entry renews or ends."""
 GRANTED_LEASES_MAX: Final = 100_000

@@ -10,8 +10,8 @@ from typing import Any, Final, Self
 import unisono
 from unisono import blocking
 from unisono._base.errors import UsageError
+from unisono._base.lease_timing import CLOCK_RATE_RATIO_MAX
 from unisono._client.url import format_url
-from unisono.replicated._limits import CLOCK_RATE_RATIO_MAX
 from unisono.replicated._server.member import Member
 
 START_SECONDS_MAX: Final = 60

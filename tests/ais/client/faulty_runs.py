@@ -1,15 +1,18 @@
 """A randomised workload that uses all AIS services while faults are injected.
 
 A run is determined by its seed. Every request must be executed exactly once despite daemon and link
-failures: each acknowledged result is present at the end, and nothing is duplicated.
+failures: each acknowledged result is present at the end, and nothing is duplicated. No lock is
+granted while a conflicting holder is still in its block, and locks are granted again in the end.
 """
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from random import Random
 from typing import Any, Final
 
+from tests.ais.client.simulated import frozen_sockets
 from unisono import ais
 from unisono._base.config.settings import RingSettings
 from unisono._base.errors import ClusterError, CsError
@@ -22,9 +25,16 @@ QUICK: Final = RingSettings(
     hold_ns=57 * MS,
     consensus_ns=360 * MS,
 )
+FAULTS: Final = range(10)
+PAUSE: Final = 5
+HANG: Final = 9
 STEPS: Final = 3
 """The number of faults per run."""
 STEP_SECONDS: Final = (0.3, 1.5)
+HANG_SECONDS: Final = (6, 11)
+"""From less than a lease to more than one."""
+STOP_SECONDS: Final = 0.9
+"""How long a holder works on after it has lost its lock. This is within the grace period."""
 PAUSE_SECONDS: Final = (0.01, 0.4)
 REST_SECONDS_MAX: Final = 120
 INTRUDER_UID: Final = 2_000
@@ -46,6 +56,9 @@ class Ledger:
         """The number of requests with an unknown outcome, by type."""
         self.killed = 0
         """The number of clients that were killed."""
+        self.holders: dict[Process, bool] = {}
+        """The processes that are using the contended lock, and whether each shares it."""
+        self.overlaps: list[str] = []
         self.is_finished = False
 
 
@@ -129,6 +142,37 @@ class Client:
                     self.ledger.deliveries.append((number, event.ident))
 
 
+async def contend(instance: Process, ledger: Ledger, random: Random) -> None:
+    """Keep taking one lock in either mode, and record any conflicting holder."""
+    while not ledger.is_finished:
+        with suppress(ClusterError, ais.LeaseLost):
+            async with ais.connect(instance, timeout=10) as session:
+                while not ledger.is_finished:
+                    await hold(instance, session, ledger, is_shared=random.random() < 0.4)
+        await asyncio.sleep(0.1)
+
+
+async def hold(instance: Process, session: ais.Session, ledger: Ledger, *, is_shared: bool) -> None:
+    async with session.lock("master", shared=is_shared) as lock:
+        ledger.overlaps += [
+            f"{instance} got the lock while {other} was using it"
+            for other, shares in ledger.holders.items()
+            if other.is_alive and not (is_shared and shares)
+        ]
+        ledger.holders[instance] = is_shared
+        ledger.confirmed["held"] += 1
+        try:
+            while not ledger.is_finished:  # a holder that hears nothing keeps the lock
+                await asyncio.sleep(0.5)
+                with suppress(ClusterError):
+                    await session.node(instance.node)
+                    break
+        finally:
+            if instance.is_alive and not lock.is_held:
+                await asyncio.sleep(STOP_SECONDS)
+            del ledger.holders[instance]
+
+
 async def intrude(instance: Process, ledger: Ledger) -> None:
     """Keep trying to open the workload's objects as another user, which must always fail."""
     while not ledger.is_finished:
@@ -154,7 +198,8 @@ async def intrude(instance: Process, ledger: Ledger) -> None:
 class FaultyRun:
     """The run for one seed."""
 
-    def __init__(self, seed: int, kind: type[Cluster]) -> None:
+    def __init__(self, seed: int, kind: type[Cluster], faults: Sequence[int] = FAULTS) -> None:
+        self.faults = faults
         self.random = Random(f"AIS faults {seed}")
         self.cluster = kind(3, seed=seed, settings=QUICK, ais=True)
         self.ledger = Ledger()
@@ -164,6 +209,8 @@ class FaultyRun:
         """Spawn another client on `node`."""
         client = Client(self.ledger, self.random, len(self.processes) + 1)
         self.processes.append(self.cluster.spawn(node, client.run))
+        for _ in range(1 + (node == 1)):
+            self.processes.append(self.cluster.spawn(node, contend, self.ledger, self.random))
 
     # -- Faults ------------------------------------------------------------------------------------
 
@@ -179,7 +226,7 @@ class FaultyRun:
             await asyncio.sleep(seconds)
             start(node)
 
-        fault = random.randrange(9)
+        fault = random.choice(self.faults)
         if fault == 0:
             cluster.partition([node], others)
         elif fault == 1:
@@ -191,12 +238,14 @@ class FaultyRun:
             cluster.network_faults(**{worse: random.choice((0.02, 0.1, 0.3))})
         elif fault == 4:
             await restart(cluster.crash, cluster.start)
-        elif fault == 5:
+        elif fault == PAUSE:
             await restart(cluster.pause, cluster.resume)
         elif fault == 6:
             await restart(cluster.crash_ais, cluster.start_ais)
         elif fault == 7:
             await restart(cluster.stop_ais, cluster.start_ais)
+        elif fault == HANG:
+            await self.hang_daemons(next((each.node for each in self.ledger.holders), node))
         else:
             self.ledger.killed += 1
             await restart(cluster.power_off, cluster.start)
@@ -205,6 +254,14 @@ class FaultyRun:
         await asyncio.sleep(seconds)
         cluster.heal()
         cluster.network_faults(**CALM)
+
+    async def hang_daemons(self, node: int) -> None:
+        """Suspend a node's AIS daemon, and usually its ring daemon, while its clients run on."""
+        with frozen_sockets(self.cluster, node):
+            if self.random.random() < 0.7:
+                self.cluster.pause(node)
+            await asyncio.sleep(self.random.uniform(*HANG_SECONDS))
+            self.cluster.resume(node)
 
     async def run(self) -> None:
         """Start the clients, inject the faults, let the cluster settle and check the results."""
@@ -226,7 +283,9 @@ class FaultyRun:
     async def verify(self) -> None:
         """Check that every acknowledged result is present and that nothing is duplicated."""
         ledger = self.ledger
+        assert not ledger.overlaps, ledger.overlaps
         async with ais.connect(self.cluster.process(1), timeout=60) as session:
+            await session.lock("master").acquire()
             async with session.checkpoint("count") as table:
                 value, confirmed = int(await table.get("value", b"0")), ledger.confirmed["count"]
                 assert confirmed <= value <= confirmed + ledger.unknown["count"] + ledger.killed
@@ -249,8 +308,10 @@ class FaultyRun:
         assert not ledger.confirmed["trespassed"]
 
 
-def run_with_faults(seed: int, kind: type[Cluster] = Cluster) -> Ledger:
+def run_with_faults(
+    seed: int, kind: type[Cluster] = Cluster, faults: Sequence[int] = FAULTS
+) -> Ledger:
     """Run and check one seed, and return its ledger."""
-    faulty_run = FaultyRun(seed, kind)
+    faulty_run = FaultyRun(seed, kind, faults)
     faulty_run.cluster.run(faulty_run.run())
     return faulty_run.ledger

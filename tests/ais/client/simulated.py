@@ -2,9 +2,9 @@
 
 import asyncio
 import inspect
-from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import asynccontextmanager, suppress
-from functools import wraps
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
+from functools import partial, wraps
 from typing import Any
 
 from unisono import ClusterError, ais
@@ -64,6 +64,27 @@ class AisCluster(Cluster):
         service = self._ais_daemons._daemons[node].service
         assert service is not None
         return service
+
+
+@contextmanager
+def frozen_sockets(cluster: Cluster, node: int) -> Iterator[None]:
+    """Hold back all traffic between an AIS daemon and its clients, as if the daemon hung."""
+    held: list[Callable[[], None]] = []
+    streams = cluster._ais_daemons._daemons[node].streams
+    ends = [end for stream in streams for end in (stream, stream.peer)]
+    for end in ends:
+        vars(end)["arrive"] = lambda data, real=end.arrive: deliver(partial(real, data))
+
+    def deliver(arrival: Callable[[], None]) -> None:
+        held.append(arrival) if ends else arrival()
+
+    try:
+        yield
+    finally:
+        while ends:
+            del vars(ends.pop())["arrive"]
+        for arrival in held:
+            arrival()
 
 
 def simulated(*, nodes: int) -> Callable[[AsyncTest], Callable[..., None]]:

@@ -219,10 +219,11 @@ async def test_holder_is_notified_when_policy_revokes_lock(cluster: AisCluster) 
         async with holding(same.lock()) as lock:
             assert lock.is_held
             await alice.set_policy(ais.Kind.RESOURCE, "master", ais.SAME_CREDENTIALS)
-            async with mine.lock(timeout=30):
-                await bob.wait_lost(timeout=30)
-                assert not lock.is_held
-        assert bob.lost is None
+            await bob.wait_lost(timeout=30)
+            assert not lock.is_held
+            assert not await mine.lock().acquire(wait=False)
+        async with mine.lock(timeout=1):
+            assert bob.lost is None
 
 
 @simulated(nodes=1)

@@ -1,6 +1,7 @@
 """Tests for the blocking API, against real daemons that run in another thread."""
 
 import os
+import select
 import threading
 import time
 from collections.abc import Iterator
@@ -14,6 +15,7 @@ from unisono import ais
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
 from unisono.ais import sa
 from unisono.ais._client.values import nanoseconds
+from unisono.ais._daemon.leases import Leases
 from unisono.ais._limits import AIS_SECTION_BYTES_MAX
 from unisono.ais._wire.msg import MessageArrived
 from unisono.ais._wire.objects import END
@@ -141,3 +143,34 @@ def test_dispatch_reports_handles_opened_by_another_thread(
 @pytest.mark.parametrize("seconds", [None, float("inf"), 1e300])
 def test_infinite_duration_maps_to_end(seconds: float | None) -> None:
     assert nanoseconds(seconds) == END
+
+
+@pytest.mark.long
+def test_idle_holders_renew_their_leases_and_notice_a_hung_daemon(
+    alice: ais.blocking.Session,
+    threaded: ThreadedCluster,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(Leases, "seconds", 2)
+    (lock := alice.lock("master", shared=True)).acquire()
+    _, service, _ = sa.saLckInitialize(instance=tmp_path / "alice")
+    _, resource = sa.saLckResourceOpen(service, "master", 0, END)
+    _, lock_id, _ = sa.saLckResourceLock(resource, sa.SA_LCK_PR_LOCK_MODE)
+    _, descriptor = sa.saLckSelectionObjectGet(service)
+    for link in (alice._link, find_service(service, "Lck").link):
+        while link.connection.core.keeper.state.answered < 3:
+            assert link.connection.core.lost is None
+            time.sleep(0.01)
+    lock.check()
+    assert sa.saLckDispatch(service, sa.SA_DISPATCH_ALL) == CsError.OK
+
+    monkeypatch.setattr(Leases, "_find_end", lambda *_: float("inf"))
+    threaded.drop_requests(1)
+    assert "lease expired" in lock.lost()
+    assert not lock.is_held
+    assert sa.saLckDispatch(service, DISPATCH_BLOCKING) == CsError.LIBRARY
+    assert select.select([descriptor], [], [], 30)[0]
+    assert sa.saLckResourceUnlock(lock_id) == CsError.NOT_EXIST
+    lock.release()
+    sa.saLckFinalize(service)

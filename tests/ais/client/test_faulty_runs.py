@@ -2,10 +2,14 @@
 
 import pytest
 
-from tests.ais.client.faulty_runs import run_with_faults
+from tests.ais.client.faulty_runs import PAUSE, run_with_faults
 
 
 @pytest.mark.long
 def test_requests_are_executed_once_under_faults() -> None:
-    """With this seed, a paused node resumes directly into the others' ring."""
     assert run_with_faults(112).confirmed["count"]
+
+
+@pytest.mark.long
+def test_requests_are_executed_once_when_paused_nodes_resume() -> None:
+    assert run_with_faults(112, faults=[PAUSE]).confirmed["count"]

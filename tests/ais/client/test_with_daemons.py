@@ -47,10 +47,11 @@ async def test_services_work_across_nodes_and_survive_node_loss(
             waiting = asyncio.create_task(two.lock("master").acquire())
             await lock.wanted()
             assert not waiting.done()
-            await daemons.stop(1)
+            stopping = asyncio.create_task(daemons.stop(1))
             lost = await one.wait_lost(timeout=30)
             assert "shutting down" in str(lost)
-            await asyncio.wait_for(waiting, 30)
+        await stopping
+        await asyncio.wait_for(waiting, 30)
 
 
 @pytest.mark.long
@@ -65,6 +66,7 @@ async def test_quorum_loss_revokes_lock_and_rejects_requests(
         reason = await one.wait_lost(timeout=60)
         assert reason.code is CsError.TRY_AGAIN
         assert not lock.is_held
+        await lock.release()
         one.timeout = 2
         while True:  # on a busy machine, the deadline can pass during the last attempt
             with pytest.raises(ClusterError) as caught:
@@ -73,3 +75,13 @@ async def test_quorum_loss_revokes_lock_and_rejects_requests(
                 break
         assert "quorum" in str(caught.value)
         assert (await one.view()).members
+
+
+async def test_holder_with_a_blocked_loop_notices_that_its_daemon_is_gone(tmp_path: Path) -> None:
+    async with services_on(tmp_path, 1) as daemons:
+        await daemons.start(1)
+        async with ais.connect(daemons.ring.path(1)) as one, holding(one.lock("master")) as lock:
+            assert lock.is_held
+            for client in [*daemons.services[1]._clients.values()]:
+                client._close("the daemon has crashed")
+            assert not lock.is_held

@@ -94,7 +94,7 @@ async def test_client_level_is_negotiated_or_refused(services: Services) -> None
     await client.until_end()
     assert client.goodbye and client.goodbye.code == CsError.VERSION
     assert b"(release 9.0) uses" in client.goodbye.reason
-    assert f"(release {VERSION}) supports level {high}".encode() in client.goodbye.reason
+    assert f"(release {VERSION}) supports level {CLIENT_LEVELS}".encode() in client.goodbye.reason
 
 
 async def test_at_43_silent_clients_time_out(

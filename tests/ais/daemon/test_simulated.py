@@ -264,25 +264,3 @@ def test_rejoining_attackers_do_not_block_new_daemons() -> None:
         await until(lambda: b"late" in late.words)
 
     cluster.run(main())
-
-
-def test_only_an_authenticated_exit_ends_the_lock_delay() -> None:
-    cluster, nodes = Cluster(3), {}
-
-    async def serve(instance: Process, key: bytes) -> None:
-        async with instance._node() as node:
-            sealed = nodes[node.node_id] = AisNode(node, [key], 0, print, print, "/nowhere")
-            async with sealed.group("ais", rings=True) as group:
-                async for _ in group.batches():
-                    pass
-
-    async def main() -> None:
-        cluster.spawn(1, serve, b"key")
-        others = cluster.spawn(2, serve, b"key"), cluster.spawn(3, serve, b"guess")
-        await asyncio.sleep(3)
-        for process in others:
-            process.kill()
-        await asyncio.sleep(0.5)
-        assert nodes[1].exited == {2}
-
-    cluster.run(main())

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from tests.ais.client.simulated import until
 from tests.ais.daemon.test_full_stop import health
 from unisono import ais
 from unisono._base.errors import ClusterTimeout
@@ -131,11 +132,11 @@ def test_daemon_with_a_hung_disk_stops_serving() -> None:
             await old.lock("lock").acquire()
             await miss_view_change(cluster, 40)
             await asyncio.wait_for(old.wait_lost(), 30)
-            assert not health(cluster, 5)["serves"]
+            await until(lambda: not health(cluster, 5)["serves"])
             assert "lagging" in health(cluster, 5)["reason"]
             cluster._disks[5].delay_seconds = 0
             await new.lock("lock").acquire(timeout=40)
-            assert health(cluster, 5)["serves"]
+            await until(lambda: health(cluster, 5)["serves"])
 
     cluster.run(main())
 
@@ -149,7 +150,7 @@ def test_stopping_a_lagging_daemon_frees_its_locks() -> None:
             await miss_view_change(cluster, 40)
             assert not await new.lock("lock").acquire(wait=False)
             cluster.stop_ais(5)
-            await new.lock("lock").acquire(timeout=2)
+            await new.lock("lock").acquire(timeout=30)  # once the lease has expired
 
     cluster.run(main())
 

@@ -10,8 +10,10 @@ from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono._base.levels import Levels
-from unisono.ais._wire.identity import ALL_RIGHTS, EVERYBODY, Entry, Right
+from unisono.ais._services.lck import FORGOTTEN
+from unisono.ais._wire.identity import ALL_RIGHTS, EVERYBODY, ConnectionId, Entry, Right
 from unisono.ais._wire.lck import (
+    EndLease,
     Lock,
     Locked,
     LockFlag,
@@ -337,3 +339,79 @@ def test_lock_delay_ends_when_the_format_level_is_lowered(cluster: Cluster) -> N
     cluster.lose(2)
     announce(cluster, 1)
     assert status(waiter, request) == LockStatus.GRANTED
+
+
+def renew(client: Client, number: int = 1, seconds: int = 8) -> None:
+    client.cluster.order(OperationType.LEASE, encode(int, seconds * SECOND), client.ident, number)
+
+
+def expire(cluster: Cluster, ident: ConnectionId, renewal: int = 1) -> None:
+    cluster.order(OperationType.EXPIRE, encode(dict[ConnectionId, int], {ident: renewal}))
+
+
+def lease_holder(cluster: Cluster, mode: LockMode = EX, flags: int = 0) -> Client:
+    announce(cluster, 3)
+    holder = cluster.connect(2, pid=7, process=7)
+    renew(holder)
+    assert holder.ask(Lock(resource(holder), mode, flags)).lock
+    return holder
+
+
+def is_free(client: Client) -> bool:
+    return bool(client.ask(Lock(resource(client), EX, LockFlag.NO_QUEUE)).lock)
+
+
+def test_writer_waits_for_the_last_renewal_of_every_reader(cluster: Cluster) -> None:
+    first, second = (lease_holder(cluster, LockMode.SHARED) for _ in range(2))
+    renew(second, 2, seconds=1)
+    assert cluster.states[0].locks.leases[second.ident].duration == 8 * SECOND
+    for reader in (first, second):
+        expire(cluster, reader.ident)
+    cluster.join()
+    assert not is_free(cluster.connect())
+    expire(cluster, second.ident, 2)
+    assert is_free(cluster.connect())
+
+
+def test_only_the_holder_can_end_a_lost_connections_lease(cluster: Cluster) -> None:
+    holder = lease_holder(cluster, flags=ORPHAN)
+    cluster.restart(2)
+    cluster.connect(2, pid=8, process=8).ask(EndLease(holder.ident))
+    successor = cluster.connect(2, pid=7, process=7)
+    assert not is_free(successor)
+    successor.ask(EndLease(holder.ident))
+    assert is_free(successor)
+
+
+@pytest.mark.parametrize("holder_exits", [False, True])
+def test_unlinked_resource_holds_up_its_successor(cluster: Cluster, holder_exits: bool) -> None:
+    holder, root = lease_holder(cluster), cluster.connect(uid=0)
+    root.ask(Unlink(Kind.RESOURCE, b"x", as_admin=True))
+    cluster.join()
+    request = root.send(Lock(resource(root), EX))
+    renew(holder, 2)  # void, or a squatter could keep the name
+    assert status(root, request) is None
+    holder.exit() if holder_exits else expire(cluster, holder.ident)
+    assert status(root, request) == LockStatus.GRANTED
+
+
+def test_nothing_is_granted_for_a_lease_after_operations_were_lost(cluster: Cluster) -> None:
+    announce(cluster, 3)
+    for state in cluster.states:
+        state.start_view(state.daemons, token_base=10**9)
+    client = cluster.connect()
+    request = client.send(Lock(resource(client), EX))
+    assert status(client, request) is None
+    expire(cluster, FORGOTTEN, cluster.states[0].locks.leases[FORGOTTEN].renewal)
+    assert status(client, request) == LockStatus.GRANTED
+
+
+def test_lease_becomes_a_delay_at_level_2(cluster: Cluster) -> None:
+    lease_holder(cluster)
+    waiter = cluster.connect(1)
+    cluster.lose(2)
+    announce(cluster, 2)
+    cluster.wait(8.7)
+    assert not is_free(waiter)
+    cluster.wait(0.2)
+    assert is_free(waiter)

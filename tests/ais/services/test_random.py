@@ -102,7 +102,7 @@ class RequestGenerator:
             "sequence": (sequence, sequence - 1, sequence - 2), "time": (time,),
             "expires": (END, time + SECOND, time + 3 * SECOND, 0),
         }  # fmt: skip
-        if kind is objects.GetOutcome:
+        if kind in (objects.GetOutcome, lck.EndLease):
             del fields["incarnation"]  # that of a daemon, not of an object
         return sample(kind, random, **fields)
 

@@ -102,6 +102,7 @@ def describe_format_level() -> list[str]:
         state_module._SharedRecord,
         state_module._ConnectionRecord,
         state_module._LostConnectionRecord,
+        state_module._LeaseRecord,
         Absence,
         *(each.record for each in COLLECTIONS),
     )
@@ -145,6 +146,8 @@ def generate_operations(state: State) -> Iterator[Operation]:
     for ident in clients:
         principal = Principal(ident.node, 1001 + ident.number // 4, 100, pid=ident.number)
         yield Operation(OperationType.CONNECT, ident, time, body=encode(Principal, principal))
+        if ident.number > 1:
+            yield Operation(OperationType.LEASE, ident, time, 1, body=encode(int, 8 * SECOND))
     for sequence in range(1, REQUESTS):
         ident, generator = random.choice([*clients.items()])
         time += SECOND // 200

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import json
 import os
 import select
 import signal
@@ -22,7 +23,10 @@ from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._cli.blackbox import run
 from unisono._linux.syscalls import pidfd_open
+from unisono._runtime.blackbox import save_driver
 from unisono._runtime.blackbox.control import BlackboxControl
+from unisono._runtime.blackbox.recorder import Blackbox
+from unisono._runtime.blackbox.save_directory import SUBDIRECTORY
 
 SECONDS_MAX = 60
 COMMAND = ["-m", "unisono._cli.main", "blackbox"]
@@ -46,8 +50,8 @@ def start():
             wait_for_exits, dumpers
         )  # runs last, because crash dumpers outlive their daemons
 
-        def begin(host):
-            command = host.command("-f")[1:]
+        def begin(host, *options):
+            command = host.command("-f", *options)[1:]
             process = forked.start(*command, stderr=subprocess.PIPE, text=True)
             stack.enter_context(process)
             stack.callback(process.kill)
@@ -226,3 +230,79 @@ def test_daemon_logs_and_survives_a_killed_dumper(host, start):
         pytest.fail("not told")
     process.terminate()
     assert process.wait(SECONDS_MAX) == 0
+
+
+def is_saved(state_dir, text):
+    with contextlib.suppress(FileNotFoundError):  # an update has just been replaced
+        return any(text in path.read_bytes() for path in (state_dir / SUBDIRECTORY).glob("*.qb"))
+    return False
+
+
+async def until(condition):
+    for _ in range(SECONDS_MAX * 100):
+        if condition():
+            return
+        await asyncio.sleep(0.01)
+    pytest.fail("timed out")
+
+
+def last_minutes(host):
+    command = ["-m", "unisono._cli.main", "doctor", "--json", "--instance", str(host.instance)]
+    return json.loads(forked.run(*command, timeout=SECONDS_MAX).stdout)["last_minutes"]
+
+
+@pytest.mark.long
+def test_frozen_daemon_and_its_peer_both_save_their_last_minute(host, start, tmp_path):
+    (tmp_path / "peer").mkdir()
+    peer = Host(tmp_path / "peer")
+    survivor, frozen = start(host), start(peer, "--node-id", "2")
+    assert any("Members[2]" in line for line in survivor.stderr)
+    assert blackbox(peer, "--request").returncode == 0  # it serves clients on the joint ring
+    frozen.send_signal(signal.SIGSTOP)
+    asyncio.run(until(lambda: is_saved(host.instance, b"left: 2")))
+    asyncio.run(until(lambda: is_saved(peer.instance, b"stopped responding")))
+    os.kill(children(frozen.pid)[0], signal.SIGKILL)
+    frozen.kill()
+    survivor.terminate()
+    assert (frozen.wait(SECONDS_MAX), survivor.wait(SECONDS_MAX)) == (-signal.SIGKILL, 0)
+
+    [ours], [theirs] = last_minutes(host), last_minutes(peer)
+    assert (ours["stopped"], theirs["stopped"]) == (True, False)
+    assert "token_lost" in [moment["event"] for moment in ours["events"]]
+    assert "stopped responding" in theirs["events"][-1]["text"]
+
+
+def test_doctor_shows_the_last_minute_of_a_crash(host, start):
+    process = start(host)
+    dumpers = [pidfd_open(child) for child in children(process.pid)]
+    process.send_signal(signal.SIGSEGV)
+    wait_for_exits(dumpers)
+    [minute] = last_minutes(host)
+    assert any("Segmentation fault" in moment["text"] for moment in minute["events"])
+
+
+@pytest.mark.long
+async def test_hung_save_is_reported_and_completes_later(tmp_path, monkeypatch):
+    """The losses are saved although the log level excludes them."""
+    monkeypatch.setattr(save_driver, "SAVE_SECONDS_MAX", 0)
+    logged, loop = [], asyncio.get_running_loop()
+    control = BlackboxControl(
+        LoggingSettings(), 1, tmp_path, on_log=logged.append, report=pytest.fail, loop=loop
+    )
+    monkeypatch.setattr(Blackbox, "catch_fatal_signals", lambda _self: None)
+    control.open()
+    on_log = control.fast_listener(dict.fromkeys(LogEvent, 0), (), control.record)
+    try:
+        os.kill(control.status()["dumper"], signal.SIGSTOP)
+        on_log(Log(LogEvent.TOKEN_LOST))
+        await until(lambda: control.disk_writes()[0]["error"])
+        on_log(Log(LogEvent.MEMBER_SILENT, 7))
+        os.kill(control.status()["dumper"], signal.SIGCONT)
+        await until(lambda: not control.disk_writes()[0]["error"])
+    finally:
+        control.close(clean=True)
+    assert is_saved(tmp_path, b"Node 7 is unreachable")
+    assert [entry.event for entry in logged] == [
+        LogEvent.BLACKBOX_NOT_DUMPED,
+        LogEvent.BLACKBOX_DUMPED,
+    ]

@@ -42,6 +42,11 @@ class VirtualMachine:
         """The VM's name on the hosts where it has another one."""
         self.starting: list[int] = []
         """The hosts on which the VM waits for the hook."""
+        self.ended_on: set[int] = set()
+        """The hosts whose hypervisor knows that its last instance there did not migrate."""
+        self.last_host = host
+        self.unguarded_at = -1.0
+        """When it last came to a new or fenced host without passing a hook."""
         self.on_at = -1.0
         """The last time at which an instance, or an attempt to start one, ended."""
         self.wanted_until = -1.0
@@ -79,12 +84,18 @@ class World:
         """Inventory latency of the hypervisors that are slow."""
         self.before_listing: Callable[[int], None] = lambda host: None
         """Called with a host just before its VMs are listed."""
+        self.reported_until = float("inf")
+        """Later arrivals may have broken the assumption that applies without the hook."""
         self.violations: list[tuple[str, str]] = []
         """The (property, description) of each violation observed."""
 
     def clock(self, host: int) -> int:
         """Return a host's wall-clock time in nanoseconds."""
         return int((2e9 + self.now() + self.offsets[host]) * 1e9)
+
+    def is_unreported(self, machine: VirtualMachine) -> bool:
+        """Return True if the VM came to an unguarded host that may not have told the others."""
+        return machine.unguarded_at > self.reported_until
 
     def find(self, name: str) -> VirtualMachine:
         """Return the VM with this original name or UUID."""
@@ -99,9 +110,15 @@ class World:
             machine.instances.append(Instance(host, self.now()))
         else:
             instance.is_saved = False
-        machine.defined.add(host)
+        self._arrive(machine, host)
         self.notify(host)
         return True
+
+    def _arrive(self, machine: VirtualMachine, host: int) -> None:
+        if host not in self.hooks and (host != machine.last_host or host in self.fencings):
+            machine.unguarded_at = self.now()
+        machine.last_host = host
+        machine.defined.add(host)
 
     async def _prepare(self, machine: VirtualMachine, host: int) -> bool:
         if host not in self.hooks:
@@ -116,6 +133,7 @@ class World:
     def stop(self, machine: VirtualMachine, instance: Instance) -> None:
         """End an instance and notify its hosts."""
         machine.instances.remove(instance)
+        machine.ended_on.add(instance.host)
         machine.on_at = self.now()
         self.notify(instance.host, instance.target)
 
@@ -134,6 +152,7 @@ class World:
                     self.stop(machine, instance)
                 if instance.target == host:
                     instance.target = None
+            machine.ended_on.discard(host)
 
     async def move(self, machine: VirtualMachine, target: int, seconds: float) -> None:
         """Live-migrate a VM. The migration fails if either side stops before the switchover."""
@@ -155,7 +174,8 @@ class World:
     def switch_over(self, machine: VirtualMachine, instance: Instance, target: int) -> None:
         """Complete a migration."""
         source, instance.host, instance.target = instance.host, target, None
-        machine.defined.add(target)
+        self._arrive(machine, target)
+        machine.ended_on.discard(source)
         self.notify(source, target)
 
     def notify(self, *hosts: int | None) -> None:
@@ -191,7 +211,9 @@ class Hypervisor:
                 migrating.add(vm.uuid)
             elif instance is not None and instance.is_saved:
                 saved.add(vm.uuid)
-        return Inventory(tuple(machines), (), frozenset(saved), frozenset(migrating))
+        ended = frozenset(vm.uuid for vm in self._world.machines if host in vm.ended_on)
+        ended -= {vm.uuid for vm in machines if vm.is_on}
+        return Inventory(tuple(machines), (), frozenset(saved), frozenset(migrating), ended)
 
     def _instance(self, machine: VirtualMachine) -> Instance | None:
         return next((each for each in machine.instances if each.host == self._host), None)
@@ -230,7 +252,7 @@ class Hypervisor:
     async def _start(self, machine: VirtualMachine) -> Result:
         world = self._world
         for other in machine.instances:
-            if other.host != self._host and not other.is_saved:
+            if other.host != self._host and not (other.is_saved or world.is_unreported(machine)):
                 if other.booted_at < world.now() - 30:  # a more recent one may have raced
                     world.violations.append(("one place", f"{machine.name}: on {other.host}"))
         is_started = await world.start(machine, self._host)

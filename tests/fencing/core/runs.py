@@ -2,7 +2,7 @@
 
 `run(seed)` raises `Violation`, or an invariant failure of the underlying cluster. At the end of a
 run every host is repaired, fenced or manually confirmed, after which every request must be
-answered.
+answered. Half of the runs then lose one more host, and check the liveness rule.
 """
 
 import asyncio
@@ -11,7 +11,8 @@ from itertools import count
 from typing import NamedTuple
 
 from tests.fencing.core.machines import VirtualMachine
-from tests.fencing.core.simulation import CONFIRMATION_SECONDS, Simulation, Violation
+from tests.fencing.core.simulation import CONFIRMATION_SECONDS, Simulation, Violation, two_node
+from tests.simulation.model_cluster import ModelCluster
 from unisono._base.errors import UsageError
 from unisono._fencing.core.backend import Outcome
 from unisono._fencing.core.decision import PowerState
@@ -28,9 +29,15 @@ class Run(Simulation):
     async def main(self) -> None:
         """Play a few random scenarios, recover, and check safety and liveness."""
         self.install_hooks(self.random.choice(([], [], [*self.hosts], [*self.hosts], [1, 2])))
+        self.is_strict = self.random.random() < 0.3
+        self.log(
+            "layout", f"{len(self.hosts)} hosts, hooks {[*self.world.hooks]}, {self.is_strict=}"
+        )
         self.repair()
         # A fencing counts only once the daemons have read the history, which takes a second poll.
         await asyncio.sleep(self.random.choice((2, 5, 5)))
+        if not self.is_strict:
+            self.world.reported_until = 0
         scenarios = (
             self._lose,
             self._return,
@@ -47,6 +54,7 @@ class Run(Simulation):
             self._save,
             self._restart_all,
             self._return_unseen,
+            self._alternate,
         )
         async with asyncio.TaskGroup() as tasks:
             first = scenarios[self.seed % len(scenarios)]  # consecutive seeds cover them all
@@ -56,7 +64,9 @@ class Run(Simulation):
                     self.repair()
                     await self._pause(0.1, 5.0)
         await self._recover()
-        await self._check_liveness()
+        await self._check_liveness(self.world.machines, STATUS, OFF, STATUS)
+        if not self.is_strict and self.random.random() < 0.7:
+            await self._survive()
         for name, text in self.world.violations:
             raise Violation(name, text)
 
@@ -115,6 +125,31 @@ class Run(Simulation):
             self.start_daemon(other)
         await asyncio.sleep(3)
         await self.request(self.random.choice((OFF, STATUS)), machine.name, [away])
+
+    async def _alternate(self, tasks: asyncio.TaskGroup) -> None:
+        """Fence, reboot and shut down hosts in turn, while guarded hosts compete for one VM."""
+        machine, _ = self._choose()
+        for _ in range(self.random.randint(4, 10)):
+            number = self.random.choice([*self.hosts])
+            if number not in self.world.powered:
+                self.power_on(number)
+                if number in self.world.hooks:
+                    self.world.firewalled.add(number)
+            elif self.hosts[number].group is not None and self.random.random() < 0.3:
+                await self.stop_daemon(number)
+            else:
+                self.cluster.heal()
+                self.random.choice((self.fence, self.isolate, self._kill_daemon))(number)
+            if self.random.random() < 0.7:
+                self.start_daemon(number)
+            await self._pause(0.1, 6.0, 6.0)
+            starter, asked = self.random.choices([*self.hosts], k=2)
+            if starter in self.world.hooks and self.random.random() < 0.6:
+                await self.world.start(machine, starter)
+            await self.list_machines(asked)
+            await asyncio.wait(
+                [tasks.create_task(self.request(OFF, machine.name, [asked]))], timeout=2
+            )
 
     async def _lose_migration_target(self, tasks: asyncio.TaskGroup) -> None:
         """Lose the destination of a migration around the switchover, and fence the source."""
@@ -248,10 +283,12 @@ class Run(Simulation):
         await self._pause(1.0, 5.0)
 
     async def _restart_all(self, tasks: asyncio.TaskGroup) -> None:
-        """Kill all daemons, which loses the records, and start most of them again."""
+        """Kill all daemons, and start most of them again. One may have lost its table."""
         machine, number = self._choose()
         for host in self.hosts:
             self._kill_daemon(host)
+        if self.random.random() < 0.3 and all(len(vm.instances) < 2 for vm in self.world.machines):
+            self.hosts[self.random.choice([*self.hosts])].disk.files.clear()
         for host in self.hosts.keys() - {self.random.choice((0, number))}:
             self.start_daemon(host)
         self._ask(tasks, machine)
@@ -337,7 +374,7 @@ class Run(Simulation):
         return number in self.world.powered and any(
             number in host.group.cluster.ring_nodes and not host.group.unavailable_reason
             for host in self.hosts.values()
-            if host.group is not None
+            if host.group is not None and len(host.group.cluster.ring_nodes) > 1
         )
 
     async def _start(self, machine: VirtualMachine, number: int) -> None:
@@ -353,19 +390,13 @@ class Run(Simulation):
         """Repair, fence or manually confirm every host."""
         off = [host_id for host_id in self.hosts if host_id not in self.world.powered]
         self.log("repair", "all that is on")
-        if len(off) * 2 >= len(self.hosts) or self.random.random() < 0.5:
+        if len(off) > max(1, (len(self.hosts) - 1) // 2) or self.random.random() < 0.5:
             off = []
         self.repair_except(off)
         await asyncio.sleep(5)
-        if any(
-            host.backend is not None and host.backend.unavailable_reason
-            for host in self.hosts.values()
-        ):
-            self.repair()  # no host has the records, so all must join
-            await asyncio.sleep(5)
         for number in self.hosts.keys() - self.world.powered:
             is_holding_image = any(
-                PowerState.SAVED is record.copies.get(number)
+                PowerState.SAVED is record.holders.get(number)
                 for host in self.hosts.values()
                 if host.group is not None
                 for record in host.group.cluster.records.machines.records.values()
@@ -384,10 +415,34 @@ class Run(Simulation):
         except UsageError:  # an earlier confirmation has just expired
             await vouch(name)
 
-    async def _check_liveness(self) -> None:
+    async def _survive(self) -> None:
+        """Check that a request succeeds if the guest's host is healthy and quorate, or fenced."""
+        self.repair()
+        await asyncio.sleep(4)
+        self.world.reported_until = float("inf")
         for machine in self.world.machines:
-            for action in (STATUS, OFF, STATUS):
-                result = await self.request(action, machine.name, [*self.hosts])
+            if not await self.world.start(machine, self.random.choice([*self.hosts])):
+                raise Violation("a start in the end", f"{machine.name} was refused")
+        await asyncio.sleep(1)
+        _, victim = self._choose()
+        others = [machine for machine in self.world.machines if machine.host != victim]
+        if self.random.random() < 0.2:
+            await self.stop_daemon(victim)
+        Run._break(self, victim)
+        await self._check_liveness(others, REBOOT, OFF, without=victim)
+        self.fence(victim)
+        await self._pause(0.1, 5.0, 2 * CONFIRMATION_SECONDS)
+        if self.random.random() < 0.5:
+            self._kill_daemon(survivor := self._other_than(victim))
+            self.start_daemon(survivor)
+        await self._check_liveness(self.world.machines, OFF)
+
+    async def _check_liveness(
+        self, machines: list[VirtualMachine], *actions: int, without: int = 0
+    ) -> None:
+        for machine in machines:
+            for action in actions:
+                result = await self.request(action, machine.name, sorted({*self.hosts} - {without}))
                 if result is None or result.outcome is Outcome.FAILED:
                     raise Violation("an answer in the end", f"{machine.name}: none, or a failure")
 
@@ -396,7 +451,8 @@ def run(seed: int, hosts: int = 0, kind: type[Cluster] = Cluster) -> Run:
     """Run one seed, attaching the event log to any exception."""
     simulation = Run(seed, hosts, kind=kind)
     try:
-        simulation.cluster.run(simulation.main())
+        with two_node():
+            simulation.cluster.run(simulation.main())
     except BaseException as error:
         error.add_note("\n".join(simulation.lines))
         raise
@@ -413,7 +469,7 @@ class Verdict(NamedTuple):
 def judge_run(seed: int) -> Verdict:
     """Run one seed and convert any exception to a verdict."""
     try:
-        run(seed)
+        run(seed, kind=ModelCluster)
     except Exception as error:  # noqa: BLE001  # any exception is a finding
         reason: BaseException = error
         while isinstance(reason, BaseExceptionGroup):

@@ -6,21 +6,31 @@ raises `Violation` if it is false.
 
 import asyncio
 from collections.abc import Collection, Sequence
+from contextlib import AbstractContextManager
+from dataclasses import replace
 from functools import partial
 from random import Random
+from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 
 from tests.fencing.core.machines import Hypervisor, VirtualMachine, World
+from tests.simulation.model_cluster import ModelCluster
 from unisono._base.errors import CommitUnknown, UsageError
 from unisono._fencing.core.backend import Outcome, Result
 from unisono._fencing.core.settings import ClusterSettings
 from unisono._fencing.core.versions import HostVersion, Roster
+from unisono._fencing.daemon.acquisition import Acquisition, keep_current
 from unisono._fencing.daemon.cluster import ClusterBackend
 from unisono._fencing.daemon.confirmation import Confirmer
 from unisono._fencing.daemon.host_group import HostGroup
 from unisono._fencing.daemon.host_keys import HostKeys
+from unisono._fencing.daemon.owners_file import COPY_NAME
 from unisono._fencing.wire.protocol import EXPLAIN, OFF, ON, REBOOT, STATUS
 from unisono.testing import Cluster, Process
+from unisono.testing import cluster as cluster_module
+from unisono.testing._simulator.checkers import group_checkers
+from unisono.testing._simulator.checkers.votes import PLAIN
 from unisono.testing._simulator.cluster import ring_settings
 
 ACTIONS = (OFF, OFF, OFF, REBOOT, STATUS, STATUS, ON)
@@ -30,9 +40,20 @@ TOKEN_MS = 500
 ATTEMPT_SECONDS = 2.0
 ATTEMPTS = 15
 CONFIRMATION_SECONDS = 20
-HOOK_SECONDS = 8.0
 EVICTION_TIMEOUT_SECONDS = 30.0
 """Time after which the client has given up and its request must no longer be executed."""
+
+
+def two_node() -> AbstractContextManager[object]:
+    """Give rings of two nodes `two_node` without `wait_for_all`, so that each is always quorate."""
+    original = vars(cluster_module)["engine_settings"]
+
+    def settings(*arguments: Any, **options: Any) -> object:
+        found = original(*arguments, **options)
+        quorum = replace(found.quorum, two_node=True, wait_for_all=False)
+        return replace(found, quorum=quorum) if len(found.nodes) == 2 else found
+
+    return patch.object(cluster_module, "engine_settings", settings)
 
 
 class Violation(AssertionError):
@@ -58,6 +79,37 @@ class History:
         return None if fenced is None else 2e9 + fenced + self._world.offsets[self._reader]
 
 
+class Disk:
+    """A state directory. A write is lost if its daemon dies before it completes."""
+
+    def __init__(self) -> None:
+        self.boot = "boot"
+        self.files: dict[str, bytes] = {}
+        self.sync_seconds = 0.02
+        self.is_full = self.is_read_only = False
+        self.crashes = 0
+
+    def read(self, name: str) -> bytes:
+        if name not in self.files:
+            raise FileNotFoundError(name)
+        return self.files[name]
+
+    async def write(self, name: str, data: bytes | None, crashes: int = 0) -> None:
+        is_on_disk = name != COPY_NAME
+        await asyncio.sleep(self.sync_seconds * is_on_disk)
+        is_failing = self.is_read_only or (self.is_full and data)
+        if crashes != self.crashes or (is_on_disk and is_failing):
+            raise OSError("the disk has failed")
+        self.files.pop(name, None)
+        if data is not None:
+            self.files[name] = data
+
+    def open(self) -> Any:
+        """Return the directory as one run of the daemon sees it."""
+        write = partial(self.write, crashes=self.crashes)
+        return SimpleNamespace(boot=self.boot, read=self.read, write=write)
+
+
 class Host:
     """A simulated host and its daemon's components, which are None while it is not running."""
 
@@ -68,8 +120,7 @@ class Host:
         self.group: HostGroup | None = None
         self.confirmer: Confirmer | None = None
         self.requests: set[asyncio.Task[None]] = set()
-        self.claims: dict[str, int] = {}
-        """The contents of the placement file."""
+        self.disk = Disk()
         self.version = HostVersion()
         """The release that is installed."""
         self.keys = HostKeys([b"key"])
@@ -78,8 +129,7 @@ class Host:
         """Kill the daemon, as SIGKILL would."""
         if self.process is not None:
             self.process.kill()
-        if self.group is not None:
-            self.claims = self.group.claims
+        self.disk.crashes += 1
         for task in self.requests:
             task.cancel()
         self.process = self.backend = self.group = self.confirmer = None
@@ -111,11 +161,16 @@ class Simulation:
     ) -> None:
         self.seed = seed
         self.random = Random(f"{seed}/fencing")
-        count = hosts or self.random.choice((3, 3, 4, 5))
-        self.cluster = kind(count, seed=seed, settings=ring_settings(TOKEN_MS))
+        count = hosts or self.random.choice((2, 2, 3, 3, 4, 5))
+        checkers = partial(group_checkers, replace(PLAIN, two_node=count == 2, wait_for_all=False))
+        with two_node(), patch.object(cluster_module, "group_checkers", checkers):
+            self.cluster = kind(count, seed=seed, settings=ring_settings(TOKEN_MS))
+        if isinstance(self.cluster, ModelCluster):
+            self.cluster._rings.is_always_quorate = count == 2
         self.world = World(count, machines, self.random, lambda: self.cluster.now)
         self.hosts = {number: Host(number) for number in self.world.hosts}
         self.lines: list[str] = []
+        self.is_strict = False
         self.answers = 0
         self.changes = 0
         """Number of faults and repairs so far."""
@@ -136,19 +191,20 @@ class Simulation:
 
     async def _run_daemon(self, instance: Process, host: Host) -> None:
         hypervisor = Hypervisor(self.world, host.number)
-        settings = ClusterSettings(host_name=f"host{host.number}")
+        settings = ClusterSettings(host_name=f"host{host.number}", is_strict=self.is_strict)
         clock = partial(self.world.clock, host.number)
         log = partial(self.log, f"host{host.number}")
-        group = HostGroup(
-            hypervisor, settings, host.keys, log, clock, partial(self.world.hooks.get, host.number)
-        )
-        group.claims, group.cluster.roster = host.claims, Roster(host.version)
+        hook = partial(self.world.hooks.get, host.number)
+        group = HostGroup(hypervisor, settings, host.keys, host.disk.open(), log, clock, hook)
+        group.cluster.roster = Roster(host.version)
         history = History(self.world, host.number)
         host.confirmer = Confirmer(group, [history], CONFIRMATION_SECONDS, self._is_reachable)
         host.group, host.backend = group, ClusterBackend(group, host.confirmer)
         async with asyncio.TaskGroup() as tasks:
             confirming = tasks.create_task(host.confirmer.run())
+            acquiring = tasks.create_task(keep_current(group))
             await group.run(instance)
+            acquiring.cancel()
             confirming.cancel()
 
     async def _is_reachable(self, number: int) -> bool:
@@ -173,9 +229,9 @@ class Simulation:
             return False
         group.local.admit(machine.renamed.get(host.number, machine.name), machine.uuid)
         try:
-            async with asyncio.timeout(HOOK_SECONDS):
-                await group.announce_to_all()
-        except (TimeoutError, UsageError, CommitUnknown):
+            await Acquisition(group, machine.uuid).run()
+        except (UsageError, CommitUnknown) as reason:
+            self.log(f"host{host.number}", f"refuses {machine.name}: {reason}")
             return False
         return host.group is group
 
@@ -205,6 +261,7 @@ class Simulation:
         self.log("fault", f"host{number} is off")
         self.world.power_off(number)
         self.hosts[number].kill()
+        self.hosts[number].disk.boot += "+"
         self.cluster.power_off(number)
 
     def power_on(self, number: int) -> None:
@@ -308,5 +365,5 @@ class Simulation:
         for instance in machine.instances:
             # A VM that is saved in secret and then fenced is the one case that no host can know.
             is_hidden = instance.is_saved and instance.host in self.world.fencings
-            if instance.booted_at < start and not is_hidden:
+            if instance.booted_at < start and not (is_hidden or self.world.is_unreported(machine)):
                 raise Violation("off is true", f"{request}: {machine.name} survives: {instance}")

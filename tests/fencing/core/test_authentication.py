@@ -8,12 +8,14 @@ import pytest
 
 import unisono
 from tests.fencing.core.machines import Hypervisor, World
-from tests.fencing.core.simulation import Simulation
+from tests.fencing.core.simulation import Disk, Simulation
+from unisono._base.errors import UsageError
 from unisono._base.version import VERSION
 from unisono._fencing.core.backend import Outcome
 from unisono._fencing.core.operations import HostInventory
 from unisono._fencing.core.settings import ClusterSettings
 from unisono._fencing.core.versions import HostVersion
+from unisono._fencing.daemon.acquisition import Acquisition
 from unisono._fencing.daemon.cluster import ClusterBackend
 from unisono._fencing.daemon.confirmation import Confirmer
 from unisono._fencing.daemon.host_group import HostGroup
@@ -56,7 +58,7 @@ class Site(Simulation):
         """Start a daemon that has another key and no VMs, and that waits for no other host."""
         hypervisor = Hypervisor(World(3, 0, self.random, self.world.now), number)
         settings = ClusterSettings(host_name=f"host{number}", hosts=1)
-        group = HostGroup(hypervisor, settings, HostKeys([b"guess"]), print)
+        group = HostGroup(hypervisor, settings, HostKeys([b"guess"]), Disk(), print)
         self.cluster.spawn(number, group.run)
         await asyncio.sleep(4)
         assert group.is_available
@@ -87,7 +89,9 @@ def test_daemon_without_the_key_cannot_vouch_for_its_host() -> None:
     async def test(site: Site) -> None:
         site.hosts[2].kill()
         impostor = await site.start_impostor(2)
-        await impostor.commit(HostInventory(7, impostor.cluster.ring, "host2", [], is_guarded=True))
+        await impostor.commit(
+            HostInventory(7, 1, impostor.cluster.records.view, "host2", [], is_guarded=True)
+        )
         assert await site.explain("vm1", 1) is Outcome.FAILED
 
     Site().run(test)
@@ -99,9 +103,8 @@ def test_hook_of_host_with_wrong_key_lets_no_vm_start() -> None:
     async def test(site: Site) -> None:
         await site.stop_daemon(3)
         misconfigured = await site.start_impostor(3)
-        with pytest.raises(TimeoutError):
-            await asyncio.wait_for(misconfigured.announce_to_all(), 1)
-        assert "node 1, 2, or has another key" in misconfigured.announcement_obstacle
+        with pytest.raises(UsageError, match=r"node-id-1 .* the same cluster\.key_file"):
+            await Acquisition(misconfigured, site.vm.uuid).run()
 
     Site().run(test)
 

@@ -6,7 +6,7 @@ from collections.abc import Collection
 import pytest
 
 from tests.fencing.core.runs import Run
-from tests.fencing.core.simulation import Simulation
+from tests.fencing.core.simulation import Simulation, two_node
 from tests.support.hanging import HungNodes
 from unisono._fencing.core.backend import Outcome
 from unisono._fencing.wire.protocol import OFF, STATUS
@@ -36,6 +36,7 @@ def test_hung_daemon_that_never_announced_itself_blocks_off(
 ) -> None:
     """The host was fenced. Its next daemon hangs from the start, and is then cut off."""
     simulation, hung = Simulation(1, hosts=3, machines=1), HungNodes(monkeypatch)
+    simulation.is_strict = True
     (machine,) = simulation.world.machines
 
     async def main() -> None:
@@ -58,9 +59,10 @@ def test_hung_daemon_that_never_announced_itself_blocks_off(
     simulation.cluster.run(main())
 
 
-def test_hook_refuses_vm_while_another_daemon_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The hung daemon could otherwise vouch for the host later, without knowing of the VM."""
-    simulation, hung = Simulation(1, hosts=3, machines=1), HungNodes(monkeypatch)
+def test_hung_daemon_blocks_only_the_start_of_its_own_vms(monkeypatch: pytest.MonkeyPatch) -> None:
+    simulation, hung = Simulation(1, hosts=3, machines=2), HungNodes(monkeypatch)
+    for number, machine in enumerate(simulation.world.machines, 1):
+        machine.instances[0].host, machine.defined = number, {number}
 
     async def main() -> None:
         simulation.install_hooks([3])
@@ -69,6 +71,7 @@ def test_hook_refuses_vm_while_another_daemon_hangs(monkeypatch: pytest.MonkeyPa
         hung.add(1)
         await asyncio.sleep(5)
         assert not await simulation.world.start(simulation.world.machines[0], 3)
+        assert await simulation.world.start(simulation.world.machines[1], 3)
 
     simulation.cluster.run(main())
 
@@ -98,7 +101,8 @@ def test_responses_are_correct_while_daemons_hang(
     monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     run = RunWithHangs(seed, HungNodes(monkeypatch))
-    run.cluster.run(run.main())
+    with two_node():
+        run.cluster.run(run.main())
     assert run.answers
 
 

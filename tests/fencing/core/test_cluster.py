@@ -37,13 +37,11 @@ def make_state() -> Cluster:
     """Return the state of host 1 in a cluster of two."""
     cluster = Cluster(10, seconds(0))
     cluster.node = 1
-    cluster.on_view((1, 2), (), seconds(0))
+    cluster.on_view((1, 2), ())
     cluster.on_ring(1, (1, 2), seconds(0))
-    cluster.start_view([1, 2], is_participant=True)
-    deliver(cluster, 1, HostInventory(10, 1, "host1", []))
-    deliver(cluster, 2, HostInventory(20, 1, "host2", []))
-    for node in (1, 2, 1, 2):
-        deliver(cluster, node, Heartbeat(1, []))
+    cluster.start_view(1, {1, 2}, is_participant=True)
+    deliver(cluster, 1, HostInventory(10, 1, 1, "host1", []))
+    deliver(cluster, 2, HostInventory(20, 1, 1, "host2", []))
     return cluster
 
 
@@ -67,7 +65,7 @@ def test_late_misaddressed_or_previous_view_command_is_ignored() -> None:
     cluster.jobs.clear()
     deliver(cluster, 2, PowerCommand(5, 1, OFF, "web"), COMMAND_AGE_NS_MAX / SECOND + 1)
     deliver(cluster, 2, PowerCommand(6, 2, OFF, "web"))
-    cluster.on_view((1, 2), (), seconds(1))
+    cluster.on_view((1, 2), ())
     deliver(cluster, 2, PowerCommand(7, 1, OFF, "web"), 1)
     assert [*cluster.jobs] == [RejectJob(2, 5), RejectJob(2, 7)]
 
@@ -76,7 +74,7 @@ def test_replayed_query_and_command_start_no_job() -> None:
     cluster = make_state()
     deliver(cluster, 2, StatusQuery(4, "key", "web"))
     cluster.jobs.clear()
-    cluster.start_view([2], is_participant=False)
+    cluster.start_view(2, {2}, is_participant=False)
     deliver(cluster, 2, StatusQuery(5, "key", "web"))
     for query_id in (4, 5):
         deliver(cluster, 2, PowerCommand(query_id, 1, OFF, "web"))
@@ -109,31 +107,33 @@ def test_malformed_message_is_counted() -> None:
     assert cluster.malformed == 1
 
 
+def lose_host_2(cluster: Cluster, *, is_replayed: bool = False) -> HostFenced:
+    """Remove host 2, and return a confirmation that is valid for five seconds if strict."""
+    cluster.on_view((1,), (2,))
+    cluster.on_ring(2, (1,), seconds(0))
+    cluster.start_view(2, {1}, is_participant=not is_replayed)
+    deliver(cluster, 1, HostInventory(10, 2, 2, "host1", []))
+    return HostFenced(2, cluster.records.hosts[2].stamp, 2, 5000)
+
+
 def test_lost_daemon_and_rejoin_without_daemon_are_reported() -> None:
     cluster = make_state()
-    cluster.on_view((1,), (2,), seconds(1))
-    cluster.on_ring(2, (1,), seconds(1))
-    (loss,) = cluster.find_losses(seconds(0))
-    assert (loss.node, loss.incarnation, loss.ring) == (2, 20, 2)
-    deliver(cluster, 1, loss)
-    assert not [*cluster.find_losses(seconds(0))]
-    assert [host.node for host in cluster.find_lost()] == [2]
+    confirmation = lose_host_2(cluster)
+    assert cluster.known_hosts()[2].presence is Presence.LOST
+    deliver(cluster, 1, confirmation)
+    assert not [*cluster.find_returns(seconds(1e6))]
     cluster.on_ring(3, (1, 2), seconds(2))
-    (back,) = cluster.find_losses(seconds(0))
+    cluster.on_ring(4, (1,), seconds(2))
+    (back,) = cluster.find_returns(seconds(0))
     deliver(cluster, 1, back)
-    assert not [*cluster.find_losses(seconds(0))]
-    assert not [*cluster.find_lost()]  # the node is in the ring
-    cluster.on_gap(seconds(3))
-    assert cluster.members == frozenset()
+    assert not [*cluster.find_returns(seconds(0))]
+    assert cluster.known_hosts()[2].presence is Presence.LOST
 
 
-def test_node_that_never_ran_the_daemon_blocks_unless_it_is_ignored() -> None:
+def test_node_that_never_ran_the_daemon_is_a_host_unless_it_is_ignored() -> None:
     cluster = make_state()
     cluster.configured, cluster.ignored = frozenset({1, 2, 3, 5}), frozenset({5})
     cluster.on_ring(2, (1, 2, 4, 5), seconds(1))
-    for loss in list(cluster.find_losses(seconds(1))):
-        deliver(cluster, 1, loss)
-    assert not [*cluster.find_losses(seconds(1))]
     absent = {node: host.presence for node, host in cluster.known_hosts().items() if node > 2}
     assert absent == {3: Presence.LOST, 4: Presence.NO_DAEMON}
 
@@ -141,74 +141,46 @@ def test_node_that_never_ran_the_daemon_blocks_unless_it_is_ignored() -> None:
 def test_confirmation_of_unknown_age_has_expired() -> None:
     for is_replayed in (False, True):
         cluster = make_state()
-        cluster.on_view((1,), (2,), seconds(0))
-        cluster.on_ring(2, (1,), seconds(0))
-        deliver(cluster, 1, *cluster.find_losses(seconds(0)))
-        cluster.start_view([1], is_participant=not is_replayed)
-        deliver(cluster, 1, HostFenced(2, 20, cluster.records.hosts[2].lost_at, 5000))
-        ended = [ConfirmationEnded(2, cluster.records.index)]
-        assert [*cluster.find_losses(seconds(4))] == (ended if is_replayed else [])
-        assert [*cluster.find_losses(seconds(5))] == ended
+        cluster.is_strict = True
+        deliver(cluster, 1, lose_host_2(cluster, is_replayed=is_replayed))
+        ended = [ConfirmationEnded(2, cluster.records.hosts[2].stamp, is_up=False)]
+        assert [*cluster.find_returns(seconds(4))] == (ended if is_replayed else [])
+        assert [*cluster.find_returns(seconds(5))] == ended
 
 
-def test_fencing_is_discarded_when_quorum_returns_to_the_same_ring() -> None:
-    """A quorum device may have voted for the fenced host in the meantime."""
-    cluster = make_state()
-    cluster.on_view((1,), (2,), seconds(1))
-    cluster.on_ring(2, (1,), seconds(1))
-    deliver(cluster, 1, *cluster.find_losses(seconds(1)))
-    deliver(cluster, 1, HostFenced(2, 20, cluster.records.hosts[2].lost_at, 60_000), 2)
-    cluster.on_available(seconds(3))
-    assert is_after_heartbeat(2, cluster.heartbeats.get(2))
-    assert not [*cluster.find_losses(seconds(3))]
-    cluster.on_quorum_loss()
-    cluster.on_available(seconds(9))
-    assert not is_after_heartbeat(8, cluster.heartbeats.get(2))
-    assert [*cluster.find_losses(seconds(9))] == [ConfirmationEnded(2, cluster.records.index)]
-
-
-@pytest.mark.parametrize("sender", [1, 2])
-@pytest.mark.parametrize("commits_while_syncing", [False, True])
-def test_evidence_in_flight_during_a_lapse_of_quorum_is_ignored(
-    sender: int, commits_while_syncing: bool
+@in_one_test(("size", "presence"), [(2, Presence.CONFIRMED), (3, Presence.LOST)])
+def test_lapse_of_quorum_puts_a_fencing_in_doubt_if_a_majority_is_absent(
+    size: int, presence: Presence
 ) -> None:
-    """The ring does not change while a quorum device votes for host 3."""
     cluster = make_state()
-    deliver(cluster, 3, HostInventory(30, 1, "host3", [], is_guarded=True))
-    deliver(cluster, 1, *cluster.find_losses(seconds(0)))
-    host = cluster.records.hosts[3]
-
-    def send_evidence() -> None:
-        deliver(cluster, sender, Heartbeat(1, [3]), 9)
-        deliver(cluster, sender, HostFenced(3, 30, host.lost_at, 60_000), 9)
-
+    cluster.on_available(seconds(0))
+    cluster.configured = frozenset(range(1, size + 1))
+    deliver(cluster, 1, lose_host_2(cluster))
+    assert cluster.known_hosts()[2].presence is Presence.CONFIRMED
     cluster.on_quorum_loss()
-    if not commits_while_syncing:
-        cluster.on_available(seconds(9))
-    send_evidence()
     cluster.on_available(seconds(9))
-    assert not cluster.is_guarded(host)
-    (ended,) = cluster.find_losses(seconds(9))
-    deliver(cluster, 1, ended)
-    assert cluster.is_blocking(host)
-
-    deliver(cluster, sender, Heartbeat(1, []), 9)
-    send_evidence()
-    assert cluster.is_guarded(host) and host.is_confirmed
-    assert not [*cluster.find_losses(seconds(9))]
+    deliver(cluster, 3, Heartbeat(1, [2]))  # it was in flight
+    assert cluster.known_hosts()[2].presence is presence
+    assert is_after_heartbeat(8, cluster.last_alive(cluster.records.hosts[2])) == (size == 2)
 
 
-@in_one_test(("size", "is_trusted"), [(3, True), (4, False), (0, False)])
-def test_hook_of_lost_host_counts_only_in_a_strict_majority(size: int, is_trusted: bool) -> None:
-    """With `two_node` or without a quorum provider, the host may be quorate on its own."""
+def test_host_that_was_out_is_doubted_once_its_daemon_has_been_in_the_group() -> None:
     cluster = make_state()
-    cluster.witness.cluster_size = size
-    cluster.on_ring(2, (1, 2, 3), seconds(0))
-    deliver(cluster, 2, HostInventory(20, 2, "host2", [], is_guarded=True))
-    cluster.on_view((1,), (2,), seconds(1))
-    cluster.on_ring(3, (1, 3), seconds(1))
-    deliver(cluster, 1, Heartbeat(2, [2]))  # sent before the partition
-    assert cluster.known_hosts()[2].is_guarded is is_trusted
+    cluster.on_available(seconds(0))
+    cluster.configured = frozenset({1, 2, 3})
+    deliver(cluster, 1, lose_host_2(cluster))
+    for members in ((1, 2, 3), (1,)):
+        cluster.on_view(members, ())
+    cluster.on_available(seconds(9))
+    assert not cluster.tenure.find_out(cluster.voters)
+
+
+def test_host_that_is_not_current_is_informed_only_while_it_has_company() -> None:
+    cluster = make_state()
+    cluster.on_available(seconds(0))
+    assert cluster.is_informed
+    lose_host_2(cluster)
+    assert not cluster.is_informed
 
 
 @pytest.mark.mutant
@@ -246,7 +218,7 @@ def conclude(cluster: Cluster, inquiry: Inquiry) -> Decision:
 def test_reply_from_previous_incarnation_is_ignored() -> None:
     cluster, inquiry = make_state(), Inquiry("key", STATUS, "web")
     assert ask(cluster, inquiry, PowerState.ABSENT, PowerState.ABSENT).step is Step.QUERY
-    deliver(cluster, 2, HostInventory(21, 1, "host2", []))
+    deliver(cluster, 2, HostInventory(21, 1, 1, "host2", []))
     decision = conclude(cluster, inquiry)
     assert (decision.step, inquiry.wait_reason) == (Step.WAIT, decision.reason)
 
@@ -255,15 +227,15 @@ def test_reply_to_earlier_query_is_ignored() -> None:
     cluster, inquiry = make_state(), Inquiry("key", STATUS, "web")
     old, query_id = (cluster.start_query(inquiry).query_id for _ in range(2))
     deliver(cluster, 2, StatusReply(1, old, PowerState.ABSENT))
-    assert not inquiry.has_all_replies((2,))
+    assert inquiry.find_silent((2,))
     cluster.forget(inquiry)
     deliver(cluster, 2, StatusReply(1, query_id, PowerState.ABSENT))
-    assert not inquiry.has_all_replies((2,))
+    assert inquiry.find_silent((2,))
 
 
 def test_off_needs_two_rounds_without_a_change_even_after_a_power_command() -> None:
     cluster, inquiry = make_state(), Inquiry("key", OFF, "web")
-    deliver(cluster, 2, HostInventory(20, 1, "host2", [WEB]))
+    deliver(cluster, 2, HostInventory(20, 1, 1, "host2", [WEB]))
     commands = inquiry.start_commands(ask(cluster, inquiry, PowerState.ABSENT, PowerState.ON))
     assert commands == [PowerCommand(inquiry.query_id, 2, OFF, "uuid")]
     assert not inquiry.has_all_results((1, 2))
@@ -276,16 +248,16 @@ def test_off_needs_two_rounds_without_a_change_even_after_a_power_command() -> N
 
 def test_round_about_the_wrong_uuid_is_discarded() -> None:
     cluster, inquiry = make_state(), Inquiry("key", OFF, "web")
-    deliver(cluster, 2, HostInventory(20, 1, "host2", [WEB]))
+    deliver(cluster, 2, HostInventory(20, 1, 1, "host2", [WEB]))
     assert ask(cluster, inquiry, PowerState.ABSENT, PowerState.ON).step is Step.EXECUTE
-    deliver(cluster, 2, HostInventory(20, 1, "host2", [WEB._replace(uuid="new")]))
+    deliver(cluster, 2, HostInventory(20, 1, 1, "host2", [WEB._replace(uuid="new")]))
     assert conclude(cluster, inquiry).step is Step.QUERY
     assert cluster.start_query(inquiry).identity == "new"
 
 
 def test_failed_command_records_its_reason() -> None:
     cluster, inquiry = make_state(), Inquiry("key", OFF, "web")
-    deliver(cluster, 2, HostInventory(20, 1, "host2", [WEB]))
+    deliver(cluster, 2, HostInventory(20, 1, 1, "host2", [WEB]))
     inquiry.start_commands(ask(cluster, inquiry, PowerState.ABSENT, PowerState.ON))
     deliver(cluster, 2, CommandResult(1, inquiry.query_id, Outcome.FAILED, "it hangs"))
     assert inquiry.failures == ["it hangs"]
@@ -300,7 +272,7 @@ def test_same_name_on_two_hosts_is_ambiguous(
 ) -> None:
     cluster = make_state()
     for node, uuid in enumerate(uuids, 1):
-        deliver(cluster, node, HostInventory(10 * node, 1, "host", [WEB._replace(uuid=uuid)]))
+        deliver(cluster, node, HostInventory(10 * node, 1, 1, "host", [WEB._replace(uuid=uuid)]))
     found = ask(cluster, Inquiry("key", OFF, "web"), PowerState.ON, second_reply)
     assert (found.step, found.outcome) == (Step.RESPOND, Outcome.FAILED)
 
@@ -308,56 +280,23 @@ def test_same_name_on_two_hosts_is_ambiguous(
 # -- Heartbeats ------------------------------------------------------------------------------------
 
 
-def test_failed_host_keeps_its_last_heartbeat() -> None:
-    heartbeats = Heartbeats(seconds(0))
-    heartbeats.on_ring((1, 2), seconds(1))
-    heartbeats.on_view((1, 2), (), seconds(1))
-    heartbeats.record(2, seconds(5))
-    heartbeats.on_view((1,), (2,), seconds(11))
-    heartbeats.on_ring((1,), seconds(11))
-    assert heartbeats.get(2) == seconds(5)
-    assert is_after_heartbeat(6, heartbeats.get(2))
-    assert not is_after_heartbeat(5, heartbeats.get(2))
-
-
-def test_messages_committed_after_a_failure_do_not_extend_life() -> None:
+def test_host_is_alive_when_a_ring_forms_and_until_its_last_heartbeat() -> None:
     cluster = make_state()
-    for at in (4, 5):
-        deliver(cluster, 2, Heartbeat(1, []), at)
-    assert cluster.heartbeats.get(2) == seconds(4)
+    cluster.heartbeats.on_heartbeat((1, 2), seconds(6.5))
+    cluster.on_ring(2, (1,), seconds(11))
     deliver(cluster, 2, Heartbeat(1, []), 11)  # recovered from the old ring
-    cluster.on_view((1,), (2,), seconds(11))
-    deliver(cluster, 2, StatusQuery(5, "key", "web"), 12)
-    assert cluster.heartbeats.get(2) == seconds(5)
+    assert is_after_heartbeat(6, cluster.heartbeats.get(2))
+    assert not is_after_heartbeat(5, cluster.heartbeats.get(2))
+    cluster.on_ring(3, (1, 2), seconds(20))
+    assert cluster.heartbeats.get(2) == seconds(20)
 
 
-def test_host_counts_as_alive_while_a_snapshot_may_hide_its_heartbeats() -> None:
-    for is_synced, expected in ((False, 11), (True, 0)):
-        cluster = make_state()
-        cluster.on_view((1,), (2,), seconds(11))
-        if is_synced:
-            cluster.on_synced()
-        cluster.on_snapshot(seconds(20))
-        assert cluster.heartbeats.get(2) == seconds(expected)
-
-
-def test_host_without_daemon_is_alive_while_in_ring() -> None:
-    heartbeats = Heartbeats(seconds(0))
-    heartbeats.on_ring((1, 2), seconds(1))
-    heartbeats.on_view((1,), (), seconds(1))
-    heartbeats.on_ring((1,), seconds(11))
-    assert heartbeats.get(2) == seconds(11)
-    heartbeats.on_ring((1, 2), seconds(20))
-    assert heartbeats.get(2) == seconds(20)
-
-
-def test_host_that_rejoins_immediately_counts_as_alive() -> None:
-    heartbeats = Heartbeats(seconds(0))
-    heartbeats.on_view((1, 2), (), seconds(1))
-    heartbeats.on_ring((1, 2), seconds(1))
-    heartbeats.on_view((1,), (2,), seconds(11))
-    heartbeats.on_ring((1, 2), seconds(11))
-    assert heartbeats.get(2) == seconds(11)
+def test_unfamiliar_daemon_may_have_been_alive_until_now() -> None:
+    heartbeats = Heartbeats(seconds(100))
+    heartbeats.resume(2, 20, seconds(5))
+    for incarnation, expected in ((20, 5), (21, 101)):
+        heartbeats.on_incarnation(2, incarnation, seconds(101))
+        assert heartbeats.get(2) == seconds(expected)
 
 
 def test_heartbeat_times_never_decrease() -> None:
@@ -365,8 +304,6 @@ def test_heartbeat_times_never_decrease() -> None:
     heartbeats.record(2, seconds(200))
     heartbeats.record(2, seconds(50))
     assert heartbeats.get(2) == seconds(200)
-    heartbeats.on_gap(seconds(300))
-    assert heartbeats.get(2) == heartbeats.get(3) == seconds(300)
     heartbeats.record_past_fencing(3, 400.5)
     heartbeats.record_past_fencing(3, None)
     assert heartbeats.get(3) == seconds(400.5)

@@ -28,17 +28,17 @@ def hosts() -> Iterator[HostState]:
     flags = (False, True)
     for power_state, is_unchanged in product(PowerState, flags):
         if power_state is not PowerState.NONE:
-            yield HostState(0, "", power_state, is_guarded=True, is_unchanged=is_unchanged)
-    for presence, was_on, is_guarded, is_unchanged in product(Presence, flags, flags, flags):
-        yield HostState(0, "", PowerState.NONE, presence, was_on, is_guarded, is_unchanged)
+            yield HostState(0, "", power_state, is_excluded=True, is_unchanged=is_unchanged)
+    for presence, is_holder, is_excluded, is_unchanged in product(Presence, flags, flags, flags):
+        yield HostState(0, "", PowerState.NONE, presence, is_holder, is_excluded, is_unchanged)
 
 
 def can_continue(host: HostState) -> bool:
     """Return True if the VM's memory may be on the host."""
     if host.power_state is not PowerState.NONE:
         return host.power_state not in (PowerState.OFF, PowerState.ABSENT)
-    cannot_start_vms = host.is_guarded or host.presence is Presence.CONFIRMED
-    return host.was_on or not cannot_start_vms
+    cannot_start_vms = host.is_excluded or host.presence is Presence.CONFIRMED
+    return host.is_holder or not cannot_start_vms
 
 
 def check(situation: Situation) -> None:
@@ -133,7 +133,7 @@ def test_exhaustive_check_kills_mutant(mutant: Mutant) -> None:
     ],
 )
 def test_wait_reason_includes_remedy(presence: Presence, remedy: str) -> None:
-    result = decide(Situation(OFF, (HostState(1, "a", presence=presence, was_on=True),)))
+    result = decide(Situation(OFF, (HostState(1, "a", presence=presence, is_holder=True),)))
     assert result.step is Step.WAIT
     assert remedy in result.reason
 

@@ -18,6 +18,7 @@ from unisono._fencing.daemon.cluster import ClusterBackend
 from unisono._fencing.daemon.confirmation import CHECK_SECONDS, Confirmer
 from unisono._fencing.daemon.host_group import HEARTBEAT_INTERVAL_SECONDS
 from unisono._fencing.wire.protocol import OFF, ON, REBOOT, STATUS
+from unisono.testing import Cluster
 from unisono.testing._simulator.cluster import engine_settings
 
 pytestmark = pytest.mark.long
@@ -27,8 +28,8 @@ ALL = (1, 2, 3)
 class Script(Simulation):
     """Hosts with the VM `vm1`, which is defined on the first three and runs on host 2."""
 
-    def __init__(self, hosts: int = 3) -> None:
-        super().__init__(1, hosts=hosts, machines=2)
+    def __init__(self, hosts: int = 3, kind: type[Cluster] = Cluster) -> None:
+        super().__init__(1, hosts=hosts, machines=2, kind=kind)
         for machine in self.world.machines:
             machine.instances[0].host, machine.defined = 2, {*ALL}
         self.vm: VirtualMachine = self.world.machines[0]
@@ -71,6 +72,7 @@ class Script(Simulation):
     async def swap_host_2_for_3(self) -> None:
         """Reboot host 3, which forgets all, into a partition with everything except host 2."""
         self.power_off(3)
+        self.hosts[3].disk.files.clear()
         self.cluster.heal()
         self.isolate(2)
         self.boot(3)
@@ -79,9 +81,15 @@ class Script(Simulation):
 
 
 def play(
-    script: Callable[[Script], Awaitable[None]], hooks: Collection[int] = (), hosts: int = 3
+    script: Callable[[Script], Awaitable[None]],
+    hooks: Collection[int] = (),
+    hosts: int = 3,
+    *,
+    is_strict: bool = False,
+    kind: type[Cluster] = Cluster,
 ) -> None:
-    simulation = Script(hosts)
+    simulation = Script(hosts, kind)
+    simulation.is_strict = is_strict
 
     async def main() -> None:
         simulation.install_hooks(hooks)
@@ -89,7 +97,11 @@ def play(
         await asyncio.sleep(2.5)  # the fencing history has been read once
         await script(simulation)
 
-    simulation.cluster.run(main())
+    try:
+        simulation.cluster.run(main())
+    except BaseException as error:
+        error.add_note("\n".join(simulation.lines))
+        raise
     assert not simulation.world.violations
 
 
@@ -107,7 +119,7 @@ def test_stopped_daemon_clears_its_host_only_with_the_hook(hooks: Collection[int
 
 
 @pytest.mark.parametrize("hooks", [(), ALL])
-def test_confirmation_expires_unless_the_hook_guards_the_host(hooks: Collection[int]) -> None:
+def test_strict_confirmation_expires_unless_the_host_is_guarded(hooks: Collection[int]) -> None:
     async def script(s: Script) -> None:
         await s.lose(2)
         assert await s.status() is Outcome.FAILED
@@ -117,7 +129,7 @@ def test_confirmation_expires_unless_the_hook_guards_the_host(hooks: Collection[
         await asyncio.sleep(CONFIRMATION_SECONDS)
         assert await s.status() is (Outcome.IS_OFF if hooks else Outcome.FAILED)
 
-    play(script, hooks)
+    play(script, hooks, is_strict=True)
 
 
 @pytest.mark.parametrize("is_request", [False, True])
@@ -214,7 +226,7 @@ def test_fencing_does_not_count_after_time_in_a_majority_without_quorum() -> Non
         assert await s.status() is Outcome.FAILED
 
     with patch("unisono.testing.cluster.engine_settings", weighted_settings):
-        play(script, hosts=5)
+        play(script, hosts=5, is_strict=True)
 
 
 def test_fencing_does_not_count_after_a_pause_that_looks_like_a_majority() -> None:
@@ -238,7 +250,7 @@ def test_fencing_does_not_count_after_a_pause_that_looks_like_a_majority() -> No
         await asyncio.sleep(3 + CHECK_SECONDS)
         assert await s.status() is Outcome.FAILED
 
-    play(script, hooks=range(1, 6), hosts=5)
+    play(script, hosts=5, is_strict=True)
 
 
 def test_retirement_survives_time_in_a_minority() -> None:
@@ -316,14 +328,14 @@ def test_saved_image_blocks_until_its_host_is_retired_and_rejoining_undoes_that(
     play(script)
 
 
-def test_power_off_on_one_host_says_nothing_about_a_silent_one() -> None:
+def test_strict_power_off_on_one_host_says_nothing_about_a_silent_one() -> None:
     async def script(s: Script) -> None:
         s.hosts[3].kill()
         await s.world.start(s.vm, 3)
         assert await s.ask(OFF) is Outcome.SILENT
         assert s.places == [3]
 
-    play(script)
+    play(script, is_strict=True)
 
 
 def test_guarded_host_blocks_only_the_vms_that_it_has_admitted() -> None:
@@ -348,6 +360,7 @@ def test_daemon_that_was_partitioned_does_not_rely_on_the_hook() -> None:
         await asyncio.sleep(3)
         assert await s.world.start(s.vm, 3)
         s.hosts[2].kill()
+        s.hosts[2].disk.files.clear()
         s.cluster.heal()
         s.isolate(3)
         await asyncio.sleep(3)

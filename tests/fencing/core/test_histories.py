@@ -12,15 +12,16 @@ import pytest
 from unisono._base.ids import SECOND, Nanos
 from unisono._fencing.core.backend import Outcome
 from unisono._fencing.core.cluster import Cluster
-from unisono._fencing.core.decision import PowerState, Step
+from unisono._fencing.core.decision import PowerState, Presence, Step
 from unisono._fencing.core.heartbeats import is_after_heartbeat
 from unisono._fencing.core.inquiry import Inquiry
 from unisono._fencing.core.operations import (
     HostFenced,
     HostInventory,
-    HostLeaving,
+    HostResigned,
     Listing,
     Operation,
+    Standing,
     StatusReply,
     encode_operation,
 )
@@ -45,11 +46,9 @@ class History:
         self.fenced_at = 0
         self.observer = Cluster(1, Nanos(SECOND))
         self.observer.node = OBSERVER
-        del self.observer._query_ids  # unused here, and itertools objects cannot be pickled
-        self.observer.witness.cluster_size = 1  # as if the observer stayed in the majority
-        self.observer.start_view([OBSERVER], is_participant=True)
+        del self.observer.request_ids  # unused here, and itertools objects cannot be pickled
+        self.observer.is_strict = not has_hook  # these histories start VMs unannounced
         self._form()
-        self.deliver(OBSERVER, HostInventory(1, self.ring, "observer", []))
         self.start_daemon()
 
     # -- Events ------------------------------------------------------------------------------------
@@ -85,7 +84,7 @@ class History:
         """Boot without network access, which takes longer than a confirmation is valid."""
         self.time += VALID_SECONDS
         self.is_on = True
-        self._announce_losses()
+        self._announce_returns()
 
     def fence(self) -> None:
         self.fenced_at = self.time
@@ -112,7 +111,7 @@ class History:
 
     def leave(self) -> None:
         self._announce_inventory()
-        self.deliver(HOST, HostLeaving(self.daemon))
+        self.deliver(HOST, HostResigned())
         self.stop_daemon()
 
     def start_machine(self) -> None:
@@ -125,15 +124,12 @@ class History:
 
     def poll_fencing_history(self) -> None:
         """Poll the fencing history as `Confirmer` does."""
-        for host in list(self.observer.find_lost()):
-            if self.fenced_at and is_after_heartbeat(
-                self.fenced_at, self.observer.heartbeats.get(host.node)
-            ):
+        host = self.observer.records.hosts[HOST]
+        if self.observer.find_presence(host) is Presence.LOST:
+            if is_after_heartbeat(self.fenced_at, self.observer.last_alive(host)):
                 remaining_ms = max(0, self.fenced_at + VALID_SECONDS - self.time) * 1000
-                self.deliver(
-                    OBSERVER, HostFenced(HOST, host.incarnation, host.lost_at, remaining_ms)
-                )
-                self._announce_losses()
+                self.deliver(OBSERVER, HostFenced(HOST, host.stamp, self.ring, remaining_ms))
+                self._announce_returns()
 
     # -- Delivery to the observer ------------------------------------------------------------------
 
@@ -146,9 +142,10 @@ class History:
 
     def _announce_inventory(self) -> None:
         if self.is_connected:
+            view = self.observer.records.view
             machines = [Listing(NAME, "", PowerState.ON)] if self.runs else []
             self.deliver(
-                HOST, HostInventory(self.daemon, self.ring, "host", machines, True, self.has_hook)
+                HOST, HostInventory(self.daemon, 0, view, "host", machines, True, self.has_hook)
             )
 
     def _is_member(self) -> bool:
@@ -156,8 +153,12 @@ class History:
 
     def _view(self, failed: tuple[int, ...] = ()) -> None:
         members = (OBSERVER, HOST) if self._is_member() else (OBSERVER,)
-        self.observer.on_view(members, failed, self._now())
-        self._announce_losses()
+        self.observer.on_view(members, failed)
+        view = self.observer.records.view + 1
+        self.observer.start_view(view, {*members}, is_participant=True)
+        self.deliver(OBSERVER, HostInventory(1, 0, view, "observer", [], standing=Standing.CURRENT))
+        self.observer.on_available(self._now())
+        self._announce_returns()
 
     def _form(self) -> None:
         """Form a ring of the nodes that are powered on and connected."""
@@ -172,8 +173,8 @@ class History:
         self._view((HOST,) if was_member else ())
         self._form()
 
-    def _announce_losses(self) -> None:
-        for loss in list(self.observer.find_losses(self._now())):
+    def _announce_returns(self) -> None:
+        for loss in list(self.observer.find_returns(self._now())):
             self.deliver(OBSERVER, loss)
 
     # -- Responses ---------------------------------------------------------------------------------

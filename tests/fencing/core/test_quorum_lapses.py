@@ -77,10 +77,10 @@ def test_confirmation_in_flight_fails() -> None:
         expect_votes(s, TOO_MANY_VOTES)
         confirming = asyncio.create_task(s.confirmer.confirm("host2"))
         await check_return_during_lapse(s)
-        with pytest.raises(UsageError, match="changed meanwhile"):
+        with pytest.raises(UsageError, match="may have returned"):
             await confirming
 
-    play(script)
+    play(script, is_strict=True)
 
 
 def test_confirmation_fails_if_its_probe_spans_a_lapse() -> None:
@@ -92,12 +92,12 @@ def test_confirmation_fails_if_its_probe_spans_a_lapse() -> None:
             return False
 
         await s.lose(2)
-        with patch.object(s.confirmer, "_probe", probe):
-            with pytest.raises(UsageError, match="host2 may have returned"):
+        with patch.multiple(s.confirmer, _probe=probe, _sources=()):
+            with pytest.raises(UsageError, match="may have returned"):
                 await s.confirmer.confirm("host2")
         assert await s.status() is Outcome.FAILED
 
-    play(script)
+    play(script, is_strict=True)
 
 
 def test_fencing_does_not_count_after_a_lapse_that_ends_with_a_smaller_ring() -> None:
@@ -117,7 +117,7 @@ def test_fencing_does_not_count_after_a_lapse_that_ends_with_a_smaller_ring() ->
 
     status = Votequorum.status
     with patch.object(Votequorum, "status", lambda self: status(self) | {"quorum_device": "net"}):
-        play(script, hosts=5)
+        play(script, hosts=5, is_strict=True)
 
 
 @pytest.mark.parametrize("event", ["lapse", "peer restart"])
@@ -136,4 +136,4 @@ def test_confirmation_counts_right_after(event: str) -> None:
         await asyncio.sleep(3)
         assert await s.status() is Outcome.IS_OFF
 
-    play(script)
+    play(script, is_strict=True)

@@ -16,32 +16,35 @@ from unisono._fencing.core.operations import (
     Heartbeat,
     HostFenced,
     HostInventory,
-    HostLeaving,
-    HostLost,
-    HostRetired,
+    HostResigned,
     Listing,
     Operation,
-    PlacementClaims,
     PowerCommand,
     ReleaseRequest,
+    Standing,
     StatusQuery,
     StatusReply,
+    StoredTable,
+    StoreReply,
+    StoreRequest,
     VirtdInventory,
     decode_operation,
     encode_operation,
 )
-from unisono._fencing.core.records import Records
+from unisono._fencing.core.records import Records, parse_table
 from unisono._fencing.core.versions import GROUP_LEVELS, UnsupportedLevel
 
 WEB = Listing("web", "6695eb01-f6a4-8304-79aa-97f2502e193f", PowerState.ON)
 WEB_OFF = WEB._replace(power_state=PowerState.OFF)
 OPERATIONS: tuple[Operation, ...] = (
-    HostInventory(7, 4, "host1", [WEB, Listing("d\udcffb", "", PowerState.SAVED)], False, True),
-    Heartbeat(4, [1]), HostLeaving(7), HostLost(2, 8, 4), HostFenced(2, 8, 30, 60_000),
+    HostInventory(7, 4, 0, "host1", [WEB, Listing("d\udcffb", "", PowerState.SAVED)], False, True,
+                  ("old",), ("db",), Standing.CURRENT, (WEB.uuid,), (1, 2)),
+    Heartbeat(4, [1]), HostResigned(), HostFenced(2, (0, 0), 30, 60_000),
     StatusQuery(9, "key", "w\udcffb"), StatusReply(1, 9, PowerState.ON, 3, 4),
     PowerCommand(9, 1, 1, "web"),
     CommandResult(1, 9, Outcome.DONE, "", was_stopped=True), ReleaseRequest("key"),
-    ConfirmationEnded(2, 31), HostRetired(2, 8, 30), PlacementClaims({"web": 1}),
+    ConfirmationEnded(2, (0, 1)), StoreRequest(5), StoreReply(5),
+    StoredTable(['["host",{"node":4,"name":"host4"}]'], is_last=True),
     VirtdInventory(3, [WEB]),
 )  # fmt: skip
 
@@ -56,12 +59,12 @@ def test_operations_round_trip(operation: Operation) -> None:
     [
         b"", b"7", b"[]", b"{}", b'{"Heartbeat": 1}', b"\xff", b'[3, "HostInventory"]',
         b'[3, "Other"]', b"[[]]", b"[Infinity]", b'["Heartbeat"]',
-        b'[3, "Heartbeat", 1]', b'[3, "HostLost", 1, 2, "3"]', b'[3, "HostLost", 1, 2, true]',
+        b'[3, "Heartbeat", 1]', b'[3, "StoreReply", "3"]', b'[3, "StoreReply", true]',
         b"[" * 100_000,
         b'[3, "StatusReply", 1, 2, "MAYBE", 0, 0]',
         b'[3, "StatusReply", 1, 2, [], 0, 0]',
-        b'[3, "HostInventory", 1, 2, "a", [["web", "", 1]], true]',
-        b'[3, "HostInventory", 1, 2, "a", {}, true]',
+        b'[3, "HostInventory", 1, 2, 3, "a", [["web", "", 1]], true]',
+        b'[3, "HostInventory", 1, 2, 3, "a", {}, true]',
     ],
 )  # fmt: skip
 def test_malformed_operation_raises_wire_error(data: bytes) -> None:
@@ -94,14 +97,13 @@ def test_replicas_restored_from_snapshots_stay_identical(seed: int) -> None:
         node, other = random.randint(1, 3), random.randint(1, 3)
         incarnation, ring = random.randint(1, 2), index // 9
         machine = Listing(random.choice("ab\udcff"), "", random.choice([*PowerState][:4]))
-        lost_at = records.hosts[other].lost_at if other in records.hosts else 1
+        stamp = records.hosts[other].stamp if other in records.hosts else (0, 0)
         operations: list[Operation] = [
-            HostInventory(incarnation, ring, f"host{node}", [machine], random.random() < 0.9),
-            HostLeaving(incarnation),
-            HostRetired(other, incarnation, lost_at),
-            PlacementClaims({"a": index}),
-            HostLost(other, incarnation, ring),
-            HostFenced(other, incarnation, lost_at, 1000),
+            HostInventory(incarnation, ring, index % 2, "host", [machine], random.random() < 0.9),
+            HostResigned(),
+            HostFenced(other, stamp, ring, is_retired=random.random() < 0.5),
+            ConfirmationEnded(other, stamp),
+            *lost().split_table(),
             StatusQuery(index, random.choice("kl"), "a"),
         ]
         operation = random.choice(operations)
@@ -115,85 +117,102 @@ def test_replicas_restored_from_snapshots_stay_identical(seed: int) -> None:
 def lost() -> Records:
     """Return records in which host 2 was lost while running a VM."""
     records = Records()
-    records.apply(HostInventory(10, 1, "host1", []), 1)
-    records.apply(HostInventory(20, 1, "host2", [WEB]), 2)
-    records.apply(HostLost(2, 20, 2), 1)
+    announce(records, 2, WEB)
+    records.start_view(1, [1])
+    announce(records, 1)
     return records
 
 
-def is_confirmed(records: Records) -> bool:
-    return records.hosts[2].is_confirmed
+def announce(records: Records, node: int, *machines: Listing, is_complete: bool = True) -> None:
+    inventory = HostInventory(10 * node, 1, records.view, f"host{node}", [*machines], is_complete)
+    records.apply(inventory, node)
 
 
 def test_confirmation_applies_to_one_loss_only() -> None:
     records = lost()
-    confirmed = HostFenced(2, 20, records.hosts[2].lost_at, 1000)
+    confirmed = HostFenced(2, records.hosts[2].stamp, 1)
     records.apply(confirmed, 1)
-    assert is_confirmed(records)
-    records.apply(HostInventory(20, 3, "host2", [WEB]), 2)
-    records.apply(HostLost(2, 20, 4), 1)
-    assert not is_confirmed(records)
+    assert records.hosts[2].confirmation and not records.machines.list_on(2)
+    stale = copy(records)
+    announce(records, 2, WEB)
+    records.start_view(2, [1])
     records.apply(confirmed, 1)  # a delayed duplicate
-    assert not is_confirmed(records)
+    records.merge(stale.snapshot())
+    assert not records.hosts[2].confirmation and records.machines.list_on(2)
 
 
-def test_confirmation_for_previous_incarnation_is_ignored() -> None:
+@pytest.mark.parametrize(
+    ("restarts", "ring", "is_kept"), [(0, 4, True), (0, 12, False), (1, 4, False)]
+)
+def test_confirmation_covers_only_inventories_that_preceded_it(
+    restarts: int, ring: int, is_kept: bool
+) -> None:
+    confirmed, later = lost(), lost()
+    host = confirmed.hosts[2]
+    confirmed.apply(HostFenced(2, host.stamp, 8), 1)
+    later.apply(HostInventory(host.incarnation + restarts, 0, -1, "host2", [WEB], ring=ring), 2)
+    for ours, theirs in (copy(confirmed), later), (copy(later), confirmed):
+        ours.merge(theirs.snapshot())
+        assert bool(ours.hosts[2].confirmation) == is_kept != bool(ours.machines.list_on(2))
+        if is_kept:
+            ours.apply(ConfirmationEnded(2, ours.hosts[2].stamp), 1)
+            ours.merge(confirmed.snapshot())
+            assert not ours.hosts[2].confirmation
+
+
+def test_last_holder_stays_after_a_failed_start() -> None:
     records = lost()
-    lost_at = records.hosts[2].lost_at
-    records.apply(HostInventory(21, 3, "host2", []), 2)
-    records.apply(HostLost(2, 20, 4), 1)
-    assert records.hosts[2].is_present
-    records.apply(HostLost(2, 21, 4), 1)
-    records.apply(HostFenced(2, 20, lost_at, 1000), 1)
-    assert not is_confirmed(records)
+    records.apply(HostFenced(2, records.hosts[2].stamp, 1), 1)
+    announce(records, 1, WEB._replace(power_state=PowerState.MIGRATING))
+    announce(records, 1, WEB_OFF)
+    assert records.machines.find_held(1) == {WEB.uuid}
 
 
-def test_stale_loss_report_is_ignored_after_rejoin() -> None:
+def test_present_host_cannot_be_confirmed() -> None:
     records = lost()
-    records.apply(HostInventory(20, 5, "host2", []), 2)
-    records.apply(HostLost(2, 20, 4), 1)
-    assert records.hosts[2].is_present
-    records.apply(HostLost(2, 20, 5), 1)  # the daemon exited in the same ring
-    assert not records.hosts[2].is_present
+    records.apply(HostFenced(1, records.hosts[1].stamp, 1), 2)
+    assert not records.hosts[1].confirmation
 
 
-def test_confirmation_ends_when_the_host_appears_in_a_view() -> None:
+def test_inventory_from_an_earlier_view_does_not_make_a_host_present() -> None:
     records = lost()
-    confirmed = HostFenced(2, 20, records.hosts[2].lost_at, 1000)
-    records.apply(confirmed, 1)
-    records.start_view([1, 2, 3])
-    records.apply(confirmed, 1)
-    assert not is_confirmed(records)
-    assert records.hosts[3].name == "node-id-3"
+    records.apply(HostInventory(20, 1, 0, "host2", []), 2)
+    assert records.present == {1}
 
 
-def announce(records: Records, node: int, *machines: Listing, is_complete: bool = True) -> None:
-    records.apply(HostInventory(10 * node, 1, f"host{node}", [*machines], is_complete), node)
-
-
-def test_placement_follows_only_a_completed_migration() -> None:
+def test_ownership_follows_only_a_completed_migration() -> None:
     records = Records()
     announce(records, 2, WEB)
     record = records.machines.records[WEB.uuid]
     announce(records, 1, WEB._replace(power_state=PowerState.MIGRATING))
     announce(records, 2, WEB_OFF)
     announce(records, 1)
-    assert record.placement == [2]
+    assert record.owners == [2]
     announce(records, 2, WEB)
     announce(records, 1, WEB)
     announce(records, 2)
-    assert record.placement == [1, 2]
+    assert record.owners == [1, 2]
 
 
-def test_latest_stored_claim_wins_unless_the_vm_is_running() -> None:
-    records = Records()
-    for node, moves in ((1, 3), (2, 5), (3, 4)):
-        announce(records, node, WEB_OFF)
-        records.apply(PlacementClaims({WEB.uuid: moves}), node)
-    assert records.machines.claims_of(2) == {WEB.uuid: 5}
-    announce(records, 1, WEB)
-    records.apply(PlacementClaims({WEB.uuid: 9}), 3)
-    assert records.machines.claims_of(1) == {WEB.uuid: 10}
+def test_higher_run_wins_a_merge_but_no_holder_is_dropped() -> None:
+    ours, theirs = lost(), Records()
+    for node in (3, 4):
+        announce(theirs, node, WEB)
+        announce(theirs, node, WEB_OFF)
+    ours.merge(theirs.snapshot())
+    record = ours.machines.records[WEB.uuid]
+    assert (record.run, record.owner, {*record.holders}) == (2, 4, {2, 4})
+    announce(ours, 2, WEB)
+    assert (record.run, record.owner) == (3, 2)
+
+
+def test_table_is_merged_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(records_module, "PART_MACHINES_MAX", 2)
+    records, merged = lost(), lost()
+    announce(records, 2, *(Listing(name, "", PowerState.ON) for name in "abcd\udcff"))
+    for part in parse_table(records.dump_table()).split_table():
+        merged.apply(part, 1)
+    assert merged.dump_table() == records.dump_table()
 
 
 def test_recreated_vm_hides_its_predecessor() -> None:
@@ -201,8 +220,8 @@ def test_recreated_vm_hides_its_predecessor() -> None:
     for uuid in ("old", "new"):
         announce(records, 1, WEB._replace(uuid=uuid))
     announce(records, 1)
-    assert records.machines.list_all(is_snapshot=True) == (("web", "new", False),)
-    assert records.machines.list_all(is_snapshot=False) == (("web", "new", True),)
+    assert records.machines.list_all(lambda _: True) == (("web", "new", False),)
+    assert records.machines.list_all(lambda _: False) == (("web", "new", True),)
     assert records.machines.resolve("web", [1]) == ["new"]
     announce(records, 1, Listing("shop", "old", PowerState.ON))  # the name may mean this one
     assert not records.machines.resolve("web", [1])
@@ -218,7 +237,7 @@ def test_incomplete_inventory_keeps_running_vms() -> None:
 def test_request_has_one_coordinator_at_a_time() -> None:
     records = Records()
     for node in (1, 2):
-        records.apply(HostInventory(10 * node, 1, f"host{node}", []), node)
+        announce(records, node)
     for node in (2, 1):
         records.apply(StatusQuery(node, "key", "web"), node)
     assert [records.is_coordinator("key", node) for node in (1, 2)] == [False, True]
@@ -227,20 +246,28 @@ def test_request_has_one_coordinator_at_a_time() -> None:
     records.apply(ReleaseRequest("key"), 2)
     records.apply(StatusQuery(4, "key", "web"), 2)
     assert records.is_coordinator("key", 2)
-    records.apply(HostLost(2, 20, 2), 1)
+    records.start_view(1, [1])
     records.apply(StatusQuery(5, "key", "web"), 1)
     assert records.is_coordinator("key", 1)
 
 
-def test_merged_host_is_guarded_only_if_both_partitions_agree() -> None:
+def test_merged_host_is_guarded_only_if_its_latest_inventory_says_so() -> None:
     records, other = Records(), lost()
-    records.apply(HostInventory(20, 1, "host2", [], is_guarded=True), 2)
+    announce(other, 2, WEB)
+    records.apply(HostInventory(20, 1, 0, "host2", [], is_guarded=True), 2)
     records.merge(copy(records).snapshot())
     assert records.hosts[2].is_guarded
     records.merge(other.snapshot())
     assert not records.hosts[2].is_guarded
     assert records.machines.list_on(2) == ["web"]
     assert 1 in records.hosts
+
+
+def test_vm_keeps_the_name_that_it_had_on_its_retired_owner() -> None:
+    records = lost()
+    announce(records, 1, Listing("standby", WEB.uuid, PowerState.OFF))
+    records.apply(HostFenced(2, records.hosts[2].stamp, 1, is_retired=True), 1)
+    assert records.machines.resolve(WEB.name, [1]) == [WEB.uuid]
 
 
 def test_eviction_prefers_stopped_vms_and_retired_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -250,9 +277,9 @@ def test_eviction_prefers_stopped_vms_and_retired_hosts(monkeypatch: pytest.Monk
     records = lost()
     announce(records, 1, *(Listing(name, "", PowerState.OFF) for name in ("old", "new")))
     assert [*records.machines.records] == [WEB.uuid, "new"]
-    records.apply(HostRetired(2, 20, records.hosts[2].lost_at), 1)
+    records.apply(HostFenced(2, records.hosts[2].stamp, 1, is_retired=True), 1)
     running = [Listing(name, "", PowerState.ON) for name in "abc"]
-    records.apply(HostInventory(30, 1, "host3", running, is_guarded=True), 3)
+    records.apply(HostInventory(30, 1, 1, "host3", running, is_guarded=True), 3)
     assert [*records.hosts] == [1, 3]
     assert not records.hosts[3].is_guarded  # one of its VMs was forgotten
     for key in "abc":

@@ -9,8 +9,8 @@ from unisono._fencing.wire.protocol import OFF, REBOOT
 
 
 def test_responses_are_correct_under_random_faults() -> None:
-    """Seed 12 is the cheapest to run."""
-    assert run(12).answers
+    """Seed 43 has two hosts, which is cheap to run."""
+    assert run(43).answers
 
 
 class Reboots(Simulation):

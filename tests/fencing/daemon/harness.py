@@ -16,12 +16,12 @@ from unisono._fencing.core.configuration import load
 from unisono._fencing.core.rates import RateLimiter
 from unisono._fencing.core.replays import ReplayCache
 from unisono._fencing.core.settings import MulticastSettings, SerialSettings
-from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError, Stopped
+from unisono._fencing.daemon.hypervisors.hypervisor import Ending, HypervisorError, Stopped
 from unisono._fencing.daemon.listener import ListenerContext
-from unisono._fencing.daemon.local_backend import LocalBackend
 from unisono._fencing.daemon.multicast_listener import MulticastListener
 from unisono._fencing.daemon.responder import Responder
 from unisono._fencing.daemon.sessions import Sessions
+from unisono._fencing.daemon.standalone import StandaloneBackend
 from unisono._fencing.daemon.statistics import Statistics
 from unisono._fencing.daemon.stream_listener import StreamListener
 from unisono._fencing.wire.protocol import BLOCK_BYTES, answer_challenge
@@ -50,13 +50,17 @@ class FakeHypervisor:
         self.fault = ""
         self.scans = 0
         self.left: set[str] = set()
+        self.elsewhere: set[str] = set()
+        self.ending = Ending.HERE
+        self.saved: frozenset[str] = frozenset()
+        self.migrating: frozenset[str] = frozenset()
         self.domain_xml: list[tuple[str, str]] = []
 
     async def inventory(self) -> Inventory:
         self.scans += 1
         if self.fault:
             raise HypervisorError(self.fault)
-        return Inventory(tuple(self.vms.values()))
+        return Inventory(tuple(self.vms.values()), (), self.saved, self.migrating)
 
     async def stop(self, machine: Machine) -> Stopped:
         self._order("stop", machine, is_on=False)
@@ -65,14 +69,11 @@ class FakeHypervisor:
     async def start(self, machine: Machine, stopped: Stopped | None = None) -> None:
         self._order("start", machine, is_on=True)
 
-    async def has_migrated(self, machine: Machine) -> bool:
-        return machine.name in self.left
+    async def find_ending(self, machine: Machine) -> Ending:
+        return Ending.MIGRATED if machine.name in self.left else self.ending
 
     def mark_running_elsewhere(self, uuid: str) -> None:
-        pass
-
-    def mark_off(self, machine: Machine) -> None:
-        self.left.discard(machine.name)
+        self.elsewhere.add(uuid)
 
     async def reset(self, machine: Machine) -> bool:
         return False
@@ -111,8 +112,8 @@ class Harness:
         self.failures: list[BaseException] = []
         self.log = DaemonLog(LoggingSettings(to_stderr=False, to_syslog=False))
         self.log.listener = lambda _level, _subsystem, text: self.lines.append(text)
-        self.backend = LocalBackend([self.machines], start_on_reboot=settings.start_on_reboot)
-        self.backend.has_independent_peers = settings.unknown == "silent"
+        self.backend = StandaloneBackend([self.machines], start_on_reboot=settings.start_on_reboot)
+        self.backend.shares_requests = settings.unknown == "silent"
         statistics = self.statistics = Statistics()
         access = Access(settings.groups)
         self.context = ListenerContext(

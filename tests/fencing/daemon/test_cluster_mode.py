@@ -12,6 +12,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from tests.fencing.core.simulation import Disk
 from unisono._base.config.diagnostics import ConfigErrors
 from unisono._base.errors import StorageError, UsageError
 from unisono._base.ids import SECOND, Nanos, Pid
@@ -35,18 +36,18 @@ from unisono._fencing.core.versions import CONTROL_HEADER
 from unisono._fencing.daemon import (
     confirmation,
     control_server,
-    fencing_sources,
     host_group,
 )
 from unisono._fencing.daemon.cluster import ClusterBackend
 from unisono._fencing.daemon.cluster_mode import ClusterMode
 from unisono._fencing.daemon.confirmation import Confirmer
 from unisono._fencing.daemon.control_server import ControlServer
-from unisono._fencing.daemon.fencing_sources import Command, PacemakerHistory
 from unisono._fencing.daemon.host_group import HostGroup
 from unisono._fencing.daemon.host_keys import HostKeys
 from unisono._fencing.daemon.local_backend import LocalBackend
 from unisono._fencing.wire.protocol import OFF
+from unisono._linux import fencing_sources
+from unisono._linux.fencing_sources import Command, PacemakerHistory
 from unisono.replicated._log.protocol.log import ORIGIN, make_entry
 
 KEYS = HostKeys([b"key"])
@@ -236,7 +237,8 @@ class Group:
     def __init__(self) -> None:
         self.cluster = Cluster(1, Nanos(0))
         self.cluster.node = 1
-        self.cluster.start_view([1], is_participant=True)
+        self.cluster.start_view(0, {1}, is_participant=True)
+        self.local = SimpleNamespace(is_stale=asyncio.Event())
         self.wall = 0
         self.last_logged: list[str] = []
 
@@ -251,15 +253,15 @@ class Group:
         return self.now
 
     def lose(self, node: int) -> None:
-        self.cluster.on_view((1,), (node,), self.now)
-        self.deliver(1, next(self.cluster.find_losses(Nanos(0))))
+        self.cluster.on_view((1,), (node,))
+        self.cluster.start_view(1, {1}, is_participant=True)
 
     async def commit(self, *operations: Operation) -> None:
         for operation in operations:
             self.deliver(1, operation)
 
-    async def next_message(self, seconds: float) -> None:
-        self.deliver(1, Heartbeat(0, []))
+    async def announce(self) -> None:
+        pass
 
     def log(self, text: str) -> None:
         self.last_logged.append(text)
@@ -292,20 +294,20 @@ async def test_old_fencing_is_ignored_after_clock_is_set_back(
     group: Any = Group()
     manager = Manager()
     manager.fenced, group.wall = 500, 100  # the clock was set back and the host has restarted
-    group.deliver(2, HostInventory(7, 0, "host2", []))
-    group.cluster.on_view((1, 2), (), group.now)
+    group.deliver(2, HostInventory(7, 0, 0, "host2", []))
+    group.cluster.on_view((1, 2), ())
     checking = asyncio.create_task(Confirmer(group, [manager], 60, is_unreachable).run())
     while manager.calls < 1:
         await asyncio.sleep(0)
     group.lose(2)
-    while manager.calls < 5 and not group.cluster.records.hosts[2].is_confirmed:
+    while manager.calls < 5 and not group.cluster.records.hosts[2].confirmation:
         await asyncio.sleep(0)
-    assert not group.cluster.records.hosts[2].is_confirmed
+    assert not group.cluster.records.hosts[2].confirmation
     unreadable, ignored = group.last_logged
     assert unreadable == "cannot read the fencing history of host2 from manager: busy"
     assert ignored.startswith("ignoring the last fencing of host2 in manager")
-    manager.fenced = 501
-    while not group.cluster.records.hosts[2].is_confirmed:
+    manager.fenced = group.wall = 501
+    while not group.cluster.records.hosts[2].confirmation:
         assert not checking.done(), checking.exception()
         await asyncio.sleep(0)
     checking.cancel()
@@ -315,10 +317,10 @@ async def test_old_fencing_is_ignored_after_clock_is_set_back(
 @pytest.mark.usefixtures("frozen_time")
 async def test_released_request_is_left_to_other_hosts() -> None:
     group: Any = Group()
-    group.deliver(1, HostInventory(7, 0, "host1", []))
+    group.deliver(1, HostInventory(7, 0, 0, "host1", []))
     group.deliver(1, StatusQuery(8, "request", "web"))
     backend = ClusterBackend(group, Confirmer(group, [], 60, is_unreachable))
-    group.cluster.on_view((1, 2, 3), (), group.now)
+    group.cluster.on_view((1, 2, 3), ())
     await backend.release("request")
     assert not group.cluster.records.is_coordinator("request", 1)
     for _ in range(2):
@@ -327,7 +329,7 @@ async def test_released_request_is_left_to_other_hosts() -> None:
 
 
 async def test_unreadable_snapshot_or_operation_stops_the_replica() -> None:
-    group = HostGroup(LocalBackend(()), ClusterSettings(host_name="host1"), KEYS, print)
+    group = HostGroup(LocalBackend(()), ClusterSettings(host_name="host1"), KEYS, Disk(), print)
     for record, words in (b'["machine", "web"]', "malformed"), (b'["records", 99]', "level 99"):
         receiver = group.begin_restore()
         receiver.add(record)
@@ -341,10 +343,11 @@ async def test_unreadable_snapshot_or_operation_stops_the_replica() -> None:
 async def test_host_is_unavailable_if_cluster_daemon_goes_silent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    group = HostGroup(LocalBackend(()), ClusterSettings(host_name="host1"), KEYS, print)
+    group = HostGroup(LocalBackend(()), ClusterSettings(host_name="host1"), KEYS, Disk(), print)
     group._watch(View((), {}, {}, quorate=True))
     replica: Any = SimpleNamespace(is_synced=True)
     group._replica = replica
+    group.cluster.records.apply(HostInventory(group.cluster.incarnation, 0, 0, "host1", []), 0)
     assert not (group.unavailable_reason or group.is_available)
     group.apply(make_entry(ORIGIN, b"client", 1, (1, 1), encode_operation(Heartbeat(0, []))))
     assert group.is_available
@@ -387,6 +390,14 @@ def test_cluster_section_or_cpg_backend_enables_cluster_mode() -> None:
     settings = load(FILE.format("cpg", text), "x").settings
     assert settings.cluster == ClusterSettings(host_name="", uses_pacemaker=True)
     assert settings.backends == (BackendSettings("cpg", "libvirt", ("qemu:///system",)),)
+
+
+def test_confirmation_seconds_needs_strict() -> None:
+    for strict in ("on", "off"):
+        section = f'cluster {{ strict = "{strict}"; confirmation_seconds = "9"; }}'
+        found = load(FILE.format("null", section), "x")
+        assert found.settings.cluster and found.settings.cluster.is_strict == (strict == "on")
+        assert any("without strict" in str(each) for each in found.warnings) == (strict == "off")
 
 
 def test_ignored_nodes_must_be_node_ids() -> None:

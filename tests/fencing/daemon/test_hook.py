@@ -8,30 +8,36 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
 
 import pytest
 
 from tests.support.descriptors import descriptors_left
+from unisono._base.ids import Nanos
 from unisono._fencing.cli import hook
 from unisono._fencing.cli.command import run
+from unisono._fencing.core.cluster import Cluster
+from unisono._fencing.core.decision import PowerState
 from unisono._fencing.core.hook_script import render_hook
+from unisono._fencing.core.machine_records import MachineRecord
 from unisono._fencing.core.versions import CONTROL_HEADER
-from unisono._fencing.daemon import hook_monitor, link_probe
+from unisono._fencing.daemon import decommissioning, hook_monitor, link_probe
 from unisono._fencing.daemon.hook_monitor import HookMonitor
 from unisono._fencing.daemon.hypervisors.null_hypervisor import NullHypervisor
 from unisono._fencing.daemon.local_backend import LocalBackend
 from unisono._fencing.daemon.local_host import LocalHost
-from unisono._fencing.daemon.placement_file import FILE_NAME, PlacementFile
+from unisono._fencing.daemon.owners_file import FILE_NAME, OwnersFile, StateDirectory
 from unisono._fencing.daemon.reachability import is_reachable
 
 UUID = "6695eb01-f6a4-8304-79aa-97f2502e193f"
 
 
-def call_hook(directory: Path, operation: str) -> "subprocess.CompletedProcess[str]":
+def call_hook(
+    directory: Path, operation: str, python: str = sys.executable, package: Path = hook.PACKAGE
+) -> "subprocess.CompletedProcess[str]":
     script = directory / "hook"
-    script.write_text(render_hook(sys.executable, directory / "a b"))
+    script.write_text(
+        render_hook(python, directory / "a b", unused=directory / "unused", package=package)
+    )
     argv = ["sh", str(script), "web 1", operation, "begin", "-"]
     xml = f"<domain><name>web 1</name><uuid>{UUID}</uuid></domain>"
     return subprocess.run(argv, input=xml, capture_output=True, text=True, check=False)
@@ -59,6 +65,65 @@ def test_hook_obeys_the_daemon(tmp_path: Path, reply: bytes, status: int) -> Non
     assert called.result().returncode == status
 
 
+@pytest.mark.parametrize("python", [sys.executable, "/deleted/venv/bin/python"])
+def test_orphaned_hook_admits_vms_and_warns_if_hosts_rely_on_it(tmp_path: Path, python: str) -> None:
+    for is_relied_on in (True, False):
+        result = call_hook(tmp_path, "prepare", python, tmp_path / "deleted")
+        assert (result.returncode, "Unisono is gone" in result.stderr) == (0, is_relied_on)
+        (tmp_path / "unused").touch()
+
+
+def test_hook_that_no_daemon_has_used_is_removed_without_the_cluster(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(hook, "HOOK", tmp_path / "hook")
+    monkeypatch.setattr(hook, "LIBVIRT_DAEMONS", ())
+    assert hook.install(tmp_path).is_installed
+    assert not hook.remove(tmp_path, is_forced=False).is_installed
+
+
+@pytest.mark.usefixtures("frozen_time")
+async def test_hook_is_never_both_active_and_marked_as_unused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(hook_monitor, "_probe", lambda uri, token: "")
+    monitor = HookMonitor(print, unused := tmp_path / "unused", Path(sys.executable))
+    monitor.backends = [("libvirt", "")]
+    unused.mkdir()
+    await monitor.verify()
+    assert monitor.problem.startswith("cannot delete")
+    unused.rmdir()
+    unused.touch()
+    await monitor.verify()
+    await monitor.mark_unused()
+    assert (bool(monitor.active_version()), unused.exists()) == (True, False)
+    monitor.release()
+    await monitor.mark_unused()
+    await monitor.verify()
+    monitor.close()
+    assert (bool(monitor.active_version()), unused.exists()) == (False, True)
+
+
+def test_stop_is_final_unless_the_hook_can_be_withdrawn_later(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def is_final(**values: object) -> bool:
+        for name, value in values.items():
+            monkeypatch.setattr(decommissioning, name, value)
+        return asyncio.run(decommissioning.is_final_stop())
+
+    assert not is_final(UNITS_DIRECTORY=tmp_path, SYSTEM_STATE_SECONDS_MAX=None)
+    monkeypatch.setenv("RUNTIME_DIRECTORY", "/run/unisono-fenced")
+    assert is_final(SYSTEM_STATE=["echo", "stopping"], DEBIAN_DIRECTORY=tmp_path)
+    (tmp_path / "multi-user.target.wants").mkdir()
+    (tmp_path / "multi-user.target.wants" / "unisono-fenced.service").touch()
+    assert not is_final()
+    assert is_final(SYSTEM_STATE=["/nonexistent"])
+    assert is_final(SYSTEM_STATE=["echo", "running"])
+    assert not is_final(DEBIAN_DIRECTORY=Path("/"))
+    assert is_final(__file__=str(tmp_path / "deleted"))
+
+
 def test_hook_status_ignores_keys_of_a_later_release(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -78,6 +143,8 @@ def test_hook_is_not_removed_behind_the_clusters_back(
     assert run(["hook", "install", *instance]) == 0
     assert os.access(path, os.X_OK)
     assert run(["hook", "status", *instance]) == 1
+    (tmp_path / "hook-unused").unlink()  # as a daemon does before it announces the hook
+    assert run(["hook", "install", *instance]) == 0
     assert (run(["hook", "remove", *instance]), path.exists()) == (1, True)
     assert (run(["hook", "remove", "--yes", *instance]), path.exists()) == (0, False)
 
@@ -88,7 +155,7 @@ async def test_hook_is_active_only_while_the_tested_file_is_in_place(
 ) -> None:
     problems = ["not called", "", ""]
     monkeypatch.setattr(hook_monitor, "_probe", lambda uri, token: problems.pop(0))
-    monitor = HookMonitor(print, path := tmp_path / "hook")
+    monitor = HookMonitor(print, tmp_path / "unused", path := tmp_path / "hook")
     path.touch()
     results = []
     for kinds in (["libvirt", "qmp"], ["libvirt"], ["libvirt"]):
@@ -115,39 +182,51 @@ async def test_scan_that_began_earlier_covers_neither_the_hook_nor_its_vms() -> 
     hooks.append("active")
     local.admit("web", UUID)
     await scan
-    machines, _, is_guarded = local.report()
+    machines, _, is_guarded, _ = local.report()
     assert ([vm.name for vm in machines], is_guarded) == (["db", "web"], False)
     await local.scan()
-    machines, _, is_guarded = local.report()
+    machines, _, is_guarded, _ = local.report()
     assert ([vm.name for vm in machines], is_guarded) == (["db"], True)
 
 
 @pytest.mark.usefixtures("frozen_time")
-async def test_placement_file_round_trips_and_tolerates_damage(tmp_path: Path) -> None:
+async def test_owners_file_round_trips_and_tolerates_damage(tmp_path: Path) -> None:
     lines: list[str] = []
-    group: Any = SimpleNamespace(claims={}, log=lines.append)
+    cluster, disk = Cluster(1, Nanos(0)), StateDirectory(tmp_path)
     (tmp_path / FILE_NAME).write_text('{"web": "x"}')
-    file = PlacementFile(tmp_path, group)
+    file = OwnersFile(disk, cluster, Nanos(0), lines.append)
     assert "cannot read" in lines.pop()
-    group.claims = {UUID: 3}
+    cluster.tenure.held = {UUID}
     assert await file.save()
-    group.claims = {}
-    PlacementFile(tmp_path, group)
-    assert (group.claims, lines) == ({UUID: 3}, [])
+    cluster.tenure.held.clear()
+    OwnersFile(disk, cluster, Nanos(0), lines.append)
+    assert (cluster.tenure.held, lines) == ({UUID}, [])
 
 
 @pytest.mark.usefixtures("frozen_time")
-async def test_failed_write_of_placement_file_is_logged_and_retried(tmp_path: Path) -> None:
+async def test_restarted_daemon_holds_only_what_it_owns_alone(tmp_path: Path) -> None:
+    cluster, disk = Cluster(1, Nanos(0)), StateDirectory(tmp_path)
+    for name, owner, nodes in ("own", 1, [1]), ("shared", 1, [1, 2]), ("never started", 2, [1]):
+        holders = dict.fromkeys(nodes, PowerState.OFF)
+        cluster.records.machines.records[name] = MachineRecord("", holders=holders, owners=[owner])
+        cluster.tenure.held.add(name)
+    assert await OwnersFile(disk, cluster, Nanos(0), pytest.fail).save()
+    OwnersFile(disk, cluster, Nanos(0), pytest.fail)
+    assert cluster.tenure.held == {"own"}
+
+
+@pytest.mark.usefixtures("frozen_time")
+async def test_failed_write_of_owners_file_is_logged_and_retried(tmp_path: Path) -> None:
     lines: list[str] = []
-    group: Any = SimpleNamespace(claims={}, log=lines.append)
-    file = PlacementFile(tmp_path, group)
+    cluster, disk = Cluster(1, Nanos(0)), StateDirectory(tmp_path)
+    file = OwnersFile(disk, cluster, Nanos(0), lines.append)
     (tmp_path / FILE_NAME).mkdir()
-    group.claims = {UUID: 3}
+    cluster.tenure.held = {UUID}
     assert not await file.save()
     assert "cannot write" in lines.pop()
     (tmp_path / FILE_NAME).rmdir()
     assert await file.save()
-    assert json.loads((tmp_path / FILE_NAME).read_text()) == {UUID: 3}
+    assert json.loads((tmp_path / FILE_NAME).read_text())["tenure"]["held"] == [UUID]
 
 
 @pytest.mark.usefixtures("frozen_time")

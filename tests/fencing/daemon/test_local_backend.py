@@ -7,24 +7,24 @@ from typing import Any
 import pytest
 
 from tests.fencing.daemon.harness import TEST, UUID, FakeHypervisor
-from unisono._fencing.core.backend import Inventory, Machine, Outcome, Result
+from unisono._fencing.core.backend import Machine, Outcome, Result
 from unisono._fencing.daemon import local_backend
 from unisono._fencing.daemon.hypervisors.hypervisor import Stopped
 from unisono._fencing.daemon.hypervisors.null_hypervisor import NullHypervisor
-from unisono._fencing.daemon.local_backend import LocalBackend
+from unisono._fencing.daemon.standalone import StandaloneBackend
 from unisono._fencing.wire.protocol import DEVSTATUS, OFF, ON, REBOOT, STATUS
 
 ENDED = Result(Outcome.DONE, was_stopped=True)
 OFFLINE = TEST._replace(is_on=False)
-Factory = Callable[..., LocalBackend]
+Factory = Callable[..., StandaloneBackend]
 
 
 @pytest.fixture
 async def backend(virtual_time: None) -> AsyncIterator[Factory]:
-    created: list[LocalBackend] = []
+    created: list[StandaloneBackend] = []
 
-    def make(*hypervisors: FakeHypervisor, start_on_reboot: bool = False) -> LocalBackend:
-        created.append(LocalBackend(hypervisors, start_on_reboot=start_on_reboot))
+    def make(*hypervisors: FakeHypervisor, start_on_reboot: bool = False) -> StandaloneBackend:
+        created.append(StandaloneBackend(hypervisors, start_on_reboot=start_on_reboot))
         return created[-1]
 
     yield make
@@ -110,8 +110,8 @@ async def test_migrated_vm_is_not_reported_off(
         assert [await here.execute(action, "test") for action in (OFF, REBOOT, ON)] == [moved] * 3
         assert await here.execute(STATUS, "test") == moved._replace(outcome=Outcome.FAILED)
     assert not machines.operations
-    here.is_standalone = False  # the cluster has checked that it runs nowhere
-    assert (await here.execute(ON, "test")).outcome is Outcome.DONE
+    member = local_backend.LocalBackend([machines])  # the cluster has checked that it runs nowhere
+    assert (await member.execute(ON, "test")).outcome is Outcome.DONE
     assert machines.operations == [("start", "test")]
 
     async def stop(_machine: Machine) -> Stopped:
@@ -122,7 +122,7 @@ async def test_migrated_vm_is_not_reported_off(
         machines.vms["test"] = TEST
         machines.operations.clear()
         monkeypatch.setattr(machines, "stop", stop)
-        assert await here.execute(action, "test") == moved
+        assert await member.execute(action, "test") == moved
         assert not machines.operations
 
 
@@ -249,32 +249,6 @@ async def test_off_fails_if_hypervisor_is_lost_before_verification(
     assert result == Result(Outcome.FAILED, "the VM's state is unknown: connection lost")
 
 
-async def test_independent_host_answers_only_for_vms_that_it_runs(backend: Factory) -> None:
-    machines = FakeHypervisor(TEST)
-    local = backend(machines)
-    local.has_independent_peers = True
-    assert await local.execute(OFF, "test") == ENDED
-    for action in (OFF, REBOOT, ON, STATUS):  # another host may have started it since
-        assert (await local.preview(action, "test")).outcome is Outcome.SILENT
-        assert (await local.execute(action, "test")).outcome is Outcome.FAILED
-    assert (await local.preview(DEVSTATUS, "test")).outcome is Outcome.DONE
-
-
-async def test_independent_host_does_not_answer_for_saved_image(
-    backend: Factory, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def inventory() -> Inventory:
-        return Inventory((TEST,), saved=frozenset([UUID]))
-
-    machines = FakeHypervisor()
-    monkeypatch.setattr(machines, "inventory", inventory)
-    local = backend(machines)
-    local.has_independent_peers = True
-    assert (await local.preview(OFF, "test")).outcome is Outcome.SILENT
-    assert (await local.execute(OFF, "test")).outcome is Outcome.FAILED
-    assert not machines.operations
-
-
 @pytest.mark.parametrize("target", ["test", "renamed", UUID])
 async def test_renamed_vm_is_stopped_under_any_identifier(backend: Factory, target: str) -> None:
     running = FakeHypervisor(TEST._replace(name="renamed"))
@@ -285,7 +259,7 @@ async def test_renamed_vm_is_stopped_under_any_identifier(backend: Factory, targ
 
 
 async def test_vm_that_migrated_between_uris_restarts_where_it_ran(backend: Factory) -> None:
-    source, destination = FakeHypervisor(OFFLINE), FakeHypervisor(TEST)
+    source, destination = FakeHypervisor(OFFLINE, location="source"), FakeHypervisor(TEST)
     source.left.add("test")
     local = backend(source, destination)
     assert await local.execute(OFF, "test") == ENDED

@@ -26,7 +26,9 @@ def test_initial_config_is_valid_and_not_overwritten(
         "--backend", "null", "--uri", "web",
     ]  # fmt: skip
     assert main(write) == 0
-    assert f"wrote the key {key}" in capsys.readouterr().out
+    output = capsys.readouterr().out
+    assert f"wrote the key {key}" in output and 'set single_host = "yes"' in output
+    assert 'single_host = "no";' in file.read_text()
     secret = key.read_bytes()
     assert len(secret) == 4096 and key.stat().st_mode & 0o777 == 0o400
     assert main(["-t", "-f", str(file)]) == 0
@@ -35,6 +37,8 @@ def test_initial_config_is_valid_and_not_overwritten(
     assert "already exists; use --replace" in capsys.readouterr().err
     assert main([*write, "--replace", "--interface", "br0", "--listener", "multicast"]) == 0
     assert 'interface = "br0";' in file.read_text() and key.read_bytes() == secret
+    assert main([*write, "--replace", "--single-host"]) == 0
+    assert 'single_host = "yes";' in file.read_text()
     assert main([*write, "--replace", "--address", "nowhere"]) == 1
     assert "listeners.tcp.address: found nowhere" in capsys.readouterr().err
 

@@ -19,7 +19,8 @@ from tests.support.descriptors import descriptors_left
 from unisono._fencing.core.backend import DISCARD, Outcome, Result
 from unisono._fencing.daemon.hypervisors import qemu_processes, qmp_hypervisor
 from unisono._fencing.daemon.hypervisors.qmp_hypervisor import QmpHypervisor
-from unisono._fencing.daemon.local_backend import MIGRATED, LocalBackend
+from unisono._fencing.daemon.local_backend import MIGRATED
+from unisono._fencing.daemon.standalone import StandaloneBackend
 from unisono._fencing.wire.protocol import DEVSTATUS, OFF, ON, REBOOT, STATUS
 from unisono._linux.syscalls import pidfd_send_signal
 
@@ -136,14 +137,14 @@ async def start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
 
 
 @pytest.fixture
-async def backend(tmp_path: Path, virtual_time: None) -> AsyncIterator[LocalBackend]:
-    local = LocalBackend([QmpHypervisor(str(tmp_path))])
+async def backend(tmp_path: Path, virtual_time: None) -> AsyncIterator[StandaloneBackend]:
+    local = StandaloneBackend([QmpHypervisor(str(tmp_path))])
     yield local
     await local.close()
 
 
 async def test_off_terminates_process_and_reboot_resets_it(
-    start: Start, backend: LocalBackend
+    start: Start, backend: StandaloneBackend
 ) -> None:
     process = start("web.sock").process
     assert (await backend.execute(STATUS, "web")).outcome is Outcome.DONE
@@ -159,7 +160,7 @@ async def test_off_terminates_process_and_reboot_resets_it(
 
 
 async def test_vm_that_has_shut_down_is_on_while_its_process_lives(
-    start: Start, backend: LocalBackend
+    start: Start, backend: StandaloneBackend
 ) -> None:
     """With -no-shutdown, QEMU keeps the memory, and `cont` works again after a reset."""
     process = start("web.sock", "shutdown").process
@@ -168,14 +169,16 @@ async def test_vm_that_has_shut_down_is_on_while_its_process_lives(
     assert process.poll() == 0
 
 
-async def test_process_that_ignores_quit_is_killed(start: Start, backend: LocalBackend) -> None:
+async def test_process_that_ignores_quit_is_killed(
+    start: Start, backend: StandaloneBackend
+) -> None:
     process = start("web.sock", "stubborn").process
     assert (await backend.execute(OFF, "web")).outcome is Outcome.DONE
     assert process.poll() == -signal.SIGKILL
 
 
 async def test_hung_vm_is_identified_by_command_line_and_killed(
-    start: Start, backend: LocalBackend
+    start: Start, backend: StandaloneBackend
 ) -> None:
     process = start(
         "h.sock", "silent", "-name", "guest=hung,debug-threads=on", "-uuid", UUID
@@ -186,7 +189,7 @@ async def test_hung_vm_is_identified_by_command_line_and_killed(
 
 
 async def test_unidentifiable_process_is_not_reported_absent(
-    start: Start, backend: LocalBackend
+    start: Start, backend: StandaloneBackend
 ) -> None:
     qemu = start("web.sock")
     qemu.exit()  # as if a child had inherited the socket
@@ -198,7 +201,7 @@ async def test_unidentifiable_process_is_not_reported_absent(
 
 @pytest.mark.parametrize("state", ["postmigrate", "inmigrate", "finish-migrate"])
 async def test_migrated_vm_is_not_reset_or_reported_off(
-    start: Start, backend: LocalBackend, state: str
+    start: Start, backend: StandaloneBackend, state: str
 ) -> None:
     for action in (REBOOT, OFF):
         process = start("web.sock", state).process
@@ -210,7 +213,7 @@ async def test_migrated_vm_is_not_reset_or_reported_off(
 
 @pytest.mark.parametrize("state", ["inmigrate", "postmigrate"])
 async def test_idle_end_of_migration_is_listed_as_migrating(
-    start: Start, backend: LocalBackend, state: str
+    start: Start, backend: StandaloneBackend, state: str
 ) -> None:
     qemu = start("web.sock", state)
     assert (await backend.inventory()).migrating == {UUID}
@@ -220,7 +223,7 @@ async def test_idle_end_of_migration_is_listed_as_migrating(
 
 @pytest.mark.parametrize("state", ["inmigrate", "finish-migrate"])
 async def test_reboot_waits_for_the_outcome_of_a_handover(
-    start: Start, backend: LocalBackend, state: str
+    start: Start, backend: StandaloneBackend, state: str
 ) -> None:
     qemu = start("web.sock", state)
     asyncio.get_running_loop().call_later(1, setattr, qemu, "mode", "running")
@@ -230,7 +233,7 @@ async def test_reboot_waits_for_the_outcome_of_a_handover(
 
 @pytest.mark.parametrize(("outcome", "status"), [("running", None), ("inmigrate", 0)])
 async def test_discard_spares_a_destination_that_takes_over(
-    start: Start, backend: LocalBackend, outcome: str, status: int | None
+    start: Start, backend: StandaloneBackend, outcome: str, status: int | None
 ) -> None:
     qemu = start("web.sock", "inmigrate")
     asyncio.get_running_loop().call_later(1, setattr, qemu, "mode", outcome)
@@ -241,7 +244,7 @@ async def test_discard_spares_a_destination_that_takes_over(
 @pytest.mark.parametrize("before", ["running", "paused"])
 @pytest.mark.parametrize("after", ["postmigrate", "prelaunch"])
 async def test_reboot_does_not_resume_a_vm_that_migrated_during_the_reset(
-    start: Start, backend: LocalBackend, before: str, after: str
+    start: Start, backend: StandaloneBackend, before: str, after: str
 ) -> None:
     qemu = start("web.sock", before)
     qemu.mode_after_reset, qemu.last_migration = after, SENT
@@ -254,7 +257,7 @@ async def test_reboot_does_not_resume_a_vm_that_migrated_during_the_reset(
     "migration", [{}, RECEIVED, SNAPSHOT_TAKEN, SENT | {"status": "cancelled"}]
 )
 async def test_reboot_resumes_a_paused_vm(
-    start: Start, backend: LocalBackend, migration: dict[str, object]
+    start: Start, backend: StandaloneBackend, migration: dict[str, object]
 ) -> None:
     qemu = start("web.sock", "paused")
     qemu.mode_after_reset, qemu.last_migration = "prelaunch", migration
@@ -264,7 +267,7 @@ async def test_reboot_resumes_a_paused_vm(
 
 @pytest.mark.parametrize("status", ["cancelling", "cancelled", "failed"])
 async def test_reboot_keeps_a_stopped_vm_whose_handover_was_aborted(
-    start: Start, backend: LocalBackend, status: str
+    start: Start, backend: StandaloneBackend, status: str
 ) -> None:
     qemu = start("web.sock", "postmigrate")
     qemu.mode_after_reset, qemu.last_migration = "prelaunch", {"status": status}
@@ -275,7 +278,7 @@ async def test_reboot_keeps_a_stopped_vm_whose_handover_was_aborted(
 
 
 async def test_aborted_handover_does_not_prove_that_the_vm_is_off(
-    start: Start, backend: LocalBackend
+    start: Start, backend: StandaloneBackend
 ) -> None:
     """The destination may have received all of the memory first."""
     start("web.sock", "postmigrate").last_migration = {"status": "cancelled"}
@@ -283,7 +286,7 @@ async def test_aborted_handover_does_not_prove_that_the_vm_is_off(
 
 
 async def test_migration_source_that_was_reset_is_not_reported_off(
-    start: Start, backend: LocalBackend
+    start: Start, backend: StandaloneBackend
 ) -> None:
     start("web.sock", "prelaunch").last_migration = SENT
     assert (await backend.inventory()).migrating == {UUID}
@@ -291,7 +294,7 @@ async def test_migration_source_that_was_reset_is_not_reported_off(
 
 
 async def test_process_in_an_unknown_state_is_not_listed_as_running_the_vm(
-    start: Start, backend: LocalBackend
+    start: Start, backend: StandaloneBackend
 ) -> None:
     qemu = start("web.sock", "postmigrate")
     await backend.inventory()
@@ -300,7 +303,7 @@ async def test_process_in_an_unknown_state_is_not_listed_as_running_the_vm(
 
 
 async def test_process_that_took_over_socket_is_not_stopped(
-    start: Start, backend: LocalBackend, tmp_path: Path
+    start: Start, backend: StandaloneBackend, tmp_path: Path
 ) -> None:
     process = start("web.sock").process
     assert (await backend.execute(STATUS, "web")).outcome is Outcome.DONE
@@ -313,7 +316,7 @@ async def test_process_that_took_over_socket_is_not_stopped(
     assert (await backend.execute(STATUS, "db")).outcome is Outcome.DONE
 
 
-async def test_vm_under_new_socket_name_is_reset(start: Start, backend: LocalBackend) -> None:
+async def test_vm_under_new_socket_name_is_reset(start: Start, backend: StandaloneBackend) -> None:
     start("old.sock")
     assert (await backend.execute(OFF, "web")).outcome is Outcome.DONE
     process = start("new.sock").process
@@ -321,7 +324,7 @@ async def test_vm_under_new_socket_name_is_reset(start: Start, backend: LocalBac
     assert process.poll() is None
 
 
-async def test_off_ends_every_process_of_vm(start: Start, backend: LocalBackend) -> None:
+async def test_off_ends_every_process_of_vm(start: Start, backend: StandaloneBackend) -> None:
     processes = [start("a.sock", "inmigrate").process, start("b.sock").process]
     assert (await backend.execute(OFF, UUID)).outcome is Outcome.DONE
     assert [process.poll() for process in processes] == [0, 0]
@@ -329,7 +332,7 @@ async def test_off_ends_every_process_of_vm(start: Start, backend: LocalBackend)
 
 @pytest.mark.parametrize("was_known", [False, True])
 async def test_process_without_socket_is_found_and_killed(
-    start: Start, backend: LocalBackend, tmp_path: Path, was_known: bool
+    start: Start, backend: StandaloneBackend, tmp_path: Path, was_known: bool
 ) -> None:
     uuid = str(uuid4())
     arguments = ["-uuid", uuid]
@@ -346,7 +349,7 @@ async def test_process_without_socket_is_found_and_killed(
 
 
 async def test_process_without_socket_is_found_after_another_vm_has_taken_its_name(
-    start: Start, backend: LocalBackend, tmp_path: Path
+    start: Start, backend: StandaloneBackend, tmp_path: Path
 ) -> None:
     uuid = str(uuid4())
     start("web.sock").uuid = uuid
@@ -361,7 +364,7 @@ async def test_process_without_socket_is_found_after_another_vm_has_taken_its_na
 
 @pytest.mark.parametrize("count", [0, 1])
 async def test_lack_of_descriptors_does_not_hide_a_process(
-    start: Start, backend: LocalBackend, tmp_path: Path, count: int
+    start: Start, backend: StandaloneBackend, tmp_path: Path, count: int
 ) -> None:
     uuid = str(uuid4())
     start("web.sock").uuid = uuid
@@ -376,7 +379,7 @@ async def test_lack_of_descriptors_does_not_hide_a_process(
 
 
 async def test_unrelated_process_with_the_same_name_is_left_alone(
-    start: Start, backend: LocalBackend, tmp_path: Path
+    start: Start, backend: StandaloneBackend, tmp_path: Path
 ) -> None:
     start("web.sock")
     assert (await backend.execute(OFF, "web")).outcome is Outcome.DONE
@@ -392,7 +395,7 @@ async def test_unrelated_process_with_the_same_name_is_left_alone(
 )
 async def test_process_of_another_user_counts_only_if_it_could_have_had_a_socket(
     start: Start,
-    backend: LocalBackend,
+    backend: StandaloneBackend,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     mode: int,
@@ -412,7 +415,7 @@ def test_process_of_a_trusted_user_counts_after_its_directory_is_removed(tmp_pat
 
 
 async def test_bad_sockets_are_reported_without_blocking_others(
-    start: Start, backend: LocalBackend, tmp_path: Path
+    start: Start, backend: StandaloneBackend, tmp_path: Path
 ) -> None:
     start("a.sock", "silent")
     proxy = start("b.sock", program="proxy").process
@@ -425,7 +428,7 @@ async def test_bad_sockets_are_reported_without_blocking_others(
 
 
 async def test_monitor_that_resets_connection_is_reported(
-    backend: LocalBackend, tmp_path: Path
+    backend: StandaloneBackend, tmp_path: Path
 ) -> None:
     """QEMU exits while the daemon's connection is still in its backlog."""
     with socket.socket(socket.AF_UNIX) as listener:
@@ -446,7 +449,7 @@ async def test_concurrent_scans_both_see_a_migration(
     assert [scan.migrating for scan in scans] == [{UUID}, {UUID}]
 
 
-async def test_stale_socket_is_ignored(start: Start, backend: LocalBackend) -> None:
+async def test_stale_socket_is_ignored(start: Start, backend: StandaloneBackend) -> None:
     start("web.sock").close()
     assert (await backend.execute(STATUS, "web")).outcome is Outcome.UNKNOWN
     assert (await backend.inventory()).errors == ()

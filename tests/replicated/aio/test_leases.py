@@ -26,7 +26,7 @@ from tests.replicated.aio.lease_model import (
 from unisono import CommitUnknown, LeaseLost, Unavailable
 from unisono._base.lease_timing import FAILURE_DETECTION_SECONDS, default_lease
 from unisono.replicated import _limits
-from unisono.replicated._client.holds import Keeper
+from unisono.replicated._client.keeper import Keeper
 from unisono.replicated._server import lease_expiry
 from unisono.replicated._server.member import Member
 from unisono.replicated._state.lock_records import LockQueue, Ticket

@@ -93,4 +93,15 @@ def test_recorded_files_are_read_and_encoded_as_before(
     # Every replica encodes a view record for itself, and their hash chains must agree.
     views = [each.data for log in logs.values() for each in log.entries if not each.client]
     assert views
-    assert [msgpack.encode(decode_view_record(each)) for each in views] == views, ADVICE
+    encoded = [msgpack.encode(decode_view_record(each)) for each in views]
+    assert encoded == [*map(add_pair_fields, views)], ADVICE
+
+
+def add_pair_fields(view: bytes) -> bytes:
+    """Extend a view record of level 1, which is only ever read, by the defaults of level 2."""
+    if decode_view_record(view).configuration.level > 1:
+        return view
+    fields = msgpack.decode(view)
+    for configuration in (fields[1], *fields[5]):
+        configuration.extend((0, b""))
+    return msgpack.encode(fields)

@@ -3,6 +3,7 @@
 import os
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
 from msgspec.structs import replace
@@ -241,3 +242,24 @@ def test_root_does_not_follow_the_service_users_links(tmp_path: Path) -> None:
     with pytest.raises(StorageError, match="symbolic link"):
         force_new_cluster(data)
     assert (victim.stat().st_uid, victim.read_text()) == (0, "intact")
+
+
+@pytest.mark.root
+def test_root_keeps_a_file_whose_link_is_removed_once_it_is_open(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    create(data := tmp_path / "data")
+    os.chown(data, 1234, 5678)
+    (victim := tmp_path / "victim").touch()
+    (data / "main.hard").hardlink_to(victim)
+    real_open = os.open
+
+    def open_and_unlink(path: str, *arguments: Any, **options: Any) -> int:
+        descriptor = real_open(path, *arguments, **options)
+        if path == "main.hard":
+            (data / path).unlink()
+        return descriptor
+
+    monkeypatch.setattr(os, "open", open_and_unlink)
+    force_new_cluster(data)
+    assert victim.stat().st_uid == 0

@@ -58,13 +58,13 @@ class ModelCluster:
         )
         self._plan = plan
         self._is_tracing = log is not None
-        self._hosts = {number: Host(number, Disk(self.random), scheduler) for number in HOSTS}
+        self.hosts = {number: Host(number, Disk(self.random), scheduler) for number in HOSTS}
         self._pids = count(1)
         self._backup = Contents()
 
     def count_events(self) -> Counter[str]:
         """Return the event counts of all members so far."""
-        running = (host.member.core.counters for host in self._hosts.values() if host.member)
+        running = (host.member.core.counters for host in self.hosts.values() if host.member)
         return sum(running, self.counters)
 
     def send(
@@ -74,6 +74,7 @@ class ModelCluster:
         recipients: tuple[ProcessId, ...] = (),
         *,
         is_report: bool = False,
+        is_safe: bool = False,
     ) -> None:
         """Send a member's message to the recipients, or multicast it if there are none."""
         assert sender not in recipients, "there is no link from a process to itself"
@@ -87,34 +88,35 @@ class ModelCluster:
             else:
                 indirect.append(target)
         if indirect or not recipients:
-            self.groups.send(Message(sender, data, is_safe=False, recipients=tuple(indirect)))
+            self.groups.send(Message(sender, data, is_safe, tuple(indirect)))
 
     def _deliver_direct(self, source: ProcessId, target: ProcessId, data: bytes) -> None:
-        if (member := self._hosts[target[0]].member) and member.process == target:
+        if (member := self.hosts[target[0]].member) and member.process == target:
             member.deliver_direct(data, source)
 
     def start(self, host: int, size: int) -> None:
         """Start a member, and its daemon if necessary."""
         plan, process = self._plan, (host, next(self._pids))
         settings = ReplicaSettings(str(host), size, plan.is_durable, plan.is_mergeable, plan.tuning)
-        member = self._hosts[host].member = Member(self, self._hosts[host], process, settings)
+        member = self.hosts[host].member = Member(self, self.hosts[host], process, settings)
+        member.has_safe_delivery = host in plan.direct_hosts
         self._connect(member)
 
     def _connect(self, member: Member) -> None:
         host = member.process[0]
-        if self._hosts[host].member is member:
+        if self.hosts[host].member is member:
             self.groups.start_daemon(host)
             self.groups.join(member.process, member.deliver)
 
     def _member(self, host: int) -> Member:
-        member = self._hosts[host].member
+        member = self.hosts[host].member
         assert member is not None
         return member
 
     def shut_down(self, host: int, action: Action) -> None:
         """End a running member."""
         self._member(host).exit(is_clean=action is Action.STOP)
-        self._hosts[host].member = None
+        self.hosts[host].member = None
         if action is Action.POWER_OFF:
             self.groups.kill_daemon(host)
 
@@ -132,7 +134,7 @@ class ModelCluster:
 
     def disturb(self, host: int, action: Action, value: float) -> None:
         """Apply a fault that destroys no stored data, or repair it."""
-        state = self._hosts[host]
+        state = self.hosts[host]
         member = state.member
         match action:
             case Action.RESTART_DAEMON if member and self.groups.is_running(host):
@@ -162,7 +164,7 @@ class ModelCluster:
 
     def alter_disk(self, host: int, action: Action) -> None:
         """Copy, damage or replace a member's store."""
-        self._hosts[host].disk.alter(action)
+        self.hosts[host].disk.alter(action)
 
     def reconfigure(self, host: int, add: Collection[int], remove: Collection[int]) -> None:
         """Ask a running member to change the voters, and repeat the request a few times."""
@@ -174,7 +176,7 @@ class ModelCluster:
 
     def back_up(self, host: int) -> bool:
         """Remember the committed part of a member's store."""
-        contents = self._hosts[host].disk.read()
+        contents = self.hosts[host].disk.read()
         if contents.damage or not (contents.metadata and contents.metadata.commit):
             return False
         self._backup = contents
@@ -182,7 +184,7 @@ class ModelCluster:
 
     def seed_cluster(self, host: int, action: Action) -> Sequence[int] | None:
         """Replace a store with a snapshot that belongs to no cluster, as `unisono store` does."""
-        disk, ledger = self._hosts[host].disk, Ledger()
+        disk, ledger = self.hosts[host].disk, Ledger()
         state = LocalState(ReplicaSettings("", 1), ledger, self.random.randbytes)
         for _ in state.load(self._backup if action is Action.RESTORE else disk.read()):
             pass

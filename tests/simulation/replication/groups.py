@@ -71,6 +71,11 @@ class Groups:
         """Return True if a host's daemon is running."""
         return host in self._daemons
 
+    def find_ring(self, host: int) -> tuple[int, int]:
+        """Return the number and size of a host's ring, or zeros if it has none."""
+        ring = self._daemons[host].ring if host in self._daemons else None
+        return (ring.number, len(ring.hosts)) if ring else (0, 0)
+
     def are_connected(self, source: int, target: int) -> bool:
         """Return True if the daemons of two hosts are running and can reach each other."""
         is_same_side = self._sides.get(source, 0) == self._sides.get(target, 0)

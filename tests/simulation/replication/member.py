@@ -11,7 +11,7 @@ from random import Random
 from typing import Final, Protocol
 
 from tests.simulation.replication.disk import Disk
-from tests.simulation.replication.groups import Event, Groups, Message
+from tests.simulation.replication.groups import Event, Groups, Membership, Message
 from tests.simulation.replication.history import Request
 from tests.simulation.replication.ledger import Ledger
 from tests.simulation.replication.plan import Action
@@ -50,6 +50,7 @@ class Environment(Protocol):
         recipients: tuple[ProcessId, ...] = (),
         *,
         is_report: bool = False,
+        is_safe: bool = False,
     ) -> None:
         """Send a member's message to the recipients, or multicast it if there are none."""
 
@@ -81,6 +82,8 @@ class Member:
         self.process = process
         self.ledger = Ledger(partial(cluster.observer.on_ledger, host.number))
         self.core = ReplicaCore(settings, self.ledger, cluster.random.randbytes, host.wall_time_ns)
+        self.has_safe_delivery = False
+        self._membership: Membership | None = None
         self._cluster = cluster
         self._host = host
         self._inbox: deque[Event | None] = deque()
@@ -196,11 +199,9 @@ class Member:
         for _ in range(min(len(self._inbox), random.choice(BATCH_SIZES))):
             event = self._inbox.popleft()
             if isinstance(event, Message):
-                self._receive(event.data or b"", event.sender)
+                self._receive(event.data or b"", event.sender, is_safe=event.is_safe)
             else:
-                members = event.members if event else ()
-                self._log(f"group is {[host for host, _ in members]}")
-                core.on_members(self.process, members)
+                self._on_membership(event)
         if self._is_tick_due:
             self._is_tick_due = False
             core.tick()
@@ -210,8 +211,20 @@ class Member:
             result = core.events.popleft()
             self._log("in sync" if isinstance(result, Established) else result.reason)
 
-    def _receive(self, data: bytes, sender: ProcessId) -> None:
-        self.core.receive(data, sender)
+    def _on_membership(self, event: Membership | None) -> None:
+        previous, self._membership, pair = self._membership, event, self.core.pair
+        members = event.members if event else ()
+        self._log(f"group is {[host for host, _ in members]}")
+        if event is None:
+            pair.forfeit()
+        elif previous and previous.ring_number == event.ring_number:
+            pair.on_exit({*previous.members} - {*members})
+        else:
+            pair.on_ring(event.ring_number, len(event.ring))
+        self.core.on_members(self.process, members)
+
+    def _receive(self, data: bytes, sender: ProcessId, *, is_safe: bool = False) -> None:
+        self.core.receive(data, sender, is_safe and self.has_safe_delivery)
         assert not self.core.counters["malformed_messages"], "a replica's message was rejected"
         view = self.core.view
         if view is not None and view.record.number != self._announced_view:
@@ -223,8 +236,9 @@ class Member:
         core, cluster = self.core, self._cluster
         for recipients, data, is_report in core.take_direct():
             cluster.send(self.process, data, recipients, is_report=is_report)
+        is_safe = core.needs_safe_delivery
         for data in core.take_messages() if core.may_multicast else ():
-            cluster.send(self.process, data)
+            cluster.send(self.process, data, is_safe=is_safe)
         if not self._has_timer and core.needs_tick:
             self._has_timer = True
             cluster.scheduler.after(int(TICK_SECONDS * SECOND), self._on_timer)

@@ -31,7 +31,9 @@ def _describe_fields(message: messages.Message) -> str:
                 f"{record.number} after={message.position.index} donor={message.donor[0]} "
                 f"primary={message.primary[0]} "
                 f"participants={','.join(each.name for each in record.participants)} "
-                f"voters={_list_voters(record.configuration.voters)}" + " forced" * record.is_forced
+                f"voters={_list_voters(record.configuration.voters)}"
+                + " forced" * record.is_forced
+                + " alone" * bool(record.configuration.sole)
             )
         case messages.GetState():
             until = message.until.index if message.until else "commit"

@@ -15,8 +15,10 @@ from tests.system.life.squatting import KINDS, PATH_TEMPLATES, PROGRAMS, VICTIM,
 pytestmark = pytest.mark.root
 
 
-TIME_AND_NONCE = re.compile(r"-\d{8}T\d{6}\.\d{6}Z-[0-9a-f]{16}(?=\.(dump|qb)$)")
-"""The part of a dump's name whose digits can equal a PID by chance."""
+TIME_AND_NONCE = re.compile(
+    r"-\d{8}T\d{6}\.\d{6}Z-[0-9a-f]{16}(?=\.(dump|qb)$)|-[0-9a-f]{32}-[0-9a-f]{8}(?=-\w+\.qb$)"
+)
+"""The part of a dump's or save's name whose digits can equal a PID by chance."""
 
 
 def _named_after_a_pid(pids: set[int]) -> list[str]:

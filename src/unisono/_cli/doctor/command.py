@@ -9,9 +9,18 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from unisono._cli.doctor.daemons import AIS, FENCING, RING, check_daemon, check_ring
+from unisono._cli.doctor.daemons import (
+    AIS,
+    FENCING,
+    RING,
+    check_daemon,
+    check_ring,
+    find_ring_process,
+)
+from unisono._cli.doctor.last_minute import LastMinute, format_last_minute, read_last_minutes
 from unisono._cli.doctor.report import Finding, Report, State
 from unisono._cli.doctor.ring_rules import RECENT_MINUTES
+from unisono._cli.local_config import state_directory
 from unisono._client.discovery import find_instance
 from unisono._linux.command import between
 from unisono._runtime.cli_arguments import CommandParser, add_instance
@@ -30,7 +39,8 @@ def parser() -> CommandParser:
         "problem. For unisonod, this host comes first, even if the daemon is down or hung: its "
         "network, free space and limits, and whether the daemon could start again. Then the recent "
         "incidents of all nodes are analysed, and the settings that matter to sbd, DLM and "
-        "Pacemaker. A note names each check that was not possible. A daemon that "
+        "Pacemaker. After a fencing or a crash, the last minute that unisonod saved is shown. "
+        "A note names each check that was not possible. A daemon that "
         "is not configured is no problem, unless none is.",
         {
             0: "every configured daemon is healthy",
@@ -83,10 +93,12 @@ def _wrap(line: str) -> str:
     ).replace(_NO_BREAK, " ")
 
 
-def _format_text(reports: Mapping[str, Report]) -> Iterator[str]:
+def _format_text(reports: Mapping[str, Report], saved: Sequence[LastMinute]) -> Iterator[str]:
     for name, report in reports.items():
         yield f"{name:<16}{report.state}"
     yield ""
+    for minute in saved:
+        yield from map(_wrap, format_last_minute(minute))
     findings = [finding for report in reports.values() for finding in report.findings]
     for number, finding in enumerate(findings, 1):
         yield _wrap(f"{number}. {printable(finding.text)}.")
@@ -98,18 +110,25 @@ def _format_text(reports: Mapping[str, Report]) -> Iterator[str]:
         yield "No problems found."
 
 
-def _format_json(reports: Mapping[str, Report], *, is_ok: bool) -> str:
+def _format_json(reports: Mapping[str, Report], saved: Sequence[LastMinute], *, is_ok: bool) -> str:
     daemons = {
         name: report._asdict() | {"findings": [finding._asdict() for finding in report.findings]}
         for name, report in reports.items()
     }
-    return json.dumps({"ok": is_ok, "daemons": daemons}, indent=2)
+    return json.dumps({"ok": is_ok, "daemons": daemons, "last_minutes": saved}, indent=2)
 
 
 def run(arguments: Sequence[str]) -> int:
     """Print the findings and return the exit status."""
     options = parser().parse_args(arguments)
-    reports = diagnose(options.config, find_instance(options.instance), options.since)
+    instance = find_instance(options.instance)
+    reports = diagnose(options.config, instance, options.since)
+    state_dir = instance or state_directory(options.config)
+    saved, notes = read_last_minutes(state_dir, options.since, find_ring_process(instance))
+    reports[RING.name] = reports[RING.name]._replace(notes=[*reports[RING.name].notes, *notes])
     is_ok = not any(report.findings for report in reports.values())
-    print(_format_json(reports, is_ok=is_ok) if options.json else "\n".join(_format_text(reports)))
+    if options.json:
+        print(_format_json(reports, saved, is_ok=is_ok))
+    else:
+        print("\n".join(_format_text(reports, saved)))
     return 0 if is_ok else EXIT_PROBLEMS_FOUND

@@ -66,7 +66,7 @@ class Daemon(NamedTuple):
 def _examine_ring(commands: Commands, minutes: float, *, has_sbd: bool = False) -> Report:
     instance, asked_at = commands.instance, time.monotonic()
     network = inspect_network(read_ring_status(instance))
-    status, pid = await_reports(instance, asked_at), _find_ring_process(instance)
+    status, pid = await_reports(instance, asked_at), find_ring_process(instance)
     notes = []
     if pid != status.get("daemon", {}).get("pid"):
         pid = 0
@@ -78,7 +78,7 @@ def _examine_ring(commands: Commands, minutes: float, *, has_sbd: bool = False) 
     return _extend(report, unsafe, notes)
 
 
-def _find_ring_process(instance: Path | None) -> int:
+def find_ring_process(instance: Path | None) -> int:
     """Return the PID of unisonod, or 0 if it is not running or not visible."""
     try:
         return find_process(status_endpoint(instance))
@@ -180,7 +180,7 @@ def _check_without_status(
     daemon: Daemon, report: Report, instance: Path | None, config: Path
 ) -> Report:
     """Check the host of a unisonod that is down, hung, still starting or closed to this user."""
-    pid = _find_ring_process(instance)
+    pid = find_ring_process(instance)
     if process_name(pid) == "corosync":
         daemon = daemon._replace(unit="corosync")
     if report.state in (State.FROZEN, State.NOT_SERVING):

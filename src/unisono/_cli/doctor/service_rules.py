@@ -9,9 +9,15 @@ _RECOVER_HOSTS: Final = (
     "Start unisono-fenced on those hosts, or power them off and run `unisono fence confirm HOST`"
 )
 _COMPARE_VERSIONS: Final = "`unisono fence versions` shows the release on each host"
+_LIST_UNFENCEABLE: Final = "`unisono fence check` in a VM names them and their hosts' problems"
+_DECLARE_SINGLE_HOST: Final = 'If no other host can run them, set single_host = "yes"'
 _NO_HOOK: Final = (
-    "while this host's daemon is stopped, no VM can be confirmed as off; with libvirt, `unisono "
-    "fence hook install` avoids that"
+    "a VM that is started here while this daemon is stopped or partitioned may be reported as off; "
+    "with libvirt, `unisono fence hook install` prevents that"
+)
+_NO_SOURCE: Final = (
+    "the VMs of a host that dies cannot be fenced until you run `unisono fence confirm`; Pacemaker "
+    "on the hosts or cluster.fence_agents_file avoids that"
 )
 
 
@@ -26,6 +32,11 @@ def examine_ais(status: dict[str, Any], commands: Commands) -> Report:
 
 
 def _ais_remedy(reason: str, commands: Commands) -> str:
+    if "to be fenced" in reason:
+        return (
+            "Bring the other node back, or fence it; if it has been fenced, check "
+            "`journalctl -u unisono-pair`, or run `unisono pair confirm`"
+        )
     if "ring daemon" in reason or "no quorum" in reason:
         return "Fix the ring first: run `unisono doctor` on each node"
     if "ais.state_id" in reason:
@@ -65,6 +76,11 @@ def examine_fencing(status: dict[str, Any], commands: Commands) -> Report:
     blockers = list(_check_host(fencing, commands))
     problems = list(_check_missing_interfaces(fencing))
     cluster = fencing.get("cluster")
+    if count := fencing.get("unfenceable"):
+        remedy = _RECOVER_HOSTS if cluster else _DECLARE_SINGLE_HOST
+        problems.append(
+            Finding(f"{count} VM(s) cannot be fenced", f"{_LIST_UNFENCEABLE}. {remedy}")
+        )
     if cluster is None:
         return report_running(blockers, problems)
     blockers += _check_cluster(cluster)
@@ -73,15 +89,30 @@ def examine_fencing(status: dict[str, Any], commands: Commands) -> Report:
         for mismatch in cluster.get("versions", {}).get("mismatches", ())
     )
     problems += _check_authentication(cluster)
+    if error := cluster.get("storage_error"):
+        text = f"unisono-fenced cannot store the VMs' owners: {error}"
+        problems.append(Finding(text, "Check the free space and permissions of its state_dir"))
     if cluster["answers"]:
         problems += _check_other_hosts(cluster)
+    sources = dict(cluster.get("sources", {}))
+    if sources.get("Pacemaker") is False:  # it is used by default, and may merely be installed
+        del sources["Pacemaker"]
+    problems += (
+        Finding(
+            f"unisono-fenced cannot learn from {name} that a host is fenced",
+            f"Check {commands.log}",
+        )
+        for name, is_working in sources.items()
+        if not is_working
+    )
+    notes = [] if sources else [_NO_SOURCE]
     hook = cluster["hook"]
     if not hook["is_installed"]:
-        return report_running(blockers, problems, [_NO_HOOK])
-    if hook["problem"]:
+        notes.insert(0, _NO_HOOK)
+    elif hook["problem"]:
         text = f"The libvirt hook is installed but not active: {hook['problem']}"
         problems.append(Finding(text, "Run `unisono fence hook install` again"))
-    return report_running(blockers, problems)
+    return report_running(blockers, problems, notes)
 
 
 def _check_cluster(cluster: dict[str, Any]) -> Iterator[Finding]:

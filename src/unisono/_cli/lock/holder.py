@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Final
 
 from unisono._base.errors import Unavailable, UnisonoError, UsageError
+from unisono._base.holds import GRACE_SHARE_MAX
 from unisono._base.ids import SECOND
 from unisono._cli.client_command import connect
 from unisono._cli.lock import statuses
@@ -18,7 +19,6 @@ from unisono._linux import guardian
 from unisono._os.lease_host import lease_host
 from unisono._runtime.cli_arguments import EXIT_USAGE
 from unisono.replicated._client.aio.locks import Lock
-from unisono.replicated._client.holds import GRACE_SHARE_MAX
 from unisono.replicated._client.remote.writer import LEASE_SHARE
 from unisono.sam._limits import SAM_FIRST_REPORT_SECONDS
 from unisono.sam.driver import Driver

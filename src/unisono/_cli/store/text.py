@@ -21,6 +21,10 @@ def format_status(status: StoreStatus, *, is_live: bool) -> list[str]:
         ("format level", _format_level(status)),
         *(("refused", each) for each in status.mismatches),
     ]
+    if status.failover:
+        rows.append(("failover", status.failover))
+    if status.warning:
+        rows.append(("warning", status.warning))
     if status.removed:
         rows.append(("removed", ", ".join(status.removed)))
     if status.clients:

@@ -7,11 +7,12 @@ import json
 import os
 from collections.abc import Callable
 from types import TracebackType
-from typing import Any, Final, Self, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias
 from weakref import WeakSet
 
 from unisono._base.errors import ConnectionLost, CsError, UsageError, WireError, error_from_code
 from unisono._base.ids import NodeId
+from unisono._base.inline_calls import run_inline
 from unisono._base.values import Member
 from unisono._client.aio.backend import Connection, now
 from unisono._client.aio.backend import Lock as Mutex
@@ -19,6 +20,9 @@ from unisono._client.aio.group import Group
 from unisono._client.aio.session import open_session, wait_until
 from unisono._client.core import Core, Response, cs_error
 from unisono._client.discovery import find_instance, parse_protocol
+
+if TYPE_CHECKING:
+    from unisono.replicated._log.interfaces import PairedReplica
 
 TIMEOUT_SECONDS: Final = 15.0
 Query: TypeAlias = Callable[[Core], int]
@@ -150,6 +154,13 @@ class Node:
         from unisono._client.cmap_settings import count_configured_nodes
 
         return await asyncio.to_thread(count_configured_nodes, self._directory)
+
+    async def _watch_pair(self, replica: PairedReplica) -> None:
+        """Tell one of two voters what the quorum device or fencing decides, until cancelled."""
+        if not run_inline.get():  # simulations have neither
+            from unisono._client.pair_monitor import PairMonitor
+
+            await PairMonitor(self._directory, replica).run()
 
     async def _failure_detection_seconds(self) -> float:
         """Return the time after which the ring removes a silent node, or 0 if it is unknown."""

@@ -335,6 +335,11 @@ _FENCING: Final = (
         "fencing_hypervisor_up", "fencing.hypervisors.*", "1 if the hypervisor is responding.",
         "hypervisor", converter=flag,
     ),
+    _gauge("fencing_unfenceable_vms", "fencing.unfenceable", "VMs that cannot be fenced now."),
+    _gauge(
+        "fencing_cluster_source_up", "fencing.cluster.sources.*",
+        "1 if this source of host fencing passed its latest test.", "source", converter=flag,
+    ),
     _gauge(
         "fencing_cluster_answers", "fencing.cluster.answers",
         "1 if this host is answering requests in cluster mode.", converter=flag,

@@ -467,7 +467,8 @@ class Node:
         writes = [self._ring_seq.writer.status()]
         if self._settings.quorum.expected_votes_tracking:
             writes.append(self._votes_file.writer.status())
-        return writes + self._network.disk_writes() + self._log.disk_writes()
+        writes += self._network.disk_writes() + self._log.disk_writes()
+        return writes + self.blackbox.disk_writes()
 
     def _ports(self) -> list[int]:
         """Return the UDP ports used between nodes."""

@@ -17,8 +17,9 @@ from unisono._engine.embedded.running_member import (
     start_member,
     starter,
 )
-from unisono.replicated._log.interfaces import DirectChannel, DirectReceiver
-from unisono.replicated._log.protocol.configuration import ProcessId
+from unisono.replicated._log.interfaces import DirectChannel, DirectReceiver, PairedReplica
+from unisono.replicated._log.protocol.configuration import Authority, ProcessId
+from unisono.replicated._log.protocol.pair import Setup
 
 
 class EmbeddedNode(Node):
@@ -99,6 +100,10 @@ class EmbeddedNode(Node):
     async def _count_nodes(self) -> int:
         """Return the configured size of the cluster."""
         return self._spec.members.count
+
+    async def _watch_pair(self, replica: PairedReplica) -> None:
+        """Report that this ring has neither a quorum device nor fencing."""
+        replica.pair.setup = Setup(Authority.NONE)
 
     async def _open_connection(self, deadline: float) -> Connection:
         """Open a connection to the member and complete its handshake. Each group has its own."""

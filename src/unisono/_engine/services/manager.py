@@ -188,6 +188,8 @@ class ServiceManager:
         context = self._context
         context.now = now
         if not isinstance(request, ClientRequest):
+            if type(request) is Leave and len(context.members) == 2:
+                self._dismiss_replicas()
             self._reports[type(request)](request)
             return SubmitResult.ACCEPTED
         connection = self._connections.get(request.client)
@@ -386,6 +388,12 @@ class ServiceManager:
     def _leave(self, request: Leave) -> None:
         """Pass the request on to the ring. This is the default if no service intercepts it."""
         self._context.effects.append(request)
+
+    def _dismiss_replicas(self) -> None:
+        """Let replicas leave first, so that their peers can continue without a vote or fencing."""
+        for client, each in [*self._connections.items()]:
+            if isinstance(each, LocalMember) and each.is_replica and each.headers is not None:
+                self._disconnected(ClientDisconnected(client))
 
     def _disconnected(self, request: ClientDisconnected) -> None:
         connection = self._connections.pop(request.client, None)

@@ -73,6 +73,7 @@ class Exchange:
         "_auth", "_buffer", "_challenge", "_key", "_steps", "host", "is_complete",
         "is_authenticated", "machines", "result", "explanation",
     )  # fmt: skip
+    _may_warn = True
 
     def __init__(self, auth: int, key: bytes, challenge: bytes) -> None:
         self._auth = auth
@@ -136,6 +137,9 @@ class Exchange:
             self.result = result[0]
             self.is_complete = self.result not in (HOST_LIST, EXPLANATION)
             self._steps[0] = self._take_host if self.result == HOST_LIST else self._take_explanation
+            if self.is_complete and self._may_warn:  # sent with the result, so never waited for
+                line = self._buffer[:EXPLANATION_BYTES_MAX]
+                self.explanation = line.decode(errors="replace").strip()
         return b""
 
     def _take_explanation(self) -> bytes:
@@ -161,6 +165,7 @@ class SerialExchange(Exchange):
     """An exchange on a serial port or VM channel: no handshake, but a magic before the result."""
 
     __slots__ = ("_noise_bytes",)
+    _may_warn = False
 
     def __init__(self) -> None:
         super().__init__(0, b"", b"")

@@ -31,6 +31,7 @@ from unisono._fencing.agent.transports import (
 )
 from unisono._fencing.wire.protocol import (
     DENIED,
+    DEVSTATUS,
     FAIL,
     HOST_LIST,
     HOSTLIST,
@@ -160,6 +161,8 @@ def report(response: Response, options: Options) -> int:
     """Print the response in fence_virt's format and return the exit status."""
     if response.failure_reason:
         sys.stderr.write(f"{response.failure_reason}\n")
+    if response.explanation and options.action == DEVSTATUS:
+        sys.stderr.write(f"{_printable(response.explanation)}\n")
     result = response.result
     if result == HOST_LIST and options.action == HOSTLIST:
         for name, uuid, is_on in response.machines:

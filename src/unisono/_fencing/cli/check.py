@@ -18,7 +18,7 @@ from unisono._fencing.agent.transports import (
     Response,
     send_request,
 )
-from unisono._fencing.cli.machines import QUERY_SECONDS_MAX, HostError, Hosts
+from unisono._fencing.cli.machines import QUERY_SECONDS_MAX, HostError, Hosts, choose
 from unisono._fencing.wire.protocol import (
     DENIED,
     DEVSTATUS,
@@ -98,6 +98,13 @@ def _check_key(options: Options, key: bytes) -> Stage:
     return Stage("key", True, text)
 
 
+def _report_monitor(response: Response) -> Iterator[Stage]:
+    """Pass on the host's reasons why some or all VMs cannot be fenced."""
+    if response.explanation:
+        is_ok, remedies = response.result == SUCCESS, ("Run `unisono doctor` on the hosts",)
+        yield Stage("monitor", is_ok, response.explanation, remedies, is_warning=is_ok)
+
+
 # -- Multicast -------------------------------------------------------------------------------------
 
 
@@ -121,6 +128,11 @@ def _check_multicast(options: Options, key: bytes) -> Iterator[Stage]:
                 f"Or set --callback-port {options.ipport} (callback_port for the cluster)",
             ), is_warning=True)  # fmt: skip
         yield _check_authentication(options, key, response)
+        yield from _report_monitor(response)
+    elif not attempts and (host := _find_silent_host(options, key)):
+        text = f"{host} receives requests, but no host can fence any VM"
+        remedies = ("Run `unisono doctor` on the hosts",)
+        yield Stage("monitor", bool(options.plug), text, remedies, is_warning=bool(options.plug))
     else:
         yield _diagnose_no_callback(options, key, events.details("refused"), attempts)
 
@@ -131,7 +143,7 @@ def _probe(options: Options, key: bytes) -> tuple[Events, Response, list[str] | 
     The attempts are the addresses that tried to call back, or None if they cannot be observed.
     """
     options = copy(options)
-    options.action = DEVSTATUS
+    options.action, options.plug = DEVSTATUS, ""
     events = Events()
     try:
         watch = ConnectionAttempts(family_of(options), *options.callback_port)
@@ -141,6 +153,14 @@ def _probe(options: Options, key: bytes) -> tuple[Events, Response, list[str] | 
         response = send_request(options, MULTICAST, key, events.on_event)
         own = events.details("listening")
         return events, response, [host for host, port in watch.collect() if str(port) in own]
+
+
+def _find_silent_host(options: Options, key: bytes) -> str:
+    """Return a host that has left the monitor request to healthier ones, or ""."""
+    options = copy(options)
+    options.action, options.plug, options.timeout = EXPLAIN, "", PROBE_SECONDS
+    response = send_request(options, MULTICAST, key, Events().on_event)
+    return response.host if response.explanation else ""
 
 
 def _diagnose_no_callback(
@@ -208,10 +228,11 @@ def _check_authentication(options: Options, key: bytes, response: Response) -> S
 
 def _check_stream(options: Options, transport: str, key: bytes) -> Iterator[Stage]:
     options = copy(options)
-    options.action = DEVSTATUS
+    options.action, options.plug = DEVSTATUS, ""
     response = send_request(options, transport, key, Events().on_event)
-    if response.result == SUCCESS:
+    if response.result == SUCCESS or response.explanation:
         yield Stage("host", True, f"responds over {transport}")
+        yield from _report_monitor(response)
     elif response.failure_reason.startswith(AUTH_FAILED):
         yield Stage("proof", False, response.failure_reason.replace("\n", ": "), (
             "Compare `sha256sum` of the key files",
@@ -245,7 +266,7 @@ def _check_vms(options: Options, transport: str, key: bytes) -> Iterator[Stage]:
         ))  # fmt: skip
         return
     matches = [vm for vm in machines if vm.matches(target)]
-    known = max(matches, key=lambda vm: vm.is_on, default=None)
+    known = choose(matches)
     response = hosts.send(STATUS, target, known.host if known else "")
     if response.result == DENIED:
         yield Stage("rights", False, f"this node is not permitted to fence {target}", (
@@ -270,8 +291,8 @@ def _check_vms(options: Options, transport: str, key: bytes) -> Iterator[Stage]:
 
 def _warn_about_independent_hosts(responders: list[str]) -> Stage:
     text = (
-        f"several hosts answer independently ({', '.join(responders)}), so none of them can know "
-        "that a VM is off on the others"
+        f"several hosts answer independently ({', '.join(responders)}), so the VMs of a host "
+        "that is lost cannot be fenced"
     )
     return Stage("hosts", True, text, (
         "Enable cluster mode: add a `cluster` section to fence_virt.conf on every host",
@@ -286,6 +307,6 @@ def _diagnose_unknown_state(target: str, reason: str, *, is_independent: bool) -
         "If a lost host is certainly off, run `unisono fence confirm HOST` on another host",
     ]
     if is_independent:
-        remedies[1] = "Without cluster mode, a host answers only for the VMs that it is running"
+        remedies[1] = "Without cluster mode, only the host that last ran a VM answers for it"
     text = f"{target} is listed, but the hosts cannot vouch for its state"
     return Stage("machine", False, f"{text}: {reason}" if reason else text, tuple(remedies))

@@ -17,6 +17,10 @@ class ControlError(UnisonoError):
     """A command was rejected, declined or could not be delivered."""
 
 
+class NoDaemon(ControlError):
+    """No daemon listens on the control socket."""
+
+
 def send_command(directory: Path | None, command: str, **arguments: object) -> dict[str, Any]:
     """Send a command to the daemon and return its response; raise ControlError on failure."""
     path = fenced_control_path(directory)
@@ -32,7 +36,8 @@ def send_command(directory: Path | None, command: str, **arguments: object) -> d
     except PermissionError as reason:
         raise ControlError(f"permission denied for {path}: run this command as root") from reason
     except (OSError, ValueError) as reason:
-        raise ControlError(
+        is_absent = isinstance(reason, FileNotFoundError | ConnectionRefusedError)
+        raise (NoDaemon if is_absent else ControlError)(
             f"cannot reach unisono-fenced at {path}: it must be running here in cluster mode"
         ) from reason
     if "error" in response:

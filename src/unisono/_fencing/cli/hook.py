@@ -1,15 +1,18 @@
 """`unisono fence hook`: installs, removes and checks the libvirt hook."""
 
+import fcntl
 import os
 import signal
+import subprocess
 import sys
 import time
 from contextlib import suppress
 from pathlib import Path
+from tempfile import TemporaryFile
 from typing import Final, NamedTuple
 
-from unisono._client.discovery import fenced_control_path
-from unisono._fencing.cli.control import ControlError, send_command
+from unisono._client.discovery import fenced_control_path, unused_hook_path
+from unisono._fencing.cli.control import ControlError, NoDaemon, send_command
 from unisono._fencing.core.hook_script import HOOK_PATH, render_hook
 from unisono._linux.atomic_file import write_atomically
 
@@ -19,6 +22,14 @@ LIBVIRT_DAEMONS: Final = ("libvirtd", "virtqemud")
 RELOAD_SECONDS: Final = 0.5
 """Time that libvirtd gets to find the hook before each test."""
 TESTS_MAX: Final = 4
+PACKAGE: Final = Path(__file__).absolute().parents[2] / "__init__.py"
+DAEMON: Final = (sys.executable, "-m", "unisono._fencing.daemon", "-F", "--no-listeners")
+DAEMON_SECONDS_MAX: Final = 20.0
+"""Time that a temporary daemon gets to reach the other hosts, and then to exit."""
+UNTOLD: Final = (
+    "Warning: the other hosts could not be told ({}). If they still run unisono-fenced, they may "
+    "report a VM that starts here as off, until this host's daemon has joined them again."
+)
 
 
 class HookState(NamedTuple):
@@ -50,13 +61,20 @@ def status(directory: Path | None) -> HookState:
 
 def install(directory: Path | None) -> HookState:
     """Write the hook and make libvirtd load it; raise ControlError on failure."""
-    text = render_hook(sys.executable, fenced_control_path(directory).absolute())
+    directory = directory and directory.absolute()
+    socket = fenced_control_path(directory)
+    unused = unused_hook_path(socket)
+    text = render_hook(sys.executable, socket, unused=unused, package=PACKAGE, instance=directory)
+    with suppress(OSError):  # without the file, removing the hook needs the cluster
+        if not (HOOK.exists() or socket.exists()):
+            unused.parent.mkdir(mode=0o700, exist_ok=True)
+            unused.touch(0o600)
     try:
         HOOK.parent.mkdir(parents=True, exist_ok=True)
         write_atomically(HOOK, text.encode(), mode=0o755)
     except OSError as reason:
         raise ControlError(f"cannot write {HOOK}: {reason.strerror}; run this as root") from reason
-    if _reload_libvirt() and fenced_control_path(directory).exists():
+    if _reload_libvirt() and socket.exists():
         for _ in range(TESTS_MAX - 1):
             time.sleep(RELOAD_SECONDS)
             if (state := status(directory)).is_active:
@@ -66,20 +84,76 @@ def install(directory: Path | None) -> HookState:
 
 def remove(directory: Path | None, *, is_forced: bool) -> HookState:
     """Tell the cluster and then delete the hook; raise ControlError on failure."""
-    if HOOK.exists():
+    try:
+        if HOOK.exists():
+            _remove(directory, is_forced=is_forced)
+    except OSError as reason:
+        raise ControlError(f"cannot remove {HOOK}: {reason.strerror}") from reason
+    return status(directory)
+
+
+def _remove(directory: Path | None, *, is_forced: bool) -> None:
+    socket = fenced_control_path(directory)
+    with suppress(FileExistsError):
+        socket.parent.mkdir(mode=0o755)
+    # The hook itself runs this command, possibly for several VMs at once.
+    with os.fdopen(os.open(socket.with_name("hook.lock"), os.O_RDWR | os.O_CREAT, 0o600)) as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
         try:
-            send_command(directory, "hook release")
+            if HOOK.exists():
+                _release(directory)
         except ControlError as reason:
             if not is_forced:
                 raise ControlError(
-                    f"the other hosts may still rely on the hook ({reason}); if this host has left "
-                    "the cluster, run `unisono fence retire` on one of them and then use --yes"
+                    f"the other hosts may still rely on the hook ({reason}). Restore this host's "
+                    "quorum and try again. If no host runs unisono-fenced any more, or after "
+                    "`unisono fence retire` on one that does, run `unisono fence hook remove --yes`"
                 ) from reason
+            print(UNTOLD.format(reason), file=sys.stderr)
+        HOOK.unlink(missing_ok=True)
+        with suppress(OSError):
+            unused_hook_path(socket).unlink()
+
+
+def _release(directory: Path | None) -> None:
+    """Make sure that no host relies on the hook; raise ControlError if that is not possible."""
+    try:
+        send_command(directory, "hook release")
+    except NoDaemon:
+        if unused_hook_path(fenced_control_path(directory)).exists():
+            return
+        if directory is not None:  # its configuration file is unknown
+            raise
+        _release_with_temporary_daemon()
+
+
+def _release_with_temporary_daemon() -> None:
+    """Run the daemon without its listeners, whose ports fence_virtd may have taken."""
+    deadline = time.monotonic() + DAEMON_SECONDS_MAX
+    with (
+        TemporaryFile("w+", errors="replace") as log,
+        subprocess.Popen(
+            DAEMON, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/"
+        ) as daemon,
+    ):
         try:
-            HOOK.unlink()
-        except OSError as reason:
-            raise ControlError(f"cannot remove {HOOK}: {reason.strerror}") from reason
-    return status(directory)
+            while daemon.poll() is None:
+                try:
+                    send_command(None, "hook release")
+                except ControlError:
+                    if time.monotonic() > deadline:
+                        raise
+                    time.sleep(RELOAD_SECONDS)
+                else:
+                    return
+        finally:
+            daemon.terminate()
+            with suppress(subprocess.TimeoutExpired):
+                daemon.wait(DAEMON_SECONDS_MAX)
+            daemon.kill()
+        log.seek(0)
+        error = log.read().strip().rpartition("\n")[2]
+    raise ControlError(f"unisono-fenced does not start: {error}")
 
 
 def _reload_libvirt() -> bool:

@@ -93,7 +93,7 @@ class Hosts:
             raise HostError(
                 f"{target!r} matches several VMs: {candidates}; specify one by its UUID"
             )
-        return max(found, key=lambda vm: vm.is_on, default=None)
+        return choose(found)
 
     def state(self, machine: str, host: str = "") -> str:
         """Return "on" or "off"; raise HostError if the status request fails."""
@@ -143,13 +143,20 @@ class Hosts:
     def _state_after(self, action: int, target: str, host: str) -> str:
         """Return the state after a successful operation.
 
-        One of several independent hosts confirms an off only once, and then no longer answers.
+        One of several independent hosts may be unable to confirm an off a second time.
         """
         if action != OFF:
             return self.state(target, host)
         if len(self.responders) > 1:
             return "off"
         return "on" if self.send(STATUS, target, host).result == SUCCESS else "off"
+
+
+def choose(entries: list[Machine]) -> Machine | None:
+    """Return the entry of the host that runs a VM, or one without a host if several may."""
+    best = max(entries, key=lambda vm: vm.is_on, default=None)
+    is_open = len({vm.host for vm in entries if vm.is_on}) > 1
+    return best._replace(host="") if best and is_open else best
 
 
 def failure(response: Response) -> HostError:

@@ -1,11 +1,11 @@
 """The datagram with which host daemons discover that they share a multicast group.
 
-A host that believes it is alone reports its shut-off VMs as off. That is wrong as soon as another
-host serves the same agents, so every daemon announces itself. An announcement can only make a host
-more cautious, which is why a replay of one is harmless. fence_virtd ignores it.
+An agent takes the first response, so a host that shares its group stays silent where it would
+otherwise report a failure. An announcement can only make a host more cautious, which is why a
+replay of one is harmless. fence_virtd ignores it.
 
-Every release must send and accept this datagram as it is, because a host that missed it would
-report false states. Anything new belongs in another datagram, with another number in its magic.
+Every release must send and accept this datagram as it is, because release 0.2.0 reports false
+states without it. Anything new belongs in another datagram, with another number in its magic.
 """
 
 import hmac
@@ -15,6 +15,9 @@ from typing import Final
 MAGIC: Final = b"unisono-fenced/1"
 HOST_ID_BYTES: Final = 16
 ANNOUNCEMENT_BYTES: Final = len(MAGIC) + HOST_ID_BYTES + 32
+REPORT_MAGIC: Final = b"unisono-fenced/2"
+"""Starts the other datagram between hosts; see `run_reports`."""
+REPORT_BYTES_MAX: Final = 1_232
 
 
 def encode_announcement(host_id: bytes, secret: bytes) -> bytes:

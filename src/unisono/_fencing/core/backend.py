@@ -43,6 +43,8 @@ class Inventory(NamedTuple):
     """
     migrating: frozenset[str] = frozenset()
     """UUIDs of the VMs that are paused at either end of a migration, or are about to start."""
+    ended: frozenset[str] = frozenset()
+    """Identities of the VMs, listed or not, whose last run here ended without a migration."""
 
 
 class Outcome(Enum):
@@ -97,6 +99,9 @@ class Backend(Protocol):
         cancellation, an operation that has started runs to completion and one that has not is
         abandoned.
         """
+
+    def find_unfenceable(self) -> dict[str, str]:
+        """Return the reason, by name, for each VM that could not be fenced right now."""
 
     async def release(self, request: str) -> None:
         """Let another host handle the request, because its agent is unreachable from this one."""

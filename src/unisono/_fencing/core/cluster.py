@@ -1,7 +1,7 @@
 """Sans-I/O state machine of one host daemon in cluster mode.
 
 Group events enter through the `on_` methods, and log entries through `start_view` and `apply`. Work
-for the local hypervisors is appended to `jobs`, and `find_losses` yields what must be announced.
+for the local hypervisors is appended to `jobs`, and `find_returns` yields what must be announced.
 Responses to agents are sent by `unisono._fencing.daemon.cluster`, after one more commit.
 
 A power command is executed only if this host received the preceding status query recently and in
@@ -10,14 +10,15 @@ arrival time of a query bounds the age of the command only because the command f
 reply. Queries from views without this daemon, which it replays to catch up, are therefore ignored.
 """
 
-from collections import Counter, deque
-from collections.abc import Collection, Iterable, Iterator
+from collections import deque
+from collections.abc import Iterable, Iterator, Set
+from dataclasses import replace
 from itertools import count
 from typing import Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import WireError
 from unisono._base.ids import MS, SECOND, Nanos
-from unisono._fencing.core.decision import Presence
+from unisono._fencing.core.decision import PowerState, Presence
 from unisono._fencing.core.heartbeats import Heartbeats
 from unisono._fencing.core.inquiry import Inquiry, KnownHost
 from unisono._fencing.core.operations import (
@@ -26,25 +27,32 @@ from unisono._fencing.core.operations import (
     Heartbeat,
     HostFenced,
     HostInventory,
-    HostLeaving,
-    HostLost,
-    HostRetired,
+    HostResigned,
     Operation,
-    PlacementClaims,
     PowerCommand,
+    Standing,
     StatusQuery,
     StatusReply,
+    StoredTable,
+    StoreReply,
+    StoreRequest,
     decode_operation,
 )
 from unisono._fencing.core.records import HostRecord, Records, unannounced_name
+from unisono._fencing.core.tenure import Tenure, is_majority
 from unisono._fencing.core.versions import HostVersion, Roster
-from unisono._fencing.core.witness import Witness
 from unisono._fencing.limits import FENCING_PENDING_QUERIES_MAX
 
 COMMAND_AGE_NS_MAX: Final = 5 * SECOND
 """Maximum time between a status query and the power command based on it."""
-BARRIER_HEARTBEATS: Final = 2
-"""A daemon has at most one heartbeat in flight, so the second to commit after an event is newer."""
+_CHANGES: Final = (
+    HostInventory,
+    StoredTable,
+    HostResigned,
+    HostFenced,
+    ConfirmationEnded,
+    CommandResult,
+)
 
 
 class QueryJob(NamedTuple):
@@ -73,7 +81,7 @@ class RejectJob(NamedTuple):
     query_id: int
 
 
-Job: TypeAlias = QueryJob | PowerJob | RejectJob
+Job: TypeAlias = QueryJob | PowerJob | RejectJob | StoreRequest
 
 
 class Cluster:
@@ -97,9 +105,14 @@ class Cluster:
         self.roster = Roster(HostVersion())
         self.logged_levels: set[int] = set()
         """The levels of the applied entries that the log may still hold."""
-        self.has_claimed = False
-        """Whether the records include the placements that this daemon has stored."""
-        self.witness = Witness()
+        self.tenure = Tenure(doubted_at=wall)
+        self.seen_in_view: set[str] = set()
+        """The local VMs that still existed after the others last could have met unobserved."""
+        self.stored_by: dict[int, set[int]] = {}
+        """The hosts that have acknowledged each pending `StoreRequest` of this daemon."""
+        self.is_strict = False
+        self.virtd_group: frozenset[int] = frozenset()
+        """The nodes in fence_virtd's process group."""
         self.configured: frozenset[int] = frozenset()
         """The nodes in the ring's node list."""
         self.may_have_quorum_device = False
@@ -109,150 +122,101 @@ class Cluster:
         """Nodes whose daemon is currently in the group."""
         self.ring = 0
         self.ring_nodes: frozenset[int] = frozenset()
-        self._rejoined: dict[int, int] = {}
-        """For each node that has rejoined the ring, the sequence number of that ring."""
-        self._blind_until = 0
-        """The first ring after the latest period in which a quorum may have existed unobserved."""
+        self._last_ring: dict[int, int] = {}
+        """The latest ring in which each node was seen."""
         self._lacked_quorum = False
-        """Whether quorum was lost, so that earlier fencings must be discarded when it returns."""
-        self._heartbeat_counts: Counter[int] = Counter()
-        """The number of heartbeats from each daemon since fencings were last discarded."""
-        self._heartbeats_since_join = 0
-        """The number of this daemon's heartbeats since a view last added a participant."""
+        self._has_lapsed = False
+        """Whether others may have met unobserved since this daemon was last available."""
+        self._rivals: frozenset[int] | None = None
+        """The daemons that may have met since this one was in a read quorum; None for all."""
         self._queries: dict[tuple[int, int], Nanos] = {}
         """Arrival times of the queries that may still be followed by a command."""
-        self._is_participant = False
+        self.is_participant = False
         """Whether this daemon took part in the view whose entries are being applied."""
         self._participants: frozenset[int] = frozenset()
+        self._view_members: frozenset[int] = frozenset()
         self._failed: frozenset[int] = frozenset()
         """The nodes whose daemons have left the group with their node since the last ring."""
         self._expiry: dict[int, Nanos] = {}
-        """The time at which each host's fencing confirmation expires, if it is known."""
-        self._departures: dict[int, Nanos] = {}
-        """The times at which daemons left the group since the replica was last in sync."""
-        self._query_ids = count(incarnation)
+        """When each host's confirmation expires under the strict rule, if that is known."""
+        self.request_ids = count(incarnation)
 
     # -- Group events ------------------------------------------------------------------------------
 
-    def on_view(self, members: Iterable[int], failed: Iterable[int], wall: Nanos) -> None:
+    def on_view(self, members: Iterable[int], failed: Iterable[int]) -> None:
         """Install a new view. `failed` lists the daemons that left because their node went down."""
         previous, self.members = self.members, frozenset(members)
-        self._departures |= dict.fromkeys(previous - self.members, wall)
-        failed = frozenset(failed)
-        self.heartbeats.on_view(self.members, failed, wall)
-        if failed:
-            self._failed |= failed
-            self.witness.on_partition(self.ring_nodes - self._failed)
+        # If this daemon was hanging, such a host may already have met the others.
+        self._has_lapsed |= any(self._find_host(node).is_out for node in self.members - previous)
+        self._failed = self._failed.union(failed)
+        if self._rivals is not None:
+            self._rivals |= self.members
         self._queries.clear()
 
     def on_ring(self, ring: int, nodes: Iterable[int], wall: Nanos) -> None:
-        """Record a new ring and the nodes that have rejoined with it."""
+        """Record a new ring."""
         previous, self.ring, self.ring_nodes = self.ring_nodes, ring, frozenset(nodes)
-        self.heartbeats.on_ring(self.ring_nodes, wall)
-        hosts = self.records.hosts.values()
-        stayed = (previous & self.ring_nodes) - self._failed
-        if self._failed & self.ring_nodes:
-            # This node may be the one that was away. Only nodes with a daemon would show that.
-            stayed &= self.members
-        if self._failed or any(not (host.is_present or host.has_stopped) for host in hosts):
-            self.witness.on_partition(stayed)
-        is_merge = bool(previous) and self.ring_nodes != stayed
+        for node in self.ring_nodes:
+            self.heartbeats.record(node, wall)
+            self._last_ring[node] = ring
         # Quorum also lapses while a ring is slow to form. That hides nothing if the ring only
         # shrinks, unless a quorum device was voting for a node that had left earlier.
-        had_rival = self.may_have_quorum_device and bool(previous and self.configured - previous)
-        was_minority = is_merge and not self.witness.is_majority(stayed)
-        if was_minority or (self._lacked_quorum and (is_merge or had_rival)):
-            self._discard_fencings(wall)
-        self._lacked_quorum = False
-        self._failed = frozenset()
-        if previous:  # the first ring that we see does not show which nodes are new
-            self._rejoined |= dict.fromkeys(self.ring_nodes - previous, ring)
+        had_rival = self.may_have_quorum_device and bool(self.configured - previous)
+        if self.ring_nodes - (previous - self._failed) or (self._lacked_quorum and had_rival):
+            self._has_lapsed = True
+        self._lacked_quorum, self._failed = False, frozenset()
 
     def on_quorum_loss(self) -> None:
         """Record that the current ring has no quorum, so another partition may have it."""
-        self.witness.reset()
         self._lacked_quorum = True
 
     def on_available(self, wall: Nanos) -> None:
-        """Record that this daemon is quorate and in sync, perhaps in a ring that was not before."""
-        if self._lacked_quorum:
-            self._lacked_quorum = False
-            self._discard_fencings(wall)
+        """Record that this daemon is quorate, in sync and present."""
+        voters = self.voters
+        if self._lacked_quorum or self._has_lapsed:
+            self._lacked_quorum, self._has_lapsed, self._rivals = False, False, None
+            self.seen_in_view = set()
+            self.tenure.on_lapse({node: voters[node] for node in voters.keys() - {self.node}}, wall)
+            for node, host in voters.items():
+                if self.is_strict and not host.is_guarded:  # it needs no write to start a VM
+                    self._expiry.pop(node, None)
+                    self.heartbeats.record(node, wall)
+        if self.tenure.is_read_quorum(self.present, voters):
+            self.tenure.doubted_at, self._rivals = None, self.members
 
-    def _discard_fencings(self, wall: Nanos) -> None:
-        """Assume that every lost host has just been part of a quorum without this daemon."""
-        self.heartbeats.on_gap(wall)
-        self._expiry.clear()
-        self._heartbeat_counts.clear()
-        self._blind_until = self.ring
-
-    def accepts_evidence_from(self, node: int) -> bool:
-        """Return True if a daemon's further messages were sent after fencings were last discarded.
-
-        A message in flight when quorum is lost commits when it returns, and the ring number does
-        not reveal that if a quorum device has only moved its vote. A daemon's messages commit in
-        order, however, so its heartbeats serve as a barrier.
-        """
-        return not self._lacked_quorum and self._heartbeat_counts[node] >= BARRIER_HEARTBEATS
-
-    @property
-    def can_confirm(self) -> bool:
-        """Whether this daemon and any that have just joined would accept its confirmation."""
-        is_known_to_all = self._heartbeats_since_join >= BARRIER_HEARTBEATS
-        return is_known_to_all and self.accepts_evidence_from(self.node)
-
-    def has_accepted(self, confirmation: HostFenced) -> bool:
-        """Return True if a confirmation that has just been committed was not too late to count."""
-        if self._lacked_quorum:  # it overtook the loss of quorum, and will be discarded
-            return False
-        node = confirmation.node
-        return node in self._expiry and self.records.hosts[node].lost_at == confirmation.lost_at
-
-    def on_gap(self, wall: Nanos) -> None:
+    def on_gap(self) -> None:
         """Record that the connection to the cluster was lost and events may have been missed."""
-        self.on_view((), (), wall)
-        self.witness.reset()
-        self._discard_fencings(wall)
-        self._blind_until = self.ring + 1  # the period lasts until the next ring is reported
+        self.on_view((), ())
+        self._has_lapsed, self.is_participant = True, False
 
-    def on_synced(self) -> None:
-        """Record that the replica has caught up, so that no heartbeat is missing."""
-        self._departures.clear()
-
-    def on_snapshot(self, wall: Nanos) -> None:
-        """Record that log entries were skipped, which may have included heartbeats."""
-        self._is_participant = False
+    def on_snapshot(self) -> None:
+        """Record that log entries were skipped."""
+        self.is_participant = False
         self._queries.clear()
         self._expiry.clear()
-        for node, last_seen in (self._departures | dict.fromkeys(self.members, wall)).items():
-            self.heartbeats.record(node, last_seen)
 
     # -- Log entries -------------------------------------------------------------------------------
 
     def start_view(
-        self, participants: Iterable[int], lagging: Iterable[int] = (), *, is_participant: bool
+        self,
+        view: int,
+        participants: Set[int],
+        lagging: Iterable[int] = (),
+        *,
+        is_participant: bool,
     ) -> None:
         """Apply a view record, given the nodes of its participants and of the lagging daemons."""
-        previous, self._participants = self._participants, frozenset(participants)
-        if self._participants - previous:
-            self._heartbeats_since_join = 0
-        self.records.start_view(sorted({*self._participants, *lagging}))
-        self._is_participant = is_participant
+        self._participants = frozenset(participants)
+        self._view_members = self._participants.union(lagging)
+        self.records.start_view(view, participants)
+        self.is_participant, self.seen_in_view = is_participant, set()
         if not is_participant:
             self._queries.clear()
 
     @property
-    def lagging(self) -> frozenset[int]:
-        """The daemons in the group that do not receive what is being committed."""
-        return self.members - self._participants
-
-    def find_rivals(self, nodes: Iterable[int]) -> frozenset[int]:
-        """Return the nodes on which a daemon with another key may still rely on this host's hook.
-
-        `nodes` have a process in the group, authenticated or not. If a host has been witnessed,
-        its daemon was one of us, and has since restarted or will learn that it was excluded.
-        """
-        return frozenset(nodes) - self.members - self.ignored - self.witness.nodes
+    def peers(self) -> frozenset[int]:
+        """The daemons that receive and understand what is being committed, including this one."""
+        return (self.members & self._participants).difference(self.roster.incompatible)
 
     def apply(self, data: bytes, node: int, now: Nanos, wall: Nanos) -> bool:
         """Apply a message from `node`; return True if it concerns host state or inventories.
@@ -262,30 +226,21 @@ class Cluster:
         """
         try:
             level, operation = decode_operation(data, self.roster.own.levels)
+            self.records.apply(operation, node)
         except WireError:
             self.malformed += 1
             return False
         self.logged_levels.add(level)
-        self.records.apply(operation, node)
-        if self._is_participant:
+        if self.is_participant:
             self._observe(operation, node, now)
         match operation:
-            case Heartbeat():
-                self.heartbeats.on_heartbeat(node, wall)
-            case ConfirmationEnded(other, _, is_up):
-                if is_up:  # the same entry of a fencing history must not confirm it again
-                    self.heartbeats.record(other, wall)
-                return True
-            case PlacementClaims():
-                self.has_claimed |= node == self.node and self._is_participant
-                return True
-            case HostInventory() | HostLeaving() | HostLost() | HostFenced() | HostRetired():
-                return True
+            case ConfirmationEnded(other, is_up=True):
+                self.heartbeats.record(other, wall)  # the same fencing must not confirm it again
             case PowerCommand(query_id, other, action, target) if other == self.node:
                 received_at = self._queries.pop((node, query_id), None)
                 if received_at is not None and now - received_at <= COMMAND_AGE_NS_MAX:
                     self.jobs.append(PowerJob(node, query_id, action, target))
-                elif self._is_participant:
+                elif self.is_participant:
                     self.jobs.append(RejectJob(node, query_id))
             case StatusReply(other, query_id) | CommandResult(other, query_id) if (
                 other == self.node
@@ -294,35 +249,33 @@ class Cluster:
                 inquiry = self.inquiries.get(query_id)
                 if inquiry is not None and host is not None:
                     inquiry.on_reply(node, host.incarnation, operation)
-        return isinstance(operation, CommandResult)
+        is_change = isinstance(operation, _CHANGES)
+        if is_change and self.is_recorded:
+            self._follow_records(wall)
+        return is_change
+
+    def _follow_records(self, wall: Nanos) -> None:
+        machines = self.records.machines
+        self.tenure.held &= machines.find_held(self.node)
+        if self.records.hosts[self.node].is_complete:  # otherwise it may predate a reboot
+            self.tenure.held |= machines.find_held(self.node, [PowerState.ON])
+        for node, host in self.records.hosts.items():
+            self.heartbeats.on_incarnation(node, host.incarnation, wall)
 
     def _observe(self, operation: Operation, node: int, now: Nanos) -> None:
         """Draw the conclusions that hold only for an operation that is not being replayed."""
         match operation:
             case StatusQuery(query_id, key, identity):
                 self._on_query(query_id, key, identity, node, now)
-            case HostInventory(ring=ring) if ring == self.ring and node in self.members:
-                self.witness.add([node])
-            case Heartbeat(ring, witnessed):
-                self._heartbeat_counts[node] += 1
-                self._heartbeats_since_join += node == self.node
-                if ring == self.ring and node in self.members:
-                    others = witnessed if self.accepts_evidence_from(node) else []
-                    self.witness.add(self.records.hosts.keys() & {node, *others})
-            case HostFenced():
-                self._on_confirmation(operation, node, now)
-
-    def _on_confirmation(self, confirmation: HostFenced, sender: int, now: Nanos) -> None:
-        host = self.records.hosts.get(confirmation.node)
-        if host is None or host.fenced != self.records.index:
-            return
-        if not self.accepts_evidence_from(sender):
-            self._expiry.pop(host.node, None)  # its age is unknown
-            return
-        self._expiry[host.node] = Nanos(now + confirmation.milliseconds * MS)
-        # Only the sender can tell whether a partition delayed the confirmation.
-        if sender == self.node and not self._may_have_returned(host):
-            self.witness.add([host.node])
+            case Heartbeat(view, out) if view == self.records.view and node != self.node:
+                self.tenure.reconfirmed |= self.records.hosts.keys() & out
+            case HostFenced(other, milliseconds=milliseconds) if other in self.records.hosts:
+                if self.records.hosts[other].confirmation is operation:
+                    self._expiry[other] = Nanos(now + milliseconds * MS)
+            case StoreRequest() if self.is_recorded:
+                self.jobs.append(operation)
+            case StoreReply(request_id) if request_id in self.stored_by:
+                self.stored_by[request_id].add(node)
 
     def _on_query(self, query_id: int, key: str, identity: str, node: int, now: Nanos) -> None:
         if not self.records.is_coordinator(key, node):
@@ -332,30 +285,7 @@ class Cluster:
         self._queries[node, query_id] = now
         self.jobs.append(QueryJob(node, query_id, identity))
 
-    # -- Lost hosts --------------------------------------------------------------------------------
-
-    def find_losses(self, now: Nanos) -> Iterator[HostLost | ConfirmationEnded]:
-        """Yield what the records still lack: nodes without a daemon, and expired confirmations.
-
-        A confirmation of unknown age, which this daemon has not seen being committed, is expired.
-        """
-        for node in sorted(self.expected_nodes - self.records.hosts.keys()):
-            yield HostLost(node, 0, self.ring)
-        for node, host in self.records.hosts.items():
-            # A daemon that has just started cannot tell when a node joined its first ring.
-            is_back = node in self.ring_nodes and host.is_confirmed and self.ring > host.ring
-            has_rejoined = (
-                is_back or self._rejoined.get(node, 0) > host.ring or self._may_have_returned(host)
-            )
-            is_change = host.is_present and self.ring >= host.ring
-            if node not in self.members and (is_change or has_rejoined):
-                yield HostLost(node, host.incarnation, self.ring)
-            elif host.is_confirmed and not host.is_retired and now >= self._expiry.get(node, 0):
-                yield ConfirmationEnded(node, host.fenced)
-
-    def _may_have_returned(self, host: HostRecord) -> bool:
-        """Return True if a lost host may since have been in a ring that this daemon did not see."""
-        return host.ring < self._blind_until <= self.ring and not host.is_retired
+    # -- Hosts -------------------------------------------------------------------------------------
 
     @property
     def expected_nodes(self) -> frozenset[int]:
@@ -363,53 +293,116 @@ class Cluster:
         return (self.configured | self.ring_nodes) - self.ignored
 
     @property
+    def virtd_nodes(self) -> frozenset[int]:
+        """The nodes that run fence_virtd instead."""
+        return self.virtd_group - self.members
+
+    @property
+    def voters(self) -> dict[int, HostRecord]:
+        """The hosts that keep a table. One that has left the node list counts until it is out."""
+        hosts = self.records.hosts
+        nodes = self.expected_nodes.union(node for node in hosts if not hosts[node].is_out)
+        return {node: self._find_host(node) for node in nodes - self.ignored - self.virtd_nodes}
+
+    def _find_host(self, node: int) -> HostRecord:
+        return self.records.hosts.get(node) or HostRecord(node, unannounced_name(node))
+
+    @property
+    def present(self) -> frozenset[int]:
+        """The daemons whose tables the records include. It is empty while the view is changing."""
+        return self.records.present if self.members == self._view_members else frozenset()
+
+    @property
     def is_recorded(self) -> bool:
         """Whether the records list this incarnation of the daemon as present."""
         host = self.records.hosts.get(self.node)
         return host is not None and host.is_present and host.incarnation == self.incarnation
 
-    def find_lost(self) -> Iterator[HostRecord]:
-        """Yield the hosts outside the ring that block requests until they are confirmed as off."""
-        for node, host in self.records.hosts.items():
-            is_outside = not host.is_present and node not in self.members | self.ring_nodes
-            if is_outside and self.is_blocking(host):
-                yield host
+    @property
+    def is_informed(self) -> bool:
+        """Whether the records include every write. The caller must check the ring's quorum.
 
-    def is_blocking(self, host: HostRecord) -> bool:
-        """Return True if a host has no daemon in the group and may be running VMs."""
-        if host.is_present or host.is_confirmed:
+        That remains true without a read quorum, until a majority can have met without this daemon.
+        """
+        voters, tenure = self.voters, self.tenure
+        if tenure.is_read_quorum(self.present, voters):
+            return True
+        if self._rivals is None or tenure.standing is not Standing.CURRENT:
             return False
-        return not self.is_guarded(host) or bool(self.records.machines.list_on(host.node))
+        if is_majority(self._rivals - {self.node}, voters):
+            return False
+        return not is_majority(voters.keys() - self.present - tenure.find_out(voters), voters)
 
-    def is_guarded(self, host: HostRecord) -> bool:
-        """Return True if the host can run no VMs other than those in the records."""
-        is_witnessed = host.node in self.witness.nodes
-        return host.is_guarded and is_witnessed and host.node not in self.roster.incompatible
+    def find_missing(self, nodes: Set[int], identity: str = "") -> list[HostRecord]:
+        """Return the hosts without which `nodes` cannot complete a write, or acquire a VM."""
+        voters, record = self.voters, self.records.machines.records.get(identity)
+        holders = map(self._find_host, record.holders if record else ())
+        missing = {self.node, *(host.node for host in holders if not host.confirmation)} - nodes
+        if not (missing or (self.is_informed and self.tenure.is_write_quorum(nodes, voters))):
+            missing = voters.keys() - (nodes & self.present) - self.tenure.find_out(voters)
+        return [self._find_host(node) for node in sorted(missing)]
 
-    def known_hosts(self, virtd_nodes: Collection[int] = ()) -> dict[int, KnownHost]:
-        """Return every host on which a VM could be. The hosts in `virtd_nodes` run fence_virtd."""
-        nodes = {*self.records.hosts, *self.members, *self.expected_nodes, *virtd_nodes}
-        return {node: self._describe(node, node in virtd_nodes) for node in sorted(nodes)}
+    def is_sole_holder(self, identity: str) -> bool:
+        """Return True if this host may start a VM without a write."""
+        record = self.records.machines.records.get(identity)
+        return identity in self.tenure.held and bool(record and [*record.holders] == [self.node])
 
-    def _describe(self, node: int, is_virtd: bool) -> KnownHost:
-        host = self.records.hosts.get(node) or HostRecord(node, unannounced_name(node), 0)
-        if is_virtd:
-            return KnownHost(host.name, Presence.MEMBER, False, 0, 0)
-        if node in self.members and node not in self.roster.incompatible:
-            presence = Presence.MEMBER
-        elif node in self.members | self.ring_nodes:
-            presence = Presence.NO_DAEMON
-        else:
-            presence = Presence.CONFIRMED if host.is_confirmed else Presence.LOST
-        version = max(host.announced_at, host.lost_at, host.fenced)
-        return KnownHost(host.name, presence, self.is_guarded(host), host.incarnation, version)
+    def find_returns(self, now: Nanos) -> Iterator[ConfirmationEnded]:
+        """Yield the ends of confirmations that the records still lack."""
+        for node, host in self.records.hosts.items():
+            if host.confirmation is None:
+                continue
+            expires = self.is_strict and not (host.is_retired or host.is_guarded)
+            if node in self.ring_nodes or self._last_ring.get(node, 0) > host.confirmation.ring:
+                yield ConfirmationEnded(node, host.stamp)
+            elif expires and now >= self._expiry.get(node, 0):
+                yield ConfirmationEnded(node, host.stamp, is_up=False)
+
+    def find_presence(self, host: HostRecord) -> Presence:
+        """Return a host's relation to the group."""
+        if host.node in self.members.difference(self.roster.incompatible) | self.virtd_nodes:
+            return Presence.MEMBER
+        if host.node in self.members | self.ring_nodes:
+            return Presence.NO_DAEMON
+        is_off = host.confirmation and not self.tenure.doubts(host)
+        return Presence.CONFIRMED if is_off else Presence.LOST
+
+    def last_alive(self, host: HostRecord) -> Nanos:
+        """Return the wall-clock time after which a fencing of the host must have completed."""
+        doubted_at = self.tenure.doubted_at if self.tenure.doubts(host) else None
+        return max(self.heartbeats.get(host.node), doubted_at or Nanos(0))
+
+    def _find_reusable(self) -> set[str]:
+        """Return the vanished VMs whose names an absent majority may have given to new ones."""
+        voters, records = self.voters, self.records.machines.records
+        if not is_majority(voters.keys() - self.present, voters):
+            return set()
+        return {key for key, record in records.items() if not record.names} - self.seen_in_view
+
+    def known_hosts(self, target: str = "") -> dict[int, KnownHost]:
+        """Return every host on which a VM could be. `target` is that of the request, if any."""
+        virtd, is_informed = self.virtd_nodes, self.is_informed
+        present, foreign = self.present | virtd, virtd.union(self.roster.incompatible)
+        known = present | self.tenure.find_out(self.records.hosts)
+        nodes = (self.records.hosts.keys() - self.ignored) | self.members | self.expected_nodes
+        reusable = set() if is_informed else self._find_reusable() - {target, target.lower()}
+        return {
+            host.node: KnownHost(
+                self.find_presence(host),
+                replace(host, held=tuple({*host.held} - reusable)) if reusable else host,
+                is_present=host.node in present,
+                is_known=(is_informed or host.node in known) and host.node not in foreign,
+                is_strict=self.is_strict or host.node in foreign,
+            )
+            for host in map(self._find_host, sorted(nodes | virtd))
+        }
 
     # -- Requests ----------------------------------------------------------------------------------
 
     def start_query(self, inquiry: Inquiry) -> StatusQuery:
         """Start the next round of a request that this host coordinates, and return its query."""
         self.forget(inquiry)
-        query_id = next(self._query_ids)
+        query_id = next(self.request_ids)
         self.inquiries[query_id] = inquiry
         return inquiry.start_query(query_id, self.records.machines, self.members)
 

@@ -286,6 +286,9 @@ class _Reader:
             is_command = False
         if not is_command:
             block.error("confirm_command", f"found {printable(command)}; allowed: a command line")
+        if (agents := block.text("fence_agents_file")) and not agents.startswith("/"):
+            reason = f"found {printable(agents)}; allowed: an absolute path"
+            block.error("fence_agents_file", reason)
         ignored = block.text("ignore_nodes").replace(",", " ").split()
         if not all(word.isdecimal() and len(word) <= len(str(2**32)) for word in ignored):
             found = printable(block.text("ignore_nodes"))
@@ -299,10 +302,19 @@ class _Reader:
             instance=block.text("instance"),
             uses_pacemaker=block.text("pacemaker") == "yes",
             confirm_command=command,
+            fence_agents_file=agents,
+            is_strict=self._is_strict(block),
             confirmation_seconds=block.number("confirmation_seconds"),
             ignore_nodes=frozenset(map(int, ignored)),
             fence_virtd_group=self._checked_virtd_group(block),
         )
+
+    @staticmethod
+    def _is_strict(block: _Block) -> bool:
+        is_strict, key = block.text("strict") in ("on", "yes"), "confirmation_seconds"
+        if not is_strict and key in block.given:
+            block.warning(key, 'has no effect without strict = "on": a fencing does not expire')
+        return is_strict
 
     def _checked_virtd_group(self, block: _Block) -> str:
         """Return `fence_virtd_group`, rejecting it unless `insecure` is set."""

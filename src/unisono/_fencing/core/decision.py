@@ -1,9 +1,8 @@
 """The pure decision function of cluster mode.
 
 `decide` is the only code that concludes that a VM is off in the cluster. It requires evidence from
-every host in two consecutive queries, with no change on any host in between (a double collect).
-Having powered the VM off on one host proves nothing about the others, and nothing is done without
-quorum.
+every host that ownership does not exclude, in two consecutive queries with no change in between (a
+double collect). Nothing is done without quorum.
 """
 
 from collections.abc import Sequence
@@ -37,7 +36,7 @@ class Presence(Enum):
     """The host is in the ring, but its daemon is not in the group."""
     LOST = auto()
     CONFIRMED = auto()
-    """The host is retired, or it is lost and its fencing confirmation is still valid."""
+    """The host is fenced or retired, and has not returned."""
 
 
 class HostState(NamedTuple):
@@ -48,10 +47,10 @@ class HostState(NamedTuple):
     power_state: PowerState = PowerState.NONE
     """The host's reply to the latest query. It is NONE unless the host is a member."""
     presence: Presence = Presence.MEMBER
-    was_on: bool = False
-    """Whether the records say that the host may have the VM's memory, running or saved."""
-    is_guarded: bool = False
-    """Whether the libvirt hook guarantees that the records list every VM that the host runs."""
+    is_holder: bool = False
+    """Whether the host owns the VM or may have its memory, running or saved."""
+    is_excluded: bool = False
+    """Whether the host can have the VM only if it is recorded as a holder."""
     is_unchanged: bool = False
     """Whether the previous query gave the same evidence, and the host has not changed since."""
 
@@ -69,7 +68,7 @@ class HostState(NamedTuple):
     def is_clear(self) -> bool:
         """Whether there is evidence that the VM cannot continue on this host."""
         if self.power_state is PowerState.NONE:
-            return not self.was_on and (self.is_guarded or self.presence is Presence.CONFIRMED)
+            return not self.is_holder and (self.is_excluded or self.presence is Presence.CONFIRMED)
         return not self.has_memory
 
 

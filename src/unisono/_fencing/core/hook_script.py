@@ -3,7 +3,10 @@
 libvirt calls the `prepare` operation before every start, restore, snapshot revert and incoming
 migration, and aborts it if the hook fails. All other operations succeed at once, in particular
 `reconnect`, whose failure would make libvirtd kill a running VM. The hook uses only the standard
-library, so that it starts quickly, and it never calls libvirt, which is waiting for it.
+library, so that it starts quickly, and it never waits for libvirt, which is waiting for it.
+
+Without a daemon the hook refuses all VMs, unless Unisono has been uninstalled or fence_virtd has
+replaced it. It then stands aside, after telling the other hosts if that is still possible.
 """
 
 import json
@@ -18,6 +21,7 @@ HOOK_PATH: Final = "/etc/libvirt/hooks/qemu.d/unisono-fenced"
 PROBE_UUID: Final = "756e6973-6f6e-4f2d-886f-6f6b2d74657a"
 """UUID of the VM that the daemon tries to start, and then refuses, to see that the hook works."""
 PROBE_NAME: Final = "unisono-hook-test"
+_NO_DAEMON: Final = 3
 
 _PROGRAM: Final = f"""
 import json, socket, sys
@@ -30,21 +34,70 @@ try:
         request = dict({json.dumps(CONTROL_HEADER)}, command="admit", name=name, uuid=uuid)
         stream.sendall(json.dumps(request).encode())
         reply = json.load(stream.makefile())
+except (FileNotFoundError, ConnectionRefusedError):
+    sys.exit({_NO_DAEMON})
 except (OSError, ValueError) as error:
-    reply = dict(error="unisono-fenced is not running in cluster mode (%s)" % error)
+    reply = dict(error="unisono-fenced is not responding (%s)" % error)
 if "error" in reply:
     sys.exit("%s may not run on this host, because it could not be fenced: %s. "
              "See `unisono fence hook status`." % (name, reply["error"]))
 """
+_SCRIPT: Final = r"""#!/bin/sh
+# Lets a VM run here only after unisono-fenced has told the other hosts about it.
+# Do not delete this file: run `unisono fence hook remove`, which tells them first.
+[ "$2" = prepare ] || exit 0
+python={python}
+[ -x "$python" ] || python=python3
+"$python" -I -S -c {program} {socket} "$1"
+case $? in
+    0) exit 0 ;;
+    {no_daemon} | 127) ;;
+    *) exit 1 ;;
+esac
+
+runs_fence_virtd() {{
+    for exe in $(find /proc/[0-9]*/exe -user 0 -lname '/usr/*bin/fence_virtd*' 2>/dev/null); do
+        [ "${{exe%exe}}ns/net" -ef /proc/self/ns/net ] && return # not in a container
+    done
+    false
+}}
+if [ ! -e {package} ] || runs_fence_virtd; then
+    [ -e {unused} ] && exit 0
+    if [ -e {package} ]; then
+        cd / && "$python" -m unisono fence hook remove --yes {options} 2>&1
+    else
+        echo "Unisono is gone, so $1 starts. Hosts that still run it may report this VM as off."
+    fi | logger --stderr --priority daemon.warning --tag unisono-hook
+    exit 0
+fi
+echo "$1 may not run on this host, because it could not be fenced: unisono-fenced is not running" \
+    'in cluster mode. See `unisono fence hook status`.' >&2
+exit 1
+"""
 
 
-def render_hook(python: str, control_socket: PurePath) -> str:
-    """Return the hook's text for an interpreter and the daemon's control socket."""
-    command = shlex.join([python, "-I", "-S", "-c", _PROGRAM, str(control_socket)])
-    return (
-        "#!/bin/sh\n"
-        "# Lets a VM run here only after unisono-fenced has told the other hosts about it.\n"
-        "# Do not delete this file: run `unisono fence hook remove`, which tells them first.\n"
-        '[ "$2" = prepare ] || exit 0\n'
-        f'exec {command} "$1"\n'
+def render_hook(
+    python: str,
+    control_socket: PurePath,
+    *,
+    unused: PurePath,
+    package: PurePath,
+    instance: PurePath | None = None,
+) -> str:
+    """Return the hook's text.
+
+    Args:
+        python: The interpreter for which Unisono is installed.
+        control_socket: The daemon's control socket.
+        unused: The file that exists only while no host relies on the hook.
+        package: A file that exists for as long as Unisono is installed.
+        instance: The daemon's instance directory, if it has one.
+    """
+    words = {
+        "python": python, "program": _PROGRAM, "socket": control_socket, "unused": unused,
+        "package": package, "no_daemon": _NO_DAEMON,
+    }  # fmt: skip
+    quoted = {name: shlex.quote(str(word)) for name, word in words.items()}
+    return _SCRIPT.format(
+        options=shlex.quote(f"--instance={instance}") if instance else "", **quoted
     )

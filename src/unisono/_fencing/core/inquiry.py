@@ -6,7 +6,7 @@ about a name: a host announces changes to its inventory before it replies, so th
 again after each round, and a round that asked about the wrong VM is discarded.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from unisono._fencing.core.backend import Outcome
@@ -19,8 +19,9 @@ from unisono._fencing.core.decision import (
     Step,
     decide,
 )
-from unisono._fencing.core.machine_records import MachineRecords
+from unisono._fencing.core.machine_records import MachineRecord, MachineRecords
 from unisono._fencing.core.operations import CommandResult, PowerCommand, StatusQuery, StatusReply
+from unisono._fencing.core.records import HostRecord
 from unisono._fencing.wire.protocol import ON, REBOOT
 
 AMBIGUOUS_TEXT: Final = "the target matches several VMs: use a UUID or rename one"
@@ -31,12 +32,33 @@ COMMAND_FAILURES_MAX: Final = 2
 class KnownHost(NamedTuple):
     """A host on which VMs may run, as the coordinator sees it before any reply."""
 
-    name: str
     presence: Presence
-    is_guarded: bool
-    incarnation: int
-    version: int
-    """A log index that advances whenever the host's record changes."""
+    record: HostRecord
+    is_present: bool
+    """Whether its replies count, because the records include its table."""
+    is_known: bool
+    """Whether the records include everything that it has acquired."""
+    is_strict: bool
+    """Whether it may run any VM, unless the hook guards it."""
+
+
+def assess(
+    identity: str, machines: MachineRecords, hosts: Mapping[int, KnownHost]
+) -> Iterator[HostState]:
+    """Yield what ownership alone says about a VM on each host."""
+    record = machines.records.get(identity) or MachineRecord("")
+    holders = (host for node, host in hosts.items() if node in record.holders and host.is_present)
+    is_vouched = not all(host.is_known for host in hosts.values()) and any(
+        identity in host.record.held for host in holders
+    )
+    for node, host in hosts.items():
+        is_known = host.is_known or (is_vouched and not host.is_strict)
+        may_start = host.is_strict or record.owner in (0, node)
+        is_hidden = node in record.suspects or (may_start and not host.record.is_guarded)
+        yield HostState(
+            node, host.record.name, PowerState.NONE, host.presence,
+            is_holder=node in record.holders, is_excluded=is_known and not is_hidden,
+        )  # fmt: skip
 
 
 class Inquiry:
@@ -62,6 +84,8 @@ class Inquiry:
         """The errors from failed power commands."""
         self.wait_reason = "the hosts have not been queried yet"
         """The reason for the latest decision, which is logged if the request times out."""
+        self.slow: set[int] = set()
+        """The hosts that have been late, and are now awaited only if their evidence is needed."""
         self._unknown_is_off = unknown_is_off
         self._must_restart = start_on_reboot
         self._started_on = 0
@@ -94,9 +118,9 @@ class Inquiry:
         elif node in self._pending_commands:
             self._finish(self._pending_commands.pop(node), operation)
 
-    def has_all_replies(self, nodes: Collection[int]) -> bool:
-        """Return True if all of `nodes` have replied to the latest query."""
-        return self._replies.keys() >= {*nodes}
+    def find_silent(self, nodes: Iterable[int]) -> set[int]:
+        """Return those of `nodes` that have not replied to the latest query."""
+        return {*nodes} - self._replies.keys()
 
     def has_all_results(self, nodes: Collection[int]) -> bool:
         """Return True if none of `nodes` has a power command outstanding."""
@@ -118,7 +142,7 @@ class Inquiry:
                 is_quorate=is_quorate,
                 is_known=bool(candidates),
                 target_error=self._check_target(machines, candidates, states),
-                placement=tuple(record.placement) if record else (),
+                placement=_find_placement(record, hosts) if record else (),
                 must_restart=self._must_restart,
                 started_on=self._started_on,
                 unknown_is_off=self._unknown_is_off,
@@ -131,18 +155,20 @@ class Inquiry:
         self, machines: MachineRecords, hosts: Mapping[int, KnownHost]
     ) -> tuple[HostState, ...]:
         """Return the state of each host, and keep the evidence for comparison in the next round."""
-        record = machines.records.get(self.identity)
-        copies = record.copies if record else {}
         self._evidence = {}
-        return tuple(self._assess(node, host, node in copies) for node, host in hosts.items())
+        states = assess(self.identity, machines, hosts)
+        return tuple(self._add_reply(state, hosts[state.node]) for state in states)
 
-    def _assess(self, node: int, host: KnownHost, was_on: bool) -> HostState:
-        state = HostState(node, host.name, PowerState.NONE, host.presence, was_on, host.is_guarded)
-        before: object = host
-        after: object = host
+    def _add_reply(self, state: HostState, host: KnownHost) -> HostState:
+        node = state.node
+        before: object = host.presence, host.record.stamp
+        after = before
         reply, incarnation = self._replies.get(node, (None, 0))
-        is_current = host.presence is Presence.MEMBER and incarnation == host.incarnation
-        if reply is not None and is_current and reply.power_state is not PowerState.NONE:
+        is_current = host.is_present and incarnation == host.record.incarnation
+        ignored = [PowerState.NONE]
+        if node in self.slow and (state.is_clear or not self.target):
+            ignored += PowerState.OFF, PowerState.ABSENT  # else a late reply looks like a change
+        if reply is not None and is_current and reply.power_state not in ignored:
             state = state._replace(power_state=reply.power_state)
             before = incarnation, reply.power_state, reply.changes_before
             after = incarnation, reply.power_state, reply.changes_after
@@ -188,3 +214,13 @@ class Inquiry:
             command.action == ON or (command.action == REBOOT and result.was_stopped)
         ):
             self._started_on = command.node
+
+
+def _find_placement(record: MachineRecord, hosts: Mapping[int, KnownHost]) -> tuple[int, ...]:
+    """Return the VM's owners, without those whose disks do not matter."""
+    return tuple(
+        node
+        for node in record.owners
+        if (host := hosts.get(node))
+        and (host.is_present or (record.run and not host.record.is_retired))
+    )

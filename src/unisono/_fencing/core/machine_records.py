@@ -1,20 +1,21 @@
-"""The replicated records of VMs: their names, where they may be on, and where they last ran.
+"""The replicated records of VMs: their names, owners and run numbers.
 
 A VM's identity is its UUID, or its name if the hypervisor provides no UUID. Names are recorded per
 host, because each host may know the same VM under a different one. A VM stays known after the last
 host has stopped listing it.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
 from unisono._fencing.core.backend import Inventory, Machine
 from unisono._fencing.core.decision import PowerState
-from unisono._fencing.core.operations import Listing
+from unisono._fencing.core.operations import HostInventory, Listing
 from unisono._fencing.limits import FENCING_MACHINES_MAX
 
 FORMER_NAMES_MAX: Final = 4
+RUNNING: Final = (PowerState.ON, PowerState.MIGRATING)
 
 
 def list_states(inventory: Inventory) -> list[Listing]:
@@ -45,36 +46,91 @@ class MachineRecord:
     """The names under which the VM has been reported, most recent first."""
     names: dict[int, str] = field(default_factory=dict)
     """The VM's name on each host whose latest inventory lists it."""
-    copies: dict[int, PowerState] = field(default_factory=dict)
-    """The VM's state on each host that last reported it as able to continue."""
-    placement: list[int] = field(default_factory=list)
-    """The hosts on which the VM has run, most recent first."""
-    moves: int = 0
-    """Counts changes of placement, to order the claims that hosts have stored on disk."""
+    holders: dict[int, PowerState] = field(default_factory=dict)
+    """The VM's state on each host that has its memory, and on its owner even while it is off."""
+    owners: list[int] = field(default_factory=list)
+    """The owner, followed by the earlier ones."""
+    run: int = 0
+    """Increases whenever the VM runs under a new owner. It is 0 if it was never seen running."""
+    has_ended: bool = False
+    """Whether the owner knows that the run has ended, rather than moved."""
+    suspects: list[int] = field(default_factory=list)
+    """The hosts to which the run may have moved unseen, and that have not looked since."""
+
+    @property
+    def owner(self) -> int:
+        """The host on which the VM last ran, or else the first to list it."""
+        return self.owners[0] if self.owners else 0
+
+    @property
+    def copies(self) -> list[int]:
+        """The hosts on which the VM can continue with its memory."""
+        return [node for node, state in self.holders.items() if state is not PowerState.OFF]
 
     @property
     def name(self) -> str:
         """The VM's name on the host that has its memory, or else its most recent name."""
-        nodes = (*self.copies, *self.placement, *self.names)
-        return next((self.names[node] for node in nodes if node in self.names), self.known_as[0])
+        nodes = (*self.copies, *self.owners, *self.names)
+        names = (self.names[node] for node in nodes if node in self.names)
+        return next(names, self.known_as[0] if self.known_as else "")
 
-    def drop_copy(self, node: int) -> None:
-        """Record that the VM cannot continue on `node`."""
-        if self.copies.pop(node, None):
-            self.update_placement()
+    def set_state(self, node: int, state: PowerState, unguarded: Iterable[int]) -> None:
+        """Record what a host reports. A run that vanishes may be on any `unguarded` host."""
+        previous = self.holders.get(node)
+        self.owners = self.owners or [node]
+        if state not in (PowerState.OFF, PowerState.ABSENT):
+            self.holders[node] = state
+        elif previous or (node == self.owner and not self.holders):
+            self.holders[node] = PowerState.OFF
+        if state is PowerState.ON:
+            self.has_ended, self.suspects = False, []
+            for other in () if self.run else unguarded:  # they have only listed a definition
+                if self.holders.get(other) is PowerState.OFF:
+                    del self.holders[other]
+        elif (previous in RUNNING or not self.known_as) and not self.has_ended:
+            if not any(each in RUNNING for each in self.holders.values()):
+                self.suspects = sorted({*self.suspects, *unguarded} - {node})
 
-    def update_placement(self) -> None:
-        """Follow the VM once it has stopped running in its last place and runs in another."""
-        running = [node for node, state in self.copies.items() if state is PowerState.ON]
-        if running and not (self.moves and {*self.placement[:1]} & {*running}):
-            self.place(running[0])
-        elif self.copies and not self.placement:
-            self.placement = [next(iter(self.copies))]  # a guess, which any stored claim overrides
+    def end_run(self, node: int) -> None:
+        """Record that the VM's process on `node` ended without having migrated."""
+        if node == self.owner and PowerState.ON not in self.holders.values():
+            self.has_ended, self.suspects = True, []
 
-    def place(self, node: int) -> None:
-        """Record that `node` is the latest host to have run the VM."""
-        self.placement = [node, *(other for other in self.placement if other != node)]
-        self.moves += 1
+    def begin_run(self, node: int) -> None:
+        """Make `node` the owner."""
+        if node != self.owner or not self.run:
+            self.owners = [node, *(other for other in self.owners if other != node)]
+            self.run += 1
+
+    def settle(self, present: Collection[int]) -> None:
+        """Let ownership follow the running VM. Only hosts that are `present` gain or lose it."""
+        for node, state in self.holders.items():
+            is_owned = self.run and self.holders.get(self.owner) is PowerState.ON
+            if state is PowerState.ON and node in present and not is_owned:
+                self.begin_run(node)
+        for node, state in list(self.holders.items()):
+            is_spare = state is PowerState.OFF and node != self.owner
+            # The last holder stays, because its disk may still say that it needs no consent.
+            if is_spare and node in present and len(self.holders) > 1:
+                del self.holders[node]
+
+    def clear(self, node: int) -> None:
+        """Record that the run has not moved to `node` unseen."""
+        if node in self.suspects:
+            self.suspects.remove(node)
+
+    def merge(self, theirs: "MachineRecord", newer: Collection[int]) -> None:
+        """Take the higher run, and what `theirs` says about the hosts that it knows better."""
+        for node in newer:
+            self.names.pop(node, None)
+            self.holders.pop(node, None)
+        self.names |= {node: name for node, name in theirs.names.items() if node in newer}
+        self.holders |= {node: state for node, state in theirs.holders.items() if node in newer}
+        self.known_as = [*dict.fromkeys(self.known_as + theirs.known_as)][:FORMER_NAMES_MAX]
+        self.uuid = self.uuid or theirs.uuid
+        if not self.owners or (theirs.run, theirs.owner in newer) > (self.run, False):
+            self.run, self.owners = theirs.run, theirs.owners
+            self.has_ended, self.suspects = theirs.has_ended, theirs.suspects
 
 
 class MachineRecords:
@@ -85,79 +141,62 @@ class MachineRecords:
 
     # -- Updates -----------------------------------------------------------------------------------
 
-    def update(self, node: int, machines: Iterable[Listing], *, is_complete: bool) -> set[int]:
-        """Record a host's inventory, and return the hosts whose running VMs had to be forgotten."""
+    def update(self, node: int, inventory: HostInventory, unguarded: Collection[int]) -> None:
+        """Record a host's inventory. An incomplete one can show only that VMs are on."""
         reported: dict[str, list[Listing]] = {}
-        for machine in machines:
+        for machine in inventory.machines:
             reported.setdefault(machine.identity, []).append(machine)
-        if is_complete:
-            for identity, record in self.records.items():
-                if identity not in reported:
-                    record.names.pop(node, None)
-                    record.drop_copy(node)
         for identity, entries in reported.items():
-            self._update_machine(node, identity, entries, is_complete=is_complete)
-        return self._evict()
+            name, state = entries[0].name, combine(entries)
+            record = self.records[identity] = self.records.pop(identity, MachineRecord(""))
+            if inventory.is_complete or state in RUNNING or node not in record.copies:
+                record.set_state(node, state, unguarded)
+            record.uuid, record.names[node] = entries[0].uuid, name
+            record.known_as = [*dict.fromkeys([name, *record.known_as])][:FORMER_NAMES_MAX]
+        if inventory.is_complete:
+            for identity in self.records.keys() - reported.keys():
+                if self.records[identity].names.pop(node, None) is not None:
+                    self.records[identity].set_state(node, PowerState.ABSENT, unguarded)
+            for identity in self.records.keys() & inventory.ended:
+                self.records[identity].end_run(node)
+            for identity in self.records.keys() & inventory.checked:
+                self.records[identity].clear(node)
 
-    def _update_machine(
-        self, node: int, identity: str, entries: list[Listing], *, is_complete: bool
-    ) -> None:
-        name, state = entries[0].name, combine(entries)
-        record = self.records.pop(identity, None) or MachineRecord(entries[0].uuid)
-        self.records[identity] = record
-        record.names[node] = name
-        record.known_as = [*dict.fromkeys([name, *record.known_as])][:FORMER_NAMES_MAX]
-        if state is not PowerState.OFF:
-            record.copies[node] = state
-            record.update_placement()
-        elif is_complete:  # otherwise an unresponsive hypervisor may be running it
-            record.drop_copy(node)
-
-    def _evict(self) -> set[int]:
+    def evict(self) -> set[int]:
+        """Enforce the size limit, and return the hosts whose running VMs had to be forgotten."""
         forgotten: set[int] = set()
         while len(self.records) > FENCING_MACHINES_MAX:
             idle = (identity for identity, record in self.records.items() if not record.copies)
             forgotten.update(self.records.pop(next(idle, next(iter(self.records)))).copies)
         return forgotten
 
-    def claim(self, node: int, identity: str, moves: int) -> None:
-        """Apply a host's stored claim that it ran the VM last, unless a later one is known."""
-        record = self.records.get(identity)
-        if record is None or moves <= record.moves:
-            return
-        if PowerState.ON in record.copies.values():
-            record.moves = moves + 1
-        else:
-            record.place(node)
-            record.moves = moves
-
     def on_stopped(self, node: int, identity: str) -> None:
         """Record that a host has stopped a VM, which may have arrived since its last inventory."""
         record = self.records.get(identity)
-        if record is not None and PowerState.ON not in record.copies.values():
-            record.place(node)
+        if record is not None and PowerState.ON not in record.holders.values():
+            record.holders.setdefault(node, PowerState.OFF)
+            record.begin_run(node)
+            record.end_run(node)
 
-    def on_power_off(self, node: int) -> None:
-        """Record that a host was powered off, which its saved images survive."""
+    def on_power_off(self, node: int, *, is_retired: bool) -> None:
+        """Record that a host was powered off. Its saved images survive unless it is retired."""
         for record in self.records.values():
-            if record.copies.get(node) is not PowerState.SAVED:
-                record.drop_copy(node)
+            record.clear(node)
+            if is_retired or record.holders.get(node) is not PowerState.SAVED:
+                record.holders.pop(node, None)
+            # Without its owner's name, a VM that other hosts call otherwise would look renamed.
+            if is_retired and (node != record.owner or len({*record.names.values()}) == 1):
+                record.names.pop(node, None)
 
-    def forget_host(self, node: int) -> None:
-        """Remove every trace of a retired host."""
-        for record in self.records.values():
-            record.names.pop(node, None)
-            record.drop_copy(node)
-            record.placement = [other for other in record.placement if other != node]
+    def release_idle(self, node: int) -> None:
+        """Record that a host has given up its VMs that are off."""
+        for identity in self.find_held(node, [PowerState.OFF]):
+            del self.records[identity].holders[node]
 
-    def merge(self, other: "MachineRecords") -> None:
-        """Add everything that another partition knows."""
+    def merge(self, other: "MachineRecords", newer: Collection[int]) -> None:
+        """Merge in another table, whose knowledge of the hosts in `newer` is more recent."""
         for identity, theirs in other.records.items():
-            record = self.records.setdefault(identity, theirs)
-            record.names = theirs.names | record.names
-            record.copies = theirs.copies | record.copies
-            if theirs.moves > record.moves:
-                record.placement, record.moves = theirs.placement, theirs.moves
+            self.records.setdefault(identity, MachineRecord("")).merge(theirs, newer)
 
     # -- Queries -----------------------------------------------------------------------------------
 
@@ -188,30 +227,26 @@ class MachineRecords:
 
     def list_on(self, node: int) -> list[str]:
         """Return the names of the VMs that may be running on a host."""
-        return [
-            record.name
-            for record in self.records.values()
-            if record.copies.get(node, PowerState.SAVED) is not PowerState.SAVED
-        ]
+        return [each.name for each in self.records.values() if each.holders.get(node) in RUNNING]
 
-    def claims_of(self, node: int) -> dict[str, int]:
-        """Return the value of `moves` for each VM that last ran on a host that still lists it."""
-        return {
-            identity: record.moves
-            for identity, record in self.records.items()
-            if record.placement[:1] == [node] and node in record.names
-        }
+    def find_held(self, node: int, states: Collection[PowerState] = (*PowerState,)) -> set[str]:
+        """Return the identities of the VMs that a host holds in one of `states`."""
+        return {key for key, record in self.records.items() if record.holders.get(node) in states}
 
-    def list_all(self, *, is_snapshot: bool) -> tuple[Machine, ...]:
-        """Return all VMs. None is reported as off unless the records are a verified snapshot.
+    def find_suspected(self, node: int) -> tuple[str, ...]:
+        """Return the identities of the VMs for which a host is a suspect."""
+        return tuple(key for key, record in self.records.items() if node in record.suspects)
+
+    def list_all(self, is_certain: Callable[[str], bool]) -> tuple[Machine, ...]:
+        """Return all VMs. One is reported as off only if `is_certain` holds for its identity.
 
         A VM that no host lists any longer is omitted if another VM has taken its name.
         """
         taken = {name for record in self.records.values() for name in record.names.values()}
         found = []
-        for record in reversed(self.records.values()):  # most recent first
-            if record.names or record.name not in taken:
+        for identity, record in reversed(self.records.items()):  # most recent first
+            if record.names or (record.known_as and record.name not in taken):
                 taken.add(record.name)
-                is_on = bool(record.copies) or not is_snapshot
+                is_on = bool(record.copies) or not is_certain(identity)
                 found.append(Machine(record.name, record.uuid, is_on))
         return tuple(reversed(found))

@@ -7,6 +7,7 @@ Names may contain surrogate escapes, which `json` can represent and msgspec's en
 """
 
 import json
+from enum import Enum
 from operator import attrgetter
 from typing import Final, NamedTuple, TypeAlias, get_args
 
@@ -32,13 +33,25 @@ class Listing(NamedTuple):
         return self.uuid or self.name
 
 
+class Standing(Enum):
+    """What a host's own table is worth."""
+
+    BLANK = "blank"
+    """The host is new, or has lost its state directory."""
+    STALE = "stale"
+    """The host has rebooted or resigned, so the others may have gone on without it."""
+    CURRENT = "current"
+
+
 class HostInventory(NamedTuple):
     """Announces the sender's daemon and its VMs."""
 
     incarnation: int
     """A number that is unique to this run of the daemon."""
-    ring: int
-    """Sequence number of the sender's current ring."""
+    version: int
+    """Increases with each inventory of this host, also across restarts."""
+    view: int
+    """The view in which it was sent. In a later one, it does not make the host present."""
     name: str
     """The host's name in its cluster manager."""
     machines: list[Listing]
@@ -46,6 +59,17 @@ class HostInventory(NamedTuple):
     """Whether all of the host's hypervisors responded."""
     is_guarded: bool = False
     """Whether the libvirt hook is active, so that no other VM starts without an announcement."""
+    ended: tuple[str, ...] = ()
+    """The VMs whose last run on this host is known not to have continued elsewhere."""
+    checked: tuple[str, ...] = ()
+    """The VMs for which the host was already a suspect when it began the inventory."""
+    standing: Standing = Standing.BLANK
+    held: tuple[str, ...] = ()
+    """See `Tenure.held`."""
+    nodes: tuple[int, ...] = ()
+    """All nodes that should run a daemon."""
+    ring: int = 0
+    """Sequence number of the ring in which it was sent."""
 
 
 class VirtdInventory(NamedTuple):
@@ -55,64 +79,60 @@ class VirtdInventory(NamedTuple):
     machines: list[Listing]
 
 
-class PlacementClaims(NamedTuple):
-    """Lists the VMs that last ran on the sender's host, according to its state directory."""
+class StoredTable(NamedTuple):
+    """A part of the table that the sender's daemon had before it joined the group."""
 
-    claims: dict[str, int]
-    """The value of `MachineRecord.moves` for each VM."""
+    records: list[str]
+    """A snapshot with all hosts and some of the VMs."""
+    is_last: bool
+
+
+class StoreRequest(NamedTuple):
+    """Asks every host to sync its table to disk."""
+
+    request_id: int
+
+
+class StoreReply(NamedTuple):
+    """Reports that the sender will never again use a table that predates a `StoreRequest`."""
+
+    request_id: int
 
 
 class Heartbeat(NamedTuple):
     """Shows that the sender's daemon is alive and its inventory is unchanged."""
 
-    ring: int
-    witnessed: list[int]
-    """The hosts whose records the sender knows to be complete; see `Witness`."""
+    view: int
+    out: list[int]
+    """The hosts that the sender knows to be still out; see `Tenure.find_out`."""
 
 
-class HostLeaving(NamedTuple):
-    """Announces that the sender's daemon is shutting down."""
-
-    incarnation: int
-
-
-class HostLost(NamedTuple):
-    """Reports that a daemon left without notice, or that a node has no daemon in the group."""
-
-    node: int
-    incarnation: int
-    ring: int
-    """The ring in which the loss was observed, which makes repeated reports idempotent."""
+class HostResigned(NamedTuple):
+    """Gives up the sender's VMs that are off, provided that a current host remains."""
 
 
 class HostFenced(NamedTuple):
-    """Confirms that a lost host was fenced after its last heartbeat."""
+    """Confirms that a lost host was powered off after its last heartbeat."""
 
     node: int
-    incarnation: int
-    lost_at: int
-    """Index of the loss, so that a delayed confirmation cannot apply to a later one."""
-    milliseconds: int
-    """How much longer the confirmation is valid."""
+    stamp: tuple[int, int]
+    """The `HostRecord.stamp`, so that a delayed confirmation cannot apply to a later loss."""
+    ring: int
+    """Sequence number of a ring without the host."""
+    milliseconds: int = 0
+    """How much longer the confirmation is valid under the strict rule."""
     was_reachable: bool = False
     """Whether the host's address responded nevertheless."""
+    is_retired: bool = False
+    """Whether an administrator has given up its saved images and promised that it stays off."""
 
 
 class ConfirmationEnded(NamedTuple):
-    """Reports that a fencing confirmation has expired, or that the host is up again."""
+    """Reports that a fenced or retired host is up again or, under the strict rule, may be."""
 
     node: int
-    fenced: int
-    """Index of the confirmation."""
-    is_up: bool = False
-
-
-class HostRetired(NamedTuple):
-    """Declares that a lost host will run no VMs unless it rejoins the ring."""
-
-    node: int
-    incarnation: int
-    lost_at: int
+    stamp: tuple[int, int]
+    is_up: bool = True
 
 
 class StatusQuery(NamedTuple):
@@ -164,18 +184,19 @@ class CommandResult(NamedTuple):
     was_stopped: bool = False
     """True if the command stopped a VM that was running on the host and had not migrated."""
     identity: str = ""
+    """The VM, unless the command may have started it again."""
 
 
 Operation: TypeAlias = (
     HostInventory
     | VirtdInventory
-    | PlacementClaims
+    | StoredTable
+    | StoreRequest
+    | StoreReply
     | Heartbeat
-    | HostLeaving
-    | HostLost
+    | HostResigned
     | HostFenced
     | ConfirmationEnded
-    | HostRetired
     | StatusQuery
     | ReleaseRequest
     | StatusReply

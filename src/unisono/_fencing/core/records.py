@@ -1,15 +1,15 @@
 """The replicated state of cluster mode: hosts, VMs and request coordinators.
 
-Applying the same operations in the same order yields the same records. The only clock is the log
-index, which counts the operations applied. An operation about an earlier incarnation of a daemon
-never affects the current one.
+Applying the same operations in the same order yields the same records. The hosts and VMs form the
+*table*, which every host also keeps on disk. Any two tables can be merged: what concerns one host
+comes from the table with the higher stamp for it, and a VM's owner from that with the higher run.
 
 `apply`, `start_view`, `snapshot`, `restore` and `merge` serve the replication layer.
 """
 
 import json
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass, replace
 from typing import Final
 
 from msgspec import convert, to_builtins
@@ -22,13 +22,12 @@ from unisono._fencing.core.operations import (
     ConfirmationEnded,
     HostFenced,
     HostInventory,
-    HostLeaving,
-    HostLost,
-    HostRetired,
+    HostResigned,
     Operation,
-    PlacementClaims,
     ReleaseRequest,
+    Standing,
     StatusQuery,
+    StoredTable,
     VirtdInventory,
 )
 from unisono._fencing.core.versions import GROUP_LEVELS, UnsupportedLevel
@@ -38,180 +37,192 @@ HEADER_TAG: Final = "records"
 HOST_TAG: Final = "host"
 MACHINE_TAG: Final = "machine"
 REQUEST_TAG: Final = "request"
+PART_MACHINES_MAX: Final = 256
+"""The number of VMs in one `StoredTable`."""
 
 
 @dataclass(slots=True)
 class HostRecord:
-    """A host and the latest incarnation of its daemon. An index of 0 means "never"."""
+    """A host, as of its latest inventory and of what the others have learned since."""
 
     node: int
     name: str
-    incarnation: int
+    incarnation: int = 0
     """The daemon's incarnation, or 0 if no daemon on this host has announced itself yet."""
-    ring: int = 0
-    """The latest ring in which the daemon was reported present or lost."""
-    announced_at: int = 0
-    """Index of the latest inventory."""
+    version: int = 0
+    is_complete: bool = False
     is_guarded: bool = False
-    """Whether the libvirt hook was active when that inventory was taken."""
-    lost_at: int = 0
-    """Index at which the daemon left or the host was last seen without it; 0 while present."""
-    has_stopped: bool = False
-    """Whether the daemon is known not to be running in another partition."""
-    fenced: int = 0
-    """Index of the latest fencing confirmation, which is valid only if it follows `lost_at`."""
-    was_reachable: bool = False
-    """Whether the host's address responded even at the time of that confirmation."""
-    is_retired: bool = False
+    standing: Standing = Standing.BLANK
+    held: tuple[str, ...] = ()
+    is_present: bool = False
+    """Whether the daemon has contributed its table, and announced itself in the current view."""
+    ring: int = 0
+    changes: int = 0
+    """The number of changes to the following fields."""
+    is_out: bool = False
+    """Whether the host has resigned or been powered off, and so knows that it is not current."""
+    confirmation: HostFenced | None = None
+    """The evidence that the host is off, until it returns."""
 
     @property
-    def is_present(self) -> bool:
-        """Whether the daemon is recorded as present."""
-        return self.lost_at == 0
+    def stamp(self) -> tuple[int, int]:
+        """Orders the records of one host."""
+        return self.version, self.changes
 
     @property
-    def is_confirmed(self) -> bool:
-        """Whether the host is retired, or lost and covered by a valid fencing confirmation."""
-        return self.is_retired or self.fenced > self.lost_at > 0
+    def is_retired(self) -> bool:
+        """Whether an administrator has retired the host."""
+        return self.confirmation is not None and self.confirmation.is_retired
 
-    def mark_lost(self, index: int) -> None:
-        """Record that the host may be up without a daemon in the group."""
-        self.lost_at, self.is_retired = index, False
+    def is_fenced_by(self, older: "HostRecord") -> bool:
+        """Return True if the confirmation in a record with an older inventory covers this one too.
+
+        No daemon outlives a fencing. If one is in a later ring, the confirmation was a mistake.
+        """
+        was_confirmed = self.confirmation is not None or self.changes > 1
+        return (
+            older.confirmation is not None
+            and older.incarnation == self.incarnation != 0
+            and older.version < self.version
+            and self.ring < older.confirmation.ring
+            and not was_confirmed
+        )
 
 
 class Records:
     """The state that all host daemons replicate."""
 
     def __init__(self) -> None:
-        self.index = 0
+        self.view = 0
         self.hosts: dict[int, HostRecord] = {}
         """Host records by node ID."""
         self.machines = MachineRecords()
-        self.requests: dict[str, tuple[int, int]] = {}
-        """The (node, incarnation) that coordinates each request, most recent last."""
+        self.requests: dict[str, int] = {}
+        """The node that coordinates each request, most recent last."""
 
     # -- Operations --------------------------------------------------------------------------------
 
     def apply(self, operation: Operation, node: int) -> None:
-        """Apply an operation sent by the daemon on `node`."""
-        self.index += 1
+        """Apply an operation sent by the daemon on `node`; raise WireError if it is malformed."""
         match operation:
             case HostInventory():
                 self._on_inventory(operation, node)
             case VirtdInventory(other, machines):
-                self._unguard({other} | self.machines.update(other, machines, is_complete=True))
-            case PlacementClaims(claims):
-                for identity, moves in claims.items():
-                    self.machines.claim(node, identity, moves)
-            case HostLeaving(incarnation):
-                host = self._find(node, incarnation)
-                if host is not None and host.is_present:
-                    host.lost_at, host.has_stopped = self.index, True
-            case HostLost():
-                self._on_loss(operation)
-            case HostFenced() | HostRetired():
-                self._on_confirmation(operation)
-            case ConfirmationEnded(other, fenced):
-                host = self.hosts.get(other)
-                if host is not None and host.fenced == fenced > host.lost_at > 0:
-                    host.lost_at = self.index
+                checked = self.machines.find_suspected(other)
+                name = unannounced_name(other)
+                self._on_inventory(HostInventory(0, 0, -1, name, machines, checked=checked), other)
+            case StoredTable(records, is_last):
+                self._merge_table(parse_table(records), is_last=is_last)
+            case HostResigned():
+                self._on_resignation(node)
+            case HostFenced():
+                self._on_fencing(operation)
+            case ConfirmationEnded(other, stamp) if host := self._change(other, stamp):
+                host.confirmation = None
             case CommandResult(was_stopped=True, identity=identity):
                 self.machines.on_stopped(node, identity)
+                self._settle(self.present)
             case StatusQuery(key=key):
-                self._on_query(key, node)
+                self.requests.setdefault(key, node)
+                if len(self.requests) > FENCING_TRACKED_REQUESTS_MAX:
+                    del self.requests[next(iter(self.requests))]
             case ReleaseRequest(key) if self.is_coordinator(key, node):
                 del self.requests[key]
 
-    def start_view(self, nodes: Iterable[int]) -> None:
-        """Record that the hosts in a view are up, even if their daemons never announce them."""
-        self.index += 1
-        for node in nodes:
-            host = self.hosts.get(node) or self._add_unannounced(node)
-            if not host.is_present:
-                host.mark_lost(self.index)
-                host.has_stopped = False
+    def start_view(self, view: int, nodes: Collection[int]) -> None:
+        """Begin a view with the daemons on `nodes`, which must all announce themselves again."""
+        self.view = view
+        self.requests = {key: node for key, node in self.requests.items() if node in nodes}
+        for host in self.hosts.values():
+            host.is_present, host.held = False, ()
 
-    def _find(self, node: int, incarnation: int) -> HostRecord | None:
-        """Return the host's record, or None if `incarnation` is not its latest daemon."""
+    def _change(self, node: int, stamp: tuple[int, int]) -> HostRecord | None:
+        """Advance the stamp of an absent host and return it, unless `stamp` is out of date."""
         host = self.hosts.get(node)
-        return host if host is not None and host.incarnation == incarnation else None
+        if host is None or host.stamp != stamp or host.is_present:
+            return None
+        host.changes += 1
+        return host
+
+    def _on_fencing(self, confirmation: HostFenced) -> None:
+        if host := self._change(confirmation.node, confirmation.stamp):
+            host.confirmation, host.is_out = confirmation, True
+            host.is_guarded &= not confirmation.is_retired  # it may be reinstalled
+            self.machines.on_power_off(host.node, is_retired=confirmation.is_retired)
 
     def _on_inventory(self, inventory: HostInventory, node: int) -> None:
-        incarnation, ring, name, machines, is_complete, is_guarded = inventory
-        self._add_host(HostRecord(node, name, incarnation, ring, self.index, is_guarded))
-        self._unguard(self.machines.update(node, machines, is_complete=is_complete))
+        for other in (*inventory.nodes, node):
+            if other not in self.hosts:
+                self._add_host(HostRecord(other, unannounced_name(other)))
+        version = max(inventory.version, self.hosts[node].version + 1)
+        self.hosts[node] = HostRecord(
+            node, inventory.name, inventory.incarnation, version, inventory.is_complete,
+            inventory.is_guarded, inventory.standing, inventory.held, inventory.view == self.view,
+            inventory.ring,
+        )  # fmt: skip
+        hosts = self.hosts.values()
+        unguarded = [host.node for host in hosts if not (host.is_guarded or host.confirmation)]
+        self.machines.update(node, inventory, unguarded)
+        self._settle(self.present | {node})
 
-    def _unguard(self, nodes: Iterable[int]) -> None:
-        """Record that some hosts may run VMs that the records do not list."""
-        for node in self.hosts.keys() & nodes:
+    def _settle(self, present: Collection[int]) -> None:
+        for record in self.machines.records.values():
+            record.settle(present)
+        for node in self.hosts.keys() & self.machines.evict():
             self.hosts[node].is_guarded = False
 
-    def _on_loss(self, loss: HostLost) -> None:
-        if loss.node not in self.hosts:
-            self._add_unannounced(loss.node)
-        host = self._find(loss.node, loss.incarnation)
-        if host is None:
-            return
-        if loss.ring > host.ring or (loss.ring == host.ring and host.is_present):
-            host.mark_lost(self.index)
-            host.ring = loss.ring
+    def _on_resignation(self, node: int) -> None:
+        if node in self.present:
+            host = self.hosts[node]
+            host.is_present = False
+            if any(self.hosts[other].standing is Standing.CURRENT for other in self.present):
+                host.is_out, host.changes = True, host.changes + 1
+                self.machines.release_idle(node)
 
-    def _on_confirmation(self, confirmation: HostFenced | HostRetired) -> None:
-        host = self._find(confirmation.node, confirmation.incarnation)
-        if host is None or not host.lost_at == confirmation.lost_at > 0:
-            return
-        host.has_stopped = True
-        if isinstance(confirmation, HostRetired):
-            host.is_retired, host.is_guarded = True, False
-            self.machines.forget_host(host.node)
-        else:
-            host.fenced, host.was_reachable = self.index, confirmation.was_reachable
-            self.machines.on_power_off(host.node)
-
-    def _on_query(self, key: str, node: int) -> None:
-        """Make `node` the request's coordinator, unless a present daemon has already claimed it."""
-        coordinator = self.hosts.get(node)
-        if coordinator is None or self._coordinator_of(key) is not None:
-            return
-        self.requests.pop(key, None)
-        self.requests[key] = node, coordinator.incarnation
-        if len(self.requests) > FENCING_TRACKED_REQUESTS_MAX:
-            del self.requests[next(iter(self.requests))]
-
-    def _coordinator_of(self, key: str) -> int | None:
-        """Return the node that coordinates the request, or None if its daemon is not present."""
-        node, incarnation = self.requests.get(key, (0, 0))
-        host = self._find(node, incarnation)
-        return node if host is not None and host.is_present else None
-
-    def _add_unannounced(self, node: int) -> HostRecord:
-        return self._add_host(HostRecord(node, unannounced_name(node), 0, lost_at=self.index))
-
-    def _add_host(self, host: HostRecord) -> HostRecord:
+    def _add_host(self, host: HostRecord) -> None:
         """Store a record. At the limit, prefer to evict a retired host, which blocks nothing."""
         if host.node not in self.hosts and len(self.hosts) >= FENCING_HOSTS_MAX:
             retired = (node for node, known in self.hosts.items() if known.is_retired)
             del self.hosts[next(retired, next(iter(self.hosts)))]
         self.hosts[host.node] = host
-        return host
 
     # -- Queries -----------------------------------------------------------------------------------
 
+    @property
+    def present(self) -> frozenset[int]:
+        """The nodes whose daemons have announced themselves in the current view."""
+        return frozenset(node for node, host in self.hosts.items() if host.is_present)
+
     def is_coordinator(self, key: str, node: int) -> bool:
         """Return True if the daemon on `node` coordinates the request `key`."""
-        return self._coordinator_of(key) == node
+        return self.requests.get(key) == node
 
     # -- State transfer ----------------------------------------------------------------------------
 
+    def dump_table(self) -> list[str]:
+        """Serialise the hosts and then the VMs, for `parse_table`."""
+        hosts = (replace(host, is_present=False, held=()) for host in self.hosts.values())
+        return [*(_dump(HOST_TAG, host) for host in hosts), *self._dump_machines()]
+
+    def split_table(self) -> list[StoredTable]:
+        """Return the operations that merge this table into the records of a group."""
+        table, size = self.dump_table(), PART_MACHINES_MAX
+        hosts, machines = table[: len(self.hosts)], table[len(self.hosts) :]
+        starts = range(0, len(machines) + 1, size)
+        return [StoredTable(hosts + machines[at : at + size], at == starts[-1]) for at in starts]
+
+    def _dump_machines(self) -> Iterator[str]:
+        return (_dump(MACHINE_TAG, *item) for item in self.machines.records.items())
+
     def snapshot(self, level: int = GROUP_LEVELS.low) -> Iterator[bytes]:
         """Serialise the state at a format level, as a sequence of JSON records."""
-        yield _dump(HEADER_TAG, level, self.index)
-        for host in self.hosts.values():
-            yield _dump(HOST_TAG, to_builtins(host))
-        for identity, machine in self.machines.records.items():
-            yield _dump(MACHINE_TAG, identity, to_builtins(machine))
-        for key, (node, incarnation) in self.requests.items():
-            yield _dump(REQUEST_TAG, key, node, incarnation)
+        records = [
+            _dump(HEADER_TAG, level, self.view),
+            *(_dump(HOST_TAG, host) for host in self.hosts.values()),
+            *self._dump_machines(),
+            *(_dump(REQUEST_TAG, *item) for item in self.requests.items()),
+        ]
+        return map(str.encode, records)
 
     def restore(self, records: Iterable[bytes], levels: Levels = GROUP_LEVELS) -> None:
         """Replace the state with a snapshot; raise UnsupportedLevel, or WireError if malformed."""
@@ -219,43 +230,57 @@ class Records:
         try:
             for record in records:
                 self._restore_record(record, levels)
-        except (ValueError, TypeError) as reason:
+        except (ValueError, TypeError, RecursionError) as reason:
             raise WireError("the snapshot is malformed") from reason
 
     def _restore_record(self, record: bytes, levels: Levels) -> None:
         match json.loads(record):
             case [kind, int(level), *_] if kind == HEADER_TAG and not levels.supports(level):
                 raise UnsupportedLevel(level)
-            case [kind, int(), int(index)] if kind == HEADER_TAG:
-                self.index = index
+            case [kind, int(), int(view)] if kind == HEADER_TAG:
+                self.view = view
             case [kind, fields] if kind == HOST_TAG:
                 host = convert(fields, HostRecord)
                 self.hosts[host.node] = host
-            case [kind, identity, fields] if kind == MACHINE_TAG:
+            case [kind, str(identity), fields] if kind == MACHINE_TAG:
                 self.machines.records[identity] = convert(fields, MachineRecord, str_keys=True)
-            case [kind, key, node, incarnation] if kind == REQUEST_TAG:
-                self.requests[key] = node, incarnation
+            case [kind, str(key), int(node)] if kind == REQUEST_TAG:
+                self.requests[key] = node
             case _:
                 raise ValueError("unknown record")
 
     def merge(self, records: Iterable[bytes], levels: Levels = GROUP_LEVELS) -> None:
-        """Merge in the snapshot of a partition that made progress independently.
-
-        Log indexes of different partitions are not comparable. A host in the snapshot is therefore
-        marked as lost, and it stays guarded or retired only if both sides agree. Live daemons will
-        announce themselves again.
-        """
+        """Merge in the snapshot of a partition that made progress independently."""
         other = Records()
         other.restore(records, levels)
-        self.index = max(self.index, other.index) + 1
-        for node, host in other.hosts.items():
-            known = self.hosts.setdefault(node, host)
-            known.lost_at = self.index
-            known.is_guarded &= host.is_guarded
-            known.is_retired &= host.is_retired
-            known.has_stopped &= host.has_stopped
-        self.machines.merge(other.machines)
         self.requests = other.requests | self.requests
+        self.start_view(0, {*self.requests.values()})
+        self._merge_table(other)
+
+    def _merge_table(self, other: "Records", *, is_last: bool = True) -> None:
+        """Merge in a part of a table. Stamps are adopted last, since every part compares them."""
+        newer = [
+            node
+            for node, host in other.hosts.items()
+            if (ours := self.hosts.get(node)) is None
+            or (host.stamp > ours.stamp and not ours.is_present)
+        ]
+        self.machines.merge(other.machines, newer)
+        for node, theirs in other.hosts.items() if is_last else ():
+            older, latest = theirs, self.hosts.get(node, theirs)
+            if node in newer:
+                older, latest = latest, theirs
+                self._add_host(replace(theirs, is_present=False, held=()))
+            if older.confirmation and latest.is_fenced_by(older):
+                self._on_fencing(older.confirmation._replace(stamp=latest.stamp))
+        self._settle(self.present)
+
+
+def parse_table(table: Iterable[str]) -> Records:
+    """Return the records for a result of `Records.dump_table`; raise WireError if malformed."""
+    records = Records()
+    records.restore(map(str.encode, table))
+    return records
 
 
 def unannounced_name(node: int) -> str:
@@ -263,5 +288,5 @@ def unannounced_name(node: int) -> str:
     return f"node-id-{node}"
 
 
-def _dump(*values: object) -> bytes:
-    return json.dumps(values, separators=(",", ":")).encode()
+def _dump(*values: object) -> str:
+    return json.dumps(to_builtins(values), separators=(",", ":"))

@@ -63,13 +63,13 @@ SECTIONS: Final[dict[str, SectionSchema]] = {row.path: row for row in (
         text("backend", "Comma-separated names or labels of the sections in backends to use."),
         keyword("unknown", "fail", "fail off silent",
             "Response for an unknown VM. fail: report failure. off: report the status as off "
-            "and fail other actions, as fence_virtd does. silent: do not respond, for hosts "
-            "that share a multicast address; without cluster mode, this also applies to VMs "
-            "that are defined here but not running."),
+            "and fail other actions, as fence_virtd does, until a host without cluster mode learns "
+            "of another one. silent: do not respond, for hosts that share a multicast address; "
+            "without cluster mode, this also applies to VMs for which the host cannot vouch."),
         keyword("single_host", "no", "yes no",
-            "Declare that this host's VMs never run elsewhere. Otherwise a host without cluster "
-            "mode behaves as if `unknown` were silent once it has detected another host with the "
-            "same multicast address and key."),
+            "Declare that no other host can run this host's VMs. Otherwise a host without cluster "
+            "mode reports a VM as off only if it saw the VM's last run end and no other host "
+            "objects."),
         keyword("start_on_reboot", "no", "yes no", "Whether a reboot starts a VM that is off."),
         keyword("insecure", "no", "yes no",
             "Allow `none` for hash and auth, and cluster.fence_virtd_group."),
@@ -170,20 +170,27 @@ SECTIONS: Final[dict[str, SectionSchema]] = {row.path: row for row in (
             "all hosts, and no VM or unprivileged user may have it. During a rotation, the files "
             "with .next or .previous appended are accepted too.", default=RING_KEY_FILE),
         number("hosts", 0,
-            "Number of hosts that run unisono-fenced. All must have joined before the first "
-            "request is answered. 0 means all configured cluster nodes.", high=NODES_MAX),
+            "Number of daemons that must have joined before a new cluster answers its first "
+            "request. Safety does not depend on it.", high=NODES_MAX),
         keyword("pacemaker", "yes", "yes no",
             "Whether to use Pacemaker's fencing history, if available, to confirm that a lost "
             "host was fenced."),
         text("confirm_command",
             "Program that confirms fencing. It is called with a host's name and node ID, and "
             "prints the Unix time at which the host was last fenced, or nothing."),
+        text("fence_agents_file",
+            "Absolute path of a private file with a [name] section for each host, which contains "
+            "agent=PROGRAM and that fence agent's parameters as name=value lines. A lost host "
+            "counts as fenced once its agent reports that the power is off."),
+        keyword("strict", "off", "on off yes no",
+            "Whether a request needs evidence from every host that the libvirt hook does not "
+            "guard, rather than only from the VM's owner and the target of its migration."),
         number("confirmation_seconds", 60,
-            "How long a fenced host counts as off, unless the libvirt hook guards it. Keep this "
-            "below the time that a host needs to boot and start a VM.", low=1, high=86_400),
+            "With strict, how long a fenced host counts as off, unless the libvirt hook guards it. "
+            "Keep this below the time that a host needs to boot and start a VM.", low=1, high=86_400),
         text("ignore_nodes",
             "IDs of cluster nodes that never run VMs, such as a node that only votes. Any other "
-            "node without unisono-fenced prevents VMs from being reported as off."),
+            "node without unisono-fenced counts as a host that is not responding."),
         text("instance", "Instance directory of the unisonod to connect to.",
             derived_default="the system-wide daemon"),
         text("group", "Name of the hosts' process group.", default="unisono-fenced"),

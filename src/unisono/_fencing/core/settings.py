@@ -107,7 +107,7 @@ class ClusterSettings:
 
     host_name: str
     hosts: int = 0
-    """Number of hosts that run the daemon; 0 for all configured cluster nodes."""
+    """Number of daemons that a new cluster waits for."""
     group: str = "unisono-fenced"
     key_file: str = RING_KEY_FILE
     """The key with which the hosts authenticate each other."""
@@ -115,8 +115,11 @@ class ClusterSettings:
     """Instance directory of unisonod; empty for the system-wide daemon."""
     uses_pacemaker: bool = False
     confirm_command: str = ""
+    fence_agents_file: str = ""
+    is_strict: bool = False
+    """Whether every host that the libvirt hook does not guard must give evidence."""
     confirmation_seconds: int = 60
-    """How long a fencing confirmation covers a host that the libvirt hook does not guard."""
+    """How long a fencing confirmation covers such a host, if `is_strict`."""
     ignore_nodes: frozenset[int] = frozenset()
     """Nodes of the ring that never run VMs."""
     fence_virtd_group: str = ""

@@ -4,7 +4,7 @@ tests/fencing/golden records what each level means. Every daemon announces its r
 in a process group of its own, before it joins the group that replicates the records. That group and
 `HostVersion` never change, so a daemon can name any peer, whatever else the two disagree on.
 
-The records are kept in memory only, so the level can fall at any time. It does as soon as an older
+The log is kept in memory only, so the level can fall at any time. It does as soon as an older
 daemon announces itself, which is all that a rollback needs.
 """
 

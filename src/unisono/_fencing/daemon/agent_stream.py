@@ -86,7 +86,7 @@ async def send_response(stream: socket.socket, answer: Response) -> bool:
     """Send a response; return False if it has no result code or cannot be sent."""
     if answer.result is None:
         return False
-    data = bytes((answer.result,))
+    data = bytes((answer.result,)) + answer.warning
     if answer.machines:
         data += answer.machines + bytes((SUCCESS,))
     try:

@@ -6,15 +6,15 @@ confirms that this host still has quorum and has missed no operation.
 
 import asyncio
 import secrets
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Final
 
 from unisono._base.config.grammar import printable
 from unisono._base.errors import CommitUnknown, UsageError
 from unisono._fencing.core.backend import Inventory, Outcome, Result
-from unisono._fencing.core.decision import Decision, HostState, Step
-from unisono._fencing.core.inquiry import COMMAND_FAILURES_MAX, Inquiry, KnownHost
+from unisono._fencing.core.decision import Decision, HostState, PowerState, Presence, Step, describe
+from unisono._fencing.core.inquiry import COMMAND_FAILURES_MAX, Inquiry, KnownHost, assess
 from unisono._fencing.core.machine_records import combine
 from unisono._fencing.core.operations import (
     CommandResult,
@@ -31,6 +31,8 @@ from unisono._fencing.wire.protocol import DEVSTATUS, EXPLAIN, HOSTLIST, OFF, ON
 
 QUERY_SECONDS_MAX: Final = 3.0
 """Timeout for the hosts' replies to a status query."""
+BYSTANDER_SECONDS_MAX: Final = 0.5
+"""How long hosts whose evidence is not needed get to report a second copy, once per request."""
 COMMAND_SECONDS_MAX: Final = 20.0
 """Timeout for a host to execute a power command."""
 REQUEST_SECONDS_MAX: Final = 25.0
@@ -63,12 +65,12 @@ class ClusterBackend:
     async def inventory(self) -> Inventory:
         """Return the VMs of all hosts. A VM is off only if a status request would say so."""
         inquiry = Inquiry(secrets.token_hex(16), HOSTLIST, "")
-        cluster, is_snapshot = self._group.cluster, False
+        cluster, verified = self._group.cluster, set[int]()
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout(QUERY_SECONDS_MAX):
-                    is_snapshot = await self._take_snapshot(inquiry)
-            if not is_snapshot:
+                    verified = await self._take_snapshot(inquiry)
+            if not verified:
                 async with asyncio.timeout(RETRY_SECONDS):
                     await self._group.commit()
         except (TimeoutError, CommitUnknown, UsageError):
@@ -76,26 +78,60 @@ class ClusterBackend:
             return Inventory((), (reason,))
         finally:
             cluster.forget(inquiry)
-        return Inventory(cluster.records.machines.list_all(is_snapshot=is_snapshot))
+        hosts = self.known_hosts()
 
-    async def _take_snapshot(self, inquiry: Inquiry) -> bool:
-        """Refresh the records until they are consistent; return False if a host is unknown."""
+        def is_certain(identity: str) -> bool:
+            return bool(verified) and not self._find_blocking(identity, hosts, verified)
+
+        return Inventory(cluster.records.machines.list_all(is_certain))
+
+    async def _take_snapshot(self, inquiry: Inquiry) -> set[int]:
+        """Refresh the records until they are consistent, and return the hosts that replied."""
         while True:
             await self._query(inquiry)
-            if self._is_snapshot(inquiry):
-                await self._confirmer.check_for_returns()
-                await self._group.commit()
-                if self._is_snapshot(inquiry):
-                    return True
-            elif not all(host.is_clear for host in self._host_states(inquiry)):
-                return False
+            if self._find_verified(inquiry) is not None:
+                await self._check_evidence(*self._group.cluster.records.machines.records)
+                if (verified := self._find_verified(inquiry)) is not None:
+                    return verified
 
-    def _is_snapshot(self, inquiry: Inquiry) -> bool:
-        hosts = self._host_states(inquiry)
-        return self._is_current() and all(host.is_clear and host.is_unchanged for host in hosts)
+    def _find_verified(self, inquiry: Inquiry) -> set[int] | None:
+        states = inquiry.host_states(self._group.cluster.records.machines, self.known_hosts())
+        replied = [host for host in states if host.power_state is not PowerState.NONE]
+        is_consistent = self._is_current() and all(host.is_unchanged for host in replied)
+        return {host.node for host in replied} if is_consistent else None
 
-    def _host_states(self, inquiry: Inquiry) -> tuple[HostState, ...]:
-        return inquiry.host_states(self._group.cluster.records.machines, self.known_hosts())
+    def _find_blocking(
+        self, identity: str, hosts: Mapping[int, KnownHost], responsive: Collection[int] = ()
+    ) -> list[HostState]:
+        """Return the hosts whose evidence a VM needs, except those that are `responsive`."""
+        states = assess(identity, self._group.cluster.records.machines, hosts)
+        return [host for host in states if not (host.is_clear or host.node in responsive)]
+
+    def find_blocked(self) -> dict[str, list[HostState]]:
+        """Return the hosts for which a request would have to wait, by the name of each VM."""
+        hosts = self.known_hosts()
+        healthy = {
+            node for node, host in hosts.items()
+            if host.presence is Presence.MEMBER and host.is_present and host.record.is_complete
+        }  # fmt: skip
+        return {
+            vm.name: self._find_blocking(vm.identity, hosts, healthy)
+            for vm in self._group.cluster.records.machines.list_all(lambda _: False)
+        }
+
+    def find_unfenceable(self) -> dict[str, str]:
+        """Return the reason why a request would not succeed now, by the name of each such VM."""
+        reason, blocked = self.unavailable_reason, self.find_blocked().items()
+        return {name: reason or describe(hosts[0]) for name, hosts in blocked if reason or hosts}
+
+    async def _check_evidence(self, *identities: str) -> None:
+        """Probe the hosts that only a confirmation clears of these VMs, and prove quorum."""
+        machines, hosts = self._group.cluster.records.machines, self.known_hosts()
+        states = (state for each in identities for state in assess(each, machines, hosts))
+        await self._confirmer.check_for_returns(
+            {each.node for each in states if not each.is_excluded}
+        )
+        await self._group.commit()
 
     async def preview(self, action: int, target: str, request: str = "") -> Result:
         """Return SILENT if another host coordinates the request or no response is possible yet."""
@@ -166,8 +202,7 @@ class ClusterBackend:
         while await self._query(inquiry):
             decision = self._decide(inquiry)
             if self._relies_on_evidence(decision, is_preview=is_preview):
-                await self._confirmer.check_for_returns()
-                await group.commit()
+                await self._check_evidence(inquiry.identity)
                 decision = self._decide(inquiry)
             if is_preview and decision.step is not Step.WAIT:
                 return HANDLING
@@ -206,12 +241,25 @@ class ClusterBackend:
         await self._group.commit(cluster.start_query(inquiry))
         if cluster.records.is_coordinator(inquiry.key, cluster.node):
             await self._query_virtd(inquiry)
-            await self._wait(inquiry.has_all_replies, QUERY_SECONDS_MAX)
+            await self._await_replies(inquiry)
         return cluster.records.is_coordinator(inquiry.key, cluster.node)
+
+    async def _await_replies(self, inquiry: Inquiry) -> None:
+        def has_evidence(peers: frozenset[int]) -> bool:
+            silent = inquiry.find_silent(peers)
+            blocking = self._find_blocking(inquiry.identity, self.known_hosts()) if silent else ()
+            return silent.isdisjoint(host.node for host in blocking)
+
+        # A list waits for no host beyond this, because it can show a VM as on instead.
+        seconds = BYSTANDER_SECONDS_MAX if inquiry.target else QUERY_SECONDS_MAX / 2
+        await self._wait(lambda peers: not inquiry.find_silent(peers - inquiry.slow), seconds)
+        if inquiry.target:
+            await self._wait(has_evidence, QUERY_SECONDS_MAX - seconds)
+        inquiry.slow |= inquiry.find_silent(self._group.cluster.peers)
 
     async def _query_virtd(self, inquiry: Inquiry) -> None:
         """Reply on behalf of the hosts with fence_virtd, from the lists that they announce."""
-        if self._virtd is None or not (nodes := self._virtd_nodes()):
+        if self._virtd is None or not (nodes := self._group.cluster.virtd_nodes):
             return
         for node, machines in (await self._virtd.survey(nodes)).items():
             await self._group.commit(VirtdInventory(node, machines))
@@ -220,7 +268,7 @@ class ClusterBackend:
 
     async def _send_commands(self, inquiry: Inquiry, decision: Decision) -> None:
         """Send the decision's power commands and wait for their results."""
-        commands, virtd_nodes = inquiry.start_commands(decision), self._virtd_nodes()
+        commands, virtd_nodes = inquiry.start_commands(decision), self._group.cluster.virtd_nodes
         await self._group.commit(*(each for each in commands if each.node not in virtd_nodes))
         for command in commands:
             if command.node in virtd_nodes:
@@ -240,29 +288,22 @@ class ClusterBackend:
         result = CommandResult(command.node, command.query_id, outcome, reason, was_stopped=True)
         inquiry.on_reply(command.node, 0, result)
 
-    async def _wait(self, is_done: Callable[[Collection[int]], bool], seconds: float) -> bool:
+    async def _wait(self, is_done: Callable[[frozenset[int]], bool], seconds: float) -> bool:
         """Wait until `is_done` holds for the current members; return False on timeout."""
-        loop = asyncio.get_running_loop()
+        loop, cluster = asyncio.get_running_loop(), self._group.cluster
         deadline = loop.time() + seconds
-        while not is_done(self._peers()) and (remaining := deadline - loop.time()) > 0:
+        while not is_done(cluster.peers) and (remaining := deadline - loop.time()) > 0:
             await self._group.next_message(remaining)
-        return is_done(self._peers())
-
-    def _peers(self) -> frozenset[int]:
-        """Return the members that can understand a query."""
-        return self._group.cluster.members.difference(self._group.cluster.roster.incompatible)
-
-    def _virtd_nodes(self) -> frozenset[int]:
-        nodes = frozenset() if self._virtd is None else self._virtd.nodes
-        return nodes - self._group.cluster.members
+        return is_done(cluster.peers)
 
     def known_hosts(self) -> dict[int, KnownHost]:
         """Return every host on which a VM could be, by node ID."""
-        return self._group.cluster.known_hosts(self._virtd_nodes())
+        return self._group.cluster.known_hosts()
 
     def _is_current(self) -> bool:
-        return not (self._group.unavailable_reason or self._group.find_losses())
+        return not (self._group.unavailable_reason or self._group.find_returns())
 
     def _decide(self, inquiry: Inquiry) -> Decision:
-        machines = self._group.cluster.records.machines
-        return inquiry.decide(machines, self.known_hosts(), is_quorate=self._is_current())
+        cluster = self._group.cluster
+        hosts = cluster.known_hosts(inquiry.target)
+        return inquiry.decide(cluster.records.machines, hosts, is_quorate=self._is_current())

@@ -7,12 +7,15 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
+from unisono._base.errors import UnisonoError
+from unisono._client.discovery import unused_hook_path
 from unisono._fencing.core.decision import Presence
 from unisono._fencing.core.settings import ClusterSettings
+from unisono._fencing.daemon.acquisition import keep_current
 from unisono._fencing.daemon.cluster import ClusterBackend
-from unisono._fencing.daemon.confirmation import Confirmer, Source
+from unisono._fencing.daemon.confirmation import Confirmer
 from unisono._fencing.daemon.control_server import ControlServer
-from unisono._fencing.daemon.fencing_sources import Command, PacemakerHistory
+from unisono._fencing.daemon.decommissioning import is_final_stop
 from unisono._fencing.daemon.hook_monitor import HookMonitor
 from unisono._fencing.daemon.hook_service import HookService
 from unisono._fencing.daemon.host_group import HostGroup
@@ -20,10 +23,13 @@ from unisono._fencing.daemon.host_keys import HostKeys
 from unisono._fencing.daemon.link_probe import may_probe
 from unisono._fencing.daemon.local_backend import LocalBackend
 from unisono._fencing.daemon.node_list import read_addresses
-from unisono._fencing.daemon.placement_file import PlacementFile
+from unisono._fencing.daemon.owners_file import StateDirectory
 from unisono._fencing.daemon.reachability import is_reachable
+from unisono._fencing.daemon.source_check import Peer, SourceCheck
 from unisono._fencing.daemon.virtd_peer import VirtdPeer
+from unisono._linux.fencing_sources import Source, make_sources
 from unisono._linux.listen_socket import ListenError
+from unisono._runtime.blocking_calls import TooManyCalls
 
 CLOSE_SECONDS_MAX: Final = 5.0
 
@@ -39,20 +45,22 @@ class ClusterMode:
         control_socket: Path,
         state_dir: Path,
         log: Callable[[str], None],
+        warn: Callable[[str], None] | None = None,
     ) -> None:
-        """Create the components. `log` takes log lines."""
+        """Create the components. `log` takes log lines, and `warn` those not to rate-limit."""
         name = settings.host_name or os.uname().nodename
         settings = replace(settings, host_name=name)
         self._instance = settings.instance or None
         self._log_message = log
         self._socket = control_socket
-        self.hook = HookMonitor(log)
-        self._group = HostGroup(local, settings, keys, log, hook=self.hook.active_version)
+        self.hook = HookMonitor(log, unused_hook_path(control_socket))
+        disk = StateDirectory(state_dir, control_socket.parent)
+        self._group = HostGroup(local, settings, keys, disk, log, hook=self.hook.active_version)
         self.hook.on_change = self._group.local.is_stale.set
         self._confirmer = Confirmer(
             self._group, _make_sources(settings), settings.confirmation_seconds, self._is_reachable
         )
-        self._placement = PlacementFile(state_dir, self._group)
+        self._source_check = SourceCheck(_make_sources(settings), self._other_hosts, warn or log)
         self._tasks: list[asyncio.Task[None]] = []
         self._server: ControlServer | None = None
         name = settings.fence_virtd_group
@@ -62,6 +70,14 @@ class ClusterMode:
     async def _is_reachable(self, node: int) -> bool:
         return await is_reachable(await read_addresses(node, self._instance))
 
+    def _other_hosts(self) -> dict[int, Peer]:
+        cluster = self._group.cluster
+        return {
+            node: Peer(host.name, self._group.is_available and node in cluster.present)
+            for node, host in cluster.records.hosts.items()
+            if node != cluster.node and host.incarnation and not host.is_retired
+        }
+
     def start(self) -> None:
         """Start the background tasks, which keep trying until they can join the group."""
         if not may_probe():
@@ -70,7 +86,7 @@ class ClusterMode:
                 "allow CAP_NET_RAW and AF_PACKET, or run `unisono fence hook install` on all hosts"
             )
         coroutines = [self._group.run(self._instance), self._confirmer.run()]
-        coroutines += [self.hook.run(), self._placement.run()]
+        coroutines += [self.hook.run(), self._source_check.run(), keep_current(self._group)]
         if self._virtd is not None:
             coroutines.append(self._virtd.run(self._instance, self.backend))
         try:
@@ -89,6 +105,8 @@ class ClusterMode:
 
     async def close(self) -> None:
         """Leave the group cleanly and stop all tasks."""
+        if self._tasks and self.hook.is_installed and await is_final_stop():
+            await self._withdraw_hook()
         await self.backend.close()
         if self._tasks:
             await asyncio.wait(self._tasks[:1], timeout=CLOSE_SECONDS_MAX)
@@ -96,25 +114,38 @@ class ClusterMode:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         self.hook.close()
-        await self._placement.save()
         if self._server is not None:
             self._server.close()
+
+    async def _withdraw_hook(self) -> None:
+        try:
+            async with asyncio.timeout(2 * CLOSE_SECONDS_MAX):
+                await HookService(self._group, self.hook).release()
+                await self.hook.mark_unused()
+        except (UnisonoError, OSError, TooManyCalls) as reason:
+            self._log_message(f"cannot withdraw the libvirt hook: {str(reason) or 'timed out'}")
+        else:
+            self._log_message("the other hosts no longer rely on this host's libvirt hook")
 
     def status(self) -> dict[str, Any]:
         """Return availability and host counts for the status report, without any names."""
         hosts = self._group.cluster.records.hosts.values()
         known = self.backend.known_hosts().values()
+        blocking = {host.node for each in self.backend.find_blocked().values() for host in each}
+        absent = [host for host in known if host.presence in (Presence.NO_DAEMON, Presence.LOST)]
         return {
             "answers": self._group.is_available,
             "reason": self._group.unavailable_reason,
             "hosts": sum(host.is_present for host in hosts),
-            "hosts_lost": sum(map(self._group.cluster.is_blocking, hosts)),
-            "hosts_guarded": sum(map(self._group.cluster.is_guarded, hosts)),
+            "hosts_lost": sum(host.record.node in blocking for host in absent),
+            "storage_error": self._group.file.error,
+            "unfenceable": len(self.backend.find_unfenceable()),
+            "hosts_guarded": sum(host.is_guarded for host in hosts),
             "hosts_without_daemon": sum(host.presence is Presence.NO_DAEMON for host in known),
             "hosts_unaccounted": sum(
-                host.presence in (Presence.NO_DAEMON, Presence.LOST) and not host.is_guarded
-                for host in known
+                host.is_strict and not (host.is_known and host.record.is_guarded) for host in absent
             ),
+            "sources": self._source_check.status(),
             "unauthenticated": self._group.authentication_warning,
             "trusts_fence_virtd": self._virtd is not None,
             "hook": {"is_installed": self.hook.is_installed, "problem": self.hook.problem},
@@ -140,9 +171,8 @@ class ClusterMode:
 
 
 def _make_sources(settings: ClusterSettings) -> list[Source]:
-    sources: list[Source] = []
-    if settings.uses_pacemaker and PacemakerHistory.is_installed():
-        sources.append(PacemakerHistory())
-    if settings.confirm_command:
-        sources.append(Command(settings.confirm_command))
-    return sources
+    return make_sources(
+        pacemaker=settings.uses_pacemaker,
+        command=settings.confirm_command,
+        agents_file=settings.fence_agents_file,
+    )

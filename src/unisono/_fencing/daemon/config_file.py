@@ -26,6 +26,7 @@ from unisono._fencing.core.settings import (
 )
 from unisono._fencing.daemon.host_keys import HostKeys
 from unisono._fencing.wire.protocol import KEY_BYTES_MAX
+from unisono._linux.fencing_sources import read_fence_agents
 from unisono._linux.key_file import MissingKeyFile, read_key_file, restrict_key_file
 from unisono._runtime.sealed.keys import read_group_keys
 
@@ -86,7 +87,7 @@ def read_configuration(path: Path, directory: Path, *, dry_run: bool = False) ->
             host_keys = HostKeys(read(), read)
         except ConfigError as error:
             errors.append(f"cluster.key_file, which authenticates the hosts: {error}")
-    errors += _missing_packages(settings)
+    errors += _check_fence_agents(settings) + _missing_packages(settings)
     if errors:
         raise ConfigErrors(list(dict.fromkeys(errors)))
     return Configuration(settings, keys, list(dict.fromkeys(warnings)), host_keys)
@@ -100,6 +101,15 @@ def _read_host_keys(path: Path, shared_with_agents: set[bytes]) -> tuple[bytes, 
             "with `unisono keygen -k FILE`"
         )
     return secrets
+
+
+def _check_fence_agents(settings: FencingSettings) -> list[str]:
+    try:
+        if settings.cluster and settings.cluster.fence_agents_file:
+            read_fence_agents(Path(settings.cluster.fence_agents_file))
+    except ConfigError as error:
+        return [f"cluster.fence_agents_file: {error}"]
+    return []
 
 
 def _resolve(name: str, version: int) -> str:

@@ -2,40 +2,32 @@
 
 Confirmations come from the configured history sources or from an administrator, and are never
 accepted for a host that is present. A source's timestamp is compared only with this host's clock;
-the other hosts rely on the confirmation's log index. See `unisono._fencing.core.heartbeats`.
+see `unisono._fencing.core.heartbeats`.
 
-A confirmation shows that the host was off at one moment. It ends when the host may have booted
-again: after a fixed time, or as soon as the host's address responds.
+A confirmation ends the host's recorded runs for good. The host also counts as off, until it is in
+the ring again or its address responds.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
-from typing import Final, Protocol
+from itertools import product
+from typing import Final
 
 from unisono._base.errors import CommitUnknown, UnisonoError, UsageError
-from unisono._base.ids import SECOND
+from unisono._base.ids import MS, SECOND
+from unisono._fencing.core.decision import Presence
 from unisono._fencing.core.heartbeats import is_after_heartbeat
-from unisono._fencing.core.operations import ConfirmationEnded, HostFenced, HostRetired
+from unisono._fencing.core.operations import ConfirmationEnded, HostFenced
 from unisono._fencing.core.records import HostRecord
-from unisono._fencing.daemon.host_group import SYNCHRONIZING, HostGroup
+from unisono._fencing.daemon.host_group import HostGroup
+from unisono._linux.fencing_sources import FenceAgents, Source
 
 CHECK_SECONDS: Final = 2.0
 """Interval between polls of the history sources."""
 CONFIRM_SECONDS_MAX: Final = 10.0
-
-
-class Source(Protocol):
-    """A source of information about when hosts were fenced."""
-
-    name: str
-
-    async def find_last(self, host: str, node: int) -> float | None:
-        """Return the Unix time at which the host was last fenced, or None if it never was.
-
-        Raises:
-            OSError: If the history is unavailable. The message is logged.
-        """
+SKEW_SECONDS_MAX: Final = 5.0
+"""A fencing that lies further in the future was dated before the clock was set back."""
 
 
 class Confirmer:
@@ -48,7 +40,7 @@ class Confirmer:
         seconds: int,
         is_reachable: Callable[[int], Awaitable[bool]],
     ) -> None:
-        """Create a confirmer. `seconds` is the validity; `is_reachable` takes a node ID."""
+        """Create a confirmer. `seconds` is for the strict rule; `is_reachable` takes a node ID."""
         self._seconds = seconds
         self._probe = is_reachable
         self._group = group
@@ -59,23 +51,30 @@ class Confirmer:
         """
         self._outdated: dict[tuple[str, int], float] = {}
         """For each (source, node), the time of the fencing that was last logged as too early."""
-        self._errors: dict[str, str] = {}
+        self._was_silent: dict[int, tuple[int, int]] = {}
+        """The stamp with which each host last failed to answer a probe."""
+        self._errors: dict[tuple[str, int], str] = {}
         self._probe_errors: dict[int, str] = {}
 
     async def run(self) -> None:
-        """Poll the sources and the confirmed hosts until cancelled."""
-        while True:
-            with suppress(CommitUnknown, UsageError):
-                await self._check()
-            await asyncio.sleep(CHECK_SECONDS)
+        """Poll the sources and the confirmed hosts until cancelled. No poll delays another."""
+        polls: dict[tuple[int, Source | None], asyncio.Task[None]] = {}
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                while self._group.unavailable_reason:
+                    await self._group.next_change(CHECK_SECONDS)
+                polls = {key: task for key, task in polls.items() if not task.done()}
+                for key in product(self._group.cluster.records.hosts, (None, *self._sources)):
+                    polls[key] = polls.get(key) or tasks.create_task(self._poll(*key))
+                await asyncio.sleep(CHECK_SECONDS)
 
     def explain(self, name: str, *, is_retiring: bool = False) -> str:
         """Describe the consequences of confirming a host; raise UsageError if ineligible."""
         machines = self._group.cluster.records.machines.list_on(self._find(name).node)
-        duration = " until it rejoins the cluster" if is_retiring else ""
+        images = " or saved" if is_retiring else ""
         return (
-            f"{name} is lost. If you confirm, requests will be answered as if no VM were running "
-            f"there{duration}. VMs last seen running on it: {', '.join(machines) or 'none'}. If a "
+            f"{name} is lost. If you confirm, requests will be answered as if no VM were running"
+            f"{images} there. VMs last seen running on it: {', '.join(machines) or 'none'}. If a "
             "VM runs there nevertheless, it may be started a second time and corrupt its data."
         )
 
@@ -87,40 +86,90 @@ class Confirmer:
             CommitUnknown: If the outcome of the commit is unknown.
             TimeoutError: If the commit takes too long.
         """
-        confirmation = await self._fenced(self._find(name), self._seconds)
-        host = await self._commit(name, confirmation)
-        text = f"{name} is confirmed as off"
-        if not self._group.cluster.is_guarded(host):
-            text += (
-                f" for {self._seconds} s. No libvirt hook keeps it from "
-                f"starting VMs after that; if it will stay off, run `unisono fence retire {name}`"
-            )
-        return f"{text}. Warning: its address still responds" if host.was_reachable else text
+        host = self._find(name)
+        expires = self._group.cluster.is_strict and not host.is_guarded
+        duration = (
+            f"for {self._seconds} s; if it will stay off, run `unisono fence retire {name}`"
+            if expires
+            else "until it returns"
+        )
+        warning = await self._vouch(host, is_retired=host.is_retired)
+        return f"{name} is confirmed as off {duration}{warning}"
 
     async def retire(self, name: str) -> str:
         """Commit an administrator's promise that the host will stay off. See `confirm`."""
-        host = self._find(name)
-        await self._commit(name, HostRetired(host.node, host.incarnation, host.lost_at))
-        return f"{name} is retired until it rejoins the cluster"
+        warning = await self._vouch(self._find(name), is_retired=True)
+        return f"{name} is retired until it returns{warning}"
 
-    async def check_for_returns(self) -> None:
-        """End the confirmation of each unguarded host that has become reachable again.
+    async def _vouch(self, host: HostRecord, *, is_retired: bool) -> str:
+        """Commit and store an administrator's word, and return a warning to append."""
+        group, node, version = self._group, host.node, host.version
+        ring, last_alive = group.cluster.ring, group.cluster.last_alive(host)
+        off_at = (
+            max(group.wall_time(), last_alive + MS) / SECOND
+        )  # the clock may have been set back
+        is_up = await self._is_reachable(node)
+        async with asyncio.timeout(CONFIRM_SECONDS_MAX):
+            stamp = version, self._find(host.name).changes  # a source may have been faster
+            await self._commit(HostFenced(node, stamp, ring, 0, is_up, is_retired), off_at)
+            await group.file.save()
+        warnings = "its address still responds" if is_up else "", group.file.error
+        return "".join(f". Warning: {each}" for each in warnings if each)
+
+    async def _commit(self, confirmation: HostFenced, off_at: float) -> None:
+        """Commit that a host was off at a Unix time; raise UsageError if it may be back."""
+        group, cluster = self._group, self._group.cluster
+
+        def check() -> HostRecord:
+            host = cluster.records.hosts.get(confirmation.node)
+            if host is None or not is_after_heartbeat(off_at, cluster.last_alive(host)):
+                raise UsageError("the host may have returned meanwhile: check it and try again")
+            return host
+
+        check()
+        remaining = self._seconds - max(0, group.wall_time() / SECOND - off_at)
+        await group.commit(confirmation._replace(milliseconds=max(0, round(remaining * 1000))))
+        await group.announce()  # the commit may have spanned a lapse of quorum
+        host = check()
+        if host.confirmation is None or (confirmation.is_retired and not host.is_retired):
+            raise UsageError(f"the state of {host.name} changed meanwhile: check it and try again")
+        cluster.tenure.reconfirmed.add(host.node)
+        group.local.is_stale.set()  # a heartbeat tells the others
+
+    async def check_for_returns(self, nodes: Iterable[int]) -> None:
+        """End the confirmation of each of these hosts that has become reachable again.
 
         Raises:
             UsageError: If such a host cannot be probed, so that its confirmation is in doubt.
         """
+        hosts = map(self._group.cluster.records.hosts.get, sorted(nodes))
+        await asyncio.gather(
+            *(self._check_return(each) for each in hosts if each and each.confirmation)
+        )
+
+    async def _check_return(self, host: HostRecord) -> None:
+        confirmation, stamp = host.confirmation, host.stamp
+        doubted_at = self._group.cluster.tenure.doubted_at
+        is_up = await self._is_reachable(host.node)
+        if not is_up:
+            self._was_silent[host.node] = stamp
+        if confirmation is None:
+            return
+        if is_up == confirmation.was_reachable:
+            if doubted_at == self._group.cluster.tenure.doubted_at:
+                self._renew_retirement(host.node, stamp)
+        elif is_up:
+            await self._group.commit(ConfirmationEnded(host.node, stamp))
+            self._group.log(f"node {host.node} responds again: its confirmation has ended")
+        else:  # from now on, a response does show that it has returned
+            await self._group.commit(confirmation._replace(stamp=stamp, was_reachable=False))
+
+    def _renew_retirement(self, node: int, stamp: tuple[int, int]) -> None:
+        """Trust a retirement again, now that a probe has shown no sign of the host's return."""
         cluster = self._group.cluster
-        reports = [
-            ConfirmationEnded(host.node, host.fenced, is_up=True)
-            for host in cluster.records.hosts.values()
-            if host.is_confirmed
-            and not (host.is_retired or host.was_reachable or cluster.is_guarded(host))
-        ]
-        found = await asyncio.gather(*(self._is_reachable(report.node) for report in reports))
-        if returned := [report for report, is_up in zip(reports, found, strict=True) if is_up]:
-            await self._group.commit(*returned)
-            for report in returned:
-                self._group.log(f"node {report.node} responds again: its confirmation has ended")
+        host = cluster.records.hosts.get(node)
+        if host and host.is_retired and host.stamp == stamp and node not in cluster.ring_nodes:
+            cluster.tenure.reconfirmed.add(node)
 
     async def _is_reachable(self, node: int) -> bool:
         try:
@@ -133,39 +182,6 @@ class Confirmer:
             raise UsageError(text) from reason
         self._probe_errors.pop(node, None)
         return is_up
-
-    async def _fenced(self, host: HostRecord, seconds: float) -> HostFenced:
-        """Prepare a confirmation, which the caller must commit immediately.
-
-        Raises:
-            UsageError: If the group is not ready, or the host cannot be probed or may be back.
-        """
-        group, cluster = self._group, self._group.cluster
-        loop = asyncio.get_running_loop()
-        ends_at = loop.time() + seconds
-        loss = host.node, host.incarnation, host.lost_at  # the record may change while we wait
-        last_alive = cluster.heartbeats.get(host.node)
-        with suppress(TimeoutError):
-            async with asyncio.timeout(CONFIRM_SECONDS_MAX):
-                while group.is_available and not cluster.can_confirm:
-                    await group.next_message(CHECK_SECONDS)
-        is_reachable = await self._is_reachable(host.node)
-        if not cluster.can_confirm:
-            reason = group.unavailable_reason or SYNCHRONIZING
-            raise UsageError(f"cannot confirm on this host at the moment: {reason}")
-        if cluster.heartbeats.get(host.node) != last_alive:
-            raise UsageError(f"{host.name} may have returned meanwhile: check it and try again")
-        return HostFenced(*loss, max(0, round((ends_at - loop.time()) * 1000)), is_reachable)
-
-    async def _commit(self, name: str, operation: HostFenced | HostRetired) -> HostRecord:
-        async with asyncio.timeout(CONFIRM_SECONDS_MAX):
-            await self._group.commit(operation)
-        cluster = self._group.cluster
-        host = cluster.records.hosts[operation.node]
-        is_late = isinstance(operation, HostFenced) and not cluster.has_accepted(operation)
-        if is_late or host.lost_at != operation.lost_at:
-            raise UsageError(f"the state of {name} changed meanwhile: check it and try again")
-        return host
 
     def _find(self, name: str) -> HostRecord:
         """Return the named host's record; raise UsageError unless it is lost."""
@@ -191,71 +207,65 @@ class Confirmer:
             raise UsageError(f"the loss of {name} has not been recorded yet: try again")
         return host
 
-    async def _check(self) -> None:
+    async def _poll(self, node: int, source: Source | None) -> None:
+        """Ask a source about a host, or probe the host if `source` is None."""
         cluster = self._group.cluster
-        for source in self._sources:
-            await self._invalidate_old_fencings(source)
-        if self._group.unavailable_reason:
+        if (host := cluster.records.hosts.get(node)) is None:
             return
-        await self.check_for_returns()
-        for host in list(cluster.find_lost()):
-            for source in self._sources:
-                if await self._confirm_from(source, host):
-                    break
+        is_lost = cluster.find_presence(host) is Presence.LOST and not host.is_retired
+        with suppress(CommitUnknown, UsageError):
+            if source is None:
+                if host.confirmation or (is_lost and self._sources):
+                    await self._check_return(host)
+            elif is_lost:
+                await self._confirm_from(source, host)
+            elif host.is_present and self._known.get((source.name, node)) != host.incarnation:
+                await self._invalidate_old_fencing(source, host)
 
-    async def _confirm_from(self, source: Source, host: HostRecord) -> bool:
+    async def _confirm_from(self, source: Source, host: HostRecord) -> None:
         """Confirm a host if the source has fenced it since its last heartbeat."""
-        cluster = self._group.cluster
-        if self._known.get((source.name, host.node)) != host.incarnation:
-            return False
+        group, cluster = self._group, self._group.cluster
+        confirmation = HostFenced(host.node, host.stamp, cluster.ring)
         fenced = await self._query(source, host)
-        heartbeat = cluster.heartbeats.get(host.node)
         if fenced is None:
-            return False
-        if not is_after_heartbeat(fenced, heartbeat):
-            if self._outdated.get((source.name, host.node)) != fenced:
-                self._outdated[source.name, host.node] = fenced
-                self._group.log(
-                    f"ignoring the last fencing of {host.name} in {source.name}: the host has been "
-                    "up since then, or may have returned while this host was partitioned"
-                )
-            return False
-        remaining = self._seconds - max(0, self._group.wall_time() / SECOND - fenced)
-        if remaining <= 0 and not host.is_guarded:
-            return False
-        confirmation = await self._fenced(host, remaining)
-        if confirmation.was_reachable:  # it has booted again, or only its storage was cut off
-            self._group.log(f"{source.name} has fenced {host.name}, but its address still responds")
+            return
+        age = group.wall_time() / SECOND - fenced
+        if age < -SKEW_SECONDS_MAX:
+            cluster.heartbeats.record_past_fencing(host.node, fenced)
+        if not is_after_heartbeat(fenced, cluster.last_alive(host)):
+            self._ignore(source, host, fenced, "the host has been up since then, or may have been")
+        elif self._was_silent.get(host.node) != host.stamp and await self._is_reachable(host.node):
+            # It never went down, so perhaps only its storage was cut off.
+            self._ignore(source, host, fenced, "its address still responds")
             cluster.heartbeats.record_past_fencing(host.node, fenced + 1)
-            return False
-        await self._group.commit(confirmation)
-        if cluster.has_accepted(confirmation):
-            self._group.log(f"{source.name} confirms that {host.name} was fenced")
-        return True
+        elif age < self._seconds or host.is_guarded or not cluster.is_strict:
+            await self._commit(confirmation, fenced)
+            group.log(f"{source.name} confirms that {host.name} was fenced")
 
-    async def _invalidate_old_fencings(self, source: Source) -> None:
-        """Invalidate fencings that predate each host's current daemon, whichever clock dated them.
+    def _ignore(self, source: Source, host: HostRecord, fenced: float, reason: str) -> None:
+        if self._outdated.get((source.name, host.node)) != fenced:
+            self._outdated[source.name, host.node] = fenced
+            self._group.log(f"ignoring the last fencing of {host.name} in {source.name}: {reason}")
 
-        A host that was lost before the source could be read is confirmed only by its next fencing.
-        """
-        cluster = self._group.cluster
-        for node, host in list(cluster.records.hosts.items()):
-            if host.incarnation and self._known.get((source.name, node)) != host.incarnation:
-                fenced = await self._query(source, host)
-                if source.name in self._errors:
-                    return
-                self._known[source.name, node] = host.incarnation
-                cluster.heartbeats.record_past_fencing(node, fenced)
+    async def _invalidate_old_fencing(self, source: Source, host: HostRecord) -> None:
+        """Invalidate a fencing that predates the host's daemon, whichever clock dated it."""
+        if isinstance(source, FenceAgents):  # it has no history
+            return
+        fenced, cluster = await self._query(source, host), self._group.cluster
+        await self._group.commit()  # proves that the host was not fenced just now
+        if (source.name, host.node) not in self._errors and host.node in cluster.present:
+            self._known[source.name, host.node] = host.incarnation
+            cluster.heartbeats.record_past_fencing(host.node, fenced)
 
     async def _query(self, source: Source, host: HostRecord) -> float | None:
         try:
             found = await source.find_last(host.name, host.node)
         except (OSError, RuntimeError) as reason:  # on Python 3.11, a subprocess needs a thread
-            if self._errors.get(source.name) != str(reason):
+            if self._errors.get((source.name, host.node)) != str(reason):
                 self._group.log(
                     f"cannot read the fencing history of {host.name} from {source.name}: {reason}"
                 )
-            self._errors[source.name] = str(reason)
+            self._errors[source.name, host.node] = str(reason)
             return None
-        self._errors.pop(source.name, None)
+        self._errors.pop((source.name, host.node), None)
         return found

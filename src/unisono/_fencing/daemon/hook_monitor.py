@@ -9,11 +9,13 @@ import asyncio
 import secrets
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from unisono._fencing.core.hook_script import HOOK_PATH, PROBE_NAME, PROBE_UUID
 from unisono._fencing.daemon.hypervisors.libvirt_events import load_libvirt
+from unisono._linux.atomic_file import sync_directory, write_atomically
 from unisono._runtime.blocking_calls import BlockingCalls, TooManyCalls
 
 POLL_SECONDS: Final = 1.0
@@ -24,13 +26,18 @@ PROBE_XML: Final = f"""
 <domain type='{{}}'><name>{PROBE_NAME}</name><uuid>{PROBE_UUID}</uuid><memory>16384</memory>
 <os><type>hvm</type><kernel>/nonexistent/{PROBE_NAME}</kernel></os></domain>"""
 """A VM that fails to start even without the hook."""
+BEING_REMOVED: Final = "it is being removed"
 NOT_INSTALLED: Final = "it is not installed: run `unisono fence hook install`"
 
 
 class HookMonitor:
     """The state of this host's libvirt hook."""
 
-    def __init__(self, log: Callable[[str], None], path: Path = Path(HOOK_PATH)) -> None:
+    def __init__(
+        self, log: Callable[[str], None], unused: Path, path: Path = Path(HOOK_PATH)
+    ) -> None:
+        """Create the monitor. The file `unused` may exist only while no host relies on the hook."""
+        self._unused = unused
         self.backends: Sequence[tuple[str, str]] = ()
         """The kind and location of each hypervisor. The hook must guard all of them."""
         self.token = secrets.token_hex(8)
@@ -43,6 +50,7 @@ class HookMonitor:
         self._released: object = None
         self._lock = asyncio.Lock()
         self._calls = BlockingCalls("hook test", 1)
+        self._files = BlockingCalls("hook state", 1)
 
     @property
     def is_installed(self) -> bool:
@@ -56,6 +64,12 @@ class HookMonitor:
     def release(self) -> None:
         """Stop relying on the hook, because it is about to be removed."""
         self._released, self._verified = self._version(), None
+
+    async def mark_unused(self) -> None:
+        """Record that the cluster has learned of `release`; raise OSError on failure."""
+        async with self._lock:
+            if self._released == self._version():
+                await self._files.run(partial(write_atomically, self._unused, b"", mode=0o600))
 
     def _version(self) -> object:
         try:
@@ -77,8 +91,9 @@ class HookMonitor:
             await asyncio.sleep(POLL_SECONDS)
 
     def close(self) -> None:
-        """Stop the thread that runs the tests."""
+        """Stop the worker threads."""
         self._calls.close()
+        self._files.close()
 
     async def verify(self) -> None:
         """Test the hook, unless it has passed the test and has not changed since."""
@@ -88,7 +103,7 @@ class HookMonitor:
             version = self._version()
             problem = await self._find_problem(version)
             if not problem and version == self._released:
-                problem = "it is being removed"
+                problem = BEING_REMOVED
             self._verified = None if problem else version
             if problem != self.problem:
                 self._log(f"the libvirt hook is {'inactive: ' + problem if problem else 'active'}")
@@ -99,8 +114,15 @@ class HookMonitor:
     async def _find_problem(self, version: object) -> str:
         if version is None:
             return NOT_INSTALLED
+        if version == self._released:
+            return BEING_REMOVED
         if not self.backends or any(kind != "libvirt" for kind, _ in self.backends):
             return "it cannot guard backends other than libvirt"
+        try:
+            async with asyncio.timeout(PROBE_SECONDS_MAX):
+                await self._files.run(_delete, self._unused)
+        except (OSError, TooManyCalls) as reason:
+            return f"cannot delete {self._unused}: {str(reason) or 'timed out'}"
         for _, uri in self.backends:
             try:
                 async with asyncio.timeout(PROBE_SECONDS_MAX):
@@ -109,6 +131,12 @@ class HookMonitor:
             except (TimeoutError, TooManyCalls):
                 return f"{uri} is not responding"
         return ""
+
+
+def _delete(path: Path) -> None:
+    if path.exists():  # a read-only file system refuses even to delete a missing file
+        path.unlink()
+        sync_directory(path.parent)
 
 
 def _probe(uri: str, token: str) -> str:

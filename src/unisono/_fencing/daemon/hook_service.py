@@ -4,16 +4,13 @@ libvirtd holds a VM's lock while the hook runs, so an admission must not wait fo
 """
 
 import asyncio
-from typing import Final
 from uuid import UUID
 
 from unisono._base.errors import UsageError
 from unisono._fencing.core.hook_script import PROBE_UUID
+from unisono._fencing.daemon.acquisition import ACQUIRE_SECONDS_MAX, Acquisition
 from unisono._fencing.daemon.hook_monitor import HookMonitor
 from unisono._fencing.daemon.host_group import HostGroup
-
-ANNOUNCE_SECONDS_MAX: Final = 8.0
-"""How long a VM's start may wait for the cluster, for example for a new ring."""
 
 
 class HookService:
@@ -24,11 +21,11 @@ class HookService:
         self._monitor = monitor
 
     async def admit(self, name: str, uuid: str) -> None:
-        """Tell the cluster that a VM is starting here; raise UsageError if it must not start."""
+        """Acquire a VM that is starting here; raise UsageError if it must not start."""
         if uuid == PROBE_UUID:
             raise UsageError(f"this is only a test of the hook ({self._monitor.token})")
-        self._group.local.admit(name, str(UUID(uuid)))
-        await self._announce()
+        self._group.local.admit(name, identity := str(UUID(uuid)))
+        await Acquisition(self._group, identity).run()
 
     async def status(self) -> dict[str, object]:
         """Test the hook if necessary, and return its state after the cluster has learned it."""
@@ -47,11 +44,12 @@ class HookService:
     async def release(self) -> None:
         """Tell the cluster not to rely on the hook; raise UsageError if that is not possible."""
         self._monitor.release()
-        await self._announce()
+        await Acquisition(self._group).run()
 
     async def _announce(self) -> None:
         try:
-            async with asyncio.timeout(ANNOUNCE_SECONDS_MAX):
-                await self._group.announce_to_all()
+            async with asyncio.timeout(ACQUIRE_SECONDS_MAX):
+                await self._group.announce()
         except TimeoutError:
-            raise UsageError(self._group.announcement_obstacle) from None
+            reason = self._group.unavailable_reason or "the cluster daemon is not responding"
+            raise UsageError(reason) from None

@@ -1,8 +1,8 @@
 """This host's membership in the process group of host daemons.
 
 `HostGroup` keeps a replica of the cluster records and executes the jobs addressed to this host. It
-sends a heartbeat every second, announces the inventory whenever it changes, and reports every lost
-host that it observes.
+sends a heartbeat every second, announces the inventory whenever it changes, and saves the table
+in the background.
 
 It works with both unisonod and Corosync. Corosync reports quorum through a separate service.
 """
@@ -12,6 +12,7 @@ import secrets
 import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
@@ -23,15 +24,20 @@ from unisono._base.values import Reason
 from unisono._client.aio.node import Node, connect
 from unisono._client.quorum_watch import QuorumWatch
 from unisono._fencing.core.backend import DISCARD, Outcome
-from unisono._fencing.core.cluster import Cluster, Job, QueryJob, RejectJob
+from unisono._fencing.core.cluster import Cluster, Job, PowerJob, QueryJob, RejectJob
+from unisono._fencing.core.decision import PowerState
+from unisono._fencing.core.machine_records import MachineRecord
 from unisono._fencing.core.operations import (
     CommandResult,
     Heartbeat,
     HostInventory,
-    HostLeaving,
+    HostResigned,
     Operation,
-    PlacementClaims,
+    Standing,
     StatusReply,
+    StoredTable,
+    StoreReply,
+    StoreRequest,
     encode_operation,
 )
 from unisono._fencing.core.records import Records
@@ -39,10 +45,12 @@ from unisono._fencing.core.settings import ClusterSettings
 from unisono._fencing.core.versions import HostVersion, UnsupportedLevel
 from unisono._fencing.daemon.host_keys import HostKeys
 from unisono._fencing.daemon.local_backend import LocalBackend
-from unisono._fencing.daemon.local_host import LocalHost, Report
+from unisono._fencing.daemon.local_host import LocalHost, Scan
 from unisono._fencing.daemon.node_list import read_voters
+from unisono._fencing.daemon.owners_file import Disk, OwnersFile
 from unisono._fencing.daemon.sealed_hosts import SealedHosts
 from unisono._fencing.daemon.version_exchange import exchange_versions
+from unisono._fencing.limits import FENCING_HOST_MACHINES_MAX
 from unisono._fencing.wire.protocol import OFF, ON, REBOOT
 from unisono.replicated._log import (
     BufferedReceiver,
@@ -71,6 +79,11 @@ REJOIN_SECONDS: Final = 5.0
 SILENT_SECONDS: Final = 5.0
 """Time without any message, even our own, after which the cluster daemon is presumed hung."""
 LEAVE_SECONDS_MAX: Final = 3.0
+SAVE_SECONDS: Final = 0.2
+"""Shortest interval between background writes of the table."""
+VERSION_GAP: Final = 2**32
+"""More inventories than a daemon can have announced without storing them."""
+SHUTTING_DOWN: Final = "unisono-fenced is shutting down"
 SYNCHRONIZING: Final = "the hosts are synchronising their state"
 NO_QUORUM: Final = "this partition has no quorum"
 NO_PROVIDER: Final = (
@@ -88,6 +101,7 @@ class HostGroup:
         local: LocalBackend,
         settings: ClusterSettings,
         keys: HostKeys,
+        disk: Disk,
         log: Callable[[str], None],
         clock: Callable[[], int] = time.time_ns,
         hook: Callable[[], object] = lambda: None,
@@ -95,14 +109,18 @@ class HostGroup:
         """Create the member. `clock` returns wall-clock nanoseconds; for `hook`, see LocalHost."""
         self.cluster = Cluster(1 + secrets.randbits(62), Nanos(clock()))
         self.cluster.ignored = settings.ignore_nodes
+        self.cluster.is_strict = settings.is_strict
         self.log = log
         self.local = LocalHost(local, hook)
-        self.claims: dict[str, int] = {}
-        """The VMs that last ran here; see `PlacementClaims`. It is replaced, never modified."""
-        self._sent_claims = False
+        self.file = OwnersFile(disk, self.cluster, Nanos(clock()), log)
+        self._table: list[StoredTable] = []
+        """What this daemon knew before it joined, until the group's records include that."""
+        self._has_sent_table = self._has_resigned = False
+        self._version = clock()
+        self._is_unsaved = asyncio.Event()
         self._missing = 0
         """The number of daemons that the replica is waiting for, until that has been explained."""
-        self._announced: Report | None = None
+        self._announced: HostInventory | None = None
         self._logged_mismatches: set[str] = set()
         self._error = SYNCHRONIZING
         """The reason why there is no replicated state, or "" if there is."""
@@ -127,11 +145,14 @@ class HostGroup:
     @property
     def unavailable_reason(self) -> str:
         """The reason why this host cannot answer requests, or "" if it is in sync and quorate."""
+        if self._is_stopping.is_set():
+            return SHUTTING_DOWN
         if self._error or self._replica is None:
-            return self._error
+            return self._error or SYNCHRONIZING
         if self._has_quorum is False:
             return NO_QUORUM
-        return "" if self._has_quorum and self._replica.is_synced else SYNCHRONIZING
+        is_synced = self._replica.is_synced and self.cluster.is_recorded and not self._table
+        return "" if self._has_quorum and is_synced else SYNCHRONIZING
 
     @property
     def _has_quorum(self) -> bool | None:
@@ -177,47 +198,24 @@ class HostGroup:
             replica, barrier = self._replica, self._sealed.barrier
             await replica.wait_for_space()
         except BaseException:
-            self._announced = None  # the operations may have included the inventory
+            self._announced, self._has_sent_table = None, False  # they may have been included
             raise
         level = self.cluster.roster.level
         marker = barrier.request() if checks_ring else 0
         await replica.commit(*(encode_operation(each, level) for each in operations))
         await barrier.wait(marker)
 
-    async def announce_to_all(self) -> None:
-        """Wait until every daemon in a quorate group has this host's current report.
-
-        A daemon that lags behind could later vouch for this host with outdated records.
-
-        Raises:
-            CommitUnknown: If the outcome is unknown.
-            UsageError: If the daemon is shutting down.
-        """
-        while not self._is_stopping.is_set():
-            if self._reaches_all():
-                await self.commit(*self._announcement(is_forced=True))
-                if self._reaches_all():
-                    return
+    async def announce(self) -> None:
+        """Wait until the group is available, and `commit` this host's current report."""
+        while self.unavailable_reason or not self.cluster.is_participant:
+            if self._is_stopping.is_set():
+                raise UsageError(SHUTTING_DOWN)
             await self.next_change(HEARTBEAT_INTERVAL_SECONDS)
-        raise UsageError("unisono-fenced is shutting down")
+        await self.commit(*self._announcement())
 
-    def _reaches_all(self) -> bool:
-        return not (self.unavailable_reason or self._find_unreached())
-
-    def _find_unreached(self) -> frozenset[int]:
-        processes = self._sealed.all_members if self._sealed else ()
-        return self.cluster.lagging | self.cluster.find_rivals(node for node, _ in processes)
-
-    @property
-    def announcement_obstacle(self) -> str:
-        """The reason why `announce_to_all` has not returned."""
-        nodes = ", ".join(map(str, sorted(self._find_unreached())))
-        lagging = nodes and f"unisono-fenced is not responding on node {nodes}, or has another key"
-        return self.unavailable_reason or lagging or "the cluster daemon is not responding"
-
-    def find_losses(self) -> list[Operation]:
-        """Return the losses and expiries that must be committed before anything is decided."""
-        return [*self.cluster.find_losses(_now())]
+    def find_returns(self) -> list[Operation]:
+        """Return the ends of confirmations that must be committed before anything is decided."""
+        return [*self.cluster.find_returns(_now())]
 
     async def next_message(self, seconds: float) -> None:
         """Wait for the next message or group event, for at most `seconds`."""
@@ -239,9 +237,9 @@ class HostGroup:
         unavailable_reason = self.unavailable_reason
         if self._has_quorum is False:
             self.cluster.on_quorum_loss()
-        elif not unavailable_reason:
+        elif is_change and not unavailable_reason:
             self.cluster.on_available(self.wall_time())
-        if unavailable_reason not in (SYNCHRONIZING, self._last_logged):
+        if unavailable_reason not in (SYNCHRONIZING, SHUTTING_DOWN, self._last_logged):
             self.log(
                 f"not answering requests: {unavailable_reason}"
                 if unavailable_reason
@@ -251,8 +249,8 @@ class HostGroup:
         self._message.set()
         self._message = asyncio.Event()
         if is_change:
-            if self.cluster.has_claimed and not unavailable_reason:
-                self.claims = self.cluster.records.machines.claims_of(self.cluster.node)
+            if not unavailable_reason:
+                self._is_unsaved.set()
                 others = self.cluster.members - {self.cluster.node}
                 self.local.supersede_saved(self.cluster.records.machines, others)
             self._change.set()
@@ -315,16 +313,17 @@ class HostGroup:
     async def _participate(self, sealed: SealedHosts, instance: Any) -> None:
         node, cluster, settings = sealed.node, self.cluster, self._settings
         cluster.node = node.node_id
-        cluster.records, cluster.has_claimed = Records(), False
-        self._sent_claims = False
-        cluster.on_gap(self.wall_time())
+        cluster.incarnation += 1  # the log may replay what the previous replica announced
+        is_new = cluster.tenure.standing is Standing.BLANK
+        self._set_table_aside()
+        cluster.on_gap()
         if node.protocol != "qb":
             self._check_provider("votes" in await node.status())
         await self._read_node_list(node, instance)
         replica = await create_driver(
             node,
             self,
-            voters=settings.hosts or None,
+            voters=max(1, settings.hosts) if is_new else 1,
             is_mergeable=True,
             watch=self._watch,
             needs_ring_quorum=True,
@@ -339,7 +338,8 @@ class HostGroup:
                     self._tasks = tasks
                     running = [
                         self._report(),
-                        self._announce_losses(),
+                        self._announce_returns(),
+                        self._keep_saved(),
                         self._follow_versions(),
                         self._follow_node_list(node, instance),
                     ]
@@ -350,16 +350,27 @@ class HostGroup:
                     await self._is_stopping.wait()
                     for task in started:
                         task.cancel()
-                    await self._announce_leaving()
+                    await self._resign()
             finally:
                 sealed.barrier.close()
                 self._replica = self._tasks = self._quorum = None
+
+    def _set_table_aside(self) -> None:
+        """Empty the records for a new replica. Their table returns to them through the log."""
+        cluster = self.cluster
+        records, cluster.records = cluster.records, Records()
+        while self.file.placement:
+            identity, run = self.file.placement.popitem()
+            records.machines.records[identity] = MachineRecord("", owners=[cluster.node], run=run)
+        if own := records.hosts.get(cluster.node):  # the clock may have been set back
+            self._version = max(self._version, own.version + VERSION_GAP)
+        self._table = self._table or records.split_table()
+        self._announced, self._has_sent_table = None, False
 
     async def _read_node_list(self, node: Node, instance: Any) -> None:
         configuration = await read_voters(node, instance)
         self.cluster.configured, self.cluster.may_have_quorum_device = configuration
         self.cluster.roster.expect(self.cluster.expected_nodes)
-        self._check_provider(self._has_provider)
 
     async def _follow_node_list(self, node: Node, instance: Any) -> None:
         while True:
@@ -392,7 +403,6 @@ class HostGroup:
         if self._has_provider and not has_provider:
             self.log(NO_PROVIDER)
         self._has_provider = has_provider
-        self.cluster.witness.cluster_size = len(self.cluster.configured) if has_provider else 0
 
     # -- Replicated state --------------------------------------------------------------------------
 
@@ -404,6 +414,11 @@ class HostGroup:
             is_change = self.cluster.apply(entry.data, node, _now(), self.wall_time())
         except UnsupportedLevel as error:
             raise self._refuse(f"an operation from node {node}", error.level, node) from error
+        if is_change and self.cluster.is_recorded and self.cluster.is_participant:
+            self._table = []
+            suspected = self.cluster.records.machines.find_suspected(self.cluster.node)
+            if suspected and self.local.report().is_complete:
+                self.local.is_stale.set()
         while self.cluster.jobs:
             self._spawn(self._run_job(self.cluster.jobs.popleft()))
         self._notify(is_change=is_change)
@@ -417,14 +432,22 @@ class HostGroup:
     def start_view(self, index: int, view: ViewRecord) -> None:
         """Apply a view record."""
         self.cluster.start_view(
-            (each.process[0] for each in view.participants),
+            index,
+            {each.process[0] for each in view.participants},
             (node for node, _ in view.lagging),
             is_participant=any(each.client == self._client_id for each in view.participants),
         )
+        self._announced = None
+        if self.cluster.is_participant and self._has_sent_table:
+            self._spawn(self._rejoin())
+        self.local.is_stale.set()
+
+    async def _rejoin(self) -> None:
+        await self.commit(*self._announcement(), checks_ring=False)
 
     def snapshot(self) -> Iterator[bytes]:
         """Serialise the records for a state transfer."""
-        return iter(list(self.cluster.records.snapshot(self.cluster.roster.level)))
+        return self.cluster.records.snapshot(self.cluster.roster.level)
 
     def begin_restore(self) -> BufferedReceiver:
         """Return a receiver that replaces the records with another host's snapshot."""
@@ -445,7 +468,7 @@ class HostGroup:
             raise self._refuse(what, error.level) from error
         except WireError as reason:
             raise StorageError(f"cannot use {what}: {reason}") from reason
-        self.cluster.on_snapshot(self.wall_time())
+        self.cluster.on_snapshot()
 
     def _watch(self, event: object) -> None:
         """Handle a membership or replication event."""
@@ -454,15 +477,13 @@ class HostGroup:
                 failed = [
                     member.node_id for member, reason in left.items() if reason is Reason.NODEDOWN
                 ]
-                self.cluster.on_view(
-                    {member.node_id for member in members}, failed, self.wall_time()
-                )
+                self.cluster.on_view({member.node_id for member in members}, failed)
                 self._quorate = quorate
                 self._error = ""
             case unisono.Ring(ring_id=ring_id, members=nodes):
                 self.cluster.on_ring(ring_id.seq, nodes, self.wall_time())
             case unisono.Gap():
-                self.cluster.on_gap(self.wall_time())
+                self.cluster.on_gap()
                 self._error = "the connection to the cluster daemon was lost"
             case Waiting(nodes=nodes):
                 self._error = (
@@ -472,7 +493,6 @@ class HostGroup:
                 )
                 self._missing = nodes
             case Synced():
-                self.cluster.on_synced()
                 self._error, self._missing = "", 0
         self._notify(is_change=True)
 
@@ -494,67 +514,122 @@ class HostGroup:
         else:
             self._tasks.create_task(run_quietly())
 
+    async def _scan(self) -> Scan:
+        seen = self.cluster.seen_in_view  # a new view replaces it, and so disregards this scan
+        scan = await self.local.scan()
+        seen &= self.cluster.tenure.held
+        seen.update(vm.identity for vm in scan.machines)
+        return scan
+
     async def _run_job(self, job: Job) -> None:
         """Execute a job and commit its result."""
         if isinstance(job, QueryJob):
-            scan = await self.local.scan()
+            scan = await self._scan()
             state, changes = scan.state_of(job.identity), (scan.changes_before, scan.changes_after)
             reply = StatusReply(job.node, job.query_id, state, *changes)
-            await self.commit(*self._announcement(), reply, checks_ring=False)
+            if not self._is_stopping.is_set():
+                await self.commit(*self._announcement(), reply, checks_ring=False)
+            return
+        if isinstance(job, StoreRequest):
+            if not self._table and await self.file.save():
+                await self.commit(StoreReply(job.request_id), checks_ring=False)
             return
         if isinstance(job, RejectJob):
             await self.commit(CommandResult(*job, Outcome.SILENT, "the command was out of date"))
             return
+        await self._run_command(job)
+
+    async def _run_command(self, job: PowerJob) -> None:
+        cluster = self.cluster
+        held, view = cluster.tenure.held & {job.target}, cluster.records.view
         result = await self.local.backend.execute(job.action, job.target)
         self.log(
             f"{ACTIONS[job.action]} {job.target} requested by node {job.node}: "
             f"{result.outcome.value}"
         )
         await self.local.scan()
+        stopped = job.target if job.action == OFF else ""
         await self.commit(
-            *self._announcement(), CommandResult(job.node, job.query_id, *result, job.target)
+            *self._announcement(), CommandResult(job.node, job.query_id, *result, stopped)
         )
+        if held - cluster.tenure.held and cluster.records.view == view and not self._has_resigned:
+            # The inventory gave up a second copy, and the result may have made this host the owner.
+            cluster.tenure.held |= held & cluster.records.machines.find_held(cluster.node)
+            self.local.is_stale.set()
 
     async def _report(self) -> None:
         """Announce the inventory whenever it changes, and send heartbeats in between."""
         loop, local, cluster = asyncio.get_running_loop(), self.local, self.cluster
         next_poll = 0.0
         while True:
+            checked: tuple[str, ...] = ()
             if local.is_stale.is_set() or loop.time() >= next_poll:
                 local.is_stale.clear()
                 next_poll = loop.time() + POLL_INTERVAL_SECONDS
-                await local.scan()
-            heartbeat = Heartbeat(cluster.ring, sorted(cluster.witness.nodes))
-            await self.commit(*self._announcement(), heartbeat)
+                suspected = cluster.records.machines.find_suspected(cluster.node)
+                if (await self._scan()).is_complete:
+                    checked = suspected[:FENCING_HOST_MACHINES_MAX]
+            out = () if self.unavailable_reason else cluster.tenure.find_out(cluster.records.hosts)
+            heartbeat, sent_at = Heartbeat(cluster.records.view, sorted(out)), self.wall_time()
+            await self.commit(*self._announcement(checked), heartbeat)
+            cluster.heartbeats.on_heartbeat(cluster.ring_nodes, sent_at)
             await _wait(local.is_stale, HEARTBEAT_INTERVAL_SECONDS)
 
-    def _announcement(self, *, is_forced: bool = False) -> list[Operation]:
-        """Return this host's inventory if the cluster lacks it. The caller must commit it."""
-        cluster, report = self.cluster, self.local.report()
-        if report == self._announced and cluster.is_recorded and not is_forced:
+    def _announcement(self, checked: tuple[str, ...] = ()) -> list[Operation]:
+        """Return what the group does not know about this host yet. The caller must commit it."""
+        cluster, tenure, report = self.cluster, self.cluster.tenure, self.local.report()
+        held = tenure.held.union(
+            vm.identity for vm in report.machines if vm.power_state is PowerState.ON
+        )
+        inventory = HostInventory(
+            cluster.incarnation, 0, cluster.records.view, self._settings.host_name, *report,
+            standing=tenure.standing, held=tuple(sorted(held)),
+            nodes=tuple(sorted(cluster.expected_nodes)),
+        )  # fmt: skip
+        if self._has_resigned or (inventory == self._announced and not checked):
             return []
-        self._announced = report
-        name = self._settings.host_name
-        inventory = HostInventory(cluster.incarnation, cluster.ring, name, *report)
-        if self._sent_claims or not report.is_complete:
-            return [inventory]
-        self._sent_claims = True
-        return [inventory, PlacementClaims(self.claims)]
+        table = [] if self._has_sent_table else self._table
+        self._announced, self._has_sent_table = inventory, True
+        self._version += 1
+        inventory = inventory._replace(version=self._version, checked=checked, ring=cluster.ring)
+        return [*table, inventory]
 
-    async def _announce_losses(self) -> None:
-        """Announce lost hosts. Every host that observes a loss does so."""
+    async def _announce_returns(self) -> None:
         while True:
-            if not self.unavailable_reason and (losses := self.find_losses()):
-                await self.commit(*losses)
+            if not self.unavailable_reason and (returns := self.find_returns()):
+                await self.commit(*returns)
             else:
                 await self.next_change(HEARTBEAT_INTERVAL_SECONDS)
 
-    async def _announce_leaving(self) -> None:
-        """Announce the final inventory and the shutdown."""
+    async def _keep_saved(self) -> None:
+        """Save every change, without making any request wait for the disk."""
+        while True:
+            await _wait(self._is_unsaved, REJOIN_SECONDS if self.file.error else None)
+            self._is_unsaved.clear()
+            if not self._table:
+                await self.file.save()
+            await asyncio.sleep(SAVE_SECONDS)
+
+    async def _resign(self) -> None:
+        """Announce the final inventory, and let the remaining hosts go on without this one."""
+        cluster = self.cluster
+        if self._table:
+            return
         with suppress(TimeoutError, CommitUnknown, UsageError):
             async with asyncio.timeout(LEAVE_SECONDS_MAX):
+                await self.file.save()
                 await self.local.scan()
-                await self.commit(*self._announcement(), HostLeaving(self.cluster.incarnation))
+                await self.commit(*self._announcement())
+                self._has_resigned, tenure = True, cluster.tenure
+                if len(cluster.present) > 1 and tenure.standing is Standing.CURRENT:
+                    idle = cluster.records.machines.find_held(cluster.node, [PowerState.OFF])
+                    held, ring = tenure.held - idle, cluster.ring
+                    cluster.tenure = replace(tenure, standing=Standing.STALE, held=held)
+                    if await self.file.save():
+                        await self.commit(HostResigned())
+                    if cluster.ring == ring and not cluster.records.hosts[cluster.node].is_out:
+                        cluster.tenure.standing = Standing.CURRENT  # the others are leaving too
+                await self.file.save()
 
 
 def _now() -> Nanos:

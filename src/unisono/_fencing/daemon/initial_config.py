@@ -12,6 +12,7 @@ from typing import Final
 from unisono._fencing.core.configuration import load
 from unisono._fencing.core.schema import DEFAULT_KEY_FILE
 from unisono._fencing.daemon.config_file import DEFAULT_FILE
+from unisono._fencing.daemon.standalone import ADVICE
 from unisono._fencing.wire.protocol import KEY_BYTES_MAX
 from unisono._linux.atomic_file import write_atomically
 from unisono._linux.key_file import write_key_file
@@ -56,6 +57,11 @@ def add_config_options(parser: argparse.ArgumentParser) -> None:
         metavar="URI",
         help=f"with -c: hypervisor URI or directory of QMP sockets (default {_DEFAULT_URI})",
     )
+    add(
+        "--single-host",
+        action="store_true",
+        help="with -c: declare that no other host can run this host's VMs",
+    )
     add("--replace", action="store_true", help="with -c: overwrite an existing configuration file")
 
 
@@ -82,7 +88,8 @@ def write_initial_config(options: argparse.Namespace) -> str:
     except OSError as error:
         raise StartupError(f"cannot write {error.filename}: {errno_hint(error)}") from error
     verb = "using" if has_key else "wrote"
-    return f"wrote {file}\n{verb} the key {key_file}: copy it to each VM"
+    advice = "" if options.single_host else f"\n{ADVICE}"
+    return f"wrote {file}\n{verb} the key {key_file}: copy it to each VM{advice}"
 
 
 def _text(options: argparse.Namespace, key_file: Path) -> str:
@@ -96,6 +103,8 @@ def _text(options: argparse.Namespace, key_file: Path) -> str:
 fence_virtd {{
 	listener = "{options.listener}";
 	backend = "{options.backend}";
+	# "yes" declares that no other host can run these VMs, so any that is shut off here is off.
+	single_host = "{"yes" if options.single_host else "no"}";
 }}
 
 listeners {{

@@ -7,7 +7,7 @@ import ipaddress
 import socket
 import time
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 
 from unisono._fencing.core.settings import Network
 from unisono._linux.interfaces import LocalAddress, local_addresses
@@ -64,6 +64,11 @@ class Interfaces:
         if index and all(network.is_link_local for network in self._networks):
             # The host has no address on the guests' network, so it reaches them through a router.
             self._networks += (_EVERYWHERE[self._version],)
+
+
+def numeric_host(address: tuple[Any, ...]) -> str:
+    """Return the IP address of a socket address, with the interface if it is link-local."""
+    return socket.getnameinfo(address, socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)[0]
 
 
 def _networks(addresses: Sequence[LocalAddress]) -> tuple[Network, ...]:

@@ -43,6 +43,8 @@ class ListenerContext:
         self.clock = clock
         self.neighbours: Neighbours | None = None
         """Where multicast listeners record other hosts; None disables announcements."""
+        self.on_report: Callable[[bytes, str], None] = lambda _data, _source: None
+        """Receives the other hosts' reports of their VMs that arrive at a multicast listener."""
 
     def drop(self, listener: str, source: str, reason: DropReason, text: str) -> None:
         """Count a dropped request and log the reason, unless it is an ordinary retransmission."""

@@ -1,4 +1,4 @@
-"""The backend that controls this host's VMs across all configured hypervisors.
+"""Controls this host's VMs across all configured hypervisors, without regard to other hosts.
 
 An operation succeeds only after the new power state has been observed. Operations on the same VM
 are serialised. If the caller is cancelled, an operation that has started runs to completion and one
@@ -13,18 +13,21 @@ from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
 from unisono._fencing.core.backend import DISCARD, Inventory, Machine, Outcome, Result, find
-from unisono._fencing.daemon.hypervisors.hypervisor import Hypervisor, HypervisorError, Stopped
+from unisono._fencing.daemon.hypervisors.hypervisor import (
+    Ending,
+    Hypervisor,
+    HypervisorError,
+    Stopped,
+)
 from unisono._fencing.limits import (
     FENCING_INVENTORY_SECONDS_MAX,
     FENCING_MACHINES_MAX,
     FENCING_POWER_SECONDS_MAX,
 )
-from unisono._fencing.wire.protocol import DEVSTATUS, EXPLAIN, HOSTLIST, OFF, ON, REBOOT, STATUS
+from unisono._fencing.wire.protocol import DEVSTATUS, EXPLAIN, OFF, ON, REBOOT, STATUS
 
 MIGRATED: Final = "the VM has migrated to another host, which must answer for it"
-ONLY_DEFINED: Final = "the VM is not running here, and another host may be running it"
-POWER_OFFS_MAX: Final = 1_024
-"""Maximum number of powered-off VMs to remember."""
+OFF_HERE: Final = "the VM is off here but may be running elsewhere"
 POLL_SECONDS_MIN: Final = 0.01
 POLL_SECONDS_MAX: Final = 0.5
 """Bounds of the polling interval after a power operation. The interval doubles on each poll."""
@@ -43,9 +46,10 @@ class _Scan(NamedTuple):
     errors: tuple[str, ...] = ()
     saved: frozenset[str] = frozenset()
     migrating: frozenset[str] = frozenset()
+    ended: frozenset[str] = frozenset()
 
 
-class _LocatedVm(NamedTuple):
+class LocatedVm(NamedTuple):
     """A VM and the hypervisors that list it."""
 
     machine: Machine
@@ -55,34 +59,32 @@ class _LocatedVm(NamedTuple):
     errors: tuple[str, ...]
     has_process: bool = False
     """Whether the VM is on for another reason than a saved image."""
-    is_vanished: bool = False
-    """Whether no hypervisor lists the VM any more."""
 
 
-class _PowerOff(NamedTuple):
-    """The last time that this backend stopped a VM, which it has not seen running since."""
-
-    machine: Machine
-    owner: Hypervisor
-    stopped: Stopped
-    time: float
-
-
-class _Reading:
+class Reading:
     """One scan of every hypervisor. Concurrent requests share it, and the lookups in it."""
 
     def __init__(self, scans: Sequence[_Scan]) -> None:
         self.scans = scans
         self.inventory = _merge(scans)
-        self._located: dict[str, _LocatedVm | Result] = {}
+        self._located: dict[str, LocatedVm | Result] = {}
 
-    def locate(self, target: str) -> _LocatedVm | Result:
+    def locate(self, target: str) -> LocatedVm | Result:
         """Return the VM with this name or UUID, or a `Result` that explains the failure."""
         if target not in self._located:
             self._located[target] = self._locate(target)
         return self._located[target]
 
-    def _locate(self, target: str) -> _LocatedVm | Result:
+    def locate_processes(self) -> dict[str, str]:
+        """Return the location of the hypervisor of each VM that has a process, by identity."""
+        return {
+            vm.identity: scan.hypervisor.location
+            for scan in self.scans
+            for vm in scan.machines
+            if vm.is_on and vm.uuid not in scan.saved
+        }
+
+    def _locate(self, target: str) -> LocatedVm | Result:
         machine = find(self.inventory, target)
         if isinstance(machine, Result):
             return machine
@@ -96,7 +98,7 @@ class _Reading:
         if len(running) > 1 and not machine.uuid:  # with a UUID, it is one migrating VM
             text = f"{len(running)} running VMs have this name and no UUID: assign UUIDs to them"
             return Result(Outcome.FAILED, text)
-        return _LocatedVm(
+        return LocatedVm(
             machine,
             tuple(dict.fromkeys(scan.hypervisor for scan, _ in copies)),
             tuple(dict.fromkeys(scan.hypervisor for scan in running)),
@@ -106,24 +108,12 @@ class _Reading:
 
 
 class LocalBackend:
-    """A `Backend` that combines all local hypervisors."""
+    """Combines all local hypervisors."""
 
-    def __init__(self, hypervisors: Sequence[Hypervisor], *, start_on_reboot: bool = False) -> None:
-        self.start_on_reboot = start_on_reboot
-        self.is_standalone = True
-        """True outside cluster mode, where nothing else checks whether a migrated VM runs
-        elsewhere.
-        """
-        self.has_independent_peers = False
-        """True if other hosts serve the same agents without cluster mode.
-
-        This host then answers only for VMs whose process it has, because a definition says nothing
-        about the other hosts.
-        """
-        self._powered_off: dict[str, _PowerOff] = {}
+    def __init__(self, hypervisors: Sequence[Hypervisor]) -> None:
         self._hypervisors = tuple(hypervisors)
         self._changed: Callable[[], None] = lambda: None
-        self._scan_task: asyncio.Task[_Reading] | None = None
+        self._scan_task: asyncio.Task[Reading] | None = None
         """The scheduled or running inventory scan, shared by all callers that arrive before it
         starts.
         """
@@ -131,7 +121,7 @@ class LocalBackend:
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         """One lock per VM, kept only while it is held or awaited."""
         self._tasks: set[asyncio.Task[Result]] = set()
-        self._actions: dict[int, Callable[[_LocatedVm], Awaitable[Result]]] = {
+        self._actions: dict[int, Callable[[LocatedVm], Awaitable[Result]]] = {
             OFF: self._off, ON: self._on, REBOOT: self._reboot, DISCARD: self._discard,
         }  # fmt: skip
 
@@ -140,18 +130,6 @@ class LocalBackend:
     async def inventory(self) -> Inventory:
         """Return all VMs. A VM is on if any hypervisor that lists it is running it."""
         return (await self._read()).inventory
-
-    async def preview(self, action: int, target: str, request: str = "") -> Result:
-        """Look up the VM, and return SILENT if another host may have to answer for it."""
-        if not target or action in (DEVSTATUS, HOSTLIST, EXPLAIN):  # these claim no power state
-            return Result(Outcome.DONE)
-        vm = await self._find(target)
-        if isinstance(vm, Result):
-            return vm
-        if not self._may_answer(vm):
-            return Result(Outcome.SILENT, ONLY_DEFINED)
-        has_migrated = not vm.machine.is_on and await self._uncertainty(vm) == MIGRATED
-        return Result(Outcome.SILENT, MIGRATED) if has_migrated else Result(Outcome.DONE)
 
     async def execute(self, action: int, target: str, request: str = "") -> Result:
         """Locate the VM, execute the action and verify the resulting state."""
@@ -174,9 +152,6 @@ class LocalBackend:
                 task.cancel()
             raise
 
-    async def release(self, request: str) -> None:
-        """Do nothing, because standalone hosts do not coordinate their responses."""
-
     def watch(self, changed: Callable[[], None]) -> None:
         """Register a callback for changes on any hypervisor."""
         self._changed = changed
@@ -198,11 +173,6 @@ class LocalBackend:
         for hypervisor in set(hypervisors) - set(self._hypervisors):
             hypervisor.watch(self._changed)
         self._hypervisors = tuple(hypervisors)
-        self._powered_off = {
-            identity: last
-            for identity, last in self._powered_off.items()
-            if last.owner not in dropped
-        }
         self._changed()
         if dropped:
             await self._finish()
@@ -223,7 +193,7 @@ class LocalBackend:
 
     # -- Inventory ---------------------------------------------------------------------------------
 
-    async def _read(self) -> _Reading:
+    async def _read(self) -> Reading:
         """Return a scan that started after this call; concurrent callers share one."""
         while self._scan_task is not None and self._scan_started:
             await asyncio.wait([self._scan_task])
@@ -231,34 +201,19 @@ class LocalBackend:
             self._scan_task = asyncio.create_task(self._scan_all())
         return await asyncio.shield(self._scan_task)
 
-    async def _scan_all(self) -> _Reading:
+    async def _scan_all(self) -> Reading:
         self._scan_started = True
         try:
             if len(self._hypervisors) == 1:
-                return _Reading([await _scan_hypervisor(self._hypervisors[0])])
-            return _Reading(await asyncio.gather(*map(_scan_hypervisor, self._hypervisors)))
+                return Reading([await _scan_hypervisor(self._hypervisors[0])])
+            return Reading(await asyncio.gather(*map(_scan_hypervisor, self._hypervisors)))
         finally:
             self._scan_task, self._scan_started = None, False
 
-    async def _find(self, target: str) -> _LocatedVm | Result:
-        asked_at = asyncio.get_running_loop().time()
-        vm = (await self._read()).locate(target)
-        if isinstance(vm, Result):
-            return (self._find_vanished(target) if vm.outcome is Outcome.UNKNOWN else None) or vm
-        last = self._powered_off.get(vm.machine.identity)
-        if vm.machine.is_on and last is not None and last.time <= asked_at:
-            del self._powered_off[vm.machine.identity]
-        return vm
+    async def _find(self, target: str) -> LocatedVm | Result:
+        return (await self._read()).locate(target)
 
-    def _find_vanished(self, target: str) -> _LocatedVm | None:
-        """Return a transient VM that disappeared when this backend powered it off."""
-        for last in reversed(self._powered_off.values()):
-            if target == last.machine.name or target.lower() == last.machine.uuid:
-                machine = last.machine._replace(is_on=False)
-                return _LocatedVm(machine, (last.owner,), (), (), is_vanished=True)
-        return None
-
-    async def _await_state(self, vm: _LocatedVm, *, is_on: bool) -> Result | None:
+    async def _await_state(self, vm: LocatedVm, *, is_on: bool) -> Result | None:
         """Poll until the VM reaches the power state; return None, or a failure on timeout."""
         delay = POLL_SECONDS_MIN
         error_message = (
@@ -293,28 +248,26 @@ class LocalBackend:
             vm = await self._find(vm.machine.identity)
             if isinstance(vm, Result):
                 return vm
-            if not self._may_answer(vm):
-                return Result(Outcome.FAILED, ONLY_DEFINED)
             started.set()
             try:
                 return await self._actions[action](vm)
             except HypervisorError as error:
                 return Result(Outcome.FAILED, str(error))
 
-    async def _status(self, vm: _LocatedVm) -> Result:
+    async def _status(self, vm: LocatedVm) -> Result:
         if vm.machine.is_on:
             return Result(Outcome.DONE)
-        result = await self._verify_not_running_elsewhere(vm, Result(Outcome.IS_OFF))
+        result = await self._unless_doubted(vm, Result(Outcome.IS_OFF))
         # Avoid UNKNOWN, which `unknown = "off"` would turn into "off" for a VM that has migrated.
         return result._replace(outcome=Outcome.FAILED) if result.reason == MIGRATED else result
 
-    async def _off(self, vm: _LocatedVm) -> Result:
+    async def _off(self, vm: LocatedVm) -> Result:
         if not vm.machine.is_on:
             return await self._stopped_result(vm, Stopped(was_stopped=False))
         _, stopped = await self._stop(vm)
-        return await self._await_state(vm, is_on=False) or await self._stopped_result(vm, stopped)
+        return await self._stopped_result(vm, stopped)
 
-    async def _discard(self, vm: _LocatedVm) -> Result:
+    async def _discard(self, vm: LocatedVm) -> Result:
         loop, delay = asyncio.get_running_loop(), POLL_SECONDS_MIN
         deadline = loop.time() + DISCARD_GRACE_SECONDS
         while vm.machine.uuid in (await self.inventory()).migrating:
@@ -324,29 +277,25 @@ class LocalBackend:
             delay = min(2 * delay, POLL_SECONDS_MAX)
         return Result(Outcome.DONE, "the migration has ended")
 
-    async def _on(self, vm: _LocatedVm) -> Result:
+    async def _on(self, vm: LocatedVm) -> Result:
         if vm.has_process:
             return Result(Outcome.DONE, "the VM was already on")
-        if vm.errors or self.is_standalone:
-            result = await self._verify_not_running_elsewhere(vm, Result(Outcome.DONE))
-            if result.outcome is not Outcome.DONE:
-                return result
-        last = self._powered_off.get(vm.machine.identity)
-        last_owner = [last.owner] if last is not None and last.owner in vm.owners else []
-        owner = [*vm.running, *last_owner, *vm.owners][0]
-        await owner.start(vm.machine, last.stopped if last and vm.is_vanished else None)
-        self._powered_off.pop(vm.machine.identity, None)
-        return await self._await_state(vm, is_on=True) or Result(Outcome.DONE)
+        result = await self._unless_doubted(vm, Result(Outcome.DONE), is_start=True)
+        if result.outcome is not Outcome.DONE:
+            return result
+        await self._start(vm)
+        return await self._await_state(vm, is_on=True) or result
 
-    async def _reboot(self, vm: _LocatedVm) -> Result:
+    async def _start(self, vm: LocatedVm) -> None:
+        await [*vm.running, *vm.owners][0].start(vm.machine)
+
+    async def _reboot(self, vm: LocatedVm) -> Result:
         if not vm.machine.is_on:
             return await self._reboot_stopped_vm(vm, Stopped(was_stopped=False))
         restarted = Result(Outcome.DONE, was_stopped=True)
         if len(vm.running) == 1 and await vm.running[0].reset(vm.machine):
             return await self._await_state(vm, is_on=True) or restarted
         owner, stopped = await self._stop(vm)
-        if failure := await self._await_state(vm, is_on=False):
-            return failure
         if not stopped.was_stopped:
             result = await self._stopped_result(vm, stopped)
             if not stopped.had_image or result.outcome is not Outcome.DONE:
@@ -355,19 +304,16 @@ class LocalBackend:
             await owner.start(vm.machine, stopped)
         except HypervisorError as error:
             return Result(Outcome.FAILED, f"the VM was powered off but failed to restart: {error}")
-        self._powered_off.pop(vm.machine.identity, None)
         return await self._await_state(vm, is_on=True) or restarted
 
-    async def _reboot_stopped_vm(self, vm: _LocatedVm, stopped: Stopped) -> Result:
+    async def _reboot_stopped_vm(self, vm: LocatedVm, stopped: Stopped) -> Result:
         """Finish the reboot of a VM that was not running here; starting it could duplicate it."""
         result = await self._stopped_result(vm, stopped)
         if result.outcome is not Outcome.DONE:
             return result
-        if self.start_on_reboot:
-            return await self._on(vm._replace(has_process=False))
         return result._replace(reason="the VM was off and stays off")
 
-    async def _stop(self, vm: _LocatedVm) -> tuple[Hypervisor, Stopped]:
+    async def _stop(self, vm: LocatedVm) -> tuple[Hypervisor, Stopped]:
         """Stop the VM on every hypervisor that runs it, and return the most conclusive result."""
         results: list[tuple[Hypervisor, Stopped]] = []
         errors: list[HypervisorError] = []
@@ -378,62 +324,50 @@ class LocalBackend:
                 errors.append(error)
         if errors:
             raise errors[0]
-        owner, stopped = max(
+        if failure := await self._await_state(vm, is_on=False):
+            raise HypervisorError(failure.reason)
+        return max(
             reversed(results), key=lambda entry: (entry[1].was_stopped, entry[1].has_migrated)
         )
-        if self.is_standalone and (stopped.was_stopped or stopped.has_migrated):
-            self._remember(vm, owner, stopped)
-        return owner, stopped
-
-    def _remember(self, vm: _LocatedVm, owner: Hypervisor, stopped: Stopped) -> None:
-        now = asyncio.get_running_loop().time()
-        self._powered_off[vm.machine.identity] = _PowerOff(vm.machine, owner, stopped, now)
-        if len(self._powered_off) > POWER_OFFS_MAX:
-            del self._powered_off[next(iter(self._powered_off))]
-        if stopped.was_stopped:
-            for hypervisor in vm.owners:
-                hypervisor.mark_off(vm.machine)
 
     # -- Evidence ----------------------------------------------------------------------------------
 
-    def _may_answer(self, vm: _LocatedVm) -> bool:
-        """Return False if the request must be left to an independent host that may run the VM.
-
-        Having powered the VM off does not entitle this host to start it: another may have done so.
-        """
-        return vm.has_process or not self.has_independent_peers
-
-    async def _stopped_result(self, vm: _LocatedVm, stopped: Stopped) -> Result:
+    async def _stopped_result(self, vm: LocatedVm, stopped: Stopped) -> Result:
         """Return the result for a VM that is now off on this host."""
         if stopped.was_stopped:
             return Result(Outcome.DONE, was_stopped=True)
         if stopped.has_migrated:
             return Result(Outcome.UNKNOWN, MIGRATED)
         reason = "discarded its saved memory" if stopped.had_image else "the VM was already off"
-        return await self._verify_not_running_elsewhere(vm, Result(Outcome.DONE, reason))
+        return await self._unless_doubted(vm, Result(Outcome.DONE, reason))
 
-    async def _verify_not_running_elsewhere(self, vm: _LocatedVm, result: Result) -> Result:
+    async def _unless_doubted(
+        self, vm: LocatedVm, result: Result, *, is_start: bool = False
+    ) -> Result:
         """Return `result`, unless the VM may be running on another hypervisor or host."""
-        uncertainty = await self._uncertainty(vm)
-        if uncertainty == MIGRATED:
+        doubt = await self._find_doubt(vm, is_start=is_start)
+        if doubt == MIGRATED:
             return Result(Outcome.UNKNOWN, MIGRATED)
-        if uncertainty:
-            text = f"the VM is off here but may be running elsewhere: {uncertainty}"
-            return Result(Outcome.FAILED, text)
-        return Result(Outcome.FAILED, ONLY_DEFINED) if self.has_independent_peers else result
+        return Result(Outcome.FAILED, f"{OFF_HERE}: {doubt}") if doubt else result
 
-    async def _uncertainty(self, vm: _LocatedVm) -> str:
-        """Return the reason why a VM that is off here may be running elsewhere, or ""."""
-        if vm.errors:
+    async def _find_doubt(self, vm: LocatedVm, *, is_start: bool = False) -> str:
+        """Return the reason why a VM without a process here may be running elsewhere, or ""."""
+        if vm.errors or is_start:  # a cluster starts a VM only once it is off on all hosts
             return "; ".join(vm.errors)
-        last = self._powered_off.get(vm.machine.identity)
-        if last is not None and last.stopped.has_migrated:
-            return MIGRATED  # destroying one end of a migration erases the hypervisor's own hint
         try:
-            hints = [await hypervisor.has_migrated(vm.machine) for hypervisor in vm.owners]
+            endings = [await find_ending(hypervisor, vm.machine) for hypervisor in vm.owners]
         except HypervisorError as error:
             return str(error)
-        return MIGRATED if any(hints) else ""
+        return MIGRATED if Ending.MIGRATED in endings else ""
+
+
+async def find_ending(hypervisor: Hypervisor, machine: Machine) -> Ending:
+    """Return how a VM's last run ended; raise HypervisorError if the hypervisor fails or hangs."""
+    try:
+        async with asyncio.timeout(FENCING_INVENTORY_SECONDS_MAX):
+            return await hypervisor.find_ending(machine)
+    except TimeoutError as error:
+        raise HypervisorError(f"{hypervisor.location} is not responding") from error
 
 
 def _state(scan: _Scan, machine: Machine) -> bool | None:
@@ -455,13 +389,16 @@ def _merge(scans: Sequence[_Scan]) -> Inventory:
     )
     errors = tuple(error_text for scan in scans for error_text in scan.errors)
     migrating = frozenset(uuid for scan in scans for uuid in scan.migrating)
-    return Inventory(tuple(machines), errors, saved, migrating)
+    ended = frozenset(identity for scan in scans for identity in scan.ended).difference(
+        vm.identity for scan in scans for vm in scan.machines if vm.identity not in scan.ended
+    )
+    return Inventory(tuple(machines), errors, saved, migrating, ended)
 
 
 async def _scan_hypervisor(hypervisor: Hypervisor) -> _Scan:
     try:
         async with asyncio.timeout(FENCING_INVENTORY_SECONDS_MAX):
-            machines, errors, saved, migrating = await hypervisor.inventory()
+            machines, errors, saved, migrating, ended = await hypervisor.inventory()
     except HypervisorError as error:
         return _Scan(hypervisor, (), (str(error),))
     except TimeoutError:
@@ -475,4 +412,4 @@ async def _scan_hypervisor(hypervisor: Hypervisor) -> _Scan:
             f"(maximum {FENCING_MACHINES_MAX})"
         )
         return _Scan(hypervisor, (), (error_message,))
-    return _Scan(hypervisor, machines, errors, saved, migrating)
+    return _Scan(hypervisor, machines, errors, saved, migrating, ended)

@@ -27,6 +27,7 @@ class Report(NamedTuple):
     machines: list[Listing]
     is_complete: bool
     is_guarded: bool
+    ended: tuple[str, ...]
 
 
 class Scan(NamedTuple):
@@ -36,6 +37,7 @@ class Scan(NamedTuple):
     is_complete: bool
     changes_before: int
     changes_after: int
+    ended: frozenset[str] = frozenset()
 
     def state_of(self, identity: str) -> PowerState:
         """Return a VM's state. An incomplete scan can show only that it is on."""
@@ -77,14 +79,17 @@ class LocalHost:
         """Tell the backend which of its saved VMs are running on one of the nodes `others`."""
         for vm in self._latest.machines:
             if vm.power_state is PowerState.SAVED and (record := machines.records.get(vm.uuid)):
-                if any(record.copies.get(node) is PowerState.ON for node in others):
+                if any(record.holders.get(node) is PowerState.ON for node in others):
                     self.backend.mark_running_elsewhere(vm.uuid)
 
     def report(self) -> Report:
         """Return what the cluster must know about this host."""
         machines = self._latest.machines + [listing for listing, _ in self._admitted.values()]
         is_guarded = self._guarding_hook is not None and self._guarding_hook == self._hook()
-        return Report(machines, self._latest.is_complete, is_guarded)
+        ended = tuple(sorted(self._latest.ended - self._admitted.keys()))
+        return Report(
+            machines, self._latest.is_complete, is_guarded, ended[:FENCING_HOST_MACHINES_MAX]
+        )
 
     async def scan(self) -> Scan:
         """Read the hypervisors, and update the report unless a later scan has already done so."""
@@ -97,7 +102,13 @@ class LocalHost:
         machines = [vm for vm in list_states(inventory) if vm.uuid != PROBE_UUID]
         is_truncated = len(machines) > FENCING_HOST_MACHINES_MAX
         is_complete = not (inventory.errors or is_truncated)
-        scan = Scan(machines[:FENCING_HOST_MACHINES_MAX], is_complete, changes, self._changes)
+        scan = Scan(
+            machines[:FENCING_HOST_MACHINES_MAX],
+            is_complete,
+            changes,
+            self._changes,
+            inventory.ended,
+        )
         if tick > self._latest_tick:
             self._latest, self._latest_tick = scan, tick
             if is_complete:

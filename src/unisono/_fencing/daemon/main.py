@@ -62,6 +62,8 @@ def build_parser() -> argparse.ArgumentParser:
     )
     add("-t", dest="test", action="store_true", help="check the configuration and exit")
     add("--protect-keys", action="store_true", help="like -t, but also make the key files private")
+    add("--no-listeners", action="store_true",
+        help="accept no requests from agents; used by `unisono fence hook remove`")  # fmt: skip
     add("-v", dest="version", action="store_true", help="print the version and exit")
     add("-c", dest="write", action="store_true", help="write a configuration file and a key")
     add("--instance", metavar="DIR",
@@ -95,7 +97,9 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
         print(write_initial_config(options))
         return 0
     path = daemon.start_directory / (options.config or DEFAULT_FILE)
-    read = partial(_read, path, daemon.start_directory, options.debug)
+    read = partial(
+        _read, path, daemon.start_directory, options.debug, listens=not options.no_listeners
+    )
     configuration = read(dry_run=options.test)
     if options.test or options.protect_keys:
         for warning in configuration.warnings:
@@ -103,6 +107,8 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
         print(f"{path}: configuration is valid")
         return 0
     settings = configuration.settings
+    if options.no_listeners and settings.cluster is None:
+        raise StartupError(f"{path} does not enable cluster mode")
     daemon.foreground = daemon.foreground or settings.foreground
     state_dir = daemon.instance.directory or daemon.start_directory / settings.state_dir
     daemon.detach(str(state_dir), option="fence_virtd.state_dir")
@@ -115,9 +121,12 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
 
 
 def _read(
-    path: Path, directory: Path, debug: int | None, *, dry_run: bool = False
+    path: Path, directory: Path, debug: int | None, *, listens: bool = True, dry_run: bool = False
 ) -> Configuration:
     configuration = read_configuration(path, directory, dry_run=dry_run)
+    if not listens:
+        silent = replace(configuration.settings, listeners=())
+        configuration = configuration._replace(settings=silent)
     if not debug:
         return configuration
     settings = configuration.settings

@@ -23,6 +23,8 @@ from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._fencing.core.admission import Admitted, DropReason, Rules, callback_validator
 from unisono._fencing.core.announcements import (
+    REPORT_BYTES_MAX,
+    REPORT_MAGIC,
     encode_announcement,
     is_announcement,
     verify_announcement,
@@ -30,10 +32,9 @@ from unisono._fencing.core.announcements import (
 from unisono._fencing.core.auth import KeyRing
 from unisono._fencing.core.replays import RequestKey
 from unisono._fencing.core.settings import MulticastSettings
-from unisono._fencing.daemon.interfaces import Interfaces
+from unisono._fencing.daemon.interfaces import Interfaces, numeric_host
 from unisono._fencing.daemon.listener import ListenerContext, SignedListener
 from unisono._fencing.limits import FENCING_CONNECT_SECONDS_MAX, FENCING_SOURCES_MAX
-from unisono._fencing.wire.protocol import REQUEST_BYTES
 from unisono._linux.sockets import family_of, grow_buffers, join_group, open_udp, send_to_group
 
 JOIN_SECONDS: Final = 2.0
@@ -159,17 +160,20 @@ class MulticastListener(SignedListener):
             self._state = state
             self._log_message(state)
 
-    def _announce(self) -> None:
-        neighbours, settings = self._context.neighbours, self.settings
-        self._announced_at = self._loop.time()
-        if neighbours is None or self._socket is None:
+    def send(self, data: bytes) -> None:
+        """Send a datagram to the other hosts in the group."""
+        if self._socket is None:
             return
-        for secret in self._rules.keys.secrets[:2]:  # both shared keys during a rotation
-            data = encode_announcement(neighbours.host_id, secret)
-            for index in self._joined:
-                with suppress(OSError):  # the interface may be down
-                    group = settings.address, settings.port
-                    send_to_group(self._socket, data, group, index, hops=ANNOUNCE_HOPS)
+        group = self.settings.address, self.settings.port
+        for index in self._joined:
+            with suppress(OSError):  # the interface may be down
+                send_to_group(self._socket, data, group, index, hops=ANNOUNCE_HOPS)
+
+    def _announce(self) -> None:
+        self._announced_at = self._loop.time()
+        if (neighbours := self._context.neighbours) is not None:
+            for secret in self._rules.keys.secrets[:2]:  # both shared keys during a rotation
+                self.send(encode_announcement(neighbours.host_id, secret))
 
     def _on_announcement(self, data: bytes, source: str) -> None:
         context, keys = self._context, self._rules.keys
@@ -189,10 +193,13 @@ class MulticastListener(SignedListener):
     def _on_readable(self, source: socket.socket) -> None:
         for _ in range(READS_PER_WAKE_UP_MAX):
             try:
-                data, address = source.recvfrom(REQUEST_BYTES + 1)
+                data, address = source.recvfrom(REPORT_BYTES_MAX + 1)
             except OSError:  # no more data, or a pending socket error
                 return
-            self.received(data, address[0])
+            if data.startswith(REPORT_MAGIC):
+                self._context.on_report(data, numeric_host(address))
+            else:
+                self.received(data, address[0])
 
     def received(self, data: bytes, source: str) -> None:
         """Admit a datagram from `source` and start a session for it."""
@@ -245,7 +252,7 @@ class MulticastListener(SignedListener):
 
     async def _serve(self, admitted: Admitted) -> bool:
         context = self._context
-        if not await context.responder.should_respond(admitted.request):
+        if not await context.responder.should_respond(admitted.request, admitted.source):
             return False
         is_answered = await self._call_back(admitted)
         while is_answered is None:

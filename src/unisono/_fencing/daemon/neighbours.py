@@ -26,7 +26,9 @@ class Neighbours:
         Raises:
             StorageError: If an I/O error hides whether other hosts have been seen.
         """
-        self.host_id = _host_id(state_dir)
+        self.seed = _read_seed(state_dir)
+        """The secret from which this host's identity is derived."""
+        self.host_id = hashlib.sha256(self.seed).digest()[:HOST_ID_BYTES]
         self._file = state_dir / FILE_NAME
         self.exist = _exists(self._file)
         self._on_found = on_found
@@ -55,10 +57,10 @@ def _exists(path: Path) -> bool:
     return True
 
 
-def _host_id(state_dir: Path) -> bytes:
-    """Return an ID that survives restarts, and differs even between cloned hosts."""
+def _read_seed(state_dir: Path) -> bytes:
+    """Return a value that survives restarts, and differs even between cloned hosts."""
     machine_id = b""
     with suppress(OSError):
         machine_id = Path("/etc/machine-id").read_bytes()
     parts = machine_id, os.fsencode(os.uname().nodename), os.fsencode(state_dir)
-    return hashlib.sha256(b"\0".join(parts)).digest()[:HOST_ID_BYTES]
+    return b"\0".join(parts)

@@ -14,6 +14,8 @@ from unisono._fencing.core.access import Access, Source
 from unisono._fencing.core.backend import Backend, Machine, Outcome, Result, find
 from unisono._fencing.core.replays import POWER_ACTIONS
 from unisono._fencing.core.responses import encode_explanation, encode_machines, encode_result
+from unisono._fencing.daemon.device_monitor import assess, monitor
+from unisono._fencing.daemon.standalone import StandaloneBackend
 from unisono._fencing.daemon.statistics import Statistics
 from unisono._fencing.limits import FENCING_AGE_SECONDS_MAX, FENCING_REQUEST_SECONDS_MAX
 from unisono._fencing.wire.protocol import (
@@ -45,6 +47,8 @@ class Response(NamedTuple):
 
     result: int | None
     machines: bytes = b""
+    warning: bytes = b""
+    """A line that follows the result of a monitor request. fence_virt's agents do not read it."""
 
 
 class Responder:
@@ -58,11 +62,9 @@ class Responder:
         log: DaemonLog,
         statistics: Statistics,
         clock: Callable[[], int],
-        *,
-        has_independent_peers: bool = False,
     ) -> None:
         """Create a responder. `unknown` is fence_virtd.unknown; `clock` returns nanoseconds."""
-        self._has_independent_peers = has_independent_peers
+        self._standalone = backend if isinstance(backend, StandaloneBackend) else None
         self.backend = backend
         self.access = access
         self.unknown = unknown
@@ -70,16 +72,29 @@ class Responder:
         self._statistics = statistics
         self._clock = clock
 
-    async def should_respond(self, request: Request) -> bool:
+    async def should_respond(self, request: Request, source: Source) -> bool:
         """Return True if this host should call back for a multicast request."""
-        name = _request_key(request)
-        outcome, reason, _ = await self.backend.preview(request.action, request.domain, name)
+        outcome, reason, _ = await self._preview(request, source)
         if outcome is Outcome.SILENT and reason:
             text = f"Not responding to {_describe(request)}: {reason}"
             self._log.write(Level.NOTICE, SUBSYSTEM, text)
         if self.unknown == "silent":
             return outcome not in (Outcome.SILENT, Outcome.UNKNOWN, Outcome.FAILED)
         return outcome is not Outcome.SILENT
+
+    async def _preview(self, request: Request, source: Source) -> Result:
+        action, target, name = request.action, request.domain, _request_key(request)
+        is_shared = self._standalone is not None and self._standalone.shares_requests
+        if not is_shared or action not in (DEVSTATUS, HOSTLIST):
+            return await self.backend.preview(action, target, name)
+        # The first response counts, so a broken host must not fail the device for healthy ones.
+        if action == HOSTLIST:
+            result, _ = await self._list(source)
+        elif target:
+            return await self.backend.preview(STATUS, target, name)
+        else:
+            result = await assess(self.backend, self.access, source, target, name)
+        return result if result.outcome is Outcome.DONE else Result(Outcome.SILENT, result.reason)
 
     async def release(self, request: Request) -> None:
         """Let another host handle a request whose agent is unreachable from this one."""
@@ -102,7 +117,10 @@ class Responder:
             return Response(HOST_LIST, encode_machines(machines))
         if request.action == EXPLAIN and result.outcome is not Outcome.SILENT:
             return Response(EXPLANATION, encode_explanation(result.reason))
-        return Response(encode_result(result.outcome, request.action, self.unknown))
+        code = encode_result(result.outcome, request.action, self.unknown)
+        if request.action == DEVSTATUS and result.reason:
+            return Response(code, warning=encode_explanation(result.reason))
+        return Response(code)
 
     async def _serve(
         self, request: Request, source: Source, age: int
@@ -126,15 +144,15 @@ class Responder:
         machines, errors, *_ = await self.backend.inventory()
         if errors and not machines:
             return Result(Outcome.FAILED, "; ".join(errors)), []
-        if self._has_independent_peers:  # a list has no state for "may be running elsewhere"
-            machines = tuple(machine._replace(is_on=True) for machine in machines)
+        if host := self._standalone:
+            machines = tuple(vm._replace(is_on=host.may_be_on(vm)) for vm in machines)
         reason = f"the list may be incomplete: {'; '.join(errors)}" if errors else ""
         return Result(Outcome.DONE, reason), self.access.visible(source, machines)
 
     async def _execute(self, request: Request, source: Source) -> Result:
         action, target, name = request.action, request.domain, _request_key(request)
         if action == DEVSTATUS:
-            return await self.backend.execute(action, "", name)
+            return await monitor(self.backend, self.access, source, target, name)
         if action not in (OFF, REBOOT, ON, STATUS, EXPLAIN):
             return Result(Outcome.FAILED, f"unsupported action {action}")
         if not target:
@@ -142,6 +160,8 @@ class Responder:
         if not self.access.allows_all:
             found = find(await self.backend.inventory(), target)
             machine = found if isinstance(found, Machine) else None
+            if self._standalone and isinstance(found, Result) and found.outcome is Outcome.UNKNOWN:
+                machine = self._standalone.find_vanished(target)
             if not self.access.may_fence(source, target, machine):
                 if isinstance(found, Result) and found.outcome is Outcome.FAILED:
                     # A group may list the VM under its other identifier. The reason can name other
@@ -157,7 +177,8 @@ class Responder:
     ) -> None:
         action = ACTION_NAMES.get(request.action, f"action {request.action}")
         self._statistics.answered(action, result.outcome, nanoseconds)
-        if result.outcome in (Outcome.DONE, Outcome.IS_OFF, Outcome.SILENT):
+        is_warning = request.action == DEVSTATUS and result.reason
+        if result.outcome in (Outcome.DONE, Outcome.IS_OFF, Outcome.SILENT) and not is_warning:
             level = Level.NOTICE if request.action in POWER_ACTIONS else Level.INFO
         else:
             level = Level.WARNING

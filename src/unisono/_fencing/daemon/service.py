@@ -36,14 +36,17 @@ from unisono._fencing.daemon.hypervisors.hypervisor import Hypervisor
 from unisono._fencing.daemon.hypervisors.libvirt_hypervisor import LibvirtHypervisor
 from unisono._fencing.daemon.hypervisors.null_hypervisor import NullHypervisor
 from unisono._fencing.daemon.hypervisors.qmp_hypervisor import QmpHypervisor
+from unisono._fencing.daemon.last_runs_file import LastRunsFile
 from unisono._fencing.daemon.listener import Listener, ListenerContext
 from unisono._fencing.daemon.local_backend import LocalBackend
 from unisono._fencing.daemon.multicast_listener import MulticastListener
 from unisono._fencing.daemon.neighbours import Neighbours
 from unisono._fencing.daemon.replay_file import FILE_NAME, ReplayFile, read_fingerprints
+from unisono._fencing.daemon.report_channel import ReportChannel
 from unisono._fencing.daemon.responder import SUBSYSTEM, Responder
 from unisono._fencing.daemon.serial_listener import SerialListener
 from unisono._fencing.daemon.sessions import Sessions
+from unisono._fencing.daemon.standalone import ADVICE, StandaloneBackend
 from unisono._fencing.daemon.statistics import Statistics
 from unisono._fencing.daemon.stream_listener import StreamListener
 from unisono._fencing.limits import FENCING_INVENTORY_SECONDS_MAX
@@ -58,9 +61,11 @@ if TYPE_CHECKING:
 Read = Callable[[], Configuration]
 POLL_INTERVAL_SECONDS: Final = 0.02
 OTHER_HOSTS: Final = (
-    "Another host uses the same multicast group and key without cluster mode, so this host answers "
-    'only for the VMs that it runs: add a cluster section, or set single_host = "yes" if its VMs '
-    "can never run elsewhere"
+    "Another host uses the same multicast group and key without cluster mode, so the VMs of a host "
+    "that is lost cannot be fenced: add a cluster section"
+)
+NOT_ALONE: Final = (
+    f"A VM that is off can be fenced only if this host saw its last run end; {ADVICE}"
 )
 _ADDRESS_HINTS: Final = {
     errno.EADDRINUSE: "; is fence_virtd running?",
@@ -92,10 +97,12 @@ class FencingService:
         self._hypervisors: dict[tuple[str, str], Hypervisor] = {}
         self._listeners: dict[tuple[object, ...], Listener] = {}
         """Open listeners, by `ListenerSettings.location`."""
-        self._backend = LocalBackend(())
+        self._channel = ReportChannel()
+        self._runs = None if configuration.settings.cluster else LastRunsFile(state_dir, self._warn)
+        self._standalone = StandaloneBackend((), self._runs.stored) if self._runs else None
+        self._backend = self._standalone or LocalBackend(())
         self._health = HealthCheck(self._backend.find_failing)
         self._cluster = self._make_cluster(configuration.settings, instance)
-        self._backend.is_standalone = self._cluster is None
         self._replays = ReplayFile(state_dir / FILE_NAME, self._warn)
         served = ReplayCache(read_fingerprints(state_dir / FILE_NAME), self._replays.add)
         settings = configuration.settings
@@ -111,6 +118,7 @@ class FencingService:
             time.monotonic_ns,
         )
         self._context.neighbours = self._neighbours
+        self._context.on_report = self._channel.received
         self.stopped: asyncio.Future[int] = self._loop.create_future()
         self.ready: asyncio.Future[str] = self._loop.create_future()
 
@@ -119,6 +127,9 @@ class FencingService:
         self._apply(self._configuration)
         if self._cluster is not None:
             self._cluster.start()
+        if self._standalone and self._runs:
+            self._spawn(self._standalone.track_runs(self._runs.save))
+            self._spawn(self._standalone.watch_hosts())
         self._spawn(self._await_hypervisors())
         self._spawn(self._health.run())
 
@@ -147,6 +158,8 @@ class FencingService:
         await self._backend.close()
         await self._context.sessions.close()
         await self._replays.close()
+        if self._runs is not None:
+            await self._runs.flush()
         self._reloads.close()
 
     def reload(self) -> None:
@@ -186,7 +199,10 @@ class FencingService:
             "dropped": dict(statistics.dropped),
         }
         if self._cluster is not None:
-            fencing["cluster"] = self._cluster.status()
+            fencing["cluster"] = cluster = self._cluster.status()
+            fencing["unfenceable"] = cluster["unfenceable"]
+        if self._standalone is not None:
+            fencing["unfenceable"] = len(self._standalone.find_unfenceable())
         return {"daemon": {"version": VERSION, "uptime_seconds": uptime}, "fencing": fencing}
 
     def work(self) -> int:
@@ -233,6 +249,24 @@ class FencingService:
             self._warn(warning)
         if self._has_detected_peers(settings):
             self._warn(OTHER_HOSTS)
+        if self._standalone is not None:
+            self._configure_standalone(self._standalone, configuration)
+
+    def _configure_standalone(self, host: StandaloneBackend, configuration: Configuration) -> None:
+        settings = configuration.settings
+        host.start_on_reboot = settings.start_on_reboot
+        if settings.single_host:
+            host.leave()
+            return
+        self._channel.listeners = settings.listeners
+        self._channel.groups = [
+            each.send for each in self._listeners.values() if isinstance(each, MulticastListener)
+        ]
+        rings = (_key_ring(listener, configuration) for listener in settings.listeners)
+        keys = [secret for ring in rings for secret in ring.secrets[:2]]
+        host.join(self._channel, self._neighbours.seed, keys, self._statistics.drop)
+        if not host.knows_other_hosts:
+            self._log.write(Level.NOTICE, "MAIN", NOT_ALONE)
 
     def _open_new(self, configuration: Configuration) -> dict[tuple[object, ...], Listener]:
         """Open the listeners that do not exist yet, rolling back if any of them fails."""
@@ -297,8 +331,6 @@ class FencingService:
         self._hypervisors = {key: previous.get(key) or self._connect(*key) for key in configured}
         if self._cluster is not None:
             self._cluster.hook.backends = configured
-        # In cluster mode the coordinator starts the VM, once it is known to be off on all hosts.
-        self._backend.start_on_reboot = settings.start_on_reboot and self._cluster is None
         self._spawn(self._backend.replace(list(self._hypervisors.values())))
 
     def _connect(self, kind: str, location: str) -> Hypervisor:
@@ -314,12 +346,11 @@ class FencingService:
     def _make_responder(self, settings: FencingSettings) -> Responder:
         access = Access(settings.groups)
         reporting = self._log, self._statistics, time.monotonic_ns
-        if self._cluster is None:
+        if self._standalone is not None:
             unknown = "silent" if self._has_detected_peers(settings) else settings.unknown
-            self._backend.has_independent_peers = has_peers = unknown == "silent"
-            return Responder(
-                self._backend, access, unknown, *reporting, has_independent_peers=has_peers
-            )
+            self._standalone.shares_requests = unknown == "silent"
+            return Responder(self._standalone, access, unknown, *reporting)
+        assert self._cluster is not None
         self._cluster.backend.unknown_is_off = settings.unknown == "off"
         self._cluster.backend.start_on_reboot = settings.start_on_reboot
         return Responder(self._cluster.backend, access, settings.unknown, *reporting)
@@ -345,7 +376,8 @@ class FencingService:
 
         keys = self._configuration.host_keys
         assert keys is not None
-        return ClusterMode(self._backend, settings.cluster, keys, *paths, self._log_message)
+        logs = self._log_message, self._warn
+        return ClusterMode(self._backend, settings.cluster, keys, *paths, *logs)
 
     async def _await_hypervisors(self) -> None:
         """Signal readiness once all hypervisors are available or the wait has timed out."""

@@ -16,7 +16,11 @@ from unisono._linux.unknown_files import refuse_unknown_files
 
 FILE_NAME: Final = "format.json"
 _LEVEL_1_FILES: Final = (
-    "served-requests", "placement.json", "other-hosts", "saved-domains-*", "discarded-images-*",
+    "owners.json", "served-requests", "placement.json",
+    "other-hosts", "saved-domains-*", "discarded-images-*",
+    "hook-unused",
+    "owners-copy.json",
+    "last-runs.json",
 )  # fmt: skip
 """What a daemon may have stored after it had failed to write `FILE_NAME`."""
 

@@ -111,6 +111,7 @@ class VirtdPeer:
             self._wake_requests()
 
     def _wake_requests(self) -> None:
+        self._cluster.virtd_group = self.nodes
         self._replied.set()
         self._replied.clear()
 

@@ -17,14 +17,21 @@ from unisono._base.ipc_interface import DumpReport, DumpRequested
 from unisono._base.limits import BLACKBOX_CELLS_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
-from unisono._runtime.blackbox.crash_dumper import CrashDumper, DumpRendered, DumpWritten
+from unisono._runtime.blackbox.crash_dumper import (
+    CrashDumper,
+    DumpRendered,
+    DumpWritten,
+    SaveFinished,
+)
+from unisono._runtime.blackbox.history import NOTABLE_EVENTS, History
 from unisono._runtime.blackbox.recorder import Blackbox
+from unisono._runtime.blackbox.save_driver import SaveDriver
 from unisono._runtime.blackbox.wire.dump_file import CELL_BYTES
 from unisono._runtime.blackbox.wire.ring import TEXT_CELLS_MAX
 from unisono._runtime.logs.log_messages import Level
 
 if TYPE_CHECKING:
-    from unisono._base.status import RecorderStatus
+    from unisono._base.status import DiskWriteStatus, RecorderStatus
 
 DUMPER_RESTART_SECONDS: Final = 10.0
 """Delay before a crash dumper that has exited is restarted."""
@@ -46,12 +53,15 @@ class BlackboxControl:
     __slots__ = (
         "_awaiting_dump",
         "_awaiting_conversion",
+        "_directory",
         "_dumper",
         "_is_enabled",
         "_loop",
+        "_node_id",
         "_on_log",
         "_recorder",
         "_report",
+        "_saves",
         "_timer",
     )  # fmt: skip
 
@@ -70,6 +80,10 @@ class BlackboxControl:
         self._is_enabled = settings.blackbox
         self._recorder = Blackbox(node_id, cells=cells, report=on_log)
         self._dumper = CrashDumper(directory, report=on_log)
+        self._directory = directory
+        self._node_id = node_id
+        self._saves: SaveDriver | None = None
+        """Set while the blackbox of a ring member is open. The other daemons have no node ID."""
         self._on_log = on_log
         self._report = report
         self._loop = loop
@@ -83,6 +97,11 @@ class BlackboxControl:
         """Start recording, install the fatal signal handlers and start the crash dumper."""
         if self._is_enabled and self._recorder.open():
             self._recorder.catch_fatal_signals()
+            history = History(self._node_id, self._on_log)
+            if self._node_id and history.recorder.open():
+                self._saves = SaveDriver(
+                    history, self._dumper, self._directory, self._on_log, self._loop
+                )
             self._start_dumper()
 
     def fast_listener(
@@ -93,10 +112,11 @@ class BlackboxControl:
     ) -> Callable[[Log], None]:
         """Return a fast log event handler that counts and records events.
 
-        Events that carry text or are in `logged` are passed to `slow_path`, which must record them.
+        Events that carry text or are notable or in `logged` are passed to `slow_path`, which must
+        record them.
         """
         if self._is_enabled:
-            return self._recorder.fast_listener(counts, logged, slow_path)
+            return self._recorder.fast_listener(counts, logged, slow_path, NOTABLE_EVENTS)
 
         def count(entry: Log) -> None:
             counts[entry.event] += 1
@@ -109,11 +129,15 @@ class BlackboxControl:
         """Record a log event."""
         if self._is_enabled:
             self._recorder.record(entry.event, entry.a, entry.b, entry.text)
+        if self._saves and entry.event in NOTABLE_EVENTS:
+            self._saves.record(entry)
 
     def listener(self, level: Level, subsystem: str, text: str) -> None:
         """Record a formatted log line."""
         if self._is_enabled:
             self._recorder.log(_PRIORITIES.get(level, 2), subsystem, text)
+        if self._saves and level >= Level.INFO:
+            self._saves.history.log(_PRIORITIES.get(level, 2), subsystem, text)
 
     def close(self, *, clean: bool) -> None:
         """Stop recording. Unless `clean` is set, the crash dumper writes a dump."""
@@ -121,6 +145,9 @@ class BlackboxControl:
             self._timer.cancel()
         if self._dumper.descriptor >= 0:
             self._loop.remove_reader(self._dumper.descriptor)
+        if self._saves:
+            self._saves.close()
+            self._saves = None
         if clean:
             self._dumper.finish()
         self._recorder.close()
@@ -133,6 +160,10 @@ class BlackboxControl:
             "missed": self._recorder.missed if self._is_enabled else 0,
             "dumper": self._dumper.pid,
         }
+
+    def disk_writes(self) -> "list[DiskWriteStatus]":
+        """Return the state of the saves for the status report."""
+        return [self._saves.status()] if self._saves else []
 
     # -- on-demand dumps ---------------------------------------------------------------------------
 
@@ -157,6 +188,10 @@ class BlackboxControl:
     def _on_dumper(self) -> None:
         descriptor = self._dumper.descriptor
         for answer in self._dumper.receive():
+            if isinstance(answer, SaveFinished):
+                assert self._saves
+                self._saves.on_finished(answer)
+                continue
             if isinstance(answer, DumpRendered):
                 waiting, self._awaiting_conversion = self._awaiting_conversion, []
                 self._answer(waiting, b"", CsError.OK)
@@ -184,11 +219,15 @@ class BlackboxControl:
             [],
         )
         self._answer(requests, b"", CsError.TRY_AGAIN)
+        if self._saves:
+            self._saves.on_finished()
         self._timer = self._loop.call_later(DUMPER_RESTART_SECONDS, self._start_dumper)
 
     def _start_dumper(self) -> None:
         self._timer = None
-        if self._dumper.start(self._recorder):
+        if self._dumper.start(
+            self._recorder, self._saves.history.recorder if self._saves else None
+        ):
             self._loop.add_reader(self._dumper.descriptor, self._on_dumper)
 
     def _answer(self, requests: list[DumpRequested], text: bytes, error: CsError) -> None:

@@ -22,11 +22,15 @@ from unisono._linux.spawn import reap_child, spawn_module
 from unisono._linux.syscalls import pidfd_open
 from unisono._os import forks
 from unisono._runtime.blackbox.crash_dumper_process import (
+    COMMAND_ALIVE,
     COMMAND_DUMP,
     COMMAND_END,
+    COMMAND_SAVE,
     MESSAGE_BYTES_MAX,
     RESPONSE_FAILED,
     RESPONSE_RENDERED,
+    RESPONSE_SAVED,
+    RESPONSE_UNSAVED,
     RESPONSE_WRITTEN,
 )
 from unisono._runtime.blackbox.recorder import Blackbox
@@ -55,6 +59,14 @@ class DumpFailed:
     reason: str
 
 
+@event
+class SaveFinished:
+    """The result of a save. `onset` is its file name if it is the first of an incident."""
+
+    onset: str = ""
+    error: str = ""
+
+
 class CrashDumper:
     """A helper process that shares the blackbox memory and dumps it if the daemon dies."""
 
@@ -77,7 +89,7 @@ class CrashDumper:
         self._pid = 0
         self._last_request_time = -float(BLACKBOX_REQUEST_SECONDS_MIN)
 
-    def start(self, recorder: Blackbox) -> bool:
+    def start(self, recorder: Blackbox, history: Blackbox | None = None) -> bool:
         """Start the dumper for an open recorder. On failure, report it and return False."""
         if self._control is not None:
             return True
@@ -87,14 +99,14 @@ class CrashDumper:
             )
             return False
         try:
-            self._spawn(recorder.descriptor)
+            self._spawn(recorder.descriptor, (history or recorder).descriptor)
         except OSError as error:
             self._report(Log(LogEvent.CRASH_DUMPER_ENDED, error.errno or 0, 0, str(error.strerror)))
             return False
         forks.watch(self)
         return True
 
-    def _spawn(self, ring: int) -> None:
+    def _spawn(self, ring: int, history: int) -> None:
         daemon = pidfd_open(os.getpid())
         try:
             directory = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -102,7 +114,7 @@ class CrashDumper:
                 parent_end, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
                 with child_end:
                     try:
-                        descriptors = (ring, child_end.fileno(), daemon, directory)
+                        descriptors = (ring, child_end.fileno(), daemon, directory, history)
                         self._pid = spawn_module(
                             "unisono._runtime.blackbox.crash_dumper_process", descriptors
                         )
@@ -132,21 +144,35 @@ class CrashDumper:
         Return False if the previous request was too recent or the dumper is unavailable.
         """
         now = self._clock()
-        if self._control is None or now - self._last_request_time < BLACKBOX_REQUEST_SECONDS_MIN:
-            return False
-        try:
-            self._control.send(COMMAND_DUMP)
-        except OSError:  # the dumper is dead, or its socket buffer is full
+        is_too_soon = now - self._last_request_time < BLACKBOX_REQUEST_SECONDS_MIN
+        if is_too_soon or not self._send(COMMAND_DUMP):
             return False
         self._last_request_time = now
         return True
 
-    def receive(self) -> list[DumpWritten | DumpRendered | DumpFailed]:
+    def save(self, loss_at: int) -> bool:
+        """Request a save for the loss at this monotonic time. Return False on failure."""
+        return self._send(b"%s%d" % (COMMAND_SAVE, loss_at))
+
+    def send_heartbeat(self) -> None:
+        """Tell the dumper that the daemon is running, and to save if it falls silent."""
+        self._send(COMMAND_ALIVE)
+
+    def _send(self, command: bytes) -> bool:
+        if self._control is None:
+            return False
+        try:
+            self._control.send(command)
+        except OSError:  # the dumper is dead, or its socket buffer is full
+            return False
+        return True
+
+    def receive(self) -> list[DumpWritten | DumpRendered | DumpFailed | SaveFinished]:
         """Return the dumper's pending responses without blocking.
 
         If the dumper has exited, that is reported, and `start` may be called again.
         """
-        responses: list[DumpWritten | DumpRendered | DumpFailed] = []
+        responses: list[DumpWritten | DumpRendered | DumpFailed | SaveFinished] = []
         while self._control is not None:
             try:
                 message = self._control.recv(MESSAGE_BYTES_MAX).decode(errors="replace")
@@ -160,6 +186,10 @@ class CrashDumper:
                 )
             elif message.startswith(RESPONSE_RENDERED):
                 responses.append(DumpRendered())
+            elif message.startswith(RESPONSE_SAVED):
+                responses.append(SaveFinished(onset=message.removeprefix(RESPONSE_SAVED)))
+            elif message.startswith(RESPONSE_UNSAVED):
+                responses.append(SaveFinished(error=message.removeprefix(RESPONSE_UNSAVED)))
             elif message:
                 responses.append(DumpFailed(message.removeprefix(RESPONSE_FAILED)))
             else:

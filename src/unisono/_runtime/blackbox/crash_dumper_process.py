@@ -5,8 +5,12 @@ then `rendered NAME`, or with `failed REASON`. It watches the daemon through a p
 dump and exits if the daemon exits without sending `end`. Corosync instead writes its dump from
 inside the crashing process (corosync_segv_handler in exec/main.c).
 
+The dumper of unisonod also has the history, and writes saves (see save_writer.py). It responds to
+`save LOSS_TIME` with `saved [NAME]` or `unsaved REASON`. It saves without being asked if the daemon
+dies, or falls silent after its first `alive`.
+
 The libqb version of a dump is written after the native one and never replaces it. The process holds
-only the null device, the ring buffer, the socket, the pidfd and the dump directory open. It imports
+only the null device, the recorders, the socket, the pidfd and the dump directory open. It imports
 everything at the start, because an upgrade may replace the modules while it runs.
 """
 
@@ -17,8 +21,11 @@ import time
 from contextlib import suppress
 from typing import Final
 
+from unisono._base.errors import WireError
 from unisono._runtime.blackbox.dump_directory import prune_dumps, write_dump, write_libqb_copy
-from unisono._runtime.blackbox.formatting import format_records
+from unisono._runtime.blackbox.formatting import format_crash, format_records
+from unisono._runtime.blackbox.save_directory import SaveKind
+from unisono._runtime.blackbox.save_writer import SaveWriter, remark
 from unisono._runtime.blackbox.wire.dump import decode_dump
 from unisono._runtime.blackbox.wire.dump_file import (
     CELL_BYTES,
@@ -27,17 +34,29 @@ from unisono._runtime.blackbox.wire.dump_file import (
     RING_HEADER_BYTES,
     encode_dump,
 )
+from unisono._runtime.blackbox.wire.fault_report import decode_fault_report
 from unisono._runtime.blackbox.wire.libqb import encode_libqb
 from unisono._runtime.blackbox.wire.ring import TEXT_CELLS_MAX, next_cell_number
-from unisono._runtime.limits import BLACKBOX_FOR_LIBQB_BYTES_MAX, FAULT_REPORT_BYTES
+from unisono._runtime.limits import (
+    BLACKBOX_FOR_LIBQB_BYTES_MAX,
+    BLACKBOX_STALL_SECONDS,
+    FAULT_REPORT_BYTES,
+)
 
 RING: Final = 3
 SOCKET: Final = 4
 DAEMON: Final = 5
 DIRECTORY: Final = 6
-_FIRST_UNUSED_FD: Final = 7
+HISTORY: Final = 7
+"""A duplicate of RING if the daemon has no history."""
+_FIRST_UNUSED_FD: Final = 8
 COMMAND_END: Final = b"end"
 COMMAND_DUMP: Final = b"dump"
+COMMAND_SAVE: Final = b"save "
+COMMAND_ALIVE: Final = b"alive"
+RESPONSE_SAVED: Final = "saved "
+"""Followed by the file name if the save is the first of its incident."""
+RESPONSE_UNSAVED: Final = "unsaved "
 RESPONSE_WRITTEN: Final = "made "
 RESPONSE_FAILED: Final = "failed "
 RESPONSE_RENDERED: Final = "rendered "
@@ -45,33 +64,56 @@ RESPONSE_RENDERED: Final = "rendered "
 MESSAGE_BYTES_MAX: Final = 512
 READ_ATTEMPTS_MAX: Final = 5
 NICE: Final = 10
+"""The priority of conversions. Saves run at 0, because they race a fencing on a busy host."""
 NAME: Final = b"unisono-dumper"
 
 
 def main() -> None:
-    """Serve requests until the daemon exits. The parent has already set up descriptors 3 to 6."""
+    """Serve requests until the daemon exits. The parent has already set up descriptors 3 to 7."""
     os.closerange(_FIRST_UNUSED_FD, os.sysconf("SC_OPEN_MAX"))
     _lower_priority()
     ring_bytes = os.fstat(RING).st_size
     os.set_blocking(SOCKET, False)
     renderer = Renderer()
-    has_died = _serve(ring_bytes, renderer)
+    saves = _open_saves()
+    has_died = _serve(ring_bytes, renderer, saves)
     death_time = _clocks()  # read first, to be as close as possible to the time of death
     renderer.stop()
     if has_died:
-        with suppress(OSError):  # the daemon is dead, so the error cannot be reported
-            name, dump = _write(DIED, _read(ring_bytes), death_time)
-            render(name, dump)
+        _handle_death(_read(ring_bytes), death_time, saves)
+    elif saves:
+        saves.mark_stopped()
+
+
+def _open_saves() -> SaveWriter | None:
+    if not os.path.sameopenfile(RING, HISTORY):
+        with suppress(WireError):
+            return SaveWriter(RING, HISTORY, DIRECTORY)
+    os.close(HISTORY)
+    return None
+
+
+def _handle_death(ring: bytes, clocks: tuple[int, int], saves: SaveWriter | None) -> None:
+    """Write a dump and a save. The daemon is dead, so errors cannot be reported."""
+    written = None
+    with suppress(OSError):
+        written = _write(DIED, ring, clocks)
+    if saves:
+        fault_report = decode_fault_report(ring[-FAULT_REPORT_BYTES:])
+        with suppress(OSError, WireError):
+            saves.save(clocks[0], format_crash(fault_report, clocks[1]))
+    if written:
+        render(*written)
 
 
 def _lower_priority() -> None:
-    """Leave the working directory, drop to a low priority and set the process name."""
+    """Leave the working directory, drop to normal priority and set the process name."""
     with suppress(OSError):
         os.chdir("/")
     with suppress(OSError):
         os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
     with suppress(OSError):
-        os.setpriority(os.PRIO_PROCESS, 0, NICE)
+        os.setpriority(os.PRIO_PROCESS, 0, 0)
     with suppress(OSError):
         comm = os.open("/proc/self/comm", os.O_WRONLY | os.O_CLOEXEC)
         os.write(comm, NAME)
@@ -108,25 +150,35 @@ def render(name: str, dump: bytes) -> None:
     """Write a libqb version next to the dump. Oversized dumps and errors are ignored."""
     if len(dump) > BLACKBOX_FOR_LIBQB_BYTES_MAX:
         return
+    with suppress(OSError):
+        os.setpriority(os.PRIO_PROCESS, 0, NICE)
     try:
         write_libqb_copy(DIRECTORY, name, encode_libqb(format_records(decode_dump(dump))))
     except Exception:  # noqa: BLE001  # best effort; the native dump already exists
         return
 
 
-def _serve(ring_bytes: int, renderer: Renderer) -> bool:
+def _serve(ring_bytes: int, renderer: Renderer, saves: SaveWriter | None) -> bool:
     """Execute commands until the daemon exits. Return True if it exited without sending `end`."""
     poll = select.poll()
     poll.register(DAEMON, select.POLLIN)
     poll.register(SOCKET, select.POLLIN)
+    timeout_ms = None
     while True:
-        ready = dict(poll.poll())
+        ready = dict(poll.poll(timeout_ms))
         # Check for commands first, since the daemon may have sent `end` just before exiting.
         command = _read_command()
         if command == COMMAND_END:
             return False
         if command == COMMAND_DUMP:
             _handle_dump_request(ring_bytes, renderer)
+        elif command == COMMAND_ALIVE:
+            timeout_ms = BLACKBOX_STALL_SECONDS * 1000
+        elif saves and command and command.startswith(COMMAND_SAVE):
+            _handle_save_request(saves, int(command.removeprefix(COMMAND_SAVE)))
+        elif saves and not ready:
+            timeout_ms = None
+            _handle_stall(saves)
         elif DAEMON in ready:
             return True
         elif command == b"":  # the socket is closed but the daemon is alive: wait for its exit
@@ -157,6 +209,23 @@ def _handle_dump_request(ring_bytes: int, renderer: Renderer) -> None:
     else:
         _respond(RESPONSE_WRITTEN + name)
         renderer.start(name, dump)
+
+
+def _handle_save_request(saves: SaveWriter, loss_at: int) -> None:
+    try:
+        save = saves.save(loss_at)
+    except OSError as error:
+        _respond(RESPONSE_UNSAVED + str(error.strerror))
+    except WireError as error:
+        _respond(RESPONSE_UNSAVED + str(error))
+    else:
+        _respond(RESPONSE_SAVED + (save.name if save.kind is SaveKind.ONSET else ""))
+
+
+def _handle_stall(saves: SaveWriter) -> None:
+    text = "The daemon has stopped responding: it is paused, blocked or starved of CPU"
+    with suppress(OSError, WireError):  # if the daemon resumes, it requests a save of its own
+        saves.save(time.monotonic_ns(), [remark("warning", text)])
 
 
 def _respond(text: str) -> None:

@@ -38,6 +38,13 @@ def dump_subdirectory(state_dir: Path, daemon: str) -> Path:
     return state_dir / f"{daemon}.blackbox"
 
 
+def dump_prefix(unix_ns: int) -> str:
+    """Return how the name of a dump written at this time begins. Names sort chronologically."""
+    seconds, nanos = divmod(unix_ns, _NANOS)
+    stamp = time.strftime("%Y%m%dT%H%M%S", time.gmtime(seconds))
+    return f"blackbox-{stamp}.{nanos // 1000:06d}Z"
+
+
 def write_dump(directory: int, data: bytes) -> str:
     """Write a new dump into the open `directory` and return its file name.
 
@@ -47,13 +54,11 @@ def write_dump(directory: int, data: bytes) -> str:
     Raises:
         OSError: If the dump cannot be written.
     """
-    seconds, nanos = divmod(time.time_ns(), _NANOS)
-    stamp = time.strftime("%Y%m%dT%H%M%S", time.gmtime(seconds))
-    name = f"blackbox-{stamp}.{nanos // 1000:06d}Z-{os.urandom(8).hex()}{_SUFFIX}"
+    name = f"{dump_prefix(time.time_ns())}-{os.urandom(8).hex()}{_SUFFIX}"
     freed = 0
     while True:
         try:
-            _write(directory, name, data)
+            write_file(directory, name, data)
         except OSError as error:
             oldest, size = next(iter(list_dumps(directory)), ("", 0))
             if error.errno not in _DISK_FULL_ERRNOS or not oldest or freed >= len(data):
@@ -70,7 +75,7 @@ def write_libqb_copy(directory: int, dump: str, data: bytes) -> str:
     The `fdata` symlink, which corosync-blackbox reads, is pointed at the new file.
     """
     name = _libqb_name(dump)
-    _write(directory, name, data)
+    write_file(directory, name, data)
     _link_newest(directory, name)
     return name
 
@@ -93,7 +98,8 @@ def _libqb_name(dump: str) -> str:
     return dump.removesuffix(_SUFFIX) + _LIBQB_SUFFIX
 
 
-def _write(directory: int, name: str, data: bytes) -> None:
+def write_file(directory: int, name: str, data: bytes) -> None:
+    """Create a file atomically, and sync it and its directory. Raises OSError on failure."""
     try:
         temporary = os.open(".", os.O_WRONLY | os.O_TMPFILE | os.O_CLOEXEC, MODE, dir_fd=directory)
     except OSError:  # not every file system supports O_TMPFILE
@@ -178,8 +184,13 @@ def prune_dumps(
             continue
         _remove(directory, name)
         removed.append(name)
+    remove_temporary_files(directory)
+    return removed
+
+
+def remove_temporary_files(directory: int) -> None:
+    """Remove what a writer has left behind when it was killed."""
     for name in os.listdir(directory):
         if _TEMPORARY_NAME.fullmatch(name):  # only one dumper writes here, so this file is orphaned
             with suppress(FileNotFoundError):
                 os.unlink(name, dir_fd=directory)
-    return removed

@@ -34,18 +34,21 @@ _EVENTS: Final = {int(event): event for event in LogEvent}
 
 def format_records(dump: Dump) -> list[Entry]:
     """Return an entry for each record, oldest first, followed by the cause of any crash."""
-    entries = [_entry(record, dump.when_ns(record)) for record in dump.records]
-    return entries + _crash_entries(dump) if dump.reason == DIED else entries
+    entries = [format_record(record, dump.when_ns(record)) for record in dump.records]
+    if dump.reason == DIED:
+        entries += format_crash(dump.fault_report, dump.realtime_ns)
+    return entries
 
 
-def _crash_entries(dump: Dump) -> list[Entry]:
+def format_crash(fault_report: list[str], when_ns: int) -> list[Entry]:
     """Return entries describing the crash, timestamped when the dumper detected it."""
-    if not dump.fault_report:
-        return [Entry(dump.realtime_ns, CRIT, ENDED, 0, 0, NO_SIGNAL_MESSAGE)]
-    return [Entry(dump.realtime_ns, CRIT, FATAL_SIGNAL, 0, 0, items) for items in dump.fault_report]
+    if not fault_report:
+        return [Entry(when_ns, CRIT, ENDED, 0, 0, NO_SIGNAL_MESSAGE)]
+    return [Entry(when_ns, CRIT, FATAL_SIGNAL, 0, 0, items) for items in fault_report]
 
 
-def _entry(record: BlackboxRecord, when_ns: int) -> Entry:
+def format_record(record: BlackboxRecord, when_ns: int) -> Entry:
+    """Return the entry for a record that was made at the Unix time `when_ns`."""
     if record.priority != EVENT_PRIORITY:
         priority = min(record.priority, len(PRIORITIES) - 1)
         return Entry(when_ns, priority, record.function, record.line, record.tag, record.text)

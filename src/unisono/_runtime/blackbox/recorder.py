@@ -54,7 +54,7 @@ class _RingWriter(NamedTuple):
 
     on_log: BlackboxWriter
     fast_listener: Callable[
-        [dict[LogEvent, int], Container[LogEvent], Callable[[Log], None]], Listener
+        [dict[LogEvent, int], Container[LogEvent], Listener, Container[LogEvent]], Listener
     ]
     reset: Callable[[memoryview], None]
     """Switches to a new buffer and restarts at its first cell."""
@@ -85,13 +85,16 @@ def _make_ring_writer(end: int, write: Callable[[BlackboxRecord], None]) -> _Rin
         offset = offset + CELL_BYTES if offset < last else HEADER_BYTES
 
     def fast_listener(
-        counts: dict[LogEvent, int], logged: Container[LogEvent], slow_path: Callable[[Log], None]
+        counts: dict[LogEvent, int],
+        logged: Container[LogEvent],
+        slow_path: Listener,
+        notable: Container[LogEvent],
     ) -> Listener:
         def listener(entry: Log) -> None:
             nonlocal offset, number
             event_id = entry.event
             counts[event_id] += 1
-            if entry.text or event_id in logged:
+            if entry.text or event_id in logged or event_id in notable:
                 slow_path(entry)
                 return
             try:
@@ -213,12 +216,13 @@ class Blackbox:
         counts: dict[LogEvent, int],
         logged: Container[LogEvent],
         slow_path: Callable[[Log], None],
+        notable: Container[LogEvent] = (),
     ) -> Listener:
         """Return a listener that counts and records an event in a single call.
 
-        Events that have text or are in `logged` are counted and then passed to `slow_path`.
+        Events that have text or are in `logged` or `notable` are counted and passed to `slow_path`.
         """
-        return self._writer.fast_listener(counts, logged, slow_path)
+        return self._writer.fast_listener(counts, logged, slow_path, notable)
 
     def record(self, event: int, a: int = 0, b: int = 0, text: str = "") -> None:
         """Record a log event. One with text takes several cells and is slower."""

@@ -40,6 +40,9 @@ class SealedNode:
     async def _count_nodes(self) -> int:
         return await self.node._count_nodes()
 
+    async def _watch_pair(self, replica: Any) -> None:  # this layer cannot import its type
+        await self.node._watch_pair(replica)
+
 
 class SealedGroup(ABC):
     """A process group in which only the members with the key, and their messages, are visible.
@@ -205,7 +208,9 @@ class SealedGroup(ABC):
         members = tuple(Member(NodeId(node), Pid(pid)) for node, pid in sorted(view.members))
         previous, self._visible = self._visible, members
         joined = {each: Reason.JOIN for each in members if each not in previous}
-        left = {each: reasons.get(each, Reason.LEAVE) for each in previous if each not in members}
+        # A member that has only failed to authenticate must not look as if it had exited.
+        gone = (each for each in previous if each not in members)
+        left = {each: reasons.get(each, Reason.UNDEFINED) for each in gone}
         return View(members, joined, left, view.quorate)
 
     # -- Unauthenticated members -------------------------------------------------------------------

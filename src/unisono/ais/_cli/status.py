@@ -33,6 +33,8 @@ def format_status(status: dict[str, Any]) -> Iterator[str]:
     yield f"Voters:    {', '.join(voters['present']) or 'none'}" + (
         f" (missing: {', '.join(voters['missing'])})" if voters["missing"] else ""
     )
+    if failover := voters.get("failover"):
+        yield f"Failover:  {failover}"
     yield f"Storage:   {storage['directory'] or 'memory only'}"
     origin = f" ({ais['origin']})" if ais["origin"] else ""
     yield f"State ID:  {ais['state_id'] or 'none'}{origin}"

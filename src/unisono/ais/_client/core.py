@@ -3,10 +3,11 @@
 `send_request` queues a request and returns its number, and `pop_response` collects the result.
 Notifications go to bounded inboxes. If a caller abandons a request, anything that the request
 acquires afterwards is released again. `version` increases whenever something happens that a caller
-may be waiting for.
+may be waiting for. The driver calls `tick` when `keeper.due` is reached.
 """
 
 from collections import deque
+from collections.abc import Callable
 from typing import Any, Final
 
 from unisono._base.errors import ClusterError, ClusterTimeout, ConnectionLost, CsError, WireError
@@ -14,14 +15,20 @@ from unisono._base.levels import Levels, describe_mismatch
 from unisono._base.ring_interface import Buffer
 from unisono._client.core import cs_error
 from unisono._client.receive_buffer import ReceiveBuffer
-from unisono.ais._client.handle_table import STATEFUL_REQUESTS, HandleTable, handle_of
+from unisono.ais._client.handle_table import (
+    STATEFUL_REQUESTS,
+    HandleTable,
+    handle_of,
+    lost_lock_error,
+)
 from unisono.ais._client.inbox import CLUSTER, Inbox, Key
-from unisono.ais._limits import AIS_REQUESTS_PER_CONNECTION_MAX
+from unisono.ais._client.keeper import Keeper
+from unisono.ais._limits import AIS_NOTIFICATIONS_UNREAD_MAX, AIS_REQUESTS_PER_CONNECTION_MAX
 from unisono.ais._services.delivery_queue import lost_event
 from unisono.ais._wire.ckpt import SectionsChanged
 from unisono.ais._wire.clm import ClusterView
 from unisono.ais._wire.evt import EventDelivered, Unsubscribe
-from unisono.ais._wire.lck import Lock, Locked, LockWanted, Unlock
+from unisono.ais._wire.lck import Lock, Locked, LockWanted, Recalled, Renewed, Unlock
 from unisono.ais._wire.messages import DONE, DONE_RESPONSE, decode_message
 from unisono.ais._wire.msg import (
     NO_REPLY,
@@ -43,11 +50,12 @@ from unisono.ais._wire.stream import (
     decode_frame,
     encode_frame,
 )
-from unisono.ais._wire.versions import CLIENT_LEVELS
+from unisono.ais._wire.versions import CLIENT_LEASE_LEVEL, CLIENT_LEVELS
 
 _UNCONFIRMED_MAX: Final = AIS_REQUESTS_PER_CONNECTION_MAX // 2
 BLOCKING_REQUESTS: Final = frozenset((Lock, Get, Send))
 """Request types that may block in the daemon, and that can be cancelled there."""
+_EXPIRED: Final = "The lease expired: a daemon or this process has stalled, or there is no quorum"
 _RELEASE_REQUESTS: Final = (Close, Unlock, Unsubscribe)
 _FATAL_ERRORS: Final = (
     CsError.ACCESS, CsError.SECURITY, CsError.VERSION, CsError.NO_RESOURCES, CsError.MESSAGE_ERROR,
@@ -88,11 +96,14 @@ class TimeoutRefusal(Refusal, ClusterTimeout):
 class Core:
     """The protocol state of an AIS connection. It implements `SocketCore`."""
 
-    def __init__(self) -> None:
+    def __init__(self, now: Callable[[], float]) -> None:
+        """`now` is the clock for the lease, in seconds."""
         self.version = 0
         self.welcome: Welcome | None = None
         self.lost: ClusterError | None = None
         """The error with which the connection ended, or None while it is alive."""
+        self.has_hung_up = False
+        """Whether the daemon has closed its end, although input may remain to be read."""
         self.has_quorum = True
         """The quorum state reported by the daemon. Without quorum, only CLM is available."""
         self.is_closed = False
@@ -122,6 +133,12 @@ class Core:
         """Release requests that the daemon could not serve, to be resent when it can."""
         self._requeued: dict[int, deque[Received]] = {}
         """Messages that arrived for an abandoned request, by queue handle."""
+        self.keeper = Keeper(now, self._output.extend)
+        self.has_leases = False
+        """Whether the daemon is recent enough to renew leases."""
+        self._withheld: dict[int, Response] = {}
+        """The grants that are waiting for a renewal, by request number."""
+        self._withheld_notices: deque[LockWanted] = deque(maxlen=AIS_NOTIFICATIONS_UNREAD_MAX)
         self._output += encode_frame(FrameKind.HELLO, Hello())
 
     # -- requests and notifications ----------------------------------------------------------------
@@ -131,29 +148,41 @@ class Core:
         """The reason why the session may have lost its locks, or None if they are safe."""
         if self.lost is not None:
             return self.lost
-        if not self.has_quorum:
+        if not self.has_quorum and (self.keeper.has_expired or not self.keeper.held):
             text = "This node has lost quorum: other nodes may have acquired this session's locks"
             return ClusterError(CsError.TRY_AGAIN, text)
         try:
-            self.handles.check()
+            self.check_locks()
         except ConnectionLost as reason:
             return reason
-        return None
+        return ConnectionLost("Lost the connection to unisono-aisd") if self.has_hung_up else None
+
+    @property
+    def has_locks(self) -> bool:
+        """Whether the application has locks that it has not released, including lost ones."""
+        return bool(self.handles.locks or self.handles.lost)
 
     def check(self) -> None:
         """Raise the error with which the connection ended, if any."""
         if self.lost is not None:
             raise self.lost
 
+    def check_locks(self) -> None:
+        """Raise ConnectionLost if the application has not yet released a lost lock."""
+        self.handles.check()
+        if self.keeper.has_expired:
+            raise lost_lock_error(_EXPIRED)
+
     def send_request(self, request: Any) -> int:
         """Queue a request and return its number."""
         self.check()
         number = self._last_number + 1
         translated = self.handles.to_daemon(request)
-        self._output += encode_frame(
-            FrameKind.REQUEST, translated, number
-        )  # may raise, so do it first
-        if isinstance(request, Close | Unlock):
+        frame = encode_frame(FrameKind.REQUEST, translated, number)  # may raise, so do it first
+        if type(request) is Lock and self.has_leases:
+            self.keeper.on_request(number)
+        self._output += frame
+        if isinstance(request, Close):
             self.handles.discard(request[0])
         self._last_number = number
         self._pending[number] = request
@@ -171,12 +200,16 @@ class Core:
         """Stop waiting for a request, and release anything that it has acquired or will acquire."""
         request, result = self._responses.pop(number, (None, None))
         if self.lost is not None:
-            return
-        if result is not None:
+            if isinstance(result, Locked) and result.lock:
+                self.release_lock(result.lock)
+        elif result is not None:
             self._undo(request, result)
         elif number in self._pending:
             self._abandoned.add(number)
-            if type(self._pending[number]) in BLOCKING_REQUESTS:
+            self.keeper.settle(number)
+            if number in self._withheld:
+                self._on_response(number, self._withheld.pop(number))
+            elif type(self._pending[number]) in BLOCKING_REQUESTS:
                 self._abandoned.add(self.send_request(Cancel(number)))
 
     def defer_release(self, request: Any) -> None:
@@ -204,7 +237,12 @@ class Core:
         return inbox
 
     def close_handle(self, handle: int) -> None:
-        """Discard a handle together with its inboxes and requeued messages."""
+        """Discard a handle together with its inboxes, requeued messages and locks."""
+        for lock in [lock for lock, owner in self.handles.locks.items() if owner == handle]:
+            self.release_lock(lock)
+        for number in [each for each in self._withheld if self._pending[each].handle == handle]:
+            del self._withheld[number]
+            self._on_response(number, Response(CsError.BAD_HANDLE))
         self.handles.discard(handle)
         self._requeued.pop(handle, None)
         for key in [key for key in self.inboxes if handle_of(key) == handle]:
@@ -215,9 +253,45 @@ class Core:
         self.is_closed |= is_closed
         if self.lost is None:
             self.lost = reason
-            self.handles.on_disconnect(reason)
+            self.handles.lose_locks(str(reason))
             self.version += 1
             self._output.clear()
+
+    # -- locks -------------------------------------------------------------------------------------
+
+    def tick(self) -> None:
+        """Enforce the lease's deadline, and queue a renewal if one is due."""
+        keeper = self.keeper
+        if self.lost is None:
+            keeper.advance(keeper.now())
+        if keeper.callbacks:  # one for each hold that has been lost
+            self.handles.lose_locks(keeper.state.end_reason or _EXPIRED)
+            self.version += 1
+            keeper.callbacks.clear()
+
+    def is_lock_lost(self, lock: int) -> bool:
+        """Return True if a lock that has not been released is lost."""
+        hold = self.keeper.held.get(lock)
+        return lock in self.handles.lost or not (hold is None or hold.is_held)
+
+    def release_lock(self, lock: int) -> bool:
+        """Stop tracking a lock. If it was lost, also let the cluster know and return True."""
+        was_lost = self.is_lock_lost(lock)
+        self.handles.release_lock(lock)
+        self.inboxes.pop(lock, None)
+        if was_lost and self.lost is None and lock in self.keeper.held:
+            self.abandon(self.send_request(Unlock(lock)))
+        self.keeper.release(lock)
+        return was_lost
+
+    def _on_renewed(self, answer: Renewed) -> None:
+        self.keeper.on_renewed(answer)
+        self.tick()
+        if answer.duration > 0 and not self.keeper.state.end_reason:
+            for number in [*self._withheld]:
+                self._on_response(number, self._withheld.pop(number))
+            for _ in range(len(self._withheld_notices)):
+                self._on_notification(self._withheld_notices.popleft())
 
     # -- reconnection ------------------------------------------------------------------------------
 
@@ -351,14 +425,25 @@ class Core:
         if not CLIENT_LEVELS.supports(welcome.version):
             self.fail(_version_error(Levels(welcome.version, welcome.version)))
         self.welcome = welcome
+        self.has_leases = welcome.version >= CLIENT_LEASE_LEVEL
 
     def _on_response(self, number: int, response: Response) -> None:
-        request = self._pending.pop(number, None)
-        if request is None:
+        if number not in self._pending or number in self._withheld:
             return  # responses may be repeated after a membership change
         result = decode_response(response)
-        if type(request) in STATEFUL_REQUESTS and not isinstance(result, Refusal):
-            result = self.handles.on_response(request, result)
+        is_grant = number in self.keeper.requested and isinstance(result, Locked) and result.lock
+        if is_grant and not self.keeper.admit(number):
+            self._withheld[number] = response
+            if self.keeper.state.end_reason:  # the request is repeated on the next connection
+                self._undo(None, self.handles.on_response(self._pending[number], result))
+            return
+        request = self._pending.pop(number)
+        if type(request) in STATEFUL_REQUESTS:
+            if not isinstance(result, Refusal):
+                result = self.handles.on_response(request, result)
+                if type(request) is Unlock:
+                    self.keeper.release(request.lock)
+            self.keeper.settle(number, result.lock if is_grant else 0)
         if response.code != CsError.TRY_AGAIN:
             self._send_deferred()
         if number in self._abandoned:
@@ -382,13 +467,17 @@ class Core:
         """Undo the effect of a request whose caller is no longer waiting."""
         match result:
             case Locked(lock) if lock:
-                self._abandoned.add(self.send_request(Unlock(lock)))
+                if not self.release_lock(lock):
+                    self._abandoned.add(self.send_request(Unlock(lock)))
             case Opened(handle) | GroupMembers(handle) if handle:
                 self._abandoned.add(self.send_request(Close(handle)))
             case Received():
                 self.requeue(request.handle, result)
 
     def _on_notification(self, notification: Any) -> None:
+        if self._withheld and isinstance(notification, LockWanted):  # it must follow its grant
+            self._withheld_notices.append(notification)
+            return
         notification = self.handles.to_application(notification)
         match notification:
             case Closed(0, reason):
@@ -401,6 +490,11 @@ class Core:
                 self.has_quorum = has_quorum
                 if has_quorum:
                     self._send_deferred()
+            case Renewed():
+                self._on_renewed(notification)
+            case Recalled(reason):
+                self.keeper.end(self.keeper.state, _decode_text(reason))
+                self.tick()
             case ClusterView():
                 self._notify(CLUSTER, notification)
             case LockWanted(lock):

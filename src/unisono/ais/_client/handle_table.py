@@ -65,7 +65,7 @@ class HandleTable:
     def check(self) -> None:
         """Raise ConnectionLost if the application has not yet released a lost lock."""
         if self.lost:
-            raise ConnectionLost(f"{self._reason}; {_LOST_LOCK_HINT}")
+            raise lost_lock_error(self._reason)
 
     # -- while connected ---------------------------------------------------------------------------
 
@@ -100,7 +100,8 @@ class HandleTable:
                 self._track(CLUSTER, tracking if flags & _CHANGES else None)
             case clm.StopTracking():
                 self._track(CLUSTER, None)
-            case objects.Close(number) | lck.Unlock(number):  # discarded when sent
+            case objects.Close(number) | lck.Unlock(number):
+                self.release_lock(number)
                 self._application_ids.pop(self._daemon_ids.pop(number, 0), None)
         return result
 
@@ -124,12 +125,10 @@ class HandleTable:
         self.discard(number)
         self._close_reasons[number] = str(reason)
 
-    def release_lock(self, lock: int) -> bool:
-        """Stop tracking a lock, and return True if it had been lost."""
-        was_lost = lock in self.lost
+    def release_lock(self, lock: int) -> None:
+        """Stop tracking a lock."""
         self.lost.discard(lock)
         self.locks.pop(lock, None)
-        return was_lost
 
     def daemon_id(self, number: int) -> int:
         """Return the current daemon's ID for one of the application's IDs."""
@@ -167,9 +166,9 @@ class HandleTable:
 
     # -- reconnection ------------------------------------------------------------------------------
 
-    def on_disconnect(self, reason: ClusterError) -> None:
-        """Mark all held locks as lost because the connection has ended."""
-        self._mark_lost(list(self.locks), str(reason))
+    def lose_locks(self, reason: str) -> None:
+        """Mark all held locks as lost."""
+        self._mark_lost(list(self.locks), reason)
 
     def _mark_lost(self, locks: list[int], reason: str) -> None:
         self._reason = reason
@@ -188,6 +187,11 @@ class HandleTable:
         self.open_requests[number] = self.open_requests.pop(opened)
         daemon_id = self._daemon_ids[number] = self._daemon_ids.pop(opened)
         self._application_ids[daemon_id] = number
+
+
+def lost_lock_error(reason: str) -> ConnectionLost:
+    """Return the error with which requests fail until a lost lock has been released."""
+    return ConnectionLost(f"{reason}; {_LOST_LOCK_HINT}")
 
 
 def handle_of(key: Key) -> int:

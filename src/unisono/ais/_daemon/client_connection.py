@@ -31,7 +31,7 @@ from unisono.ais._services.requests import BATCHABLE
 from unisono.ais._wire.evt import EventDelivered, Unsubscribe
 from unisono.ais._wire.identity import ConnectionId, Principal
 from unisono.ais._wire.messages import NUMBERS, decode_message
-from unisono.ais._wire.objects import Close, Closed, Response
+from unisono.ais._wire.objects import END, Close, Closed, Response
 from unisono.ais._wire.stream import (
     RUN,
     Frame,
@@ -75,6 +75,9 @@ class ConnectionHandler(Protocol):
 
     def confirm(self, client: "ClientConnection", sequence: int) -> None:
         """Record that the client has received all responses up to `sequence`."""
+
+    def renew(self, client: "ClientConnection", number: int) -> None:
+        """Handle a renewal of the client's lease."""
 
     def on_requests_read(self) -> None:
         """Act on the requests so far, because this client has sent no more."""
@@ -130,6 +133,8 @@ class ClientConnection:
         self._is_flush_scheduled = False
         self._was_slow = False
         self.is_open = True
+        self.has_hung_up = False
+        """Whether the client has closed its end, and so knows that it holds no locks."""
         self._handshake_timer = self._loop.call_later(
             HANDSHAKE_SECONDS_MAX, self._on_handshake_timeout
         )
@@ -167,9 +172,10 @@ class ClientConnection:
         except BlockingIOError:
             return
         except OSError as reason:
-            self._close(reason.strerror or "connection lost")
+            self._on_socket_error(reason)
             return
         if not data:
+            self.has_hung_up = True
             self._close("closed by the client")
         elif writer is None or (writer.pid, writer.uid, writer.gid) != (
             self.principal.pid,
@@ -236,6 +242,11 @@ class ClientConnection:
                     f"{self._last}"
                 )
             self._handler.confirm(self, frame.sequence)
+        elif frame.kind == FrameKind.RENEW:
+            decode_body(frame)
+            if not 0 < frame.sequence <= END:
+                raise WireError(f"invalid renewal number {frame.sequence}: expected 1 to {END}")
+            self._handler.renew(self, frame.sequence)
         else:
             raise WireError(f"unexpected frame type {frame.kind} from a client")
 
@@ -344,7 +355,7 @@ class ClientConnection:
             self._loop.add_writer(self._stream, self._on_writable)
             return
         except OSError as reason:
-            self._close(reason.strerror or "connection lost")
+            self._on_socket_error(reason)
             return
         if self._was_slow:
             self._was_slow = False
@@ -386,6 +397,10 @@ class ClientConnection:
                 while self._output:
                     self._write()
             self._close(reason)
+
+    def _on_socket_error(self, error: OSError) -> None:
+        self.has_hung_up = isinstance(error, ConnectionError)
+        self._close(error.strerror or "connection lost")
 
     def _close(self, reason: str) -> None:
         if self.is_open:

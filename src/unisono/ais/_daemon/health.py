@@ -11,9 +11,6 @@ from unisono.ais._services.state import Origin
 from unisono.ais._wire.versions import CLIENT_LEVELS, GROUP_PROTOCOL
 from unisono.replicated._log import describe_cluster
 
-TWO_VOTERS: Final = (
-    "with two voters, the services stop if either fails, even with two_node or a quorum device"
-)
 ONE_OF_TWO: Final = (
     "If the other node is gone for good, stop this daemon and use `unisono store force-new-cluster`"
 )
@@ -53,6 +50,7 @@ def describe_health(
         "origin": _describe_origin(origin),
         "voters": {
             "expected": cluster.size if cluster else 0,
+            "failover": cluster.failover if cluster else "",
             "present": [each.name for each in voters if each.state == "present"],
             "missing": [each.name for each in voters if each.state != "present"],
         },
@@ -72,6 +70,8 @@ def describe_health(
         },
     }
     warnings = [*mismatches, *_list_warnings(health)]
+    if cluster and cluster.warning:
+        warnings.append(cluster.warning)
     if shared and origin.time and shared.required_state_id != health["state_id"]:
         if shared.state.context.timestamp - origin.time < NEW_STATE_WARNING_NS:
             warnings.append(_warn_of_new_state(origin))
@@ -103,9 +103,5 @@ def _list_warnings(health: dict[str, Any]) -> list[str]:
             "the state is kept in memory only, and is lost when the last daemon stops",
         ),
         (voters["missing"], f"voters are missing: {', '.join(voters['missing'])}"),
-        (
-            voters["expected"] == 2,
-            TWO_VOTERS,
-        ),
     )
     return [text for applies, text in candidates if applies]

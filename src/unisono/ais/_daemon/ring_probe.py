@@ -2,7 +2,7 @@
 
 The other nodes soon exclude such a daemon and release the locks of its node's clients. It reports
 nothing itself, so the only evidence that it works is a write that commits. Lock holders cannot wait
-that long, and are warned earlier by `ring_lease`.
+that long, and count down a lease.
 """
 
 import asyncio

@@ -14,7 +14,7 @@ import unisono
 from unisono._base.errors import WireError
 from unisono._base.lease_timing import FAILURE_DETECTION_SECONDS, default_lease
 from unisono._base.levels import Levels
-from unisono._base.values import Batch, Reason, Ring, View
+from unisono._base.values import Batch, Ring
 from unisono._client.aio.node import Node
 from unisono._client.quorum_watch import QuorumWatch
 from unisono._os.entropy import random_bytes
@@ -22,17 +22,13 @@ from unisono._runtime.sealed.group import SealedGroup, SealedNode, describe_excl
 from unisono._runtime.sealed.group_seal import Process
 from unisono._runtime.sealed.proven_members import ProvenView
 from unisono._runtime.sealed.sealed_members import SealedMembers
-from unisono.ais._daemon.ring_lease import RingLease
 from unisono.ais._wire.versions import GROUP_PROTOCOL, LEVELS, PeerVersion
 
 PURPOSE: Final = b"unisono-aisd group protocol %d" % GROUP_PROTOCOL
 BOOT_TIME: Final = Struct("<q")
 """The claim in a daemon's proofs."""
 QUORUM_MARKER: Final = b"l"
-"""The message with which a member gives its quorum update a position in the total order.
-
-It also renews the member's `RingLease`.
-"""
+"""The message with which a member gives its quorum update a position in the total order."""
 QUORUM_WAIT_SECONDS: Final = 2.0
 
 
@@ -71,9 +67,6 @@ class AisNode(SealedNode):
         self.instance = instance
         self.on_ring_status = on_ring_status
         self.version = PeerVersion(GROUP_PROTOCOL, levels)
-        self.lease = RingLease()
-        self.exited: set[int] = set()
-        """The nodes whose daemon has left the group by exiting, rather than by being excluded."""
         self.mismatches: list[str] = []
         """A description of each daemon in the group whose versions are incompatible with ours."""
         self.releases: dict[int, str] = {}
@@ -90,14 +83,12 @@ class AisNode(SealedNode):
 
 
 class _AisGroup(SealedGroup):
-    """Adds versions, boot times, the ring lease and quorum over libqb to the sealed group."""
+    """Adds versions, boot times and quorum over libqb to the sealed group."""
 
     def __init__(self, owner: AisNode, group: unisono.Group) -> None:
         super().__init__(group)
         self._owner = owner
         self._ring = 0
-        self._lease = owner.lease
-        self._lease.send_marker, self._lease.on_expiry = self._request_marker, self._on_ring_lost
         self._quorum = QuorumWatch(owner.instance, self._on_quorum_change)
         self._queries_quorum = owner.protocol == "qb"
         """Whether quorum must be queried separately, because views do not include it."""
@@ -109,7 +100,6 @@ class _AisGroup(SealedGroup):
     async def __aenter__(self) -> Self:
         await super().__aenter__()
         self._spawn(self._quorum.run())
-        self._spawn(self._lease.run(self._owner.node._exclusion_seconds))
         return self
 
     def _create_protocol(self) -> SealedMembers:
@@ -124,14 +114,6 @@ class _AisGroup(SealedGroup):
             raise WireError(f"invalid boot time of {len(claim)} bytes: expected {BOOT_TIME.size}")
         self._owner.record_boot_time(sender[0], *BOOT_TIME.unpack(claim))
 
-    async def _on_view(self, event: View) -> ProvenView | None:
-        # An exit ends the lock delay, so only that of an authenticated daemon counts.
-        daemons = event.left.keys() & self._visible
-        exited = self._owner.exited
-        exited.update(each.node_id for each in daemons if event.left[each] is not Reason.NODEDOWN)
-        exited.difference_update(member.node_id for member in event.members)
-        return await super()._on_view(event)
-
     async def _on_ring(self, ring: Ring) -> ProvenView | None:
         self._ring = ring.ring_id.seq
         return await self._refresh_quorum() if self._queries_quorum else None
@@ -139,18 +121,15 @@ class _AisGroup(SealedGroup):
     def _on_gap(self) -> None:
         super()._on_gap()
         self._is_lost = False
-        self._owner.exited.clear()
 
     def _receive(self, payload: bytes, batch: Batch) -> bytes | ProvenView | None:
         if payload != QUORUM_MARKER:
             return super()._receive(payload, batch)
         if batch.sender != self.me:
             return None
-        if not batch.transitional:
-            self._lease.renew()
-            if self._is_lost:
-                self._is_lost = False  # false alarm: the group is still connected
-                self._owner.on_ring_status(True)
+        if self._is_lost and not batch.transitional:
+            self._is_lost = False  # false alarm: the group is still connected
+            self._owner.on_ring_status(True)
         # The quorum service may already have reported a ring that the group has yet to deliver.
         if not self._queries_quorum or not self._quorum.is_known(self._ring):
             return None
@@ -199,13 +178,7 @@ class _AisGroup(SealedGroup):
     def _on_quorum_change(self) -> None:
         self._quorum_changed.set()
         if not self._quorum.has_notification:
-            self._on_ring_lost()
+            self._is_lost = True
+            self._owner.on_ring_status(False)
         elif self._is_lost or self._queries_quorum:
-            self._request_marker()
-
-    def _on_ring_lost(self) -> None:
-        self._is_lost = True
-        self._owner.on_ring_status(False)
-
-    def _request_marker(self) -> None:
-        self._send_unsealed(QUORUM_MARKER, safe=True)
+            self._send_unsealed(QUORUM_MARKER, safe=True)

@@ -191,6 +191,7 @@ class AisService:
             self._host.is_running,
         )  # fmt: skip
         self._state.configure(settings.common, settings.max_format_level, settings.state_id)
+        self._state.leases.configured_seconds = settings.lease_seconds
         sealed = self._sealed = AisNode(
             node, self._bind_rules(), self._host.boot_time(), self._members.record_boot_time,
             partial(self._log, Level.WARNING), self._instance, self._state.on_ring_status,
@@ -256,6 +257,7 @@ class AisService:
         if self._state is None or self._admission is None:
             return
         self._state.configure(settings.common, settings.max_format_level, settings.state_id)
+        self._state.leases.configured_seconds = settings.lease_seconds
         self._configure_admission(settings)
         for client in tuple(self._clients.values()):
             if reason := self._admission.rejection_reason(client.principal):
@@ -335,7 +337,7 @@ class AisService:
         self._paused.pop(client.ident, None)
         self._admission.release(client.principal)
         self._members.leave(client.ident)
-        self._state.disconnect(client.ident)
+        self._state.disconnect(client.ident, by_client=client.has_hung_up)
         principal = f"uid {client.principal.uid}, process {client.principal.pid}"
         self._log(Level.DEBUG, f"Connection {client.ident.number} ({principal}): {reason}")
 
@@ -360,6 +362,11 @@ class AisService:
         """Record that the client has received all responses up to `sequence`."""
         assert self._state is not None
         self._state.requests.confirm(client.ident, sequence)
+
+    def renew(self, client: ClientConnection, number: int) -> None:
+        """Pass a renewal of the client's lease to the replica."""
+        assert self._state is not None
+        self._state.renew(client.ident, number)
 
     def on_requests_read(self) -> None:
         """Send the requests that have been read, unless a batch is in flight."""

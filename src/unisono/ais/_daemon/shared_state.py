@@ -7,8 +7,8 @@ import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
+from math import inf
 from pathlib import Path
-from typing import Final
 
 import unisono
 from unisono._base.errors import CommitUnknown, CsError
@@ -17,6 +17,7 @@ from unisono._runtime.logs.log_messages import Level
 from unisono.ais._daemon.clocks import Clocks
 from unisono.ais._daemon.deadline_timer import DeadlineTimer
 from unisono.ais._daemon.divergence import DivergenceDetector
+from unisono.ais._daemon.leases import RECALL_SECONDS, Leases
 from unisono.ais._daemon.local_settings import LocalSettings
 from unisono.ais._daemon.reasons import (
     DIVERGED,
@@ -42,9 +43,8 @@ from unisono.ais._services.operation_queue import Account, OperationQueue, pack,
 from unisono.ais._services.requests import Requests, with_steady_time
 from unisono.ais._services.state import Snapshot, State
 from unisono.ais._wire.identity import ConnectionId, NodeRule, Principal, Trust
-from unisono.ais._wire.lck import Lock
 from unisono.ais._wire.messages import (
-    NUMBERS,
+    DROPPED,
     Announcement,
     ClientProcess,
     Operation,
@@ -65,7 +65,6 @@ from unisono.ais._wire.records import encode
 from unisono.ais._wire.series import split_run
 from unisono.ais._wire.versions import (
     LEVELS,
-    LOCK_DELAY_LEVEL,
     NO_LEVEL,
     UnsupportedLevel,
     check_level,
@@ -82,8 +81,6 @@ from unisono.replicated._log import (
     open_store,
 )
 from unisono.replicated._server.admin.ais_log import AIS_LOG_NAME, serve_admin_socket
-
-_LOCK: Final = NUMBERS[Lock]
 
 
 class SharedState:
@@ -155,7 +152,7 @@ class SharedState:
         """The sequence number of the daemon's own operations, which makes each of them unique."""
         self.divergence = DivergenceDetector(node, self.state, self._write_own, log)
         self._pending_own_ops: dict[OperationType, bytes] = {}
-        """The COMPARE, DIGEST and RENEW operations that are waiting to be sent."""
+        """The COMPARE, DIGEST, RENEW and EXPIRE operations that are waiting to be sent."""
         self._nodes: tuple[int, ...] = ()
         """The nodes that take part in the view, excluding lagging ones."""
         self._is_in_sync = False
@@ -170,8 +167,7 @@ class SharedState:
         self._is_committing = False
         """Whether a batch is in flight. The next one collects everything that arrives meanwhile."""
         self._scheduled_send: asyncio.Handle | None = None
-        self._lockers: set[ConnectionId] = set()
-        """The local connections that have ever requested a lock."""
+        self.leases = Leases(node, self.state, self._write_own)
         self._probe = RingProbe(self._request_tick, self._on_stall)
         self.driver: ReplicaDriver | None = None
         self._node: AisNode
@@ -186,6 +182,9 @@ class SharedState:
         """Why requests cannot be served, or an empty string."""
         if self.has_quorum:
             return ""
+        if self.driver and (reason := self.driver.explain_lost_peer()):
+            is_inquorate = self._unavailable_reason == NO_QUORUM
+            return f"this node has no quorum; {reason}" if is_inquorate else reason
         own_reasons = NO_QUORUM, RING_LOST, STALLED, WRONG_STATE
         if self.driver is None or self._unavailable_reason in own_reasons:
             return self._unavailable_reason.decode().partition(";")[0]
@@ -210,27 +209,32 @@ class SharedState:
             Operation(OperationType.CONNECT, connection, 0, body=encode(Principal, principal))
         )
 
-    def disconnect(self, connection: ConnectionId) -> None:
-        """Announce that a client has disconnected, which releases everything it held."""
+    def disconnect(self, connection: ConnectionId, *, by_client: bool = True) -> None:
+        """Announce that a connection has closed. Only its client can end its lease that way."""
         if connection in self._accounts:
             self.requests.end(connection)
             # Without quorum the queue does not drain, so short-lived clients must not fill it.
             account = self._accounts[connection]
             if self.has_quorum or not self._queue.withdraw(account, connection):
-                self._write(Operation(OperationType.DISCONNECT, connection, 0))
+                body = b"" if by_client else DROPPED
+                self._write(Operation(OperationType.DISCONNECT, connection, 0, body=body))
             del self._accounts[connection]
             self._unannounced.discard(connection)
-            self._lockers.discard(connection)
+            self.leases.requested.pop(connection, None)
+
+    def renew(self, connection: ConnectionId, number: int) -> None:
+        """Submit a renewal. It overtakes queued requests, and waits if there is no quorum."""
+        self.leases.requested[connection] = number
+        self._send_soon()
 
     def request(self, connection: ConnectionId, sequence: int, body: bytes) -> None:
         """Submit a client's request. The response is passed to `deliver`."""
         if not self.has_quorum:
-            self._deliver(
-                Reply(connection, sequence, Response(CsError.TRY_AGAIN, self._unavailable_reason))
-            )
+            reason = self._unavailable_reason
+            if self.driver and self.driver.explain_lost_peer():
+                reason = f"{self.unavailable_reason}; the request was not executed".encode()
+            self._deliver(Reply(connection, sequence, Response(CsError.TRY_AGAIN, reason)))
             return
-        if body[:2] == _LOCK:
-            self._lockers.add(connection)
         body = with_steady_time(body, self._clocks.to_steady_time)
         self.requests.add(connection, sequence, body)
         self._send_soon()
@@ -319,13 +323,12 @@ class SharedState:
             needs_ring_quorum=True,
         )
         driver.on_status, self._node = self._on_status, node
-        node.lease.has_locks = lambda: self.state.locks.has_holder_on(self.node)
-        node.lease.expects_locks = lambda: bool(self._lockers)
-        node.lease.on_acquired = self._send_soon
-        stall_timeout = await node.read_stall_timeout()
+        stall_timeout = self.leases.stall_timeout = await node.read_stall_timeout()
         tasks = [
             asyncio.create_task(self.divergence.run(self._is_leader)),
             asyncio.create_task(self._probe.run(stall_timeout)),
+            asyncio.create_task(self.leases.follow_ring(node.node._exclusion_seconds)),
+            asyncio.create_task(self.leases.expire()),
         ]
         try:
             async with driver.run(node, group), serve_admin_socket(state_dir, driver):
@@ -350,8 +353,21 @@ class SharedState:
         try:
             self.send()
             await self._loop.create_future()
+        except asyncio.CancelledError:
+            await self._hand_over_locks()
+            raise
         finally:
             self._is_started = False
+
+    async def _hand_over_locks(self) -> None:
+        await self.leases.recall(self._deliver, self._can_commit)
+        final = self.leases.encode_final_leases(self._clocks.now())
+        if final and self.driver and self._can_commit():
+            with suppress(TimeoutError, CommitUnknown):
+                await asyncio.wait_for(self.driver.commit(*pack(final)), RECALL_SECONDS)
+
+    def _can_commit(self) -> bool:
+        return self.has_quorum and self.driver is not None and not self.driver.stopped.is_set()
 
     def _send_soon(self) -> None:
         if self._scheduled_send is None and not self._is_committing:
@@ -384,6 +400,8 @@ class SharedState:
             return
         if unknown is not None:
             self._notify_clients(Closed(0, LOST))
+        for answer in self.leases.confirm():
+            self._deliver(answer)
         if not self.has_quorum and self._unavailable_reason == STALLED:
             self._unavailable_reason = NO_STATE
             self._on_status()
@@ -396,17 +414,18 @@ class SharedState:
         batch: list[bytes] = []
         if self._must_send_joined or self._clocks.was_wall_clock_set:
             self._must_send_joined = False
-            batch += self._encode_exits()
             batch.append(self._encode_own(OperationType.JOINED, self._encode_announcement()))
         if self._settings.should_replace(self.state):
             batch.append(self._encode_own(OperationType.SETTINGS, self._settings.encoded))
+        if self.leases.requested:
+            batch += self.leases.take_renewals(self._clocks.now())
         while self._pending_own_ops:
             batch.append(self._encode_own(*self._pending_own_ops.popitem()))
         waiting: list[ConnectionId] = []
         # Until then, clients could read sections that have expired during an outage.
         if not self.state.daemons.has_majority_announced:
             self._awaits_announcements = True
-        elif not self._lockers or self._node.lease.acquire():
+        else:
             for operation in self._queue.take(AIS_BATCH_BYTES_MAX, self._weigh):
                 self.requests.written(operation)
                 batch.append(encode_operation(operation._replace(time=self._clocks.now())))
@@ -416,13 +435,6 @@ class SharedState:
             batch.append(self._encode_own(OperationType.TICK))
             self._ticks[batch[-1]] = waiting
         return batch
-
-    def _encode_exits(self) -> list[bytes]:
-        """Return an EXITED operation if JOINED would delay locks needlessly."""
-        nodes = tuple(filter(self.state.locks.has_holder_on, sorted(self._node.exited)))
-        if not nodes or self.state.level < LOCK_DELAY_LEVEL:
-            return []
-        return [self._encode_own(OperationType.EXITED, encode(tuple[int, ...], nodes))]
 
     def _encode_announcement(self) -> bytes:
         fields = self._accepted_levels, self._rules, self._settings.digest
@@ -493,7 +505,7 @@ class SharedState:
                 self._deferred = None
 
     def start_view(self, index: int, view: ViewRecord) -> None:
-        """Record the membership. A lagging daemon's clients keep their locks."""
+        """Record the membership. A lagging daemon's clients stay connected."""
         active = {participant.process[0] for participant in view.participants}
         self._nodes = tuple(sorted(active))
         configuration = view.configuration
@@ -551,6 +563,8 @@ class SharedState:
         match event:
             case unisono.View(quorate=False):
                 self._suspend_service(NO_QUORUM)
+                if self.driver and self.driver.explain_lost_peer():
+                    self._log(Level.NOTICE, f"Waiting for other daemons: {self.unavailable_reason}")
             case unisono.Gap():
                 self._suspend_service(RING_LOST)
             case Waiting(nodes=missing, reason=reason):
@@ -621,13 +635,15 @@ class SharedState:
         elif not self.has_quorum:
             self._clocks.resume(self.state.context)
             self.has_quorum = True
+            self.leases.serving_since = self._loop.time()
             self._log(Level.NOTICE, f"Serving client requests; nodes: {self._nodes}")
             self._notify_clients(QuorumChanged(True))
 
     def _suspend_service(self, reason: bytes) -> None:
-        """Stop serving and notify clients immediately, since their locks may soon be reassigned."""
+        """Stop serving and notify the clients."""
         self._unavailable_reason = reason
         self._clocks.pause()
+        self.leases.serving_since = inf
         if self.has_quorum:
             self.has_quorum = False
             self._log(Level.WARNING, f"Rejecting client requests: {reason.decode()}")

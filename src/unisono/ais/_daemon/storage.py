@@ -67,6 +67,7 @@ def describe_daemons(view: ViewRecord) -> Daemons:
     nodes = (
         present.get(voter.id, voter.name.removeprefix("node"))
         for voter in view.configuration.voters
+        for _ in range(2 if voter.id == view.configuration.sole else 1)
     )
     return Daemons(
         tuple(DaemonProcess(*each) for each in sorted(processes)),

@@ -203,6 +203,7 @@ class _Reader:
             ais.text("state_dir"),
             ais.number("max_format_level"),
             ais.text("state_id").lower(),
+            lease_seconds=ais.number("lease_seconds"),
         )
 
     def _read_logging(self) -> LoggingSettings:

@@ -25,7 +25,10 @@ class Daemons:
     processes: tuple[DaemonProcess, ...]
     """The daemons in the group, even if they are lagging."""
     voters: tuple[int, ...]
-    """The nodes of the voters, even if they are absent."""
+    """The nodes of the voters, even if they are absent.
+
+    One of two voters that has taken over is listed twice, which makes it a majority.
+    """
     announcements: dict[int, Announcement]
     """The announcements made in this view, by node."""
 

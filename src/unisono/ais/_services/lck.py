@@ -2,19 +2,22 @@
 
 A request never overtakes a waiting one, except when a connection that holds a shared lock requests
 another. A lock is released with its connection, or becomes an orphan that only a purge removes.
-If the holder's node was excluded, the holder may not know yet, so the lock first stays in force for
-a *lock delay* (Burrows, "The Chubby Lock Service", 2006).
+
+Locks are covered by their connection's lease (see `unisono._base.holds`). If a lock's handle is
+closed without its holder, it is *delayed*: it stays in force until the holder lets go or the
+lease expires, and the lease cannot be renewed meanwhile. Format level 2 has a fixed delay instead.
 
 Timeouts and grants are totally ordered. The requests are defined in `unisono.ais._wire.lck`.
 """
 
 from collections.abc import Container, ValuesView
 from itertools import takewhile
-from typing import Final
+from typing import Final, NamedTuple
 
 from unisono._base.errors import CsError
 from unisono._base.event import event
-from unisono.ais._limits import AIS_DEADLOCK_STEPS_MAX
+from unisono._base.lease_timing import CLOCK_RATE_RATIO_MAX
+from unisono.ais._limits import AIS_DEADLOCK_STEPS_MAX, AIS_LOCK_DELAY_NS
 from unisono.ais._services.arguments import check_lock_flags
 from unisono.ais._services.collection import Collection, Handlers, Object
 from unisono.ais._services.context import Context, Pending, RequestError
@@ -28,8 +31,18 @@ from unisono.ais._wire.objects import END, Done, Kind, Opened, Quota, Unlink, ad
 
 _TIMEOUT: Final = 0
 _DELAYED: Final = 1 << 16
-"""The flag of a lock in its lock delay, which ends at `Lock.deadline`. Clients cannot set it."""
+"""The flag of a delayed lock. Clients cannot set it."""
 _RIGHTS: Final = Right.OPEN | Right.LOCK
+FORGOTTEN: Final = ConnectionId(0, 0, 0)
+"""Stands for the holders in lost operations. Nothing is granted while it has a lease."""
+
+
+class Lease(NamedTuple):
+    """The last renewal of a connection's lease."""
+
+    renewal: int
+    duration: int
+    """The length in nanoseconds, or 0 if the client never renewed and relies on its daemon."""
 
 
 @event
@@ -71,6 +84,11 @@ class Resources(Collection[Resource]):
         """The locks that each connection is waiting for, with their resources."""
         self._charged: set[int] = set()
         """The IDs of the resources that count against their owners' quotas."""
+        self.leases: dict[ConnectionId, Lease] = {}
+        self._holdings: dict[ConnectionId, dict[int, Lock]] = {}
+        """The held and delayed locks of each connection."""
+        self._unlinked: dict[int, bytes] = {}
+        """The names of unlinked resources, whose delayed locks hold up their successors."""
 
     def handlers(self) -> Handlers:
         return {
@@ -78,6 +96,7 @@ class Resources(Collection[Resource]):
             wire.Lock: self.lock,
             wire.Unlock: self.unlock,
             wire.Purge: self.purge,
+            wire.EndLease: self.relinquish,
         }
 
     # -- Requests ----------------------------------------------------------------------------------
@@ -113,7 +132,10 @@ class Resources(Collection[Resource]):
         ]:
             context.begin_mutation()
             for ident in unacknowledged:
-                self._drop(resource, ident)
+                if resource.held[ident].connection in self.leases:  # another session may use it
+                    resource.held[ident].flags &= ~int(LockFlag.ORPHAN)
+                else:
+                    self._drop(resource, ident)
             self._grant(resource)
         is_blocked = self._is_blocked(resource, lock)
         if refusal := self._refusal(resource, lock, is_blocked=is_blocked):
@@ -135,15 +157,18 @@ class Resources(Collection[Resource]):
 
     def unlock(self, connection: ConnectionId, request: wire.Unlock) -> Done:
         """Release a lock and grant it to the next waiters."""
-        resource = self._by_lock.get(request.lock)
-        lock = resource and resource.held.get(request.lock)
-        if not resource or not lock or not lock.handle or lock.connection != connection:
+        lock = self._holdings.get(connection, {}).get(request.lock)
+        if lock is None:
             raise RequestError(CsError.BAD_HANDLE, "lock is not held by this connection")
         if request.timeout <= 0:
             raise RequestError(CsError.TIMEOUT)
         self.context.begin_mutation()
-        self._drop(resource, request.lock)
-        self._grant(resource)
+        resource = self._by_lock[request.lock]
+        if lock.handle:
+            self._drop(resource, request.lock)
+            self._grant(resource)
+        else:
+            self._end_delay(resource, request.lock)
         return DONE
 
     def purge(self, connection: ConnectionId, request: wire.Purge) -> Done:
@@ -163,6 +188,75 @@ class Resources(Collection[Resource]):
         self.context.audit(principal, self.kind, "purge", resource.name, resource.ident)
         self._grant(resource)
         return Done(len(orphans))
+
+    def relinquish(self, connection: ConnectionId, request: wire.EndLease) -> Done:
+        """End the lease of a lost connection, if it belonged to the caller's process."""
+        lost = request.connection
+        if lost in self.leases and lost not in self.context.connections:
+            principal = self.principal_of(connection)
+            if any(lock.principal == principal for lock in self._holdings.get(lost, {}).values()):
+                self.context.begin_mutation()
+                self.end_lease(lost)
+        return DONE
+
+    # -- Leases ------------------------------------------------------------------------------------
+
+    def renew(self, connection: ConnectionId, lease: Lease) -> None:
+        """Record a renewal. A lease never shrinks, since its holder might miss the answer."""
+        previous = self.leases.get(connection, Lease(0, 0))
+        if lease.renewal > previous.renewal and self.is_renewable(connection):
+            self.leases[connection] = Lease(lease.renewal, max(lease.duration, previous.duration))
+
+    def is_renewable(self, connection: ConnectionId) -> bool:
+        """Return True if the connection exists and none of its locks has been taken away."""
+        locks = self._holdings.get(connection, {}).values()
+        return connection in self.context.connections and all(lock.handle for lock in locks)
+
+    def is_holder(self, connection: ConnectionId) -> bool:
+        """Return True if other clients may have to wait for this connection's lease."""
+        return connection in self._holdings or connection == FORGOTTEN
+
+    def find_holder_pid(self, connection: ConnectionId) -> int:
+        """Return the process ID of a connection that has locks, or 0 if it is unknown."""
+        return next((each.principal.pid for each in self._holdings.get(connection, {}).values()), 0)
+
+    def list_leases_in_use(self) -> dict[ConnectionId, Lease]:
+        """Return the leases that can expire."""
+        leases = self.leases
+        return {each: leases[each] for each in (*self._holdings, FORGOTTEN) if each in leases}
+
+    def await_lease(self, connection: ConnectionId, handle: int = 0) -> None:
+        """Delay a connection's locks, or those of one handle, until its lease ends."""
+        for lock in self._holdings.get(connection, {}).values():
+            if lock.handle and handle in (0, lock.handle):
+                lock.handle, lock.flags, lock.deadline = 0, lock.flags | _DELAYED, END
+                self.leases.setdefault(connection, Lease(0, 0))
+
+    def await_forgotten_leases(self) -> None:
+        """Grant nothing until the leases that lost operations may have renewed are over."""
+        longest = max((each.duration for each in self.leases.values()), default=0)
+        self.leases[FORGOTTEN] = Lease(self.context.new_id(), longest)
+
+    def end_lease(self, connection: ConnectionId) -> None:
+        """Discard the lease of a connection that is gone, and end the delay of its locks."""
+        if self.leases.pop(connection, None) is None:
+            return
+        for ident in sorted(self._holdings.get(connection, ())):
+            self._end_delay(self._by_lock[ident], ident)
+        if connection == FORGOTTEN:
+            for resource in self.objects.values():
+                self._grant(resource)
+
+    def replace_leases_with_delays(self) -> None:
+        """Convert the state for a format level that has no leases."""
+        self.end_lease(FORGOTTEN)
+        for connection, lease in self.list_leases_in_use().items():
+            delay = max(int(lease.duration * CLOCK_RATE_RATIO_MAX), AIS_LOCK_DELAY_NS)
+            for ident, lock in self._holdings[connection].items():
+                if not lock.handle:
+                    lock.deadline = add_duration(self.context.now, delay)
+                    self._set_deadline(self._by_lock[ident], ident, lock)
+        self.leases.clear()
 
     # -- Implicit release and cancellation ---------------------------------------------------------
 
@@ -184,19 +278,18 @@ class Resources(Collection[Resource]):
         lock = resource.held[ident]
         if lock.flags & LockFlag.ORPHAN:
             lock.flags &= ~_DELAYED
+            self._remove_holding(ident, lock)
             self.context.deadlines.cancel(self._deadline_key(resource, ident))
         else:
             self._drop(resource, ident)
             self._grant(resource)
             self.settle(resource)
 
-    def has_holder_on(self, node: int) -> bool:
-        """Return True if a client on `node` holds a lock."""
-        return any(
-            lock.handle and lock.connection.node == node
-            for resource in self.objects.values()
-            for lock in resource.held.values()
-        )
+    def revoke(self, resource: Resource, handle: int, reason: str) -> None:
+        """Close a handle whose client may still be using its locks."""
+        if (connection := resource.handles[handle].connection) in self.leases:
+            self.await_lease(connection, handle)
+        super().revoke(resource, handle, reason)
 
     def on_close(self, resource: Resource, handle: int) -> None:
         """Abort the handle's waiting requests and release or orphan its locks."""
@@ -207,6 +300,7 @@ class Resources(Collection[Resource]):
             if lock.handle == handle:
                 if lock.flags & LockFlag.ORPHAN:
                     lock.handle = 0
+                    self._remove_holding(ident, lock)
                 else:
                     self._drop(resource, ident)
         self._grant(resource)
@@ -229,8 +323,12 @@ class Resources(Collection[Resource]):
         """Revoke all locks, so that none coexists with a lock on a new resource of this name."""
         for ident in list(resource.waiting):
             self.cancel(resource, ident, CsError.BAD_HANDLE)
-        for ident in list(resource.held):
-            self._drop(resource, ident)
+        self._unlinked[resource.ident] = resource.name
+        for ident, lock in list(resource.held.items()):
+            if lock.connection in self.leases and ident in self._holdings.get(lock.connection, ()):
+                lock.flags &= ~int(LockFlag.ORPHAN)
+            else:
+                self._drop(resource, ident)
         for handle in list(resource.handles):
             self.revoke(resource, handle, "root has deleted the lock resource")
 
@@ -240,6 +338,9 @@ class Resources(Collection[Resource]):
         is_needed = resource.handles if resource.is_unlinked else self.is_in_use(resource)
         if not (is_needed or resource.held) and resource.ident in self.objects:
             self.remove(resource)
+            name = self._unlinked.pop(resource.ident, None)
+            if name in self.names:
+                self._grant(self.names[name])
 
     def expire(self, resource: Resource, deadline_type: int, name: bytes) -> None:
         """Fail a waiting request whose timeout has expired, or end a lock delay."""
@@ -264,8 +365,12 @@ class Resources(Collection[Resource]):
 
     # -- Granting ----------------------------------------------------------------------------------
 
+    def _is_barred(self, resource: Resource) -> bool:
+        """Return True if the resource may have holders besides those that it lists."""
+        return FORGOTTEN in self.leases or resource.name in self._unlinked.values()
+
     def _is_blocked(self, resource: Resource, lock: Lock) -> bool:
-        if _conflicts(resource, lock):
+        if _conflicts(resource, lock) or self._is_barred(resource):
             return True
         # A current holder must not queue behind requests that are waiting for it.
         return bool(resource.waiting) and all(
@@ -327,7 +432,7 @@ class Resources(Collection[Resource]):
     def _grant(self, resource: Resource) -> None:
         """Grant waiting locks in order until one conflicts with the holders."""
         for ident, lock in list(resource.waiting.items()):
-            if _conflicts(resource, lock):
+            if _conflicts(resource, lock) or self._is_barred(resource):
                 return
             self._drop(resource, ident)
             if lock.sequence not in self.context.connections[lock.connection].pending:
@@ -349,8 +454,15 @@ class Resources(Collection[Resource]):
         self.context.use(lock.principal, Quota.LOCKS)
         if ident in resource.waiting:
             self._waits.setdefault(lock.connection, {})[ident] = resource
+        elif lock.handle or lock.flags & _DELAYED:
+            self._holdings.setdefault(lock.connection, {})[ident] = lock
         if ident in resource.waiting or lock.flags & _DELAYED:
             self._set_deadline(resource, ident, lock)
+
+    def _remove_holding(self, ident: int, lock: Lock) -> None:
+        holdings = self._holdings.get(lock.connection, {})
+        if holdings.pop(ident, None) and not holdings:
+            del self._holdings[lock.connection]
 
     def _set_deadline(self, resource: Resource, ident: int, lock: Lock) -> None:
         self.context.deadlines.set(self._deadline_key(resource, ident), lock.deadline)
@@ -363,6 +475,7 @@ class Resources(Collection[Resource]):
         self.context.deadlines.cancel(self._deadline_key(resource, ident))
         lock = resource.held.pop(ident, None) or resource.waiting.pop(ident)
         del self._by_lock[ident]
+        self._remove_holding(ident, lock)
         self.context.use(lock.principal, Quota.LOCKS, -1)
         waits = self._waits.get(lock.connection, {})
         waits.pop(ident, None)
@@ -383,6 +496,8 @@ class Resources(Collection[Resource]):
     def index(self, resource: Resource) -> None:
         """Register the resource and its locks."""
         super().index(resource)
+        if resource.is_unlinked:
+            self._unlinked[resource.ident] = resource.name
         for locks in (resource.held, resource.waiting):
             for ident, lock in locks.items():
                 self._index_lock(resource, ident, lock)

@@ -16,7 +16,7 @@ from unisono._base.config.directive import (
     text,
 )
 from unisono._base.limits import NODES_MAX
-from unisono.ais._limits import AIS_GRACE_SECONDS
+from unisono.ais._limits import AIS_GRACE_SECONDS, AIS_LEASE_SECONDS_MAX
 from unisono.ais._wire.objects import LIMITS, Quota
 
 _MEANINGS: Final = {
@@ -113,6 +113,14 @@ SECTIONS: Final[dict[str, SectionSchema]] = {
                 "Highest format level that the cluster may use. Set it on any node to keep a "
                 "rollback to an older release possible. 0 means no limit.",
                 high=U32_MAX,
+            ),
+            number(
+                "lease_seconds",
+                0,
+                "Lease of the locks of this node's clients. They survive a pause of the cluster "
+                "of three quarters of this time, and pass on after 1.1 times as long if their "
+                "holder is silent. 0 derives it from the ring's timeouts.",
+                high=AIS_LEASE_SECONDS_MAX,
             ),
             number(
                 "grace_seconds",

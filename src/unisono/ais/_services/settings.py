@@ -31,3 +31,5 @@ class DaemonSettings(NamedTuple):
     """The highest format level to announce, or 0 for the highest that this release supports."""
     state_id: str = ""
     """The ID of the only state that may be served, or empty to serve any."""
+    lease_seconds: int = 0
+    """The lease of local clients, or 0 to derive it from the ring's timeouts."""

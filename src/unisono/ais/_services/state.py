@@ -20,6 +20,7 @@ from unisono._base.levels import Levels
 from unisono._base.limits import AIS_GROUPS_MAX
 from unisono.ais._limits import (
     AIS_FAULTS_MAX,
+    AIS_LEASE_SECONDS_MAX,
     AIS_LOCK_DELAY_NS,
     AIS_LOST_CONNECTION_TTL_NS,
     AIS_LOST_CONNECTIONS_MAX,
@@ -40,7 +41,7 @@ from unisono.ais._services.context import (
 from unisono.ais._services.daemons import ConnectionHistory, Daemons
 from unisono.ais._services.evt import Channels
 from unisono.ais._services.groups import Groups
-from unisono.ais._services.lck import Resources
+from unisono.ais._services.lck import Lease, Resources
 from unisono.ais._services.msg import Queues
 from unisono.ais._services.nodes import anonymous_principal, apply_node_rule, find_rule
 from unisono.ais._services.policy import check_effective, check_entries, decide
@@ -94,14 +95,16 @@ from unisono.ais._wire.objects import (
 )
 from unisono.ais._wire.records import NUMBER, decode, encode
 from unisono.ais._wire.series import Series, decode_run
-from unisono.ais._wire.versions import LEVELS, LOCK_DELAY_LEVEL, NO_LEVEL, check_level
+from unisono.ais._wire.versions import LEASE_LEVEL, LEVELS, LOCK_DELAY_LEVEL, NO_LEVEL, check_level
 
 COLLECTIONS: Final = (Checkpoints, Channels, Queues, Groups, Resources)
 FAULT: Final = b"internal service error; see the daemon's log"
+EXPIRED: Final = b"the lease of this session's locks has expired"
 _COMMON: Final = 0
 _CONNECTION: Final = 255
 _LOST_CONNECTION: Final = 254
 _ABSENCE: Final = 253
+_LEASE: Final = 252
 _ID_GAP: Final = 2**32
 """How far IDs jump to pass any that lost operations may have used, if the clock cannot tell."""
 _HANDLED: Final = Pending(0, 0)
@@ -148,6 +151,13 @@ class _LostConnectionRecord(NamedTuple):
 
     ident: ConnectionId
     lost: LostConnection
+
+
+class _LeaseRecord(NamedTuple):
+    """The snapshot record of a lease."""
+
+    ident: ConnectionId
+    lease: Lease
 
 
 class State:
@@ -224,6 +234,8 @@ class State:
             self._token_base = token_base
             is_ahead = token_base > context.last_id
             context.last_id = token_base if is_ahead else context.last_id + _ID_GAP
+            if self.level >= LEASE_LEVEL:
+                self.locks.await_forgotten_leases()
         # Without this, a message or lock could go to a dead client before its daemon's JOINED.
         self._disconnect(
             (each for each in self.connections if each.node in restarted), may_return=True
@@ -267,7 +279,9 @@ class State:
             case OperationType.CONNECT:
                 self._on_connect(origin, decode(Principal, operation.body))
             case OperationType.DISCONNECT:
-                self._disconnect(item for item in (origin,) if item in self.context.connections)
+                self._disconnect({origin} & self.connections.keys())
+                if not operation.body:
+                    self.locks.end_lease(origin)
             case OperationType.JOINED:
                 if operation.body:
                     self._on_announcement(origin.node, decode(Announcement, operation.body))
@@ -276,8 +290,8 @@ class State:
                 for process in decode(tuple[ClientProcess, ...], operation.body):
                     if process.node == origin.node:
                         self.context.absent_holders.renew(process, self._grace_deadline())
-            case OperationType.EXITED if self.level >= LOCK_DELAY_LEVEL:
-                self._on_exited(decode(tuple[int, ...], operation.body))
+            case OperationType.EXITED | OperationType.LEASE | OperationType.EXPIRE:
+                self._on_lock_operation(operation)
             case OperationType.SETTINGS:
                 if find_rule(origin.node, self._rules).trust != Trust.FULL:
                     raise WireError(f"node {origin.node} is not trusted to change the settings")
@@ -291,6 +305,40 @@ class State:
             case _:
                 raise WireError(f"unknown operation type {operation.input}")
 
+    def _on_lock_operation(self, operation: Operation) -> None:
+        match operation.input:
+            case OperationType.EXITED if self.level == LOCK_DELAY_LEVEL:
+                self._on_exited(decode(tuple[int, ...], operation.body))
+            case OperationType.LEASE if self.level >= LEASE_LEVEL:
+                lease = Lease(operation.sequence, decode(int, operation.body))
+                if lease.renewal > END or not 0 < lease.duration <= AIS_LEASE_SECONDS_MAX * SECOND:
+                    raise WireError(f"invalid renewal: {lease}")
+                self.locks.renew(operation.connection, lease)
+            case OperationType.EXPIRE if self.level >= LEASE_LEVEL:
+                if self.may_expire(operation.connection.node):
+                    self._on_expiry(decode(dict[ConnectionId, int], operation.body))
+            case _:
+                raise WireError(f"unknown operation type {operation.input} at level {self.level}")
+
+    def may_expire(self, node: int) -> bool:
+        """Return True if a daemon may end leases: a fully trusted one, unless none is present."""
+        nodes = node, *self.daemons.announcements
+        trusted = [each for each in nodes if find_rule(each, self._rules).trust == Trust.FULL]
+        return node in trusted or not trusted
+
+    def _on_expiry(self, renewals: Mapping[ConnectionId, int]) -> None:
+        """End leases with their connections, so that no later renewal is confirmed."""
+        leases = self.locks.list_leases_in_use()
+        expired = [
+            each for each in renewals if each in leases and leases[each].renewal == renewals[each]
+        ]
+        connected = [each for each in expired if each in self.connections]
+        for ident in connected:
+            self.context.notify(ident, Closed(0, EXPIRED))
+        self._disconnect(connected, may_return=True)
+        for ident in expired:
+            self.locks.end_lease(ident)
+
     def _on_announcement(self, node: int, announcement: Announcement) -> None:
         if not NO_LEVEL < announcement.levels.low <= announcement.levels.high:
             raise WireError(f"node {node} announced invalid format levels: {announcement.levels}")
@@ -301,6 +349,8 @@ class State:
         self._rules = announcement.rules  # daemons with different rules exclude each other
         self.daemons.announcements[node] = announcement
         self.level = self.daemons.choose_level(self.level)
+        if self.level < LEASE_LEVEL:
+            self.locks.replace_leases_with_delays()
         if self.level < LOCK_DELAY_LEVEL:
             self.locks.end_delays()  # an older release would take them for orphans
         if not self.daemons.has_majority_announced:
@@ -352,9 +402,15 @@ class State:
             or (connection.node == daemon.node and connection.incarnation < daemon.incarnation)
         ]
         excluded = {connection for connection in departed if connection.node not in members}
-        if excluded and self.level >= LOCK_DELAY_LEVEL:
+        if self.level >= LEASE_LEVEL:
+            for connection in sorted(excluded):
+                self.locks.await_lease(connection)
+        elif excluded and self.level == LOCK_DELAY_LEVEL:
             self.locks.delay_release(excluded, add_duration(self.context.now, AIS_LOCK_DELAY_NS))
         self._disconnect(departed, may_return=True)
+        for connection, lease in list(self.locks.leases.items()):
+            if connection.node == daemon.node and not lease.duration:  # its daemon has told it
+                self.locks.end_lease(connection)
 
     def _on_exited(self, nodes: Iterable[int]) -> None:
         """Release clients without a lock delay, because they have seen their daemon exit."""
@@ -428,7 +484,7 @@ class State:
         self.context.use(principal, Quota.CONNECTIONS)
 
     def _disconnect(self, departed: Iterable[ConnectionId], *, may_return: bool = False) -> None:
-        """Remove connections and release everything that they held, atomically.
+        """Remove connections and release all that they held except leased locks, atomically.
 
         If `may_return` is set, only their daemon was lost. Their objects are then kept for a grace
         period, and their responses so that the clients can query the outcomes.
@@ -445,6 +501,10 @@ class State:
         for wait in waits:
             self._end_wait(*wait)
         for ident, connection in leaving:
+            if not self.locks.is_holder(ident):
+                self.locks.end_lease(ident)
+            elif ident in self.locks.leases:
+                self.locks.await_lease(ident)
             for handle in sorted(connection.handles):
                 collection = self._collection_of(handle)
                 if may_return:
@@ -703,6 +763,8 @@ class State:
             )
         for absence in context.absent_holders:
             yield bytes([_ABSENCE]) + encode(Absence, absence)
+        for ident, lease in self.locks.leases.items():
+            yield bytes([_LEASE]) + encode(_LeaseRecord, _LeaseRecord(ident, lease))
         for kind, collection in self.collections.items():
             for record in collection.snapshot():
                 yield bytes([kind]) + record
@@ -780,6 +842,9 @@ class Snapshot:
             context.connections[ident] = connection
             context.use(connection.principal, Quota.CONNECTIONS)
             context.charge_responses(connection)
+        elif kind == _LEASE:
+            ident, lease = decode(_LeaseRecord, record)
+            context.collections[Kind.RESOURCE].leases[ident] = lease
         elif kind == _ABSENCE:
             context.absent_holders.restore(decode(Absence, record))
         elif kind == _LOST_CONNECTION:

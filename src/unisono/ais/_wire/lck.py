@@ -7,7 +7,7 @@ flag and status values match the AIS specification.
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from unisono.ais._wire.identity import Entry, Principal
+from unisono.ais._wire.identity import ConnectionId, Entry, Principal
 from unisono.ais._wire.objects import END
 
 
@@ -85,6 +85,12 @@ class Purge(NamedTuple):
     as_admin: bool = False
 
 
+class EndLease(NamedTuple):
+    """A request to release the locks of a lost connection of this process, which has let go."""
+
+    connection: ConnectionId
+
+
 # -- Results and notifications ---------------------------------------------------------------------
 
 
@@ -118,5 +124,30 @@ class LockWanted(NamedTuple):
     waiter: Principal
 
 
-MESSAGES: Final = (OpenResource, Lock, Unlock, Purge, Locked, LockWanted)
+class Renewed(NamedTuple):
+    """A notification that answers a RENEW frame."""
+
+    renewal: int
+    """The frame's sequence number."""
+    duration: int
+    """How long the lease lasts from when the frame was sent, or 0 if it was not renewed."""
+
+
+class Recalled(NamedTuple):
+    """A notification that the daemon is about to stop. Locks released now pass on immediately."""
+
+    reason: bytes
+
+
+MESSAGES: Final = (
+    OpenResource,
+    Lock,
+    Unlock,
+    Purge,
+    Locked,
+    LockWanted,
+    EndLease,
+    Renewed,
+    Recalled,
+)
 """The message types in numbering order. Append new types at the end."""

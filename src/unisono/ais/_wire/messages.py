@@ -42,6 +42,7 @@ class OperationType(IntEnum):
     CONNECT = 2
     """A client has connected. The body is its `Principal`."""
     DISCONNECT = 3
+    """A connection has closed. The body is empty if the client closed it, and else `DROPPED`."""
     JOINED = 4
     """A daemon's first operation in each view. It releases the clients of departed daemons.
 
@@ -60,7 +61,14 @@ class OperationType(IntEnum):
     RENEW = 10
     """A new grace period for clients that have not reconnected. The body lists `ClientProcess`."""
     EXITED = 11
-    """A list of nodes whose daemons have exited, so that their clients need no lock delay."""
+    """A list of nodes whose daemons have exited. It occurs only in the logs of older releases."""
+    LEASE = 12
+    """A renewal of a connection's lease, with the client's number. The body is the duration."""
+    EXPIRE = 13
+    """The end of leases. The body maps each `ConnectionId` to the last renewal that was seen."""
+
+
+DROPPED: Final = b"dropped"
 
 
 class Announcement(NamedTuple):

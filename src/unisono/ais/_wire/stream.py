@@ -43,6 +43,8 @@ class FrameKind(IntEnum):
     """An encoded request. Sequence numbers are consecutive and start at 1."""
     CONFIRMED = 3
     """An acknowledgement of all responses up to the sequence number. It has no body."""
+    RENEW = 4
+    """A renewal of the lease, with increasing sequence numbers of its own. It has no body."""
     WELCOME = 64
     """The daemon's reply to HELLO. The body is `Welcome`."""
     RESULT = 65
@@ -161,14 +163,15 @@ def decode_frame(data: memoryview) -> Frame:
 
 
 def decode_body(frame: Frame) -> Any:
-    """Decode a frame's body, or return None for CONFIRMED.
+    """Decode a frame's body, or return None for CONFIRMED and RENEW.
 
     Raises:
         WireError: If the body is malformed.
     """
-    if frame.kind == FrameKind.CONFIRMED:
+    if frame.kind in (FrameKind.CONFIRMED, FrameKind.RENEW):
         if frame.body:
-            raise WireError(f"CONFIRMED frame has a body of {len(frame.body)} bytes: expected none")
+            name = FrameKind(frame.kind).name
+            raise WireError(f"{name} frame has a body of {len(frame.body)} bytes: expected none")
         return None
     record = _RECORDS.get(frame.kind)
     return decode_message(frame.body) if record is None else decode(record, frame.body)

@@ -71,7 +71,8 @@ class Lock(ObjectHandle):
         """Invalidate a lock that was lost, and raise NOT_EXIST for it."""
         if self.is_lost:
             self._forget()
-            raise ClusterError(CsError.NOT_EXIST, "the lock was lost when the daemon disconnected")
+            self.service.update_readiness()
+            raise ClusterError(CsError.NOT_EXIST, "the lock was lost")
 
     def release(self, timeout: int) -> None:
         """Release a held lock and wait for the result."""
@@ -79,7 +80,7 @@ class Lock(ObjectHandle):
         try:
             self.service.ask(lck.Unlock(self.number, timeout), timeout)
         except ClusterError as error:
-            if error.code is not CsError.BAD_HANDLE:
+            if error.code is not CsError.BAD_HANDLE and not self.is_lost:
                 raise
             self._forget()
             raise ClusterError(CsError.NOT_EXIST, "the lock was lost") from error

@@ -106,6 +106,7 @@ class Service(Handle):
         if connection is not self._polled and connection.core.lost is None:
             # Closing the old socket has removed it from the epoll set.
             self._polled = connection
+            connection.on_background_work = self.update_readiness
             self._poll.register(connection.fileno(), select.EPOLLIN)
         return connection
 
@@ -157,11 +158,16 @@ class Service(Handle):
     def cancel(self, invocation: Invocation) -> None:
         """Interrupt a request that may be waiting in the daemon, and process its answer."""
         connection, number = invocation
+        deadline = now() + TIMEOUT_SECONDS
         try:
-            self.link.request_on(connection, Cancel(number), now() + TIMEOUT_SECONDS)
+            self.link.request_on(connection, Cancel(number), deadline)
         except ClusterError as error:
             if error.code is not CsError.NOT_EXIST and connection.core.lost is None:
                 raise
+            seen = connection.core.version  # a grant may be waiting for a renewal
+            while number in connection.core.keeper.requested and connection.core.lost is None:
+                connection.wait_for_change(seen, deadline)
+                seen = connection.core.version
         finally:
             self.collect_answers()
             self.update_readiness()
@@ -204,11 +210,11 @@ class Service(Handle):
                 os.eventfd_read(self._wakeup_fd)
             if self._ready:
                 self.connection.wake()  # another thread may be blocked in dispatch()
-            if has_work or self.connection.core.lost is not None:
+            if has_work or self.connection.core.lost or self.connection.core.handles.lost:
                 os.eventfd_write(self._wakeup_fd, 1)
 
     def dispatch(self, flag: int) -> None:
-        """Run pending callbacks. Raises ConnectionLost if the daemon exits and does not return."""
+        """Run pending callbacks. Raises ConnectionLost if the daemon or a lock has been lost."""
         if flag not in (DISPATCH_ONE, DISPATCH_ALL, DISPATCH_BLOCKING):
             raise ClusterError(CsError.INVALID_PARAM, f"invalid dispatch flag {flag}")
         while True:
@@ -222,6 +228,8 @@ class Service(Handle):
             if self.is_valid and connection.core.lost is not None:
                 self._reconnect(connection)
                 continue  # reconnecting may have queued notifications
+            if self.is_valid:
+                connection.run_locked(connection.core.check_locks)
             if not self.is_valid or flag != DISPATCH_BLOCKING:
                 self.update_readiness()
                 return
@@ -298,8 +306,8 @@ class ObjectHandle(Handle):
 
     @property
     def is_lost(self) -> bool:
-        """Whether this is a lock that was lost along with the connection or its resource."""
-        return self.number in self.service.link.connection.core.handles.lost
+        """Whether this is a lock that was lost along with its lease, connection or resource."""
+        return self.service.link.connection.core.is_lock_lost(self.number)
 
     def close(self) -> None:
         """Close the object, which releases its locks and cancels its pending callbacks."""
@@ -321,7 +329,7 @@ class ObjectHandle(Handle):
         if self.service.objects.get(self.number) is self:
             self.service.objects.pop(self.number, None)
             connection = self.service.link.connection
-            connection.run_locked(lambda: connection.core.handles.release_lock(self.number))
+            connection.run_locked(lambda: connection.core.release_lock(self.number))
             connection.run_locked(lambda: connection.core.close_handle(self.number))
 
 

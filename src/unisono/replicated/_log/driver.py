@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final
 
 from unisono._base.errors import ClusterError, CommitUnknown, CsError, StorageError, UsageError
-from unisono._base.values import Batch, BatchEvent, Gap, Ring, View
+from unisono._base.values import Batch, BatchEvent, Gap, Reason, Ring, View
 from unisono._os.entropy import random_bytes
 from unisono._os.wall_clock import wall_time
 from unisono.replicated._limits import READS_MAX
@@ -36,6 +36,7 @@ KEY_MISSING: Final = (
     "the members of this namespace have a key, and this replica has none: give a member the same "
     "--key-file, or let the program be a client of its node's member"
 )
+_EXITS: Final = Reason.LEAVE, Reason.PROCDOWN
 
 
 class ReplicaDriver:
@@ -61,6 +62,7 @@ class ReplicaDriver:
         """
         assert settings.is_durable == (store is not None)
         self.core = ReplicaCore(settings, machine, random_bytes, wall_time)
+        self.pair = self.core.pair
         self.stored_release = ""
         """The release that had last written the store when it was loaded, or ""."""
         self.on_status: Callable[[], object] = lambda: None
@@ -81,6 +83,8 @@ class ReplicaDriver:
         """Whether the daemon lacks a quorum that this replica needs. It then joins no view."""
         self._is_disconnected = False
         self._has_warned_of_no_store = False
+        self._has_two_voters = asyncio.Event()
+        self._is_sole = False
         self._may_multicast = asyncio.Event()
         self._has_space: asyncio.Event | None = None
         self._has_sent_last = True
@@ -155,6 +159,16 @@ class ReplicaDriver:
         )
         default = "a view change is in progress, or this member is still catching up"
         return next((reason for applies, reason in causes if applies), default)
+
+    def explain_lost_peer(self) -> str:
+        """Return why this replica does not continue without the other of two voters, or ""."""
+        is_waiting = self.is_blocked or (self._is_paused and len(self._group_members) == 1)
+        return self.core.explain_lost_peer() if is_waiting else ""
+
+    def on_pair_changed(self) -> None:
+        """Act on what `pair` has been told."""
+        self.core.on_pair_changed()
+        self.poll()
 
     def _explain_blockage(self) -> str:
         reason = self.core.blocked.reason if self.core.blocked else ""
@@ -274,10 +288,12 @@ class ReplicaDriver:
         if self._timer is None:
             self._timer = self._loop.call_later(TICK_SECONDS, self._on_timer)
 
-    def _deliver(self, message: bytes | memoryview, sender: ProcessId) -> None:
+    def _deliver(
+        self, message: bytes | memoryview, sender: ProcessId, is_safe: bool = False
+    ) -> None:
         if self._is_running:
             try:
-                self.core.receive(message, sender)
+                self.core.receive(message, sender, is_safe)
             except Exception as error:  # noqa: BLE001  # it must not stop the ring
                 self._fail(error)
 
@@ -326,6 +342,7 @@ class ReplicaDriver:
                 )
                 self._is_in_doubt = self._is_paused
                 self._log_view(event)
+                self._follow_pair(event)
                 self._watch(Synced(behind, event.received_bytes))
             elif isinstance(event, Mismatch):
                 LOG.warning("Ignoring another replica: %s", event.reason)
@@ -343,6 +360,18 @@ class ReplicaDriver:
             LOG.warning("%s", event.warning)
         if self._store is None and record.configuration.is_durable:
             self._warn_of_unused_vote(record)
+
+    def _follow_pair(self, event: Established) -> None:
+        configuration = event.record.configuration
+        if len(configuration.voters) == 2:
+            self._has_two_voters.set()
+        was_sole, self._is_sole = self._is_sole, bool(configuration.sole)
+        if self._is_sole and not was_sole:
+            (peer,) = (each.name for each in configuration.voters if each.id != configuration.sole)
+            reason = event.evidence or "it has been out of sync since an earlier takeover"
+            LOG.warning("Continuing without %s, because %s; writes have one copy", peer, reason)
+        elif was_sole and len(configuration.current_ids) > 1:
+            LOG.info("Both voters are in sync again")
 
     def _warn_of_unused_vote(self, record: ViewRecord) -> None:
         """Warn once if this replica, which has no store, runs in place of an absent voter."""
@@ -380,7 +409,8 @@ class ReplicaDriver:
                     group._on_lost = self.on_daemon_lost
                     with self._links.open(node, group, name):
                         running = [
-                            tasks.create_task(self._receive(group)),
+                            tasks.create_task(self._receive(group, node.protocol)),
+                            tasks.create_task(self._watch_pair(node)),
                             tasks.create_task(self._multicast(group)),
                         ]
                         self._is_running = True
@@ -458,17 +488,24 @@ class ReplicaDriver:
 
     # -- tasks -------------------------------------------------------------------------------------
 
-    async def _receive(self, group: OrderedGroup) -> None:
+    async def _watch_pair(self, node: GroupProvider) -> None:
+        if not self.core.settings.is_mergeable:
+            if self.core.settings.size != 2:
+                await self._has_two_voters.wait()
+            await node._watch_pair(self)
+
+    async def _receive(self, group: OrderedGroup, protocol: str) -> None:
         async for event in group.batches():
             if type(event) is Batch:
                 self._has_sent_last = event.sender == self.me
+                is_safe = protocol != "qb" and not event.transitional  # libqb cannot tell
                 for data in event.payloads:
                     if (message := unwrap(data, event.sender)) is None:
                         self._on_unreadable(data)
                     elif message and message[0] == MARKER:
                         self._links.receive_multicast(message, event.sender)
                     else:
-                        self._deliver(message, event.sender)
+                        self._deliver(message, event.sender, is_safe)
                 self._report_status()
                 self.poll()
             else:
@@ -486,16 +523,21 @@ class ReplicaDriver:
     def _handle(self, event: BatchEvent) -> None:
         match event:
             case View(members=members, quorate=quorate):
+                if self.me not in members:
+                    self.pair.forfeit()
+                self.pair.on_exit([each for each, why in event.left.items() if why in _EXITS])
                 self._is_disconnected = False
                 self._group_members = tuple(members)
                 self._links.on_members(self.me, self._group_members)
                 self._on_view(tuple(members), quorate)
             case Ring():
+                self.pair.on_ring(event.ring_id.seq, len(event.members))
                 # Members may have delivered different messages even if none has left the group.
                 self._links.on_members(self.me, self._group_members)
                 self._members = () if self._is_paused else self._members
                 self.core.on_members(self.me, self._members)
             case Gap():
+                self.pair.forfeit()
                 self._is_disconnected = True
                 self._members = self._group_members = ()
                 self._links.on_members(self.me, ())
@@ -526,8 +568,9 @@ class ReplicaDriver:
             self._may_multicast.clear()
             if self._failure is not None:
                 raise self._failure
+            is_safe = self.core.needs_safe_delivery
             if messages := self._links.take_multicasts() + self.core.take_messages():
-                await group.send_many([wrap(each, self.me) for each in messages])
+                await group.send_many([wrap(each, self.me) for each in messages], safe=is_safe)
             await self._may_multicast.wait()
 
 

@@ -9,7 +9,9 @@ from contextlib import AbstractAsyncContextManager
 from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
 
 from unisono._base.values import BatchEvent, Member
+from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._log.protocol.configuration import ProcessId
+from unisono.replicated._log.protocol.pair import Pair
 from unisono.replicated._log.protocol.storage import Contents, Transaction
 
 DIRECT_BYTES_MAX: Final = 60_000
@@ -75,6 +77,20 @@ class DirectProvider(Protocol):
         ...
 
 
+class PairedReplica(Protocol):
+    """One of two voters, as seen by the monitor of its ring."""
+
+    pair: Pair
+
+    def on_pair_changed(self) -> None:
+        """Act on what `pair` has been told."""
+        ...
+
+    def read(self, callback: CommitCallback) -> None:
+        """Call `callback` once the current voters have answered."""
+        ...
+
+
 class GroupProvider(Protocol):
     """The part of a node that `replicate` needs."""
 
@@ -93,6 +109,10 @@ class GroupProvider(Protocol):
 
     async def _count_nodes(self) -> int:
         """Return the number of configured nodes."""
+        ...
+
+    async def _watch_pair(self, replica: PairedReplica) -> None:
+        """Report the decisions of the ring's quorum device or fencing, if it can have any."""
         ...
 
 

@@ -84,6 +84,11 @@ class StoreStatus:
     it can join. See `Admin.raise_level`."""
     mismatches: tuple[str, ...] = ()
     """Why each running process with an incompatible version is left out."""
+    failover: str = ""
+    """What lets one of two voters continue without the other's node: "device" (a quorum device),
+    "fencing", or an empty string if nothing does or the number of voters is not two."""
+    warning: str = ""
+    """Why two voters would not survive a failure at the moment, or an empty string."""
 
     @property
     def voters(self) -> tuple[str, ...]:
@@ -96,6 +101,7 @@ def describe_cluster(driver: ReplicaDriver, expected_index: int = 0) -> StoreSta
     core = driver.core
     state = core.state
     configuration = state.executor.configuration
+    authority = configuration.authority if configuration else None
     return StoreStatus(
         cluster=configuration.cluster.hex() if configuration else "",
         member=state.member.hex(),
@@ -109,6 +115,8 @@ def describe_cluster(driver: ReplicaDriver, expected_index: int = 0) -> StoreSta
         removed=configuration.removed if configuration else (),
         level=configuration.level if configuration else 0,
         mismatches=tuple(core.mismatches.values()),
+        failover=authority.name.lower() if authority else "",
+        warning=core.pair.find_weakness(configuration) if configuration else "",
     )
 
 

@@ -26,9 +26,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from unisono._base.errors import CommitUnknown
+from unisono._base.lease_timing import CLOCK_RATE_RATIO_MAX
 from unisono._linux.process_table import process_table
 from unisono._os.lease_host import ProcessIdentity, lease_host
-from unisono.replicated._limits import CLOCK_RATE_RATIO_MAX, LEASES_PER_ENTRY_MAX
+from unisono.replicated._limits import LEASES_PER_ENTRY_MAX
 from unisono.replicated._server.lease_horizon import LeaseHorizon
 from unisono.replicated._server.member_session import MemberSession
 from unisono.replicated._state.leases import LeaseRecord, Observer
@@ -71,7 +72,7 @@ class LeaseExpiry(Observer):
         self._session = session
         self._catalog = session.catalog
         self._table = session.catalog.leases
-        self._default_seconds = default_seconds
+        self.default_seconds = default_seconds
         self._loop = asyncio.get_running_loop()
         self._now = lease_host.get().now
         self._scope = lease_host.get().identify().scope
@@ -294,7 +295,7 @@ class LeaseExpiry(Observer):
         counters, (began_at, seen_at) = self._catalog.locks.counters, self._delay
         if not counters.delayed_at:
             return
-        seconds = max(counters.seconds_max, self._default_seconds) * CLOCK_RATE_RATIO_MAX
+        seconds = max(counters.seconds_max, self.default_seconds) * CLOCK_RATE_RATIO_MAX
         remaining = seen_at + (counters.delay_seconds or seconds) - self._now()
         if remaining > 0:
             self._set_timer("delay", remaining, self._check_delay)

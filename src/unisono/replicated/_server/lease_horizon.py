@@ -21,10 +21,11 @@ from typing import Final, NamedTuple
 from msgspec import DecodeError
 
 from unisono._base.errors import ConfigError
+from unisono._base.lease_timing import CLOCK_RATE_RATIO_MAX
 from unisono._os.exhaustion import EXHAUSTED
 from unisono._os.lease_host import lease_host
 from unisono._os.process_identity import boot_id
-from unisono.replicated._limits import CLOCK_RATE_RATIO_MAX, REMOTE_LEASE_SECONDS_MAX
+from unisono.replicated._limits import REMOTE_LEASE_SECONDS_MAX
 from unisono.replicated._log.driver import LOG
 from unisono.replicated._log.protocol.log import Entry, decode_view_record
 from unisono.replicated._server.member_session import MemberSession

@@ -13,7 +13,11 @@ from typing import Final
 
 from unisono._base.errors import UnisonoError
 from unisono._base.inline_calls import run_inline
-from unisono._base.lease_timing import FAILURE_DETECTION_SECONDS, default_lease
+from unisono._base.lease_timing import (
+    FAILURE_DETECTION_SECONDS,
+    PAIR_DECISION_SECONDS,
+    default_lease,
+)
 from unisono._base.limits import GROUP_NAME_BYTES_MAX, REPLICA_GROUP_PREFIX
 from unisono.replicated._levels import FIRST_LEVEL, LEVELS, NO_LEVEL
 from unisono.replicated._limits import REMOTE_LEASE_SECONDS_MAX
@@ -128,6 +132,11 @@ class Member:
 
     def _on_synced(self) -> None:
         self._has_synced = True
+        configuration = self.driver.core.state.executor.configuration
+        if configuration and configuration.authority:  # holders must outlast its decision
+            needed = float(ceil(PAIR_DECISION_SECONDS / _HOLDER_SHARE))
+            self.lease_seconds = max(self.lease_seconds, needed)
+            self.expiry.default_seconds = self.lease_seconds * _SESSION_SHARE
 
     async def _choose_lease(self) -> float:
         """Return a lease with which holders keep their locks while the ring replaces a node."""

@@ -16,6 +16,7 @@ from typing import Any, Final, TypeAlias
 from msgspec import msgpack
 
 from unisono._base.errors import QuotaExceeded, UsageError
+from unisono._base.lease_timing import CLOCK_RATE_RATIO_MAX
 from unisono.replicated import _limits as limits
 from unisono.replicated._log.protocol.log import ViewRecord
 from unisono.replicated._state.leases import LOCK_TABLE, LeaseRecord, LeaseTable
@@ -176,7 +177,7 @@ class LockTable:
         counters = self.counters
         if cluster == counters.cluster:
             if counters.delayed_at:  # the lost entries may have granted a longer lease
-                lease_seconds = seconds / limits.CLOCK_RATE_RATIO_MAX
+                lease_seconds = seconds / CLOCK_RATE_RATIO_MAX
                 counters.seconds_max = max(counters.seconds_max, lease_seconds)
             return
         counters.token = max(counters.token, token)

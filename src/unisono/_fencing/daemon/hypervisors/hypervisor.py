@@ -1,6 +1,7 @@
 """The interface that all hypervisor drivers implement."""
 
 from collections.abc import Callable
+from enum import Enum, auto
 from typing import NamedTuple, Protocol
 
 from unisono._base.errors import UnisonoError
@@ -9,6 +10,15 @@ from unisono._fencing.core.backend import Inventory, Machine
 
 class HypervisorError(UnisonoError):
     """A hypervisor is unreachable or rejected an operation."""
+
+
+class Ending(Enum):
+    """How a VM's last run on a hypervisor ended."""
+
+    HERE = auto()
+    """Its process exited without handing the VM to another one."""
+    MIGRATED = auto()
+    UNKNOWN = auto()
 
 
 class Stopped(NamedTuple):
@@ -40,11 +50,8 @@ class Hypervisor(Protocol):
     async def stop(self, machine: Machine) -> Stopped:
         """Power a VM off immediately; raise HypervisorError on failure."""
 
-    async def has_migrated(self, machine: Machine) -> bool:
-        """Return True if the VM has migrated away; raise HypervisorError on failure."""
-
-    def mark_off(self, machine: Machine) -> None:
-        """Note that the VM was just powered off, so its earlier migrations no longer count."""
+    async def find_ending(self, machine: Machine) -> Ending:
+        """Return how the VM's last run ended; raise HypervisorError on failure."""
 
     def mark_running_elsewhere(self, uuid: str) -> None:
         """Note that another host runs the VM, so a file to which it was saved here is obsolete."""

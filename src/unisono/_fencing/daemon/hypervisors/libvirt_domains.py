@@ -5,6 +5,8 @@ as on: a paused, suspended or crashed domain still has its QEMU process, and a s
 image of its memory.
 """
 
+import os
+import re
 import time
 from collections.abc import Collection
 from contextlib import suppress
@@ -14,6 +16,7 @@ from types import ModuleType
 from typing import Any, Final, NamedTuple
 
 from unisono._fencing.core.backend import Machine
+from unisono._fencing.daemon.hypervisors.hypervisor import Ending
 from unisono._fencing.daemon.hypervisors.qemu_processes import read_command_line
 from unisono._fencing.limits import FENCING_POWER_SECONDS_MAX
 from unisono._os.exhaustion import suppress_unless_exhausted
@@ -22,6 +25,16 @@ MIGRATION_POLL_SECONDS: Final = 0.1
 """Interval between checks of whether an aborted migration has ended."""
 _DOMAIN_0_UUID: Final = "00000000-0000-0000-0000-000000000000"
 """UUID of Xen's Domain-0, which is listed as a VM but must never be fenced."""
+LOG_DIRECTORY: Final = Path("/var/log/libvirt/qemu")
+LOG_TAIL_BYTES: Final = 32_768
+_LOG_EVENT: Final = re.compile(
+    rb"^\d{4}-\S+ \S+: (starting up|initiating migration|shutting down, reason=\w+)", re.MULTILINE
+)
+_ENDINGS: Final = {
+    "migrated": Ending.MIGRATED,
+    **dict.fromkeys(("shutdown", "destroyed", "crashed", "saved"), Ending.HERE),
+}
+"""libvirt's reasons for being shut off. "failed" is missing: it means that no run began."""
 
 
 class Condition(Enum):
@@ -46,6 +59,7 @@ class Domain(NamedTuple):
     condition: Condition
     is_migrating: bool = False
     """Whether it is paused at either end of a migration, or is about to start."""
+    ending: Ending = Ending.UNKNOWN
 
 
 class Migration(Enum):
@@ -69,20 +83,23 @@ def list_domains(
     found = []
     for domain, state, reason in states:
         name, uuid = domain.name(), domain.UUIDString()
-        if state != libvirt.VIR_DOMAIN_SHUTOFF:
+        is_active = state != libvirt.VIR_DOMAIN_SHUTOFF
+        why = "" if is_active else _name_reason(libvirt, reason, name, uuid, pid_files)
+        if is_active:
             condition = Condition.ACTIVE
         elif uuid not in without_image:
             condition = Condition.MANAGED_SAVE  # or it has just been started or undefined
-        elif reason == libvirt.VIR_DOMAIN_SHUTOFF_SAVED or (
+        elif why == "saved" or (
             reason == libvirt.VIR_DOMAIN_SHUTOFF_UNKNOWN and uuid in were_saved
         ):
             condition = Condition.SAVED
         elif pid_files is not None and _has_process(pid_files / f"{name}.pid", uuid):
-            condition = Condition.ORPHANED
+            condition, why = Condition.ORPHANED, ""
         else:
             condition = Condition.OFF
         if uuid != _DOMAIN_0_UUID:
-            found.append(Domain(name, uuid, condition, _is_migrating(libvirt, state, reason)))
+            is_migrating, ending = _is_migrating(libvirt, state, reason), to_ending(why)
+            found.append(Domain(name, uuid, condition, is_migrating, ending))
     return found
 
 
@@ -221,16 +238,54 @@ def discard_image(connection: Any, libvirt: ModuleType, machine: Machine) -> boo
     return True
 
 
-def has_migrated(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
-    """Return True if the domain was shut off by a migration or no longer exists."""
+def find_reason(
+    connection: Any, libvirt: ModuleType, machine: Machine, pid_files: Path | None
+) -> str:
+    """Return why the domain is shut off, or ""; raise OSError if libvirtd has lost its process."""
     try:
         state, reason = connection.lookupByUUIDString(machine.uuid).state()
     except libvirt.libvirtError as error:
         if error.get_error_code() != libvirt.VIR_ERR_NO_DOMAIN:
             raise
-        return True  # a transient domain may have either stopped or migrated
-    moved = libvirt.VIR_DOMAIN_SHUTOFF, libvirt.VIR_DOMAIN_SHUTOFF_MIGRATED
-    return (state, reason) == moved
+        state, reason = libvirt.VIR_DOMAIN_SHUTOFF, libvirt.VIR_DOMAIN_SHUTOFF_UNKNOWN
+    if state != libvirt.VIR_DOMAIN_SHUTOFF:
+        return ""
+    if pid_files is not None and _has_process(pid_files / f"{machine.name}.pid", machine.uuid):
+        raise OSError(f"the QEMU process of {machine.name} is alive")
+    return _name_reason(libvirt, reason, machine.name, machine.uuid, pid_files)
+
+
+def to_ending(reason: str) -> Ending:
+    """Return what a reason for being shut off says about the domain's last run."""
+    return _ENDINGS.get(reason, Ending.UNKNOWN)
+
+
+def _name_reason(
+    libvirt: ModuleType, reason: int, name: str, uuid: str, pid_files: Path | None
+) -> str:
+    for known in _ENDINGS:
+        if reason == getattr(libvirt, f"VIR_DOMAIN_SHUTOFF_{known.upper()}"):
+            return known
+    is_local = pid_files is not None
+    return read_logged_reason(LOG_DIRECTORY / f"{name}.log", uuid) if is_local else ""
+
+
+def read_logged_reason(path: Path, uuid: str) -> str:
+    """Return why a domain has no process according to libvirt's log of it, or "".
+
+    libvirtd forgets the reason when it restarts, and a transient domain takes its reason with it.
+    """
+    tail = b""
+    with suppress_unless_exhausted(), path.open("rb") as log:
+        log.seek(max(0, log.seek(0, os.SEEK_END) - LOG_TAIL_BYTES))
+        tail = log.read(LOG_TAIL_BYTES)
+    tail = tail[tail.rfind(b"\n", 0, max(0, tail.rfind(b": starting up"))) + 1 :]
+    if b"-uuid " in tail and uuid.encode() not in tail:  # another domain had the name
+        return ""
+    events = (event.decode().rpartition("=")[2] for event in _LOG_EVENT.findall(tail))
+    # With these two, a restarted libvirtd only says that it found the process gone or killed it.
+    last = ["", *(event for event in events if event not in ("unknown", "daemon"))][-1]
+    return "crashed" if last == "starting up" else last if last in _ENDINGS else ""
 
 
 def create(connection: Any, libvirt: ModuleType, machine: Machine, saved_xml: str | None) -> None:

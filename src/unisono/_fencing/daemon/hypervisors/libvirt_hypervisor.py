@@ -16,7 +16,7 @@ from zlib import crc32
 from unisono._fencing.core.backend import Inventory, Machine
 from unisono._fencing.daemon.hypervisors import libvirt_domains as domains
 from unisono._fencing.daemon.hypervisors.domain_set import DomainSet
-from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError, Stopped
+from unisono._fencing.daemon.hypervisors.hypervisor import Ending, HypervisorError, Stopped
 from unisono._fencing.daemon.hypervisors.libvirt_domains import Condition, Domain, Migration
 from unisono._fencing.daemon.hypervisors.libvirt_events import load_libvirt
 from unisono._fencing.limits import (
@@ -37,6 +37,8 @@ KEEPALIVE_COUNT: Final = 2
 CLOSE_SECONDS_MAX: Final = 1.0
 EXAMINE_SECONDS_MAX: Final = 2.0
 """Timeout for reading a VM's definition and migration state before it is destroyed."""
+ENDINGS_MAX: Final = 1_024
+"""Maximum number of domains to remember after libvirt has forgotten them."""
 PID_FILES: Final = {"qemu:///system": Path("/run/libvirt/qemu")}
 _Result = TypeVar("_Result")
 _OBSTACLES: Final = {
@@ -84,8 +86,11 @@ class LibvirtHypervisor:
         libvirt reports such a domain as paused for migration.
         """
         self._rescan: asyncio.Task[list[Domain]] | None = None
-        self._marked_off: dict[str, str] = {}
-        """Names by UUID of the domains passed to `mark_off`, while events prove them still off."""
+        self._endings: dict[str, Ending] = {}
+        """How each domain stopped while connected. A transient one leaves no state behind."""
+        self._with_image: dict[str, str] = {}
+        """Names by UUID of the domains that had a managed image in the latest scan."""
+        self._pid_files: Path | None = None
         self._scan: asyncio.Task[Inventory] | None = None
         self._scan_started_at = 0.0
         self._lost = asyncio.Event()
@@ -135,16 +140,15 @@ class LibvirtHypervisor:
             was_stopped, migration is not None and not was_stopped, description, had_image
         )
 
-    async def has_migrated(self, machine: Machine) -> bool:
-        """Return True if the domain was shut off by a migration or no longer exists."""
-        if machine.uuid in self._marked_off:
-            return False
-        return await self._call(self._queries, domains.has_migrated, self._libvirt, machine)
-
-    def mark_off(self, machine: Machine) -> None:
-        """Disregard the domain's earlier migration or its disappearance until it starts again."""
-        if self._events >= 0 and len(self._marked_off) < FENCING_MACHINES_MAX:
-            self._marked_off[machine.uuid] = machine.name
+    async def find_ending(self, machine: Machine) -> Ending:
+        """Return how the domain's last run ended, according to its state, its log or an event."""
+        uuid, arguments = machine.uuid, (self._libvirt, machine, self._pid_files)
+        reason = await self._call(self._queries, domains.find_reason, *arguments)
+        if reason == "saved" and not machine.is_on and uuid not in self._discarded:
+            if uuid not in self._saved_to_file:  # a transient domain, whose event was missed
+                self._on_saved(machine.name, uuid)
+            raise HypervisorError(_OBSTACLES[Condition.SAVED].format(machine.name))
+        return domains.to_ending(reason) if reason else self._endings.get(uuid, Ending.UNKNOWN)
 
     def mark_running_elsewhere(self, uuid: str) -> None:
         """Count a domain that `virsh save` wrote to a file as off, as after a start on this host.
@@ -184,9 +188,8 @@ class LibvirtHypervisor:
     async def _list(self) -> list[Domain]:
         # A scan that overlaps `stop` or an event is out of date, so it must not undo their records.
         were_discarded, were_saved = set(self._discarded.names), set(self._saved_to_file.names)
-        pid_files = PID_FILES.get(self.location)
         found = await self._call(
-            self._queries, domains.list_domains, self._libvirt, pid_files, were_saved
+            self._queries, domains.list_domains, self._libvirt, self._pid_files, were_saved
         )
         found += self._find_unlisted(found)
         saved = {
@@ -196,8 +199,7 @@ class LibvirtHypervisor:
             self._saved_to_file.add(uuid, name)
         for uuid in were_saved - saved.keys():
             self._saved_to_file.discard(uuid)
-        for uuid in were_discarded - saved.keys():
-            self._discarded.discard(uuid)
+        self._update_discarded(found, were_discarded - saved.keys(), were_saved)
         self._retry_writes()
         return [
             domain._replace(condition=Condition.OFF)
@@ -205,6 +207,21 @@ class LibvirtHypervisor:
             else domain
             for domain in found
         ]
+
+    def _update_discarded(
+        self, found: list[Domain], unsaved: set[str], were_saved: set[str]
+    ) -> None:
+        """Keep the marks of undefined domains, whose logs go on saying that they were saved."""
+        listed = {domain.uuid for domain in found}
+        for uuid in [*(unsaved & listed), *sorted(unsaved - listed)[ENDINGS_MAX:]]:
+            self._discarded.discard(uuid)
+        for uuid in self._with_image.keys() - listed:  # undefining has removed the image
+            self._discarded.add(uuid, self._with_image[uuid])
+        self._with_image = {
+            domain.uuid: domain.name
+            for domain in found
+            if domain.condition is Condition.MANAGED_SAVE and domain.uuid not in were_saved
+        }
 
     def _retry_writes(self) -> None:
         self._saved_to_file.retry_writes()
@@ -227,6 +244,7 @@ class LibvirtHypervisor:
     async def _read_inventory(self) -> Inventory:
         found = await self._list()
         saved = Condition.MANAGED_SAVE, Condition.SAVED
+        endings = self._endings | {domain.uuid: domain.ending for domain in found}
         return Inventory(
             tuple(
                 Machine(d.name or d.uuid, d.uuid, d.condition is not Condition.OFF) for d in found
@@ -234,6 +252,7 @@ class LibvirtHypervisor:
             tuple(_NAME_LOST.format(d.uuid) for d in found if not d.name),
             saved=frozenset(d.uuid for d in found if d.condition in saved),
             migrating=frozenset(d.uuid for d in found if d.is_migrating) - self._restored,
+            ended=frozenset(uuid for uuid, ending in endings.items() if ending is Ending.HERE),
         )
 
     async def _examine(self, machine: Machine) -> tuple[str | None, Migration | None]:
@@ -285,7 +304,8 @@ class LibvirtHypervisor:
         if connection is self._connection:
             self._connection, self._error_message = None, f"connection lost: {reason}"
             self._log_message(f"{self.location}: {self._error_message}")
-            self._marked_off.clear()
+            self._endings.clear()
+            self._with_image.clear()
             self._restored.clear()
             self._lost.set()
 
@@ -317,6 +337,7 @@ class LibvirtHypervisor:
         """Open a connection and register its callbacks. Runs in a worker thread."""
         libvirt = self._libvirt
         connection = libvirt.open(self.location or None)
+        self._pid_files = PID_FILES.get(self.location or connection.getURI())
         with suppress(libvirt.libvirtError):  # unsupported by in-process drivers
             connection.setKeepAlive(KEEPALIVE_SECONDS, KEEPALIVE_COUNT)
         with suppress(libvirt.libvirtError):
@@ -346,12 +367,6 @@ class LibvirtHypervisor:
         saved = libvirt.VIR_DOMAIN_EVENT_STOPPED, libvirt.VIR_DOMAIN_EVENT_STOPPED_SAVED
         restored = libvirt.VIR_DOMAIN_EVENT_STARTED, libvirt.VIR_DOMAIN_EVENT_STARTED_RESTORED
         if event == libvirt.VIR_DOMAIN_EVENT_STARTED or (event, detail) == migrated:
-            # A transient domain usually comes back under the same name with a new UUID.
-            self._marked_off = {
-                other: its_name
-                for other, its_name in self._marked_off.items()
-                if other != uuid and its_name != name
-            }
             self._saved_to_file.discard(uuid)
             self._discarded.discard(uuid)
         elif (event, detail) == saved:
@@ -360,7 +375,19 @@ class LibvirtHypervisor:
             self._restored.add(uuid)
         elif event in (libvirt.VIR_DOMAIN_EVENT_RESUMED, libvirt.VIR_DOMAIN_EVENT_STOPPED):
             self._restored.discard(uuid)
+        self._note_ending(uuid, event, detail)
         self._changed()
+
+    def _note_ending(self, uuid: str, event: int, detail: int) -> None:
+        libvirt = self._libvirt
+        if event == libvirt.VIR_DOMAIN_EVENT_STARTED:
+            self._endings.pop(uuid, None)
+            self._with_image.pop(uuid, None)
+        elif event == libvirt.VIR_DOMAIN_EVENT_STOPPED:
+            has_migrated = detail == libvirt.VIR_DOMAIN_EVENT_STOPPED_MIGRATED
+            self._endings[uuid] = Ending.MIGRATED if has_migrated else Ending.HERE
+            if len(self._endings) > ENDINGS_MAX:
+                del self._endings[next(iter(self._endings))]
 
     def _on_saved(self, name: str, uuid: str) -> None:
         """Record a save. The event is the same for a managed image, which only a scan reveals."""

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from uuid import NAMESPACE_URL, uuid5
 
 from unisono._fencing.core.backend import Inventory, Machine
-from unisono._fencing.daemon.hypervisors.hypervisor import Stopped
+from unisono._fencing.daemon.hypervisors.hypervisor import Ending, Stopped
 
 
 class NullHypervisor:
@@ -23,7 +23,8 @@ class NullHypervisor:
 
     async def inventory(self) -> Inventory:
         """Return all simulated VMs."""
-        return Inventory(tuple(self._machines.values()))
+        machines = tuple(self._machines.values())
+        return Inventory(machines, ended=frozenset(vm.uuid for vm in machines if not vm.is_on))
 
     async def stop(self, machine: Machine) -> Stopped:
         """Mark the VM as off."""
@@ -31,12 +32,9 @@ class NullHypervisor:
         self._set(machine, is_on=False)
         return Stopped(was_on)
 
-    async def has_migrated(self, machine: Machine) -> bool:
-        """Return False, because simulated VMs never migrate."""
-        return False
-
-    def mark_off(self, machine: Machine) -> None:
-        """Do nothing, because simulated VMs never migrate."""
+    async def find_ending(self, machine: Machine) -> Ending:
+        """Return HERE, because simulated VMs never migrate."""
+        return Ending.HERE
 
     def mark_running_elsewhere(self, uuid: str) -> None:
         """Do nothing, because this driver keeps no record of saved VMs."""

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from unisono._fencing.core.backend import Inventory, Machine
-from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError, Stopped
+from unisono._fencing.daemon.hypervisors.hypervisor import Ending, HypervisorError, Stopped
 from unisono._fencing.daemon.hypervisors.qemu_processes import (
     CommandLine,
     is_authorised,
@@ -92,13 +92,15 @@ class QmpHypervisor:
         self._known: dict[int, _Process] = {}
         """The running processes and the last process of each VM that is off, by pidfd."""
         self._superseded: deque[str] = deque(maxlen=FENCING_MACHINES_MAX)
-        """The UUIDs of exited VMs whose names were reused. A request can still address them."""
+        """The exited VMs that a request can address although they are not in `_known`."""
         self._identified: dict[Path, tuple[_SocketId, int]] = {}
         """The pid behind each socket, which is asked again only if the socket is replaced."""
         self._unresponsive: dict[Path, str] = {}
         """The error for each unresponsive socket. These sockets are retried in the background."""
         self._state_queries: dict[int, asyncio.Task[bool]] = {}
         """The unfinished queries of run states, by pidfd."""
+        self._handed_over: set[int] = set()
+        """The pidfds of the processes that were last seen at the idle end of a migration."""
         self._users = {0, os.geteuid()}
         """The users whose processes can be VMs: these two, and any found behind a socket."""
         self._changed: Callable[[], None] = lambda: None
@@ -137,20 +139,34 @@ class QmpHypervisor:
         migrating = await self._find_migrating()
         known = (each.machine._replace(is_on=each.is_running) for each in self._known.values())
         machines = tuple(machine for machine in known if machine.is_on or self._lists_exited)
-        return Inventory(machines, tuple(self._unresponsive.values()), migrating=migrating)
+        ended = frozenset(
+            each.machine.identity
+            for each in self._known.values()
+            if not each.is_running and each.descriptor not in self._handed_over
+        ) - {machine.identity for machine in machines if machine.is_on}
+        errors = tuple(self._unresponsive.values())
+        return Inventory(machines, errors, migrating=migrating, ended=ended)
 
     async def stop(self, machine: Machine) -> Stopped:
         """End all of the VM's processes; there are two during a migration within the host."""
-        results = await asyncio.gather(*map(_quit, self._find(machine)))
+        processes = self._find(machine)
+        results = await asyncio.gather(*map(_quit, processes))
+        for process, is_local in zip(processes, results, strict=True):
+            self._note_handover(process, is_idle=not is_local)
         was_stopped = any(results)
         return Stopped(was_stopped, has_migrated=bool(results) and not was_stopped)
 
-    async def has_migrated(self, machine: Machine) -> bool:
-        """Return False, because the reason for a process's exit is not available."""
-        return False
-
-    def mark_off(self, machine: Machine) -> None:
-        """Do nothing, because this driver keeps no record of migrations."""
+    async def find_ending(self, machine: Machine) -> Ending:
+        """Return HERE, unless the VM was last seen migrating. QEMU leaves no record of its exit."""
+        identity = machine.identity
+        known = [each for each in self._known.values() if each.machine.identity == identity]
+        if not known and identity not in self._superseded:  # it ran before the daemon started
+            self._superseded.append(identity)
+            await self.inventory()
+        if self._find(machine):
+            raise HypervisorError(f"{self.location}: {machine.name} has a QEMU process")
+        has_left = known and all(each.descriptor in self._handed_over for each in known)
+        return Ending.MIGRATED if has_left else Ending.HERE
 
     def mark_running_elsewhere(self, uuid: str) -> None:
         """Do nothing, because this driver keeps no record of saved VMs."""
@@ -230,7 +246,7 @@ class QmpHypervisor:
         running = [process for process in self._known.values() if process.is_running]
         for process in running:
             if process.descriptor not in self._state_queries:  # concurrent scans share a query
-                query = asyncio.create_task(_is_migrating(process))
+                query = asyncio.create_task(self._is_migrating(process))
                 query.add_done_callback(partial(self._state_queries.pop, process.descriptor))
                 self._state_queries[process.descriptor] = query
         queries = {process: self._state_queries[process.descriptor] for process in running}
@@ -241,6 +257,19 @@ class QmpHypervisor:
         }
         settled = {process.machine.uuid for process in running if process not in migrating}
         return frozenset(process.machine.uuid for process in migrating) - settled - {""}
+
+    async def _is_migrating(self, process: _Process) -> bool:
+        with suppress(HypervisorError):
+            async with _monitor(process) as monitor:
+                is_idle = await _run_state(monitor) in MIGRATED_STATES
+                self._note_handover(process, is_idle=is_idle)
+                return is_idle
+        return True
+
+    def _note_handover(self, process: _Process, *, is_idle: bool) -> None:
+        known = self._known.get(process.descriptor)
+        if known is not None and known.command == process.command:  # pidfds are reused
+            (self._handed_over.add if is_idle else self._handed_over.discard)(process.descriptor)
 
     def _adopt_processes_without_socket(self) -> None:
         """Watch QEMU processes that run a known VM, or whose socket in `location` is gone."""
@@ -316,6 +345,7 @@ class QmpHypervisor:
 
     def _forget(self, process: _Process) -> None:
         del self._known[process.descriptor]
+        self._handed_over.discard(process.descriptor)
         self._loop.remove_reader(process.descriptor)
         os.close(process.descriptor)
 
@@ -407,13 +437,6 @@ async def _reset(monitor: Qmp) -> bool:
         return False
     if state != "running":
         await monitor.execute("cont")  # it was paused or had panicked
-    return True
-
-
-async def _is_migrating(process: _Process) -> bool:
-    with suppress(HypervisorError):
-        async with _monitor(process) as monitor:
-            return await _run_state(monitor) in MIGRATED_STATES
     return True
 
 

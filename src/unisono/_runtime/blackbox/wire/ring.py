@@ -5,7 +5,8 @@ indexes. Each cell instead stores its sequence number in its first and last fiel
 index n modulo the number of cells. A torn, stale or misplaced cell is therefore detectable.
 """
 
-from collections.abc import Iterator
+from bisect import bisect_left
+from collections.abc import Callable, Iterator
 from struct import Struct
 from typing import Final
 from zlib import crc32
@@ -194,7 +195,7 @@ def decode_cells(cells: bytes, count: int, damage: DamageReport) -> list[Blackbo
         number, length = cell[0], cell[6]
         if number < oldest or (expected is not None and number < expected):
             continue  # left over from the previous lap, or inside a multi-cell record
-        record = _decode_record(cell, cells, count)
+        record = _decode_record(cell, cells, number % count)
         if record is None and cell[5] != KIND_SKIP:
             continue
         if expected is not None and number > expected:
@@ -203,6 +204,40 @@ def decode_cells(cells: bytes, count: int, damage: DamageReport) -> list[Blackbo
         if record is not None:
             records.append(record)
     return records
+
+
+def read_newest(
+    read: Callable[[int, int], bytes], cells_max: int, since_ns: int
+) -> list[BlackboxRecord]:
+    """Return the records since `since_ns` in the newest cells of a ring that may be in use.
+
+    `read(size, offset)` returns part of the ring. The cells of the current lap precede all others,
+    so a binary search finds the write position. A record that is being written is left out.
+    """
+    count = decode_header(read(HEADER_BYTES, 0)).cells
+
+    def read_cells(index: int, length: int) -> bytes:
+        return read(length * CELL_BYTES, HEADER_BYTES + index * CELL_BYTES)
+
+    def lap_at(index: int) -> int:
+        number: int = CELL_LAYOUT.unpack(read_cells(index, 1))[0] & ~CONTINUED
+        return number // count if number % count == index else -1
+
+    # The first cell is blank while a record is written there, which leaves the previous lap.
+    lap = max(lap_at(0), lap_at(1))
+    end = bisect_left(range(count), True, 1, key=lambda index: lap_at(index) < lap)
+    length = min(cells_max, count)
+    wrapped = max(0, length - end)
+    cells = read_cells(count - wrapped, wrapped) + read_cells(
+        max(0, end - length), length - wrapped
+    )
+    first = lap * count + end - length
+    records = (
+        _decode_record(cell, cells, index)
+        for index, cell in enumerate(CELL_LAYOUT.iter_unpack(cells))
+        if cell[0] == cell[7] == first + index and cell[1] >= since_ns
+    )
+    return [record for record in records if record is not None]
 
 
 def _first_cells(cells: bytes, count: int) -> Iterator[_Cell]:
@@ -223,13 +258,13 @@ def _is_well_formed(cell: _Cell, count: int) -> bool:
     return length == 1 if kind == KIND_EVENT else kind in {KIND_TEXT, KIND_SKIP}
 
 
-def _decode_record(cell: _Cell, cells: bytes, count: int) -> BlackboxRecord | None:
+def _decode_record(cell: _Cell, cells: bytes, index: int) -> BlackboxRecord | None:
     number, monotonic_ns, b, a, event, kind, length, _ = cell
     if kind == KIND_EVENT:
         return BlackboxRecord(number, monotonic_ns, event, a, b)
     if kind != KIND_TEXT or not RECORD_LAYOUT.size <= a <= (length - 1) * CHUNK_BYTES:
         return None
-    first = number % count + 1
+    first = index + 1
     starts = range(first * CELL_BYTES, (first + length - 1) * CELL_BYTES, CELL_BYTES)
     body = b"".join(
         cells[offset + CELL_BYTES - CHUNK_BYTES : offset + CELL_BYTES] for offset in starts

@@ -6,9 +6,11 @@
 from __future__ import annotations
 
 import asyncio
+import select
 import weakref
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
+from math import inf
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -18,6 +20,7 @@ from unisono._client.aio.clock import now, sleep
 from unisono._client.aio.retry import is_try_again, retry
 from unisono._client.discovery import connect_ais
 from unisono._os.leaks import call
+from unisono._os.lease_host import lease_host
 from unisono._os.socket_driver import SocketDriver
 from unisono._os.waiters import resolve
 from unisono._os.watched_socket import RawSocket, WatchedSocket
@@ -27,6 +30,7 @@ from unisono.ais._limits import AIS_REQUEST_WINDOW
 __all__ = ["Connection", "Mutex", "now", "open_connection", "sleep"]
 
 Mutex = asyncio.Lock
+_TIMER_SECONDS_MIN: Final = 0.001
 _T = TypeVar("_T")
 
 opener: Final[ContextVar[Callable[[Path | None], Awaitable[RawSocket]] | None]] = ContextVar(
@@ -50,7 +54,11 @@ class Connection(SocketDriver[Core]):
         self._timer: asyncio.TimerHandle | None = None
         """Fires no later than the earliest deadline. One timer is cheaper than one per request."""
         self._is_send_scheduled = False
-        super().__init__(WatchedSocket(stream), Core())
+        self._lease_timer: asyncio.TimerHandle | None = None
+        self._lease_due = inf
+        self._descriptor = None if opener.get() else stream.fileno()
+        clock = asyncio.get_running_loop().time if opener.get() else lease_host.get().clock
+        super().__init__(WatchedSocket(stream), Core(clock))
 
     def run_locked(self, operation: Callable[[], _T]) -> _T:
         """Call `operation`, which may modify the core, and schedule any output that it produces."""
@@ -96,6 +104,22 @@ class Connection(SocketDriver[Core]):
         if self.core.version == seen:
             await self._waiters.wait(deadline)
 
+    def read_now(self) -> None:
+        """Notice a hang-up even if the event loop is blocked. Any thread may call this.
+
+        Daemons that restart without their state know of no lease to wait for.
+        """
+        if self._descriptor is not None and self._is_open:
+            poller = select.poll()
+            poller.register(self._descriptor, select.POLLHUP)
+            if poller.poll(0):
+                self.core.has_hung_up = True
+
+    def wake(self) -> None:
+        """Wake all waiting tasks because of a local event."""
+        self.core.version += 1
+        self._waiters.wake()
+
     def close(self) -> None:
         """Close the connection. The daemon then releases the session's handles and locks."""
         self.core.close()
@@ -118,6 +142,22 @@ class Connection(SocketDriver[Core]):
             resolve(self._futures[number], False)
         self._set_timer(min(self._deadlines.values(), default=None))
 
+    def _set_lease_timer(self, due: float) -> None:
+        if self._lease_timer is not None:
+            self._lease_timer.cancel()
+        self._lease_timer, self._lease_due = None, due
+        if due < inf:
+            seconds = max(due - self.core.keeper.now(), _TIMER_SECONDS_MIN)
+            callback = weakref.ref(self), Connection._on_lease_timer
+            self._lease_timer = self._waiters.loop.call_later(seconds, call, *callback)
+
+    def _on_lease_timer(self) -> None:
+        seen, self._lease_due = self.core.version, inf
+        self.core.tick()
+        if self.core.version != seen:
+            self._waiters.wake()
+        self._send()
+
     def _on_readable(self) -> None:
         if not self._receive():
             return
@@ -136,11 +176,14 @@ class Connection(SocketDriver[Core]):
         self._write()
         if self._is_open and self.core.lost is not None:
             self._end("closed")
+        elif self._is_open and self.core.keeper.due < self._lease_due:
+            self._set_lease_timer(self.core.keeper.due)
 
     def _end(self, reason: str) -> None:
         self.core.on_disconnect(reason)
         for future in self._futures.values():
             resolve(future, True)
+        self._set_lease_timer(inf)
         self._close_socket()
 
 

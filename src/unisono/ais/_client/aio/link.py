@@ -25,6 +25,7 @@ from unisono.ais._client.core import (
 )
 from unisono.ais._client.handle_table import IDEMPOTENT_REQUESTS
 from unisono.ais._client.inbox import Inbox
+from unisono.ais._wire.lck import EndLease
 from unisono.ais._wire.msg import Received, Send
 from unisono.ais._wire.objects import GetOutcome, Outcome, RequestState
 
@@ -130,15 +131,25 @@ class Link:
     async def release(self, request: Any) -> None:
         """Send a request that releases something. Without quorum, defer it and return."""
         connection = self.connection
+        core = connection.core
         try:
-            await self.request_on(connection, request, now() + self.timeout)
+            if core.keeper.is_stalled:
+                connection.run_locked(lambda: core.abandon(core.send_request(request)))
+            else:
+                await self.request_on(connection, request, now() + self.timeout)
         except ConnectionLost:
             if not self.reconnects:
                 raise  # otherwise the lost connection has already released it
         except Refusal as error:
             if error.code is not CsError.TRY_AGAIN:
                 raise
-            connection.run_locked(lambda: connection.core.defer_release(request))
+            connection.run_locked(lambda: core.defer_release(request))
+
+    def find_loss(self) -> ClusterError | None:
+        """Return the reason why the locks may have been lost by now, or None."""
+        connection = self.connection
+        connection.read_now()
+        return connection.run_locked(lambda: connection.core.loss_reason)
 
     async def wait_lost(self, timeout: float | None = None) -> ClusterError:
         """Wait until the locks may have been lost, and return the reason."""
@@ -146,7 +157,7 @@ class Link:
         deadline = None if timeout is None else now() + timeout
         while True:
             seen = connection.core.version
-            if (error := connection.core.loss_reason) is not None:
+            if (error := connection.run_locked(lambda: connection.core.loss_reason)) is not None:
                 return error
             await connection.wait_for_change(seen, deadline)
 
@@ -154,8 +165,8 @@ class Link:
         """Execute a request exactly once and return its result, reconnecting if necessary."""
         while True:
             connection = self.connection
-            if connection.core.lost is None:
-                connection.core.handles.check()
+            if connection.core.lost is None and connection.core.has_locks:
+                connection.run_locked(connection.core.check_locks)
             number, result = await self._send(connection, request, deadline)
             if result is not None:
                 return unwrap_result(result)
@@ -228,6 +239,9 @@ class Link:
             messages = new_connection.core.resume_from(lost.core)
             await self._restore(new_connection, deadline)
             assert lost.core.welcome is not None
+            if lost.core.keeper.is_used and new_connection.core.has_leases:
+                release = EndLease(lost.core.welcome.connection)
+                await self._request_with_retry(new_connection, release, deadline)
             for number, queue in messages.items():
                 query = GetOutcome(lost.core.welcome.connection, number)
                 await self._recover_message(new_connection, query, queue, deadline)

@@ -76,5 +76,8 @@ class NamedObject:
         """
         handle, self._handle = self._open_handle, 0
         connection = self._link.connection
+        had_locks = connection.core.has_locks
         connection.run_locked(lambda: connection.core.close_handle(handle))
+        if had_locks:
+            connection.wake()
         await self._link.release(Close(handle))

@@ -1,8 +1,10 @@
 """The blocking connection to the AIS daemon.
 
-There is no background thread. One of the waiting threads reads the socket, and the others wait on a
-condition variable. The core is only modified while that lock is held, and the socket is closed once
-no thread is polling it. `unisono.ais._client.aio.backend` provides the same names for asyncio.
+One of the waiting threads reads the socket, and the others wait on a condition variable. The core
+is only modified while that lock is held, and the socket is closed once no thread polls it. While
+locks are in use, a background thread renews their lease.
+
+`unisono.ais._client.aio.backend` provides the same names for asyncio.
 """
 
 from __future__ import annotations
@@ -13,15 +15,18 @@ import socket
 import sys
 import threading
 from collections.abc import Callable
+from contextlib import suppress
+from math import inf
 from pathlib import Path
 from typing import Final, TypeVar
 
-from unisono._base.errors import ClusterTimeout
+from unisono._base.errors import ClusterError, ClusterTimeout, CsError
 from unisono._client.discovery import connect_ais
 from unisono._client.sync.clock import now, sleep
 from unisono._client.sync.driver import SocketDriver
 from unisono._client.sync.retry import is_try_again, retry
 from unisono._os import forks
+from unisono._os.lease_host import lease_host
 from unisono.ais._client.core import Core
 from unisono.ais._limits import AIS_REQUEST_WINDOW
 
@@ -37,7 +42,7 @@ class Connection(SocketDriver[Core]):
     """A thread-safe blocking connection to the AIS daemon."""
 
     def __init__(self, stream: socket.socket) -> None:
-        super().__init__(stream, Core())
+        super().__init__(stream, Core(lease_host.get().clock))
         self.request_slots = threading.Semaphore(AIS_REQUEST_WINDOW)
         """Limits concurrent short requests to the number that the daemon accepts."""
         self._condition = threading.Condition()
@@ -46,11 +51,16 @@ class Connection(SocketDriver[Core]):
         self._waker = os.fdopen(os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC), "r+b", 0)
         """An eventfd that interrupts the reading thread's poll."""
         self._is_woken = False
+        self.on_background_work: Callable[[], None] = lambda: None
+        """Called, without the lock, when the background thread may have changed the core."""
+        self._has_renewer = False
+        self._ended = threading.Event()
         forks.watch(self)
 
     def disown(self) -> None:
         """Release the descriptors in a forked child, in which no thread can own the old lock."""
         self._condition = threading.Condition()
+        self._ended = threading.Event()
         self.core.disown()
         self._stream.close()
         self._waker.close()
@@ -59,6 +69,8 @@ class Connection(SocketDriver[Core]):
         """Call `operation` with exclusive access to the core, then send without blocking."""
         with self._condition:
             result = operation()
+            if not self._has_renewer and self.core.keeper.due < inf and self.core.lost is None:
+                self._start_renewer()
             self._send()
             return result
 
@@ -117,6 +129,35 @@ class Connection(SocketDriver[Core]):
             self.core.close()
             self._end("closed")
 
+    def _start_renewer(self) -> None:
+        try:
+            threading.Thread(target=self._keep_lease, name="unisono-ais-lease", daemon=True).start()
+            self._has_renewer = True
+        except RuntimeError as error:
+            text = f"cannot start the thread that renews the lease of locks: {error}"
+            self.core.fail(ClusterError(CsError.NO_RESOURCES, text))
+
+    def _keep_lease(self) -> None:
+        """Wait on the socket only for renewals, so that requests are not slowed by a hand-over."""
+        core, keeper = self.core, self.core.keeper
+        is_needed = True
+        while is_needed:
+            with self._condition:
+                self.read_now()
+                seen = core.version
+                self.run_locked(core.tick)
+                if core.version != seen:
+                    self.wake()
+                seen, seconds = core.version, max(keeper.due - keeper.now(), 0.0)
+                is_needed = self._has_renewer = core.lost is None and seconds < inf
+                is_owed = keeper.is_owed
+            self.on_background_work()
+            if is_needed and is_owed:
+                with suppress(ClusterTimeout):
+                    self.wait_for_change(seen, now() + seconds)
+            elif is_needed:
+                self._ended.wait(seconds)
+
     def _wait(self, deadline: float | None, events: int = 0) -> None:
         """Wait for `events` with the lock released, and read unless another thread does."""
         is_reader = not self._has_reader
@@ -168,6 +209,7 @@ class Connection(SocketDriver[Core]):
 
     def _end(self, reason: str) -> None:
         self.core.on_disconnect(reason)
+        self._ended.set()
         self._hang_up()
         self._close_if_unused()
         self._condition.notify_all()

@@ -7,7 +7,7 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Final, Self
 
-from unisono._base.errors import ClusterError, CsError, LeaseLost, UsageError
+from unisono._base.errors import ClusterError, ClusterTimeout, CsError, LeaseLost, UsageError
 from unisono.ais._client.sync.backend import now
 from unisono.ais._client.sync.link import Link
 from unisono.ais._client.sync.named_object import NamedObject
@@ -119,12 +119,13 @@ class Lock:
     """A cluster-wide lock, created by `Session.lock` or `Resource.lock`.
 
     Use it with `with`. Waiters acquire the lock in FIFO order, and it is released if the
-    holder's session or node goes away. If the lock may have been lost, because the daemon has
-    disconnected or the node has lost quorum, the block ends with `LeaseLost`. In the asyncio API,
-    the block is also cancelled; a thread cannot be, so it should call `check` regularly.
+    holder's session or node goes away. If the lock may have been lost, the block ends with
+    `LeaseLost`. In the asyncio API, the block is also cancelled; a thread cannot be, so it should
+    test `is_held` or call `check` regularly.
 
-    The locks of a node that is partitioned or hangs pass on five seconds after its exclusion. A
-    holder that is running is told at least a second before that.
+    The lock is a lease, which the library renews in the background and counts down by itself. If
+    renewals are not confirmed, the lock is lost an eighth of the lease before it can pass on, which
+    is at least a second by default. A blocked event loop sends no renewals.
 
     A suspended process may learn of the loss too late. To guard against that, pass `token` to the
     protected resource and have it reject any token lower than the highest it has seen.
@@ -156,6 +157,7 @@ class Lock:
         self._flags = flags
         self._signal = signal
         self._lock_id = 0
+        self._handle = 0
         self._token = 0
         self._label = resource.name.decode(errors="backslashreplace")
 
@@ -169,7 +171,7 @@ class Lock:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        reason = self._link.connection.core.loss_reason if self._lock_id else None
+        reason = self._find_loss() if self._lock_id else None
         try:
             if reason is not None and error is None:
                 raise self._lost_error(reason)
@@ -191,8 +193,8 @@ class Lock:
 
     @property
     def is_held(self) -> bool:
-        """Whether the lock has been acquired and is not known to be lost."""
-        return bool(self._lock_id) and self._link.connection.core.loss_reason is None
+        """Whether the lock has been acquired, is not known to be lost, and its lease is running."""
+        return bool(self._lock_id) and self._find_loss() is None
 
     def acquire(self, *, wait: bool = True, timeout: float | None = None) -> bool:
         """Acquire the lock.
@@ -229,7 +231,7 @@ class Lock:
                 return False
             if locked.status is not LockStatus.GRANTED:
                 raise LockRefused(locked.status)
-            self._lock_id = locked.lock
+            self._lock_id, self._handle = locked.lock, request.handle
             # Lock IDs come from a replicated counter, and exclusive requests are granted in order.
             self._token = self._link.connection.core.handles.daemon_id(locked.lock)
         finally:
@@ -243,8 +245,8 @@ class Lock:
         if not lock_id:
             return
         connection = self._link.connection
-        connection.run_locked(lambda: connection.core.inboxes.pop(lock_id, None))
-        if not connection.core.handles.release_lock(lock_id):
+        was_lost = connection.run_locked(lambda: connection.core.release_lock(lock_id))
+        if not was_lost and self._resource._handle == self._handle:
             self._link.release(wire.Unlock(lock_id))
         if self._owns_resource:
             self._resource.close()
@@ -259,7 +261,12 @@ class Lock:
             UsageError: If the lock has not been acquired.
         """
         self._require_acquired()
-        return str(self._link.wait_lost())
+        connection = self._link.connection
+        while True:
+            seen = connection.core.version
+            if (reason := connection.core.lost or self._find_loss()) is not None:
+                return str(reason)
+            connection.wait_for_change(seen, None)
 
     def check(self) -> None:
         """Confirm with the cluster that the lock is still held.
@@ -271,7 +278,9 @@ class Lock:
         self._require_acquired()
         link = self._link
         connection = link.connection
-        if connection.core.loss_reason is None:
+        if connection.core.has_leases:
+            self._confirm_lease()
+        elif connection.core.loss_reason is None:
             # A lock lasts as long as its connection. Opening the resource is a totally ordered
             # request, so its success proves that the cluster still knows this connection.
             resource = self._resource
@@ -285,8 +294,27 @@ class Lock:
                     if error.code in (CsError.TRY_AGAIN, CsError.TIMEOUT, CsError.BAD_HANDLE):
                         raise self._lost_error(error) from error
                     raise
-        if (reason := connection.core.loss_reason) is not None:
+        if (reason := self._find_loss()) is not None:
             raise self._lost_error(reason)
+
+    def _confirm_lease(self) -> None:
+        """Wait until a new renewal is confirmed, or the lock is lost."""
+        connection, deadline = self._link.connection, now() + self._link.timeout
+        core = connection.core
+        mark = 0 if self._find_loss() else connection.run_locked(core.keeper.confirm)
+        while True:
+            seen = core.version
+            if self._find_loss() or core.keeper.state.answered > mark:
+                return
+            try:
+                connection.wait_for_change(seen, deadline)
+            except ClusterTimeout as error:
+                raise self._lost_error(error) from error
+
+    def _find_loss(self) -> ClusterError | None:
+        if self._lock_id and self._resource._handle != self._handle:
+            return ClusterError(CsError.BAD_HANDLE, "its resource was closed")
+        return self._link.find_loss()
 
     def _require_acquired(self) -> None:
         if not self._lock_id:

@@ -132,13 +132,14 @@ class Session:
     @property
     def lost(self) -> ClusterError | None:
         """The reason that this session may have lost its locks, or None if they are safe."""
-        return self._link.connection.core.loss_reason
+        return self._link.find_loss()
 
     def wait_lost(self, timeout: float | None = None) -> ClusterError:
         """Wait until this session may have lost its locks, and return the reason.
 
-        This happens when the daemon disconnects or the node loses quorum. The caller must then stop
-        using the resources that its locks protect.
+        This happens when the daemon disconnects or the lease of the locks runs out. The caller must
+        then stop using the resources that they protect. A session without locks also reports that
+        its node has lost quorum.
 
         Args:
             timeout: Maximum time to wait, in seconds. None waits indefinitely.

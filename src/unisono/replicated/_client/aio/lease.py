@@ -7,15 +7,15 @@ from types import TracebackType
 from typing import Final, Self
 
 from unisono._base.errors import LeaseLost, Unavailable, UsageError
-from unisono.replicated._client.aio.session import Session
-from unisono.replicated._client.deadlines import is_duration, seconds_left
-from unisono.replicated._client.holds import (
+from unisono._base.holds import (
     LEASE_ENDED,
     LEASE_EXPIRED,
     RENEWALS_PER_LEASE,
     Hold,
     LeaseState,
 )
+from unisono.replicated._client.aio.session import Session
+from unisono.replicated._client.deadlines import is_duration, seconds_left
 from unisono.replicated._client.remote.requests import CLOSED
 from unisono.replicated._limits import TTL_SECONDS_MAX
 

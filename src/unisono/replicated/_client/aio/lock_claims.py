@@ -10,12 +10,12 @@ from weakref import WeakKeyDictionary
 from msgspec import Struct
 
 from unisono._base.errors import LeaseLost, Unavailable, UnisonoError, UsageError
+from unisono._base.holds import GRACE_SHARE_MAX, LEASE_EXPIRED, Hold
+from unisono._base.lease_timing import CLOCK_RATE_RATIO_MAX
 from unisono.replicated._client.aio.primitives import Event, current_owner, spawn
 from unisono.replicated._client.aio.session import Session
 from unisono.replicated._client.deadlines import seconds_left
-from unisono.replicated._client.holds import GRACE_SHARE_MAX, LEASE_EXPIRED, Hold
 from unisono.replicated._client.lock_checks import KIND
-from unisono.replicated._limits import CLOCK_RATE_RATIO_MAX
 
 LOG: Final = logging.getLogger("unisono")
 _FORGOTTEN: Final = (

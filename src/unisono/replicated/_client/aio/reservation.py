@@ -9,10 +9,10 @@ from math import ceil, inf
 from typing import Any, Final, Generic
 
 from unisono._base.errors import CommitUnknown, LeaseLost, Unavailable, UnisonoError, UsageError
+from unisono._base.holds import Hold
 from unisono.replicated._client.aio.primitives import IS_BLOCKING, Call, LossGuard
 from unisono.replicated._client.aio.session import Session
 from unisono.replicated._client.deadlines import seconds_left
-from unisono.replicated._client.holds import Hold
 from unisono.replicated._client.job import Job
 from unisono.replicated._client.remote.requests import Destination, encode_name
 from unisono.replicated._limits import JOB_ERROR_BYTES_MAX, TTL_SECONDS_MAX

@@ -11,11 +11,11 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from unisono._base.errors import LeaseLost, Unavailable, UnisonoError, UsageError
+from unisono._base.holds import Hold, LeaseState
 from unisono.replicated._client import fences
 from unisono.replicated._client.aio.driver import Driver
 from unisono.replicated._client.aio.primitives import Call, Event
 from unisono.replicated._client.deadlines import current_deadline, current_scope, is_duration
-from unisono.replicated._client.holds import Hold, LeaseState
 from unisono.replicated._client.remote import wire
 from unisono.replicated._client.remote.addresses import is_tcp
 from unisono.replicated._client.remote.core import Timer

@@ -16,7 +16,7 @@ from math import inf
 from typing import Any, Final
 
 from unisono._base.errors import Unavailable, UsageError
-from unisono.replicated._client.holds import Keeper
+from unisono.replicated._client.keeper import Keeper
 from unisono.replicated._client.remote import wire
 from unisono.replicated._client.remote.channel import Channel, Roster
 from unisono.replicated._client.remote.requests import CLOSED, Command, Condition, Query, Request

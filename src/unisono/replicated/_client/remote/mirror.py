@@ -26,8 +26,8 @@ from unisono.replicated._state.object_state import ObjectState
 from unisono.replicated._state.operations import Close, encode_operation
 
 if TYPE_CHECKING:
+    from unisono._base.holds import Hold
     from unisono.replicated._client.aio.session import Session as ClientSession
-    from unisono.replicated._client.holds import Hold
 
 RETRY_SECONDS: Final = 0.1
 _decode_page: Final = msgpack.Decoder(Page).decode

@@ -25,9 +25,10 @@ from unisono._base.errors import (
     UsageError,
     WireError,
 )
+from unisono._base.holds import LEASE_ENDED, LeaseState
 from unisono._os.entropy import random_bytes
 from unisono.replicated._client import fences
-from unisono.replicated._client.holds import LEASE_ENDED, Keeper, LeaseState
+from unisono.replicated._client.keeper import Keeper
 from unisono.replicated._client.remote import wire
 from unisono.replicated._client.remote.channel import Channel
 from unisono.replicated._client.remote.requests import Command, Query, describe_excess

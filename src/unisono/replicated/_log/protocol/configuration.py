@@ -1,6 +1,7 @@
 """The set of voters, and the one definition of a majority."""
 
 from collections.abc import Collection, Iterable
+from enum import IntEnum
 from typing import Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
@@ -28,6 +29,14 @@ class Voter(NamedTuple):
     """The member's address or node name, which a replacement on the same host inherits."""
 
 
+class Authority(IntEnum):
+    """What decides which of two voters continues when their nodes lose each other."""
+
+    NONE = 0
+    FENCING = 1
+    DEVICE = 2
+
+
 class Configuration(Struct, frozen=True, array_like=True):
     """The voters of a cluster. It changes only through view records in the log."""
 
@@ -50,11 +59,20 @@ class Configuration(Struct, frozen=True, array_like=True):
     """Whether a quorum takes all voters. This holds only until a bootstrap has committed."""
     level: int = FIRST_LEVEL
     """The format level of the operations that follow, and of the snapshots that include them."""
+    authority: Authority = Authority.NONE
+    """Unless this is NONE, there are two voters, and either may take over (see `pair`)."""
+    sole: bytes = b""
+    """The ID of the voter that has taken over, if any. The other is stale, and does not count."""
+
+    @property
+    def current_ids(self) -> tuple[bytes, ...]:
+        """The IDs of the voters that count towards a quorum."""
+        return (self.sole,) if self.sole else tuple(voter.id for voter in self.voters)
 
     @property
     def quorum_size(self) -> int:
         """The number of voters that make a quorum."""
-        return len(self.voters) if self.is_unanimous else majority(len(self.voters))
+        return len(self.voters) if self.is_unanimous else majority(len(self.current_ids))
 
     def next_token_base(self, last_index: int, wall_time_us: int) -> int:
         """Return a `token_base` above the tokens of any lost entries that follow `last_index`.
@@ -67,7 +85,7 @@ class Configuration(Struct, frozen=True, array_like=True):
 
     def has_majority(self, members: Collection[bytes]) -> bool:
         """Return True if the given member IDs include a quorum of the voters."""
-        return sum(voter.id in members for voter in self.voters) >= self.quorum_size
+        return sum(each in members for each in self.current_ids) >= self.quorum_size
 
 
 def is_quorum(configurations: Iterable[Configuration], members: Collection[bytes]) -> bool:

@@ -139,7 +139,7 @@ class LocalState:
         for entry in self.log.between(self.executor.position.index, self.log.head.index):
             if not entry.client:
                 record = decode_view_record(entry.data)
-                if entry.index <= self.commit:
+                if entry.index <= self.commit or record.configuration.sole:
                     configurations.clear()
                 elif record.is_forced:
                     configurations = [*record.outgoing]

@@ -105,7 +105,7 @@ class ViewRecord(Struct, frozen=True, array_like=True):
     @property
     def voting_processes(self) -> tuple[ProcessId, ...]:
         """The participants that are voters in this view."""
-        voters = {voter.id for voter in self.configuration.voters}
+        voters = self.configuration.current_ids
         return tuple(each.process for each in self.participants if each.member in voters)
 
     def to_entry(self, previous: Position) -> Entry:

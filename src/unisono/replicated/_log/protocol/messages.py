@@ -13,7 +13,7 @@ from msgspec import DecodeError, Meta, Struct, msgpack
 from unisono._base.errors import WireError
 from unisono._base.levels import Levels
 from unisono._base.limits import KIB, NODES_MAX
-from unisono.replicated._log.protocol.configuration import Configuration, ProcessId
+from unisono.replicated._log.protocol.configuration import Authority, Configuration, ProcessId
 from unisono.replicated._log.protocol.log import Entry, Position, ViewRecord
 
 PROTOCOL_VERSION: Final = 3
@@ -101,6 +101,14 @@ class Withdraw(_Message, tag=_TAG + 12, frozen=True):
     """A replica's notice that the others should not wait for it until they hear from it again."""
 
 
+class Takeover(_Message, tag=_TAG + 13, frozen=True):
+    """One of two voters' claim to continue without the other, which consents by repeating it."""
+
+    view: Number
+    """The last view that the claimant has entered."""
+    loser: ProcessId
+
+
 class StartViewChange(_Message, tag=_TAG + 2, frozen=True):
     """A proposal for a new view. Its sender is the coordinator, which alone may start it."""
 
@@ -143,6 +151,12 @@ class DoViewChange(_Message, tag=_TAG + 3, frozen=True):
     """Whether it took part in `normal_view`, and so lacks at most one window of its entries."""
     is_busy: bool = False
     """Whether it submitted most of the recent operations, which makes it a poor donor."""
+    authority: Authority | None = None
+    """What its ring offers to two voters, or None if it has yet to find out."""
+    evidence: str = ""
+    """Why it may continue without the other of two voters, if it may."""
+    is_current: bool = False
+    """Whether it knows that the other of two voters has not continued alone."""
 
 
 class StartView(_Message, tag=_TAG + 4, frozen=True):
@@ -209,6 +223,7 @@ Message: TypeAlias = (
     | ViewOk
     | ViewStarted
     | Withdraw
+    | Takeover
     | StartViewChange
     | DoViewChange
     | StartView

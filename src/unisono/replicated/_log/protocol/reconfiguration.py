@@ -13,7 +13,12 @@ from collections.abc import Collection, Sequence
 from msgspec.structs import replace
 
 from unisono._base.limits import NODES_MAX
-from unisono.replicated._log.protocol.configuration import Configuration, Reconfiguration, Voter
+from unisono.replicated._log.protocol.configuration import (
+    Authority,
+    Configuration,
+    Reconfiguration,
+    Voter,
+)
 from unisono.replicated._log.protocol.messages import DoViewChange
 
 
@@ -55,9 +60,18 @@ def plan_configuration(
     slow = {each.name for each in participants if each.has_slow_disk}
     unfit = {*planned.removed} | (slow - {voter.name for voter in voters})
     spares = {name: spare for name, spare in spares.items() if name not in unfit}
-    planned = replace(planned, voters=_repair(voters, present, spares, planned.size))
+    planned = replace(planned, voters=_repair(voters, present, spares, planned.size), sole=b"")
     can_commit = planned.has_majority({report.member for report in participants})
     return planned if can_commit else current
+
+
+def choose_authority(planned: Configuration, reports: Collection[DoViewChange]) -> Authority:
+    """Return the authority that two voters agree on. A node that has yet to find out abstains."""
+    offers = {each.authority for each in reports if each.member in planned.current_ids}
+    known = [each for each in offers if each is not None]
+    if len(planned.voters) != 2 or len(known) > 1:
+        return Authority.NONE
+    return known[0] if known and not planned.sole else planned.authority
 
 
 def _follow_settings(current: Configuration, voters: Collection[DoViewChange]) -> Configuration:

@@ -33,21 +33,37 @@ def plan_refill(
     best = members[donor]
     current = best.configurations[-1]
     refilled = [
-        replace(each, voters=_fill_places(each, members.values(), counted))
+        replace(each, voters=_fill_places(each, members.values(), counted), sole=b"")
         for each in best.configurations
     ]
     if not all(each.voters for each in refilled):
         return None
     if _may_have_grown(current, members.values(), counted):
         return None
+    doubtful = _find_possible_survivors(best, members.values(), counted)
+    copies = {each.copy_of for each in members.values() if not each.is_damaged}
+    if current.is_durable and doubtful - copies:
+        return None
     token_base = current.next_token_base(best.head.index, wall_time_us)
     planned = replace(refilled.pop(), token_base=token_base)
-    is_lossless = all(
+    is_lossless = not doubtful and all(
         2 * sum(voter.id in counted for voter in each.voters) >= len(each.voters)
         for each in best.configurations
     )
     warning = "" if is_lossless else MAJORITY_LOST.format(best.name)
     return Plan(donor, members, planned, is_forced=True, warning=warning, outgoing=tuple(refilled))
+
+
+def _find_possible_survivors(
+    best: DoViewChange, reports: Collection[DoViewChange], counted: Collection[bytes]
+) -> set[bytes]:
+    """Return the IDs of the voters that may have continued alone before they lost their data."""
+    latest = best.configurations[-1]
+    if best.is_current or not latest.authority:
+        return set()
+    # A damaged store still knows its last view.
+    no_later = {each.member for each in reports if each.normal_view <= best.normal_view}
+    return {*latest.current_ids}.difference(counted, () if latest.sole else no_later)
 
 
 def _fill_places(

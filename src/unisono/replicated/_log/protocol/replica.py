@@ -15,7 +15,7 @@ from unisono.replicated._log.protocol.active_view import ActiveView
 from unisono.replicated._log.protocol.backup import Backup
 from unisono.replicated._log.protocol.catch_up import CatchUp, is_busy
 from unisono.replicated._log.protocol.client import Client
-from unisono.replicated._log.protocol.configuration import ProcessId, Reconfiguration
+from unisono.replicated._log.protocol.configuration import Authority, ProcessId, Reconfiguration
 from unisono.replicated._log.protocol.executor import StateMachine
 from unisono.replicated._log.protocol.local_state import LocalState
 from unisono.replicated._log.protocol.log import ViewRecord
@@ -37,6 +37,7 @@ from unisono.replicated._log.protocol.messages import (
     Request,
     StartView,
     StartViewChange,
+    Takeover,
     ViewOk,
     ViewStarted,
     Withdraw,
@@ -45,6 +46,7 @@ from unisono.replicated._log.protocol.messages import (
     find_foreign_version,
 )
 from unisono.replicated._log.protocol.negotiation import find_incompatible
+from unisono.replicated._log.protocol.pair import Pair, is_sole
 from unisono.replicated._log.protocol.peer_timer import PeerTimer
 from unisono.replicated._log.protocol.planning import Blocked, Proposal
 from unisono.replicated._log.protocol.primary import Primary
@@ -56,6 +58,8 @@ from unisono.replicated._log.protocol.view_change import ViewChange
 
 PROMPT_BYTES_MAX: Final = 4_096
 """The size up to which an entry is executed as soon as it commits."""
+TAKEOVER_RETRIES: Final = 2
+"""For how many attempts at a view a takeover that is under way is not reported as an outage."""
 
 
 class Established(NamedTuple):
@@ -65,6 +69,8 @@ class Established(NamedTuple):
     received_bytes: int
     """The size of the state transfers that this replica needed."""
     warning: str
+    evidence: str = ""
+    """Why this replica has taken over from the other of two voters, if it just has."""
 
 
 class Mismatch(NamedTuple):
@@ -91,6 +97,8 @@ class ReplicaCore:
         self.state = LocalState(settings, machine, random_bytes)
         self.client = Client(random_bytes(ID_BYTES))
         self.reads = ReadIndex()
+        self.pair = Pair()
+        """Call `on_members` or `on_pair_changed` after passing it an event."""
         self.events: deque[Event] = deque()
         """Events for the owner to consume."""
         self.counters: Counter[str] = Counter()
@@ -141,6 +149,7 @@ class ReplicaCore:
         """Whether to propose a view as soon as the disk is ready."""
         self._peer_timer = PeerTimer(self._tuning.eviction_ticks)
         self._stalled_ticks = 0
+        self._reported_evidence = ""
         self._retries = 0
         """The number of views proposed after a timeout since one was last established."""
 
@@ -184,8 +193,10 @@ class ReplicaCore:
 
     # -- messages ----------------------------------------------------------------------------------
 
-    def receive(self, data: bytes | memoryview, sender: ProcessId) -> None:
+    def receive(self, data: bytes | memoryview, sender: ProcessId, is_safe: bool = False) -> None:
         """Handle a message, whether it was multicast or sent point to point.
+
+        `is_safe` says that every daemon on the ring has it, if it was sent with safe delivery.
 
         Raises:
             StorageError: If this replica's data cannot be reconciled with the cluster's.
@@ -208,6 +219,8 @@ class ReplicaCore:
                     self._commit(view.commit_index)
         elif type(message) is StartViewChange and message.number == PROBE.number:
             self._on_probe(sender)
+        elif type(message) is Takeover:  # even a paused replica must give up its right
+            self._on_takeover(message, sender, is_safe=is_safe)
         elif sender in self._members:
             self._unresponsive.discard(sender)
             self._dispatch(message, sender)
@@ -257,8 +270,13 @@ class ReplicaCore:
             return True
         return self.settings.is_durable and not view.announced.is_stored
 
+    @property
+    def needs_safe_delivery(self) -> bool:
+        """Whether agreed delivery is not enough for what `take_messages` will return next."""
+        return any(type(each) is Takeover for each in self._outbox)
+
     def take_messages(self) -> list[bytes]:
-        """Return the messages to multicast next, with agreed delivery."""
+        """Return the messages to multicast next."""
         state, messages = self.state, self._outbox
         view_change = self._view_change
         if view_change and not view_change.has_reported and state.can_report:
@@ -396,8 +414,15 @@ class ReplicaCore:
             self.state.retained_bytes = (
                 tuning.retained_bytes if is_complete else tuning.retained_bytes_max
             )
-        self.events.append(Established(record, self._catch_up.received_bytes, view.warning))
+        evidence = self._reported_evidence if record.configuration.sole else ""
+        self.events.append(
+            Established(record, self._catch_up.received_bytes, view.warning, evidence)
+        )
         self._catch_up.reset()
+        self.pair.on_view_committed()
+        self.on_pair_changed()
+        if evidence and len(record.participants) > 1:
+            self.propose_view()  # a spare may be able to take the lost voter's place
 
     # -- view changes ------------------------------------------------------------------------------
 
@@ -422,7 +447,8 @@ class ReplicaCore:
         )
 
     def _report(self, view_id: bytes) -> DoViewChange:
-        state, settings = self.state, self.settings
+        state, settings, pair = self.state, self.settings, self.pair
+        pair.reported, self._reported_evidence = pair.setup, pair.evidence
         return DoViewChange(
             view_id=view_id,
             client=self.client.id,
@@ -444,6 +470,9 @@ class ReplicaCore:
             has_slow_disk=state.disk.is_slow,
             was_participant=0 < self._last_view == state.normal_view,
             is_busy=is_busy(state, self.client.id),
+            authority=pair.setup.authority,
+            evidence=pair.evidence,
+            is_current=pair.relies_on(Authority.FENCING),
         )
 
     def _try_to_start_view(self) -> None:
@@ -459,14 +488,23 @@ class ReplicaCore:
             proposal, self._tuning.join_entries_max, is_mergeable=self.settings.is_mergeable
         )
         if isinstance(decision, Blocked):
-            if decision != self.blocked and self._has_waited(view_change):
-                self.blocked = decision
-                self.events.append(decision)
+            if self._has_waited(view_change):
+                self._on_blocked(decision, view_change)
             return
         self._refuse_incompatible(view_change, decision.record.configuration.level)
         view_change.has_decided, self.blocked, self._stalled_ticks = True, None, 0
         if view_change.coordinator == self._me:
             self._outbox.append(decision)
+
+    def _on_blocked(self, blocked: Blocked, view_change: ViewChange) -> None:
+        if self._try_to_take_over(view_change) and self._retries < TAKEOVER_RETRIES:
+            return
+        problem, *mismatches = blocked.reason.partition("; version mismatch")
+        if problem.startswith("no majority") and (reason := self.explain_lost_peer()):
+            blocked = blocked._replace(reason="".join((reason, *mismatches)))
+        if blocked != self.blocked:
+            self.blocked = blocked
+            self.events.append(blocked)
 
     def _has_waited(self, view_change: ViewChange) -> bool:
         """Return True if every compatible member has had time to report.
@@ -499,6 +537,8 @@ class ReplicaCore:
         for process, reason in start.rejected:
             if process == self._me:
                 raise StorageError(reason)
+        if start.record.configuration.sole not in (b"", self.state.member):
+            self.pair.forfeit()
         self._unresponsive = {*self._members} - view_change.reports.keys()
         # In mergeable mode, joining would enlarge the quorum and make others wait for this disk.
         if self._me in self._unresponsive and not self.settings.is_mergeable:
@@ -512,6 +552,8 @@ class ReplicaCore:
 
     def _enter_view(self, start: StartView) -> None:
         state, window_bytes = self.state, self._tuning.window_bytes
+        was_sole = is_sole(state.configurations, state.member)
+        self.pair.on_view_entered(start.record, self._me, was_sole=was_sole)
         state.start_view(start.position, start.record)
         state.advance_commit(min(start.commit, start.position.index))
         self.view = view = ActiveView(
@@ -539,6 +581,43 @@ class ReplicaCore:
         if self.view is not None and sender in self.view.participants:
             self.propose_view()
         self._try_to_start_view()
+
+    # -- two voters --------------------------------------------------------------------------------
+
+    def _try_to_take_over(self, view_change: ViewChange) -> bool:
+        """Claim the place of a silent peer, and return True if evidence is expected soon."""
+        if self._me not in view_change.reports or self.state.is_damaged:
+            return False
+        claim = self.pair.claim(view_change.silent)
+        if claim and not view_change.has_claimed:
+            view_change.has_claimed = True
+            self._outbox.append(claim)
+        return bool(claim or self.pair.evidence or self.pair.may_win_vote)
+
+    def _on_takeover(self, message: Takeover, sender: ProcessId, *, is_safe: bool) -> None:
+        if self.pair.on_takeover(message, sender, self._me, is_safe=is_safe):
+            self._outbox.append(message)
+        self.on_pair_changed()
+
+    def on_pair_changed(self) -> None:
+        """Act on new evidence, or renew the right to take over under a new setup."""
+        pair, view = self.pair, self.view
+        if pair.evidence and (view is not None or not self._reported_evidence):
+            self.propose_view()
+        elif view is None:
+            self._try_to_start_view()  # the reason for waiting may have changed
+        elif view.is_established and pair.reported != pair.setup:
+            if pair.setup.authority or view.record.configuration.authority:
+                self.propose_view()
+
+    def explain_lost_peer(self) -> str:
+        """Return why this replica cannot do without the other of two voters, if it is one."""
+        member = self.state.member
+        for latest in self.state.configurations[-1:]:
+            peers = [voter.name for voter in latest.voters if voter.id != member]
+            if latest.authority and len(peers) == 1 and latest.sole != member:
+                return "" if self.pair.evidence else self.pair.explain(peers[0])
+        return ""
 
     # -- state transfer ----------------------------------------------------------------------------
 

@@ -1,8 +1,9 @@
 """The coordinator's decision at the end of a view change, as a pure function of the reports.
 
-A view starts in one of three ways:
+A view starts in one of four ways:
 
 * Normally, a majority of the stored voters reports. One of them has every committed entry.
+* One of two voters has evidence that the other cannot continue, and takes over (`pair`).
 * If voters have lost their data and no majority is left, their places are refilled (`refill`).
 * If no replica has a history, a new cluster is created (`bootstrap`).
 """
@@ -40,7 +41,11 @@ from unisono.replicated._log.protocol.planning import (
     is_provisional,
     rank,
 )
-from unisono.replicated._log.protocol.reconfiguration import can_vote, plan_configuration
+from unisono.replicated._log.protocol.reconfiguration import (
+    can_vote,
+    choose_authority,
+    plan_configuration,
+)
 from unisono.replicated._log.protocol.refill import plan_refill
 
 MERGEABLE_CLUSTER: Final = bytes(MEMBER_ID_BYTES)
@@ -60,6 +65,7 @@ class ViewChange:
     was_blocked: bool = False
     """Whether the previous attempt with the same members ended without a quorum."""
     has_reported: bool = False
+    has_claimed: bool = False
     has_decided: bool = False
 
     @property
@@ -90,7 +96,8 @@ class ViewChange:
         rejected |= find_incompatible(reports, level)
         if not is_mergeable:
             rejected |= find_rejected(reports, plan.configuration)
-        configuration = structs.replace(plan.configuration, level=level)
+        authority = choose_authority(plan.configuration, plan.participants.values())
+        configuration = structs.replace(plan.configuration, level=level, authority=authority)
         if is_complete:
             admitted = [report for process, report in reports.items() if process not in rejected]
             configuration = raise_level(configuration, admitted, proposal.request)
@@ -200,8 +207,26 @@ def _plan_cluster(
             best.configurations[-1], members.values(), [*participants.values()], proposal.request
         )
         return Plan(donor, participants, planned, is_forced=False)
+    if takeover := _plan_takeover(members):
+        return takeover
     refill = plan_refill(members, donor, counted, proposal.wall_time_us) if is_complete else None
     return refill or _explain_missing_quorum(best.configurations, counted, members)
+
+
+def _plan_takeover(members: Reports) -> Plan | None:
+    """Return a view for a voter that may continue alone. Its log has every commit."""
+    for process, report in members.items():
+        latest = report.configurations[-1] if report.configurations else None
+        if report.evidence and latest and latest.authority and report.member in latest.current_ids:
+            configuration = structs.replace(latest, sole=report.member)
+            # Other replicas of the last view stay, since leaving would disturb their clients.
+            participants = {
+                key: each
+                for key, each in members.items()
+                if each.normal_view == report.normal_view and not each.is_damaged
+            }
+            return Plan(process, participants, configuration, is_forced=False)
+    return None
 
 
 def _plan_older_log(
@@ -247,7 +272,7 @@ def _explain_missing_quorum(
         (each for each in configurations if not each.has_majority(counted)), configurations[-1]
     )
     absent = [voter.name for voter in lacking.voters if voter.id not in counted]
-    size, needed = len(lacking.voters), lacking.quorum_size
+    size, needed = len(lacking.voters), lacking.quorum_size + bool(lacking.sole)
     present = size - len(absent)
     problem = "the cluster's first start was interrupted" if lacking.is_unanimous else "no majority"
     reason = (

@@ -186,12 +186,13 @@ def lock_for_maintenance(directory: Path) -> Iterator[None]:
 def _give_away(name: str, directory: int, owner: os.stat_result) -> None:
     """Change the owner of one of root's files, unless it is a link that may lead elsewhere."""
     status = os.lstat(name, dir_fd=directory)
-    if status.st_uid or stat.S_ISLNK(status.st_mode):
+    is_hard_link = status.st_nlink != 1 and not stat.S_ISDIR(status.st_mode)
+    if status.st_uid or stat.S_ISLNK(status.st_mode) or is_hard_link:
         return
     descriptor = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=directory)
     try:
-        status = os.fstat(descriptor)
-        if stat.S_ISDIR(status.st_mode) or status.st_nlink == 1:
+        opened = os.fstat(descriptor)  # the user may be adding and removing links meanwhile
+        if os.path.samestat(status, opened) and status.st_nlink == opened.st_nlink:
             os.fchown(descriptor, owner.st_uid, owner.st_gid)
             os.fsync(descriptor)
     finally:

@@ -1,6 +1,7 @@
 """The holder's side of leases: renewals, and the local deadlines of what depends on them. No I/O.
 
-Locks are leases (Gray and Cheriton, 1989). Mutual exclusion rests on four rules:
+The locks of the store and of AIS are leases (Gray and Cheriton, 1989). Mutual exclusion rests on
+four rules:
 
 1. A holder counts its lease from the time at which it *sent* its last confirmed renewal. A grace
    period before the lease runs out, its locks are lost, even if a later renewal is confirmed.
@@ -15,18 +16,15 @@ does. No rule compares the readings of two clocks.
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
 from functools import partial
 from itertools import count
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
-from unisono._base.errors import LeaseLost, PermissionDenied, WireError
-from unisono.replicated._client.remote import wire
-from unisono.replicated._client.remote.channel import Channel, Roster
-from unisono.replicated._client.remote.requests import CLOSED, Query
-from unisono.replicated._state.outcomes import decode_value
+from unisono._base.errors import LeaseLost
 
 RENEWALS_PER_LEASE: Final = 8
 """The default grace period is also this fraction of the lease."""
@@ -41,6 +39,15 @@ LEASE_ENDED: Final = "its lease expired or was revoked"
 BROKEN: Final = "it was broken with break_lock()"
 TAKEN_AWAY: Final = "the cluster has taken it away"
 INHERITED: Final = "it belongs to the parent process"
+
+
+class Query(Protocol):
+    """A request that waits for something on behalf of a hold."""
+
+    waiter: Any
+
+    def fail(self, error: Exception, /) -> object:
+        """End the wait with an error."""
 
 
 class LeaseState:
@@ -72,7 +79,11 @@ class Hold:
     """Keeps a lease renewed until it is released, even after it has been lost."""
 
     def __init__(
-        self, keeper: Keeper, state: LeaseState, on_loss: Callable[[str], object] | None, key: Any
+        self,
+        keeper: LeaseKeeper,
+        state: LeaseState,
+        on_loss: Callable[[str], object] | None,
+        key: Any,
     ) -> None:
         self.keeper, self.state, self.lease = keeper, state, state.id
         self.on_loss = on_loss
@@ -157,18 +168,17 @@ class Hold:
             self.on_loss(reason)
 
 
-class Keeper:
-    """Renews the leases that have holds, on a connection that carries nothing else."""
+class LeaseKeeper(ABC):
+    """Enforces the deadlines of holds and schedules renewals, which a subclass sends."""
 
-    def __init__(self, roster: Roster, data: Channel, step: Callable[..., Any]) -> None:
-        self.channel = Channel(roster, self)
-        self.now, self.step = roster.host.clock, step
+    def __init__(self, now: Callable[[], float], step: Callable[..., Any]) -> None:
+        """`step` calls a function with arguments while no other thread uses the keeper."""
+        self.now, self.step = now, step
         self.leases: dict[LeaseState, None] = {}
         self.callbacks: deque[Callable[[], object]] = deque()
         """What the driver calls after the current step, so that nothing re-enters the core."""
         self.due = inf
         self.is_inherited = self.is_closing = False
-        self._data = data
         self._ids = count(1)
         self._renewals: dict[int, tuple[LeaseState, float]] = {}
         self._needed_at = -inf
@@ -213,13 +223,6 @@ class Keeper:
         for hold in [*state.holds]:
             hold.lose(reason)
 
-    def begin_closing(self) -> list[Hold]:
-        """Lose all holds, and return those whose owners need their grace period."""
-        self.is_closing = True
-        for state in self.leases:
-            self.lose_holds(state, CLOSED)
-        return [hold for state in self.leases for hold in state.armed if hold.watchers]
-
     def advance(self, now: float) -> None:
         """Enforce the deadlines, and send the renewals that are due."""
         due = now + CLOCK_POLL_SECONDS
@@ -236,52 +239,27 @@ class Keeper:
             if state.renewal_due > now:
                 due = min(due, state.renewal_due)
         if now >= self._needed_at + LINGER_SECONDS:
-            self.channel.stop()
+            self._on_idle()
             due = inf
         self.due = due
 
+    @abstractmethod
     def _renew(self, state: LeaseState, now: float) -> None:
-        if not self.channel.is_started:
-            self.channel.target = self._data.target
-            self.channel.start()
-        elif self.channel.is_ready:
-            number = next(self._ids)
-            self._renewals[number] = state, now
-            state.pending, state.renewal_due = number, now + state.seconds / RENEWALS_PER_LEASE
-            self.channel.send(wire.Renew(number, state.id, state.secret))
+        """Send a renewal with the ID from `_begin_renewal`, if that is possible."""
 
-    def on_answer(self, answer: wire.Reply | wire.Failed) -> None:
-        """Extend or end a lease. After a failure, the next renewal is sent when it is due."""
-        if answer.id not in self._renewals:
-            return
-        state, sent_at = self._renewals[answer.id]
-        if isinstance(answer, wire.Reply):
-            if (notices := decode_value(answer.value)) is None:
-                self.end(state)
-            else:
-                self._confirm(state, sent_at, notices)
-                state.answered = answer.id
-        state.pending = 0
-        del self._renewals[answer.id]
+    @abstractmethod
+    def _on_idle(self) -> None:
+        """Free what renewals need, because there have been no holds for a while."""
 
-    def _confirm(self, state: LeaseState, sent_at: float, notices: Any) -> None:
-        try:
-            state.notices = {*map(tuple, notices)}
-        except TypeError as error:
-            raise WireError(f"malformed renewal: {error}") from error
+    def _begin_renewal(self, state: LeaseState, now: float) -> int:
+        number = next(self._ids)
+        self._renewals[number] = state, now
+        state.pending, state.renewal_due = number, now + state.seconds / RENEWALS_PER_LEASE
+        return number
+
+    def _extend(self, state: LeaseState, sent_at: float) -> None:
+        """Count a confirmed renewal, which does not revive a hold whose deadline has passed."""
         now = self.now()
-        for hold in [*(state.holds if notices else state.armed)]:
+        for hold in [*(state.holds if state.notices else state.armed)]:
             hold.check(now)
         state.confirmed_at = max(state.confirmed_at, sent_at)
-
-    def on_disconnected(self) -> None:
-        """Repeat the unanswered renewals as soon as possible."""
-        for state, _ in self._renewals.values():
-            state.pending, state.renewal_due = 0, -inf
-        self._renewals.clear()
-
-    def on_refused(self, error: Exception) -> None:
-        """Give up the locks of a client that is shut out. Other holds end at their deadlines."""
-        if isinstance(error, PermissionDenied):
-            for hold in [each for state in self.leases for each in state.armed]:
-                hold.lose(str(error))

@@ -1,0 +1,71 @@
+"""The renewal of a client's leases, by the rules in `unisono._base.holds`. No I/O."""
+
+from collections.abc import Callable
+from math import inf
+from typing import Any
+
+from unisono._base.errors import PermissionDenied, WireError
+from unisono._base.holds import Hold, LeaseKeeper, LeaseState
+from unisono.replicated._client.remote import wire
+from unisono.replicated._client.remote.channel import Channel, Roster
+from unisono.replicated._client.remote.requests import CLOSED
+from unisono.replicated._state.outcomes import decode_value
+
+
+class Keeper(LeaseKeeper):
+    """Renews the leases that have holds, on a connection that carries nothing else."""
+
+    def __init__(self, roster: Roster, data: Channel, step: Callable[..., Any]) -> None:
+        super().__init__(roster.host.clock, step)
+        self.channel = Channel(roster, self)
+        self._data = data
+
+    def begin_closing(self) -> list[Hold]:
+        """Lose all holds, and return those whose owners need their grace period."""
+        self.is_closing = True
+        for state in self.leases:
+            self.lose_holds(state, CLOSED)
+        return [hold for state in self.leases for hold in state.armed if hold.watchers]
+
+    def _on_idle(self) -> None:
+        self.channel.stop()
+
+    def _renew(self, state: LeaseState, now: float) -> None:
+        if not self.channel.is_started:
+            self.channel.target = self._data.target
+            self.channel.start()
+        elif self.channel.is_ready:
+            self.channel.send(wire.Renew(self._begin_renewal(state, now), state.id, state.secret))
+
+    def on_answer(self, answer: wire.Reply | wire.Failed) -> None:
+        """Extend or end a lease. After a failure, the next renewal is sent when it is due."""
+        if answer.id not in self._renewals:
+            return
+        state, sent_at = self._renewals[answer.id]
+        if isinstance(answer, wire.Reply):
+            if (notices := decode_value(answer.value)) is None:
+                self.end(state)
+            else:
+                self._confirm(state, sent_at, notices)
+                state.answered = answer.id
+        state.pending = 0
+        del self._renewals[answer.id]
+
+    def _confirm(self, state: LeaseState, sent_at: float, notices: Any) -> None:
+        try:
+            state.notices = {*map(tuple, notices)}
+        except TypeError as error:
+            raise WireError(f"malformed renewal: {error}") from error
+        self._extend(state, sent_at)
+
+    def on_disconnected(self) -> None:
+        """Repeat the unanswered renewals as soon as possible."""
+        for state, _ in self._renewals.values():
+            state.pending, state.renewal_due = 0, -inf
+        self._renewals.clear()
+
+    def on_refused(self, error: Exception) -> None:
+        """Give up the locks of a client that is shut out. Other holds end at their deadlines."""
+        if isinstance(error, PermissionDenied):
+            for hold in [each for state in self.leases for each in state.armed]:
+                hold.lose(str(error))

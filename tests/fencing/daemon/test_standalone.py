@@ -1,0 +1,351 @@
+"""Tests for hosts without cluster mode, which vouch only for runs that ended there."""
+
+import asyncio
+import errno
+from collections.abc import AsyncIterator, Iterable
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+from msgspec import json
+
+from tests.fencing.daemon.harness import KEY, TEST, UUID, FakeHypervisor
+from unisono._fencing.core.admission import DropReason
+from unisono._fencing.core.backend import Machine, Outcome
+from unisono._fencing.core.last_runs import LastRun, Presence, Run, StoredRuns
+from unisono._fencing.core.run_reports import (
+    Entry,
+    Kind,
+    Report,
+    Signer,
+    decode_report,
+    derive_secrets,
+    digest,
+    make_tag,
+)
+from unisono._fencing.daemon import last_runs_file, report_exchange
+from unisono._fencing.daemon.hypervisors.hypervisor import Ending
+from unisono._fencing.daemon.hypervisors.libvirt_domains import read_logged_reason
+from unisono._fencing.daemon.last_runs_file import LastRunsFile
+from unisono._fencing.daemon.report_channel import ReportChannel
+from unisono._fencing.daemon.standalone import StandaloneBackend
+from unisono._fencing.wire.protocol import OFF, ON, REBOOT, STATUS
+
+OFFLINE = TEST._replace(is_on=False)
+GUEST = Signer(b"guest")
+
+
+class Host(ReportChannel):
+    """A hypervisor, a daemon and a disk on an in-memory link."""
+
+    def __init__(self, address: str, link: "list[Host]") -> None:
+        super().__init__()
+        self.address, self.link = address, link
+        self.hypervisor = FakeHypervisor()
+        self.key, self.disk, self.is_up = KEY, b"{}", True
+        self.sent: list[bytes] = []
+        self.dropped: list[DropReason] = []
+        self._tasks: list[asyncio.Task[None]] = []
+
+    def refresh(self) -> bool:
+        return False
+
+    def send(self, data: bytes) -> None:
+        self.sent.append(data)
+        for host in self.link:
+            if host.is_up and self.is_up:
+                asyncio.get_running_loop().call_soon(host.received, data, self.address)
+
+    def start(self) -> None:
+        self.stop()
+        stored = json.decode(self.disk, type=StoredRuns)
+        self.backend = backend = StandaloneBackend([self.hypervisor], stored)
+        backend.join(self, self.address.encode(), [self.key], self.dropped.append)
+        tracking = backend.track_runs(lambda: setattr(self, "disk", json.encode(stored)))
+        self._tasks = [asyncio.create_task(each) for each in (tracking, backend.watch_hosts())]
+
+    def stop(self) -> None:
+        self.receiver = None
+        for task in self._tasks:
+            task.cancel()
+
+    async def has(self, *machines: Machine) -> None:
+        self.hypervisor.vms = {vm.name: vm for vm in machines}
+        self.hypervisor.changed()
+        await asyncio.sleep(0.2)
+
+    async def assert_vouches(self) -> None:
+        results = [await self.backend.execute(action, "test") for action in (OFF, REBOOT, STATUS)]
+        assert [each.outcome for each in results] == [Outcome.DONE, Outcome.DONE, Outcome.IS_OFF]
+
+    async def assert_refuses(self, reason: str = "") -> None:
+        self.backend.shares_requests = True
+        for action in (OFF, REBOOT, STATUS, ON):
+            result = await self.backend.execute(action, "test")
+            assert result.outcome in (Outcome.FAILED, Outcome.UNKNOWN) and reason in result.reason
+            assert (await self.backend.preview(action, "test")).outcome is Outcome.SILENT
+        self.backend.shares_requests = False
+        assert not self.hypervisor.operations
+
+
+@pytest.fixture
+async def hosts(virtual_time: None, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[list[Host]]:
+    """Yield two hosts, of which the first runs the VM."""
+
+    async def is_reachable(addresses: Iterable[str]) -> bool:
+        await asyncio.sleep(1)
+        return any(host.is_up and host.address in addresses for host in link)
+
+    monkeypatch.setattr(report_exchange, "is_reachable", is_reachable)
+    link: list[Host] = []
+    for address in "ab":
+        link.append(Host(address, link))
+        link[-1].start()
+    await link[0].has(TEST)
+    yield link
+    for host in link:
+        host.stop()
+        await host.backend.close()
+
+
+@pytest.mark.parametrize("is_transient", [False, True])
+@pytest.mark.parametrize("is_other_up", [False, True])
+async def test_dead_vm_can_be_fenced(
+    hosts: list[Host], is_transient: bool, is_other_up: bool
+) -> None:
+    a, b = hosts
+    await b.has(OFFLINE)
+    b.is_up = is_other_up
+    await a.has(*[] if is_transient else [OFFLINE])
+    await a.assert_vouches()
+    a.hypervisor.ending = Ending.UNKNOWN
+    a.start()
+    await a.assert_vouches()
+    await b.assert_refuses("was on another host")
+    assert a.backend.find_unfenceable() == b.backend.find_unfenceable() == {}
+
+
+async def test_unseen_vm_is_off_only_on_a_single_host(hosts: list[Host]) -> None:
+    a, b = hosts
+    a.stop()
+    b.disk = b"{}"
+    b.start()
+    await b.has(OFFLINE)
+    await b.assert_refuses('set single_host = "yes"')
+    assert b.backend.may_be_on(OFFLINE) and "single_host" in b.backend.find_unfenceable()["test"]
+    b.backend.leave()
+    await b.assert_vouches()
+    assert not b.backend.may_be_on(OFFLINE) and not b.backend.find_unfenceable()
+
+
+@pytest.mark.parametrize(("key", "uuid"), [(b"another key", UUID), (KEY, "another UUID")])
+async def test_later_run_on_a_lost_host_counts(hosts: list[Host], key: bytes, uuid: str) -> None:
+    a, b = hosts
+    b.key = key
+    b.start()
+    await a.has(OFFLINE)
+    await b.has(TEST._replace(uuid=uuid))
+    b.is_up = False
+    a.start()
+    await a.assert_refuses("was on another host")
+    await a.has(TEST)  # the administrator recovers it
+    await a.has(OFFLINE)
+    await a.assert_vouches()
+
+
+async def test_restarted_host_asks_before_it_vouches(hosts: list[Host]) -> None:
+    a, b = hosts
+    await a.has(OFFLINE)
+    a.stop()
+    await b.has(TEST)
+    a.start()
+    await a.assert_refuses()
+
+
+async def test_host_without_daemon_blocks_only_its_own_vms(hosts: list[Host]) -> None:
+    a, b = hosts
+    await a.has(OFFLINE)
+    b.stop()
+    await a.assert_vouches()
+    b.start()
+    await b.has(OFFLINE)
+    b.stop()
+    await asyncio.sleep(60)
+    assert "does not reply" in a.backend.find_unfenceable()["test"]
+    await a.assert_refuses("is up but does not reply")
+    b.hypervisor.fault = "down"
+    b.start()
+    await a.assert_refuses("cannot list its VMs")
+    b.hypervisor.fault = ""
+    await a.assert_vouches()
+
+
+@pytest.mark.parametrize("is_alone", [False, True])
+async def test_migration_is_remembered(hosts: list[Host], is_alone: bool) -> None:
+    a, _ = hosts
+    a.hypervisor.ending = Ending.MIGRATED
+    await a.has(OFFLINE)
+    a.hypervisor.ending = Ending.UNKNOWN
+    a.start()
+    if is_alone:
+        a.backend.leave()
+    await a.assert_refuses("has migrated")
+
+
+async def test_unknown_end_is_not_vouched_for(hosts: list[Host]) -> None:
+    a, _ = hosts
+    a.hypervisor.ending = Ending.UNKNOWN
+    await a.has(OFFLINE)
+    await a.assert_refuses("does not know how its last run ended")
+
+
+async def test_failed_incoming_migration_is_not_a_run(hosts: list[Host]) -> None:
+    a, b = hosts
+    b.hypervisor.migrating = frozenset([UUID])
+    await b.has(TEST)
+    await a.has(OFFLINE)
+    await a.assert_refuses("starting or migrating")
+    await b.has(OFFLINE)
+    await a.assert_vouches()
+    await b.assert_refuses()
+
+
+async def test_image_of_an_unseen_run_objects_but_does_not_answer(hosts: list[Host]) -> None:
+    a, b = hosts
+    b.hypervisor.saved, b.backend.shares_requests = frozenset([UUID]), True
+    await b.has(TEST)
+    assert (await b.backend.preview(OFF, "test")).outcome is Outcome.SILENT
+    assert (await b.backend.execute(OFF, "test")).outcome is Outcome.FAILED
+    assert not b.hypervisor.operations and b.hypervisor.elsewhere == {UUID}
+    await a.has(OFFLINE)
+    await a.assert_refuses("has saved it")
+
+
+async def test_start_needs_every_host_that_has_the_vm(hosts: list[Host]) -> None:
+    a, b = hosts
+    await b.has(OFFLINE)
+    await a.has(OFFLINE)
+    b.is_up, a.backend.start_on_reboot = False, True
+    assert "unreachable" in (await a.backend.execute(ON, "test")).reason
+    await a.assert_vouches()
+    b.is_up = True
+    await asyncio.sleep(5)
+    assert (await a.backend.execute(ON, "test")).outcome is Outcome.DONE
+
+
+async def test_host_that_cannot_hear_the_others_does_not_vouch(hosts: list[Host]) -> None:
+    a, b = hosts
+    b.stop()
+    a.disk = b"{}"
+    a.start()
+    await a.has(TEST)
+    await a.has(OFFLINE)
+    await a.assert_refuses("none has reported")
+    a.error_message = "cannot listen"
+    assert "cannot listen" in (await a.backend.execute(OFF, "test")).reason
+
+
+async def test_guest_cannot_reply_for_a_host(
+    hosts: list[Host], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The guest intercepts queries. It forges replies, and asks the host about no VM instead."""
+    a, b = hosts
+    await b.has(OFFLINE)
+    await a.has(OFFLINE)
+
+    def intercept(data: bytes) -> None:
+        query, soon = decode_report(data), asyncio.get_running_loop().call_soon
+        assert query is not None
+        for host in (Signer(b"b").host, GUEST.host):
+            soon(a.received, GUEST.encode(Report(host, Kind.REPLY, True, 0, digest(data), [])), "b")
+        for nonce in (query.nonce, digest(data)):
+            b.received(GUEST.encode(Report(GUEST.host, Kind.QUERY, True, 0, nonce, [])), "a")
+
+    monkeypatch.setattr(a, "send", intercept)
+    await a.assert_refuses("does not reply")
+
+
+def notification(signer: Signer, presence: Presence, time_ns: int) -> bytes:
+    entry = Entry(make_tag(UUID.encode()), make_tag(UUID.encode(), signer.host), presence)
+    return signer.encode(Report(signer.host, Kind.NOTIFICATION, True, time_ns, bytes(16), [entry]))
+
+
+async def test_guest_cannot_keep_itself_from_being_fenced(hosts: list[Host]) -> None:
+    a, _ = hosts
+    a.backend.shares_requests = True
+    for time_ns, action in enumerate((REBOOT, OFF)):
+        a.received(notification(GUEST, Presence.RUNNING, time_ns), "b")
+        for step in (a.backend.preview, a.backend.execute):
+            assert (await step(action, "test")).outcome is Outcome.DONE
+
+
+async def test_relayed_reports_do_not_make_a_host_look_unreachable(hosts: list[Host]) -> None:
+    a, b = hosts
+    await b.has(OFFLINE)
+    await a.has(OFFLINE)
+    b.stop()
+    for n in range(20):
+        a.received(notification(Signer(b"b"), Presence.IDLE, 2**63 + n), f"spoofed {n}")
+    await a.assert_refuses("does not reply")
+
+
+async def test_replayed_copied_and_malformed_reports_are_ignored(hosts: list[Host]) -> None:
+    a, b = hosts
+    await b.has(OFFLINE)
+    claim, report = a.sent[-1], decode_report(a.sent[-1])
+    assert report is not None and report.entries[0].presence is Presence.RUNNING
+    await a.has(OFFLINE)
+    b.start()
+    await b.has(TEST)
+    await b.has(OFFLINE)
+    for data in (claim, GUEST.encode(report._replace(host=GUEST.host)), claim[:-1], b""):
+        b.received(data, "a")
+    assert b.dropped == [DropReason.MALFORMED] * 2
+    await b.assert_vouches()
+
+
+async def test_failed_write_leaves_no_outdated_record(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lines: list[str] = []
+    await asyncio.to_thread((tmp_path / last_runs_file.FILE_NAME).write_text, "{")
+    file = await asyncio.to_thread(LastRunsFile, tmp_path, lines.append)
+    record = file.stored.records[UUID] = LastRun("test", UUID, Run.ENDED)
+    await file.flush()
+    record.run = Run.ELSEWHERE
+    with monkeypatch.context() as patch:
+        patch.setattr(last_runs_file, "write_atomically", Mock(side_effect=OSError(errno.ENOSPC)))
+        await file.flush()
+    assert not (await asyncio.to_thread(LastRunsFile, tmp_path, pytest.fail)).stored.records
+    await file.flush()
+    assert (await asyncio.to_thread(LastRunsFile, tmp_path, pytest.fail)).stored == file.stored
+    assert [line.split()[1] for line in lines] == ["read", "write"]
+
+
+@pytest.mark.parametrize(
+    ("events", "reason"),
+    [
+        ([], "crashed"),
+        (["shutting down, reason=unknown"], "crashed"),
+        (["shutting down, reason=failed"], ""),
+        (["shutting down, reason=saved"], "saved"),
+        (["initiating migration"], ""),
+        (["initiating migration", "shutting down, reason=daemon"], ""),
+        (["initiating migration", "shutting down, reason=migrated"], "migrated"),
+        (["starting up\n-uuid another", "shutting down, reason=destroyed"], ""),
+    ],
+)
+def test_reason_is_read_from_libvirts_log(tmp_path: Path, events: list[str], reason: str) -> None:
+    log, lines = tmp_path / "log", [f"starting up libvirt\n-uuid {UUID} \\", *events]
+    assert not read_logged_reason(log, UUID)
+    log.write_text("".join(f"2026-01-01 10:00:00.000+0000: {line}\n" for line in lines))
+    assert read_logged_reason(log, UUID) == reason
+
+
+def test_formats_are_unchanged() -> None:
+    secrets, host = derive_secrets("test", UUID, [KEY]), GUEST.host
+    entries = [Entry(make_tag(each), make_tag(each, host), Presence.RUNNING) for each in secrets]
+    report = GUEST.encode(Report(host, Kind.QUERY, True, 1, bytes(16), entries))
+    stored = StoredRuns({x.name: LastRun("test", UUID, x, "uri", {"00": ["::1"]}) for x in Run})
+    golden = Path(__file__).parents[1] / "golden" / "last-runs.txt"
+    assert golden.read_text().split() == [report.hex(), json.encode(stored).decode()]

@@ -1,0 +1,268 @@
+"""AIS and the store on two nodes, with a real quorum device or with two_node and fencing."""
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+
+from tests.interop.device_lab import PROGRAMS, DeviceLab
+from tests.interop.lab import Lab
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.timeout(600),
+    pytest.mark.skipif(
+        not all(map(shutil.which, PROGRAMS)),
+        reason="not installed: corosync-qdevice corosync-qnetd (make daemons, as root)",
+    ),
+]
+
+UNISONO = str(Path(sys.executable).with_name("unisono"))
+SECONDS_MAX = 120
+AIS = "ais {{\n key_file: /run/key\n allow_insecure_ring: yes\n {}\n}}\n"
+CLIENT = """
+import sys, unisono.blocking
+from unisono.ais import blocking
+from unisono.blocking import Dict
+
+def in_ais(key):
+    with blocking.connect(timeout=3) as ais, ais.checkpoint("keys") as table:
+        table.set(key, b"")
+        return all(table.get(str(each)) == b"" for each in range(int(key)))
+
+def in_store(key):
+    with unisono.blocking.connect(timeout=3) as cluster:
+        table = cluster.open("keys", Dict)
+        table.set(key, b"")
+        return all(table.get(str(each)) == b"" for each in range(int(key)))
+
+for write in (in_ais, in_store):
+    try:
+        print("written" if write(sys.argv[1]) else "LOST")
+    except unisono.UnisonoError as error:
+        print(repr(str(error)))
+"""
+
+
+class Site:
+    """An AIS daemon and a member on each of two nodes."""
+
+    def __init__(self, lab: Lab, *, is_durable: bool) -> None:
+        self.lab = lab
+        self.processes: dict[tuple[int, str], subprocess.Popen[bytes]] = {}
+        self._storage = "--data-dir=/run/store" if is_durable else "--in-memory"
+        self._writes = 0
+        key = os.urandom(256)
+        for n in lab.nodes:
+            self.path(n, "key").touch(0o400)
+            self.path(n, "key").write_bytes(key)
+            storage = "state_dir: /run/state" if is_durable else "storage: memory"
+            self.path(n, "aisd.conf").write_text(AIS.format(storage))
+            self.path(n, "unisono-aisd").mkdir()
+
+    def close(self) -> None:
+        for n in self.lab.nodes:
+            self.stop(n, signal.SIGKILL)
+
+    def path(self, n: int, name: str) -> Path:
+        return self.lab.network.host(n).path(f"/run/{name}")
+
+    def spawn(self, n: int, name: str, *argv: str) -> None:
+        with self.path(n, f"{name}.log").open("wb") as log:
+            command = self.lab.network.host(n).command(*argv)
+            self.processes[n, name] = subprocess.Popen(command, stdout=log, stderr=log)
+
+    def boot(self, n: int) -> None:
+        self.lab.network.drop(n, "")
+        self.lab.start(n, client=False)
+        self.wait("a ring", lambda: "Quorate" in self.run(n, "corosync-quorumtool", "-s"))
+        if isinstance(self.lab, DeviceLab):
+            self.lab.start_program(n)
+        self.start(n)
+
+    def start(self, n: int) -> None:
+        self.spawn(n, "aisd", f"{UNISONO}-aisd", "-f", "-c", "/run/aisd.conf")
+        self.spawn(n, "member", UNISONO, "member", "--daemon", "--key-file=/run/key", self._storage)
+        # A client that finds no member would start one of its own.
+        self.wait("the member", lambda: "unisono.connect()" in self.read_logs(n)[1])
+
+    def send_signal(self, n: int, number: signal.Signals) -> None:
+        for (host, _), process in self.processes.items():
+            if host == n:
+                process.send_signal(number)
+
+    def stop(self, n: int, number: signal.Signals = signal.SIGTERM) -> None:
+        self.send_signal(n, number)
+        for key in [key for key in self.processes if key[0] == n]:
+            self.processes.pop(key).wait(SECONDS_MAX)
+
+    def power_off(self, n: int) -> None:
+        self.lab.kill(n)  # first, so that the peer sees no replica exit
+        self.stop(n, signal.SIGKILL)
+        if isinstance(self.lab, DeviceLab):
+            self.lab.stop_program(n)
+
+    def run(self, n: int, *argv: str) -> str:
+        done = self.lab.run(n, *argv)
+        return done.stdout + done.stderr
+
+    def read_logs(self, n: int) -> list[str]:
+        return [self.path(n, f"{name}.log").read_text() for name in ("aisd", "member")]
+
+    def wait(self, what: str, is_met: Callable[[], bool]) -> None:
+        end = time.monotonic() + SECONDS_MAX
+        while not is_met():
+            if time.monotonic() > end:
+                logs = (log[-2_000:] for n in self.lab.nodes for log in self.read_logs(n))
+                pytest.fail("\n".join((f"timed out waiting for {what}", *logs)))
+            time.sleep(1)
+
+    def await_log(self, n: int, text: str) -> None:
+        self.wait(text, lambda: all(text in log for log in self.read_logs(n)))
+
+    def _count(self, n: int, expected: str, forbidden: str) -> int:
+        output = self.run(n, sys.executable, "-c", CLIENT, str(self._writes))
+        print(n, output)
+        assert not any(text in output for text in ("LOST", "Traceback", forbidden)), output
+        return sum(expected in line for line in output.splitlines()[-2:])
+
+    def expect_service(self, n: int) -> None:
+        """Write to both services, and check that they have every earlier write."""
+        self.wait(f"service on {n}", lambda: self._count(n, "written", "LOST") == 2)
+        self._writes += 1
+
+    def expect_refusal(self, n: int, reason: str) -> None:
+        """Check that both services give the reason to clients and operators."""
+        self.wait(f"a refusal on {n}", lambda: self._count(n, reason, "written") == 2)
+        self.await_log(n, reason)
+        assert reason in self.run(n, UNISONO, "ais", "status")
+        assert reason in self.store_status(n)
+
+    def store_status(self, n: int) -> str:
+        in_memory = self.path(n, "unisono-member").glob("*.store")
+        store = next((f"/run/unisono-member/{each.name}" for each in in_memory), "/run/store")
+        return self.run(n, UNISONO, "store", "status", store)
+
+    def expect_pair(self, n: int) -> None:
+        """Wait until node `n` is in sync, and ready to take over."""
+
+        def is_ready() -> bool:
+            text = self.store_status(n) + self.run(n, UNISONO, "ais", "status")
+            return text.lower().count("failover") == 2 and "service stops" not in text
+
+        self.expect_service(n)
+        self.wait("the pair", is_ready)
+
+
+MakeSite = Callable[..., Site]
+
+
+@pytest.fixture
+def make_site() -> Iterator[MakeSite]:
+    with ExitStack() as stack:
+
+        def build(kinds: str, algorithm: str = "", *, is_durable: bool = True) -> Site:
+            lab = DeviceLab(kinds, algorithm) if algorithm else Lab(kinds, quorum="two_node: 1\n")
+            stack.enter_context(lab)
+            site = stack.enter_context(closing(Site(lab, is_durable=is_durable)))
+            if isinstance(lab, DeviceLab):
+                lab.start_program(lab.arbiter_host)
+            for n in lab.nodes:
+                site.boot(n)
+            for n in lab.nodes:
+                site.expect_pair(n)
+            return site
+
+        yield build
+
+
+@pytest.mark.parametrize(("kinds", "algorithm"), [("uu", "ffsplit"), ("cc", "lms")])
+def test_either_node_survives_with_a_device(
+    make_site: MakeSite, kinds: str, algorithm: str
+) -> None:
+    site = make_site(kinds, algorithm)
+    site.power_off(2)
+    site.expect_service(1)
+    site.await_log(1, "the quorum device has chosen this node")
+    site.power_off(1)
+    site.boot(2)
+    site.expect_refusal(2, "may be stale")
+    assert "the quorum device decides" in site.run(2, UNISONO, "pair", "confirm", "--yes")
+    site.boot(1)
+    site.expect_pair(2)
+    site.power_off(1)
+    site.expect_service(2)
+
+
+@pytest.mark.parametrize(("kinds", "algorithm"), [("uu", "lms"), ("cc", "ffsplit")])
+@pytest.mark.parametrize("fault", ["split", "freeze"])
+def test_loser_stays_stale_when_the_device_votes_for_it(
+    make_site: MakeSite, kinds: str, algorithm: str, fault: str
+) -> None:
+    site = make_site(kinds, algorithm, is_durable=fault == "split")
+    lab = site.lab
+    assert isinstance(lab, DeviceLab)
+
+    def signal_host(number: signal.Signals) -> None:
+        site.send_signal(2, number)
+        for process in (lab.daemons[2], lab.programs[2]):
+            process.send_signal(number)
+
+    if fault == "freeze":
+        signal_host(signal.SIGSTOP)
+    lab.split([1], [2])
+    site.expect_service(1)
+    site.power_off(1)
+    signal_host(signal.SIGCONT)
+    if (algorithm, fault) == ("lms", "split"):
+        lab.restart_device(2)  # lms reconsiders only when it is asked
+    lab.wait_summary("the loser has the vote", {2: "yes 2"})
+    site.expect_refusal(2, "may be stale")
+
+
+@pytest.mark.parametrize(("kinds", "is_durable"), [("uu", False), ("cc", True)])
+def test_two_node_continues_after_fencing(
+    make_site: MakeSite, kinds: str, is_durable: bool
+) -> None:
+    site = make_site(kinds, is_durable=is_durable)
+    assert "still on the ring" in site.run(1, UNISONO, "pair", "confirm", "--yes")
+    site.power_off(2)
+    site.expect_refusal(1, "to be fenced")
+    assert "confirmed as off" in site.run(1, UNISONO, "pair", "confirm", "--yes")
+    site.expect_service(1)
+    for directory in ("state", "store") * is_durable:
+        shutil.rmtree(site.path(2, directory))
+    site.boot(2)
+    site.expect_pair(2)
+    site.power_off(2)
+    site.expect_refusal(1, "to be fenced")  # the first confirmation no longer counts
+    site.spawn(1, "watch", UNISONO, "pair", "watch", "--command", "sh -c 'date +%s'")
+    site.expect_service(1)
+
+
+@pytest.mark.parametrize("kinds", ["uu", "cc"])
+def test_planned_restarts_and_hangs_need_no_fencing(make_site: MakeSite, kinds: str) -> None:
+    site = make_site(kinds)
+    for n, steps in {1: (site.stop, site.lab.stop), 2: (site.lab.stop, site.stop)}.items():
+        for stop in steps:
+            stop(n)
+        site.expect_service(3 - n)
+        site.boot(n)
+        site.expect_pair(n)
+    site.send_signal(1, signal.SIGSTOP)
+    if kinds == "cc":
+        site.expect_refusal(2, "is not responding")
+        site.stop(1, signal.SIGKILL)  # as systemd's watchdog does
+        site.expect_service(2)
+        site.start(1)
+    else:
+        site.expect_service(2)
+        site.send_signal(1, signal.SIGCONT)
+    site.expect_service(1)

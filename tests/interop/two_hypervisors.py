@@ -1,0 +1,181 @@
+"""Two hypervisors with a QEMU guest and a simulated BMC each, and the guests' Pacemaker cluster.
+
+The guests have no operating system. Each one's cluster node runs in namespaces beside it, and a
+third node, which has a majority of the votes, stands for the rest of that cluster.
+"""
+
+import os
+import re
+import sys
+from collections.abc import Callable
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+from typing import Any, Final
+from uuid import uuid4
+
+from tests.interop.conf import corosync_conf
+from tests.interop.fencing_chaos.host import CommandFailed, Host, wait_until
+from tests.interop.libvirt_host import CONFIGURATION, URI, USERS
+from tests.interop.netns import Network
+from unisono._client.daemon_status import read_status
+from unisono._client.discovery import Endpoint, fenced_endpoint
+
+BIN: Final = Path(sys.executable).parent
+GUIDES: Final = Path(__file__).parents[2] / "docs" / "how-to"
+FENCED: Final = "unisono-fenced"
+SECONDS_MAX: Final = 150
+_PACEMAKER: Final = """
+for each in blackbox cib cores pengine; do mkdir -p /var/lib/pacemaker/$each; done
+mkdir -p /run/crm /run/lock /var/log/pacemaker
+chown -R hacluster:haclient /var/lib/pacemaker /var/log/pacemaker /run/crm
+chmod 1777 /dev/shm
+until corosync-cmapctl -g totem.version; do sleep 1; done
+exec pacemakerd -f
+"""
+_DAEMONS: Final = {
+    "libvirtd": ("libvirtd",),
+    "unisonod": ("nice", "-n", "-10", str(BIN / "unisonod"), "-f"),
+    "corosync": ("nice", "-n", "-10", "corosync", "-f"),
+    "pacemaker": ("sh", "-c", _PACEMAKER),
+    "fence_virtd": ("fence_virtd", "-F"),
+    FENCED: (str(BIN / FENCED), "-F"),
+}
+_FENCE_VIRT_CONF: Final = f"""
+fence_virtd {{ listener = "multicast"; backend = "libvirt"; }}
+listeners {{ multicast {{ interface = "eth0"; }} }}
+backends {{ libvirt {{ uri = "{URI}"; }} }}
+"""
+_GUEST: Final = """<domain type='qemu'><name>web{}</name><memory unit='MiB'>16</memory>
+<os><type arch='x86_64' machine='pc'>hvm</type></os>
+<devices><controller type='usb' model='none'/><memballoon model='none'/></devices></domain>"""
+_BMC: Final = """name "bmc{0}"
+set_working_mc 0x20
+startlan 1
+  addr 10.77.0.10{0} 623
+  priv_limit admin
+  allowed_auths_admin md5
+  guid a123456789abcdefa123456789abcde{0}
+endlan
+chassis_control "sh /run/chassis /run/power{0}"
+user 2 true "fence" "secret" admin 10 md5
+"""
+_BMC_COMMANDS: Final = """mc_setbmc 0x20
+mc_add 0x20 0 no-device-sdrs 0x23 9 8 0x9f 0x1291 0xf02
+mc_enable 0x20
+"""
+_CHASSIS: Final = 'case "$2 $3" in "set power") echo $4 >$1 ;; get*) echo $3:$(cat $1) ;; esac'
+
+
+def read_blocks(page: str, heading: str) -> list[str]:
+    """Return the code blocks of a section of the manual, with this lab's names and addresses."""
+    text = (GUIDES / page).read_text().split(f"\n## {heading}\n")[1].partition("\n## ")[0]
+    names = {"192.0.2.": "10.77.0.", "kvm": "host", "node1": "host4", "node2": "host5"}
+    for documented, actual in names.items():
+        text = text.replace(documented, actual)
+    # The simulator ignores the request for its ciphers, which costs ipmitool 10 s each time.
+    text = re.sub(r"lanplus=1(\s)", r"\g<0>cipher=3\1", text)
+    return [re.sub(r"(?m)^# ", "", block) for block in re.findall(r"(?s)```\w+\n(.*?)```", text)]
+
+
+def shell(host: Host, script: str) -> str:
+    """Run a script and return both of its outputs, or raise CommandFailed."""
+    setup = f"export PATH={BIN}:$PATH LIBVIRT_DEFAULT_URI={URI}; exec 2>&1"
+    return host.run("sh", "-ec", f"{setup}\n{script}").strip()
+
+
+def succeeds(host: Host, script: str) -> bool:
+    with suppress(CommandFailed):
+        shell(host, script)
+        return True
+    return False
+
+
+def write(host: Host, path: str, text: str, mode: int = 0o600) -> None:
+    host.path(path).touch(mode)
+    host.path(path).write_text(text)
+
+
+class TwoHypervisors:
+    """Machines 1 and 2 host web1 and web2, whose nodes are 4 and 5. Machine 3 is the observer."""
+
+    def __init__(self, directory: Path, stack: ExitStack) -> None:
+        self._network = stack.enter_context(closing(Network(5)))
+        self.machines = {
+            n: Host(n, self._network.host(n), directory, _DAEMONS) for n in self._network.numbers
+        }
+        self.one, self.two, self.observer = (self.machines[n] for n in (1, 2, 3))
+        self.hosts = (self.one, self.two)
+        key = os.urandom(2048).hex()
+        for machine in self.machines.values():
+            stack.callback(machine.power_off)
+            machine.power_on()
+            write(machine, "/etc/cluster/fence_xvm.key", key)
+        for host in self.hosts:
+            write(host, "/etc/corosync/authkey", key[:256])
+            self._start_hypervisor(host)
+
+    def _start_hypervisor(self, host: Host) -> None:
+        for name, text in CONFIGURATION.items():
+            identity = f'host_uuid = "{uuid4()}"\n' if name == "libvirtd.conf" else ""
+            write(host, f"/etc/libvirt/{name}", text + identity)
+        for name, line in USERS.items():
+            write(host, f"/etc/{name}", Path("/etc", name).read_text() + line)
+        ring = corosync_conf((1, 2), "udpu", 4, system={"sched_rr": "no"}, quorum="two_node: 1\n")
+        write(host, "/etc/corosync/corosync.conf", ring)
+        write(host, "/run/guest.xml", _GUEST.format(host.number))
+        host.start("libvirtd")
+        host.start("unisonod")
+        self.wait_for(host, "virsh define /run/guest.xml")
+        shell(host, f"virsh start web{host.number}")
+
+    def start_fencing(self, section: str = 'cluster { pacemaker = "no"; }') -> None:
+        for host in self.hosts:
+            write(host, "/etc/fence_virt.conf", _FENCE_VIRT_CONF + section)
+            host.start(FENCED)
+        for host in self.hosts:
+            self.wait_for(self.observer, f"fence_xvm -o status -n web{host.number} -t 4")
+
+    def start_bmcs(self) -> None:
+        """Serve each host's power state over IPMI, with OpenIPMI's simulator."""
+        write(self.observer, "/run/chassis", _CHASSIS)
+        write(self.observer, "/run/commands", _BMC_COMMANDS)
+        for n in (1, 2):
+            write(self.observer, f"/run/bmc{n}", _BMC.format(n))
+            shell(self.observer, f"echo 1 >/run/power{n}; ip addr add 10.77.0.10{n}/24 dev eth0")
+            argv = ("ipmi_sim", "-n", "-c", f"/run/bmc{n}", "-f", "/run/commands", "-s", "/run")
+            self.observer.spawn("bmc", argv)
+
+    def start_guest_cluster(self) -> None:
+        ring = corosync_conf((3, 4, 5), "udpu", 4, system={"sched_rr": "no"})
+        ring = ring.replace("nodeid: 3\n", "nodeid: 3\n    quorum_votes: 3\n")
+        for n in (3, 4, 5):
+            write(self.machines[n], "/etc/corosync/corosync.conf", ring)
+            self.machines[n].start("corosync")
+            self.machines[n].start("pacemaker")
+
+    def add_guest_device(self) -> None:
+        """Give the guests' cluster the device that the manual describes, with Debian's agent."""
+        self.wait_for(self.observer, "crm_mon -1 | grep 'Online.*host3 host4 host5'")
+        shell(self.observer, read_blocks("fence-virtual-machines.md", "3. In the cluster")[0])
+        self.wait_for(self.observer, "crm_mon -1 | grep 'fence_xvm.*Started'")
+
+    def kill(self, *numbers: int) -> None:
+        for n in numbers:
+            self._network.switch.ip(f"link set port{n} down")
+            self.machines[n].power_off()
+
+    def cluster_status(self) -> Any:
+        """Return what the first host's daemon reports about the cluster."""
+        socket = self.one.path(str(fenced_endpoint(None).path))
+        return read_status(Endpoint(FENCED, socket))["fencing"]["cluster"]
+
+    def wait_for(self, host: Host, script: str) -> None:
+        """Repeat a script until it succeeds."""
+        self.wait_until(lambda: succeeds(host, f"{script} || {{ sleep 1; false; }}"), script)
+
+    def wait_until(self, condition: Callable[[], object], description: str) -> None:
+        if not wait_until(condition, SECONDS_MAX):
+            log = self.one.log(FENCED)
+            raise AssertionError(
+                f"{description}\n{log.read_text()[-3000:] if log.exists() else ''}"
+            )

@@ -1,0 +1,92 @@
+"""Two voters in the replication simulator: scenarios, random runs and mutants."""
+
+from collections.abc import Callable
+
+import pytest
+
+from tests.mutants.mutant import Mutant
+from tests.mutants.pair import PAIR
+from tests.simulation.replication.pair import NODES, PairRun, run_pair_seed
+from tests.simulation.replication.pair_scenarios import SCENARIOS, start
+from unisono.replicated._log.protocol.configuration import Authority
+from unisono.testing._simulator.checkers.checker import Violation
+
+each_authority = pytest.mark.parametrize(
+    "authority", [Authority.DEVICE, Authority.FENCING], ids=["device", "fencing"]
+)
+
+
+@pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda each: each.__name__)
+def test_scenario(scenario: Callable[[], None]) -> None:
+    scenario()
+
+
+@each_authority
+@pytest.mark.parametrize("is_durable", [True, False], ids=["durable", "memory"])
+def test_either_node_survives_each_fault(authority: Authority, is_durable: bool) -> None:
+    run = PairRun(0, authority, is_durable=is_durable)
+    for fault in run.list_survivable_faults():
+        for victim in NODES:
+            run.recover()
+            run.fail_over(fault, victim)
+
+
+def test_two_voters_without_an_authority_need_both() -> None:
+    run = start(Authority.NONE)
+    run.do("stop", 2)
+    run.expect_refusal(1, "no majority")
+
+
+def test_spare_replaces_the_lost_voter() -> None:
+    run = start(Authority.FENCING)
+    run.cluster.start(3, 2)
+    run.wait(3)
+    run.fail_over("kill", 2)
+    run.wait(1)
+    view = run.core(1).view
+    assert view is not None
+    assert [host for host, _ in view.voters] == [1, 3]
+
+
+@pytest.mark.slow
+@each_authority
+@pytest.mark.parametrize("victim", NODES)
+@pytest.mark.parametrize("fault", ["kill", "power_off", "cut"])
+@pytest.mark.parametrize("is_rejoining", [False, True], ids=["takeover", "rejoin"])
+def test_fault_at_any_moment_loses_no_write(
+    authority: Authority, victim: int, fault: str, is_rejoining: bool
+) -> None:
+    for moment in range(30):
+        run = start(authority, moment)
+        run.submit(*NODES)
+        run.do("kill", 2)
+        if is_rejoining:
+            run.expect_service(1)
+            run.do("boot", 2)
+        run.wait(moment * 0.0007)
+        run.do(fault, victim)
+        run.submit(*NODES)
+        run.wait(1.2)
+        run.do("cut", 1)
+        for host in NODES:
+            run.do("boot", host)
+        run.submit(*NODES)
+        run.wait(1.2)
+        run.recover()
+
+
+@pytest.mark.parametrize(
+    "seeds", [range(5), pytest.param(range(5, 500), marks=pytest.mark.slow)], ids=["few", "many"]
+)
+@pytest.mark.timeout(600)
+def test_random_faults(seeds: range) -> None:
+    for seed in seeds:
+        run_pair_seed(seed)
+
+
+@pytest.mark.mutant
+@pytest.mark.slow
+@pytest.mark.parametrize("mutant", PAIR, ids=lambda mutant: mutant.name)
+def test_mutant_fails_its_scenario(mutant: Mutant) -> None:
+    with mutant.applied(), pytest.raises(Violation):
+        PAIR[mutant]()
