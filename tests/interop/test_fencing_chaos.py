@@ -5,6 +5,7 @@ import secrets
 import shutil
 import sys
 from collections.abc import Callable
+from itertools import count
 from pathlib import Path
 
 import pytest
@@ -14,15 +15,16 @@ from tests.interop.fencing_chaos.__main__ import main
 from tests.interop.fencing_chaos.agents import FENCE_XVM, Answer
 from tests.interop.fencing_chaos.evidence import Evidence, File, Process
 from tests.interop.fencing_chaos.host import wait_until
+from tests.interop.fencing_chaos.installation import FENCED
+from tests.interop.fencing_chaos.knowledge import REPORT_SECONDS, Conditions, Knowledge
+from tests.interop.fencing_chaos.layouts import LAYOUTS, Mode
 from tests.interop.fencing_chaos.managers import QmpManager
 from tests.interop.fencing_chaos.runner import History, Settings, run
-from tests.interop.fencing_chaos.site import FENCED
 from tests.interop.fencing_chaos.steps import (
     GUESTS,
     Batch,
     GuestAction,
     HostAction,
-    Mode,
     Request,
     Step,
     decode_step,
@@ -34,6 +36,9 @@ VM = GUESTS[0]
 OLD = Process(2, VM, "vm1", pid=10, boot_id="old")
 NEW = Process(2, VM, "vm1", pid=11, boot_id="new")
 DEFINITIONS = (File(1, VM, "vm1"), File(2, VM, "vm1"))
+FIRST, BOTH = frozenset({1}), frozenset({1, 2})
+HEALTHY = Conditions(powered=BOTH, listening=BOTH, groups=(BOTH,))
+LOST = Conditions(powered=FIRST, listening=FIRST, groups=(FIRST,))
 HOLDING_DAEMON = """
 import asyncio, os, sys
 from unisono._fencing.daemon.__main__ import run
@@ -53,7 +58,9 @@ sys.exit(run())
 
 @pytest.fixture
 def tools() -> None:
-    if missing := [tool for tool in (*TOOLS, FENCE_XVM) if not shutil.which(tool)]:
+    if missing := [
+        tool for tool in (*TOOLS, FENCE_XVM, "corosync-quorumtool") if not shutil.which(tool)
+    ]:
         pytest.skip(f"make setup, as root; not installed: {missing}")
 
 
@@ -61,7 +68,7 @@ def tools() -> None:
 @pytest.mark.parametrize(
     "requests",
     [
-        pytest.param(120, marks=pytest.mark.slow),
+        pytest.param(200, marks=[pytest.mark.slow, pytest.mark.timeout(1200)]),
         pytest.param(2000, marks=[pytest.mark.soak, pytest.mark.timeout(7200)]),
     ],
 )
@@ -80,7 +87,8 @@ def test_answers_agree_with_qemu_processes(
     assert status == 0, f"seed {seed}: {progress}"
     summary = json.loads(output)
     assert summary["requests"] >= requests
-    assert all(mode["required"] for mode in summary["modes"].values())
+    assert all(layout["required"] for layout in summary["layouts"].values())
+    assert any(layout["required_during_faults"] for layout in summary["layouts"].values())
 
 
 @pytest.mark.usefixtures("tools")
@@ -91,7 +99,7 @@ def test_vm_restored_on_another_host_can_be_fenced(verbs: tuple[str, ...], tmp_p
     steps += [GuestAction("restore", VM, 2)]
     steps += [Batch((Request(operation, VM, VM),)) for operation in ("off", "status")]
     settings = Settings(Path(sys.executable).parent, tmp_path)
-    summary = run(Mode.CLUSTER, 2, settings, print, steps)
+    summary = run(LAYOUTS["three"], 2, settings, print, steps)
     assert summary.answers == {"healthy off: done": 1, "healthy status: is off": 1}
     assert not summary.violations
 
@@ -103,7 +111,9 @@ def test_name_of_an_exited_qemu_can_be_reused_on_another_host(tmp_path: Path) ->
     steps += [Batch((Request("status", VM, "web"),)), GuestAction("create", other, 1, "web")]
     steps += [Batch((Request(operation, other, "web"),)) for operation in ("off", "status")]
     steps += [Batch((Request("status", VM, VM),))]
-    summary = run(Mode.QMP, 5, Settings(Path(sys.executable).parent, tmp_path), print, steps)
+    summary = run(
+        LAYOUTS["three-qmp"], 5, Settings(Path(sys.executable).parent, tmp_path), print, steps
+    )
     assert summary.answers == {"healthy off: done": 2, "healthy status: is off": 3}
     assert not summary.violations
 
@@ -115,9 +125,24 @@ def test_guarded_host_starts_its_vm_after_libvirtd_has_restarted(tmp_path: Path)
     steps += [Batch((Request("off", VM, VM),)), HostAction("stop", 1, "libvirtd")]
     steps += [HostAction("start", 1, "libvirtd"), HostAction("settle")]
     steps += [Batch((Request("on", VM, VM),))]
-    summary = run(Mode.HOOK, 2, Settings(Path(sys.executable).parent, tmp_path), print, steps)
+    summary = run(
+        LAYOUTS["three-hook"], 2, Settings(Path(sys.executable).parent, tmp_path), print, steps
+    )
     assert summary.answers == {"healthy off: done": 1, "healthy on: done": 1}
     assert not summary.violations
+
+
+@pytest.mark.usefixtures("tools")
+@pytest.mark.slow
+def test_image_saved_without_a_daemon_keeps_another_host_from_vouching(tmp_path: Path) -> None:
+    off = Batch((Request("off", VM, VM),))
+    steps: list[Step] = [GuestAction("define", VM, n, "vm1") for n in (1, 2)]
+    steps += [GuestAction("start", VM, 1, "vm1"), off, HostAction("stop", 2, FENCED)]
+    steps += [GuestAction(verb, VM, 2, "vm1") for verb in ("start", "managed_save")]
+    steps += [HostAction("start", 2, FENCED), HostAction("settle"), off]
+    settings = Settings(Path(sys.executable).parent, tmp_path)
+    summary = run(LAYOUTS["two-independent"], 2, settings, print, steps)
+    assert (summary.requests, summary.violations) == (2, {})
 
 
 @pytest.mark.usefixtures("tools")
@@ -145,7 +170,7 @@ def test_vm_that_migrates_just_after_its_reset_survives(
     migration = GuestAction("migrate", VM, 1, "vm1", 3)
     steps: list[Step] = [GuestAction("create", VM, 1, "vm1")]
     steps += [Batch((Request("reboot", VM, VM, migration=migration, delay_seconds=1),))]
-    summary = run(Mode.QMP, 1, Settings(programs, tmp_path), print, steps)
+    summary = run(LAYOUTS["three-qmp"], 1, Settings(programs, tmp_path), print, steps)
     assert (summary.answers, summary.violations) == ({"healthy reboot: done": 1}, {})
 
 
@@ -166,7 +191,9 @@ def test_paused_vm_survives_a_reboot_that_aborts_its_handover(
     migration = GuestAction("migrate", VM, 1, "vm1", 3)
     steps: list[Step] = [GuestAction(verb, VM, 1, "vm1") for verb in ("create", "pause")]
     steps += [Batch((Request("reboot", VM, VM, migration=migration, delay_seconds=2),))]
-    summary = run(Mode.QMP, 1, Settings(Path(sys.executable).parent, tmp_path), print, steps)
+    summary = run(
+        LAYOUTS["three-qmp"], 1, Settings(Path(sys.executable).parent, tmp_path), print, steps
+    )
     assert (summary.answers, summary.violations) == ({"healthy reboot: done": 1}, {})
 
 
@@ -198,6 +225,7 @@ def broken_rules(
     seen = oracle.Observation(
         Mode.CLUSTER, Request(operation, VM, "vm1"), answer, Evidence(before, images, DEFINITIONS),
         later, later, last_hosts=raced_hosts | {last_host}, raced_hosts=raced_hosts,
+        able_hosts=frozenset({1, 2, 3}),
     )  # fmt: skip
     return [violation.rule for violation in oracle.judge(seen)]
 
@@ -241,6 +269,47 @@ def test_either_instance_may_be_last_if_both_exit_together(seconds: float, hosts
     for now, processes in ((0, (OLD, OLD._replace(host=1))), (5, (OLD,)), (5 + seconds, ())):
         history.update(Evidence(processes), now, is_healthy=True)
     assert history.last_hosts == hosts
+
+
+def follow(layout: str, *states: tuple[tuple[Process, ...], Conditions]) -> Knowledge:
+    """Return the knowledge after states that each last long enough to be reported."""
+    knowledge, clock = Knowledge(LAYOUTS[layout]), count(0, REPORT_SECONDS)
+    for processes, conditions in states:
+        for _ in range(2):
+            knowledge.update(Evidence(processes), conditions, next(clock))
+    return knowledge
+
+
+def test_only_the_guests_own_host_excuses_a_refusal() -> None:
+    on_1 = (OLD._replace(host=1),)
+    assert follow("two", (on_1, HEALTHY), (on_1, LOST)).can_account(FIRST, LOST)
+    assert follow("two", (on_1, HEALTHY), ((), HEALTHY), ((), LOST)).can_account(FIRST, LOST)
+    assert follow("two", ((OLD,), HEALTHY), (on_1, HEALTHY)).can_account(FIRST, LOST)
+    assert not follow("two", ((OLD,), HEALTHY), ((), LOST)).can_account(FIRST, LOST)
+
+
+def test_transient_guest_of_a_fenced_host_must_be_served() -> None:
+    fenced = LOST._replace(fenced={2: FIRST})
+    knowledge = follow("two", ((OLD,), HEALTHY), ((), LOST), ((), fenced))
+    assert knowledge.can_account(FIRST, fenced) and knowledge.can_resolve(FIRST, "vm1")
+
+
+def test_assumption_excuses_only_a_start_on_a_silent_host_that_is_not_the_owner() -> None:
+    silent, on_1 = LOST._replace(powered=BOTH), (OLD._replace(host=1),)
+    assert follow("two", (on_1, HEALTHY), ((NEW,), silent)).unreported(silent) == {2}
+    migrated = follow("two", (on_1, HEALTHY), ((OLD,), silent))
+    restarted = follow("two", ((OLD,), HEALTHY), ((), LOST), ((NEW,), silent))
+    assert not migrated.unreported(silent) and not restarted.unreported(silent)
+
+
+def test_oracle_rejects_a_refusal_during_an_unrelated_fault() -> None:
+    running = Evidence((OLD,))
+    seen = oracle.Observation(
+        Mode.CLUSTER, Request("off", VM, VM), Answer.SILENT, running, running, running,
+        faults={1: "lost host"}, is_healthy=False, able_hosts=frozenset({2}),
+    )  # fmt: skip
+    assert [violation.rule for violation in oracle.judge(seen)] == [oracle.NOT_SERVED]
+    assert not list(oracle.judge(seen._replace(able_hosts=frozenset())))
 
 
 def test_logged_steps_can_be_read_back() -> None:

@@ -1,6 +1,6 @@
-"""Randomised test of fencing with real libvirtd and QEMU on three hosts. Needs root.
+"""Randomised test of fencing with real libvirtd and QEMU on two or three hosts. Needs root.
 
-Exits with status 1 if an answer contradicts the QEMU processes.
+Exits with status 1 if an answer contradicts the QEMU processes, or a refusal the liveness rule.
 """
 
 import argparse
@@ -12,19 +12,17 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
+from tests.interop.fencing_chaos.layouts import LAYOUTS
 from tests.interop.fencing_chaos.runner import Settings, Summary, read_log, run
-from tests.interop.fencing_chaos.steps import Mode
 
 
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser("python -m tests.interop.fencing_chaos", description=__doc__)
     add = parser.add_argument
-    add("--requests", type=int, default=2000, help="total for all modes (default: %(default)s)")
+    add("--requests", type=int, default=2000, help="total for all layouts (default: %(default)s)")
     add("--seed", type=int, default=1, help="seed of the random choices (default: %(default)s)")
-    add(
-        "--modes", nargs="+", type=Mode, choices=list(Mode), default=list(Mode), help="default: all"
-    )
-    add("--jobs", type=int, default=len(Mode), help="modes to run at a time (default: all)")
+    add("--layouts", nargs="+", choices=LAYOUTS, default=list(LAYOUTS), help="default: all")
+    add("--jobs", type=int, default=len(LAYOUTS), help="layouts to run at a time (default: all)")
     add("--programs", type=Path, default=Path(sys.executable).parent, metavar="DIR",
         help="directory of the programs under test (default: %(default)s)")  # fmt: skip
     add("--directory", type=Path, metavar="DIR", help="new directory for the logs")
@@ -38,41 +36,47 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parse(arguments)
     directory = (options.directory or Path(tempfile.mkdtemp(prefix="fencing-chaos-"))).absolute()
     settings = Settings(options.programs.absolute(), directory, options.seed, options.keep_going)
-    modes = [
-        mode for mode in options.modes if not options.replay or (options.replay / mode).exists()
+    layouts = [
+        layout
+        for layout in options.layouts
+        if not options.replay or (options.replay / layout).exists()
     ]
-    if not modes:
-        sys.exit(f"no log of the selected modes in {options.replay}")
-    share = sys.maxsize if options.replay else -(-options.requests // len(modes))
+    if not layouts:
+        sys.exit(f"no log of the selected layouts in {options.replay}")
+    share = sys.maxsize if options.replay else -(-options.requests // len(layouts))
     print(f"logs: {directory}", file=sys.stderr)
 
-    def run_mode(mode: Mode) -> Summary:
-        steps = read_log(options.replay / mode) if options.replay else None
-        return run(mode, share, settings, partial(report, mode), steps)
+    def run_layout(layout: str) -> Summary:
+        steps = read_log(options.replay / layout) if options.replay else None
+        return run(LAYOUTS[layout], share, settings, partial(report, layout), steps)
 
     with ThreadPoolExecutor(options.jobs) as threads:
-        summaries = dict(zip(modes, threads.map(run_mode, modes), strict=True))
+        summaries = dict(zip(layouts, threads.map(run_layout, layouts), strict=True))
     requests = sum(summary.requests for summary in summaries.values())
     violations = sum(summary.violations.total() for summary in summaries.values())
     if options.json:
         totals = {"seed": options.seed, "requests": requests, "violations": violations}
-        by_mode = {mode: vars(summary) for mode, summary in summaries.items()}
-        print(json.dumps({**totals, "modes": by_mode}, indent=2, sort_keys=True))
+        by_layout = {layout: vars(summary) for layout, summary in summaries.items()}
+        print(json.dumps({**totals, "layouts": by_layout}, indent=2, sort_keys=True))
     else:
-        for mode, summary in summaries.items():
-            print_summary(mode, summary)
-        print(f"{requests} requests, {violations} violations")
+        for layout, summary in summaries.items():
+            print_summary(layout, summary)
+        required = sum(summary.required_during_faults for summary in summaries.values())
+        print(f"{requests} requests ({required} required during faults), {violations} violations")
     return 1 if violations else 0
 
 
-def report(mode: Mode, text: str) -> None:
-    sys.stderr.write(f"{mode}: {text}\n")
+def report(layout: str, text: str) -> None:
+    sys.stderr.write(f"{layout}: {text}\n")
 
 
-def print_summary(mode: Mode, summary: Summary) -> None:
+def print_summary(layout: str, summary: Summary) -> None:
     print(
-        f"{mode}: {summary.requests} requests ({summary.required} had to succeed, {summary.races} "
-        f"raced with a migration) and {summary.actions.total()} actions in {summary.seconds} s"
+        f"{layout}: {summary.requests} requests ({summary.required} had to succeed, "
+        f"{summary.races} raced with a migration) and {summary.actions.total()} actions in "
+        f"{summary.seconds} s\n"
+        f"  during faults: {summary.during_faults} requests ({summary.required_during_faults} had "
+        f"to succeed, {summary.repeated} repeated, {summary.unreported} for unreported starts)"
     )
     for kind, first in summary.first_found.items():
         print(f"  {kind}: {summary.violations[kind]} times, first at request {first}")

@@ -29,6 +29,10 @@ class Answer(StrEnum):
     ABANDONED = "abandoned"
     """A host accepted the request but did not respond in time. It may still execute it."""
 
+    @property
+    def is_success(self) -> bool:
+        return self in (Answer.DONE, Answer.IS_OFF)
+
 
 class Agents:
     def __init__(self, our_machine: Namespace, xvm_machine: Namespace, key: bytes) -> None:

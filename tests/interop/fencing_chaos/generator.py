@@ -1,61 +1,77 @@
 """Chooses random steps that make sense in the current state of the site.
 
-Healthy periods alternate with outages of one or two faults. Both consist of rounds, in which
-administrators work on the guests and then every guest gets a request. There are no scenarios.
+Healthy periods alternate with outages. An outage is a fault and a few further events, each chosen
+from those that are possible. After each event comes a round, in which administrators work on some
+guests and then each of these gets a request. There are no scenarios.
 """
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from random import Random
-from typing import Final, TypeVar
+from typing import Final, TypeAlias, TypeVar
 
 from tests.interop.fencing_chaos.evidence import Evidence, File, Process
-from tests.interop.fencing_chaos.site import FENCED, Site
+from tests.interop.fencing_chaos.installation import CONFIRMATION_SECONDS, FENCED
+from tests.interop.fencing_chaos.knowledge import REPORT_SECONDS
+from tests.interop.fencing_chaos.layouts import Mode
+from tests.interop.fencing_chaos.site import FROM_HOSTS, WITH_AGENTS, Site
 from tests.interop.fencing_chaos.steps import (
     GUESTS,
-    HOSTS,
     SHARED_NAME,
     Batch,
     GuestAction,
     HostAction,
-    Mode,
     Request,
     Step,
     own_names,
 )
 
 # The values of these tables are relative weights.
-OPERATIONS: Final = {"off": 3, "reboot": 3, "on": 2, "status": 3}
+OPERATIONS: Final = {"off": 3, "reboot": 3, "on": 1.5, "status": 3}
 OPERATIONS_WHEN_OFF: Final = {"off": 1, "reboot": 1, "on": 4, "status": 2}
-FAULTS: Final = {"stop": 5, "kill": 3, "freeze": 3, "partition": 2, "power_off": 3, "blackout": 0.5}
+DAEMON_FAULTS: Final = {"stop": 5, "kill": 3, "freeze": 3}
+ISOLATIONS: Final = {"": 2, WITH_AGENTS: 1, FROM_HOSTS: 2}
+FENCINGS: Final = {"fence": 2, "confirm": 1, "retire": 1}
 MIGRATION_OPTIONS: Final = ("--persistent", "--undefinesource", "--p2p")
 TIMEOUT_SECONDS: Final = {3: 7, 10: 1}
 """Most agents give up early to save time. The others outlast the daemons' internal timeouts."""
 STALL_SECONDS: Final = 6
 RACE_PROBABILITY: Final = 0.15
 _Choice = TypeVar("_Choice")
+_Event: TypeAlias = Callable[[], Iterator[Step]]
 
 
 class Generator:
     def __init__(self, site: Site, seed: int) -> None:
         self._site = site
-        self._random = Random(f"{seed} {site.mode}")
+        self._seeds = Random(f"{seed} {site.layout.name}")
+        self._random = Random(self._seeds.random())
         self._has_libvirt = site.mode is not Mode.QMP
         # Independent hosts cannot know of a second instance, so they promise nothing about one.
-        self._is_cluster = site.mode is not Mode.INDEPENDENT
+        self._is_cluster = site.layout.is_cluster
         self._stalled: set[int] = set()
         """Hosts that get no more guests in this outage, as the hook takes long to refuse each."""
+        self._known_images: set[File] = set()
+        """The saved images that the hosts had time to report before this outage."""
 
     def steps(self) -> Iterator[Step]:
         """Yield steps for ever. The caller must execute each before it asks for the next."""
+        faults = [self._lose_host, self._break_daemon] * 2
+        faults += [self._partition, self._maintain, self._cold_start]
+        yield from self._work_on(GUESTS)
+        self._reseed()
         while True:
-            for _ in range(self._random.randint(2, 5)):
-                yield from self._round()
-            for _ in range(self._pick({1: 3, 2: 1})):
-                yield from self._fault()
-                for _ in range(self._pick({0: 1, 1: 2, 2: 2})):
+            for fault in self._random.sample(faults, len(faults)):
+                for _ in range(self._random.randint(1, 2)):
                     yield from self._round()
-            yield from self._repair()
+                yield from self._event(fault)
+                for _ in range(self._random.randint(1, 3) - (not self._is_cluster)):
+                    yield from self._event(self._pick(self._sequels()))
+                yield from self._repair()
+
+    def _reseed(self) -> None:
+        """Keep the choices about guests, which depend on timing, from shifting the faults."""
+        self._random.seed(self._seeds.random())
 
     def _pick(self, weights: dict[_Choice, float]) -> _Choice:
         return self._random.choices(list(weights), list(weights.values()))[0]
@@ -65,31 +81,114 @@ class Generator:
 
     # -- Hosts -------------------------------------------------------------------------------------
 
-    def _fault(self) -> Iterator[Step]:
-        verb, n = self._pick(FAULTS), self._random.choice(HOSTS)
-        if self._chance(0.3):
-            yield from self._evacuate(n)
-        if verb == "blackout":
-            yield from (HostAction("power_off", n) for n in HOSTS)
-            yield from self._restart_daemons()
-        elif verb == "partition":
-            yield HostAction(verb, n, "with agents" if self._chance(0.3) else "")
-        elif verb == "power_off":
-            # An image written during an outage is unknown to the cluster, so to confirm its host
-            # would be to give up that image.
-            has_image = any(image.host == n for image in self._site.evidence().images)
-            may_confirm = self._is_cluster and (self._site.is_healthy or not has_image)
+    def _event(self, event: _Event) -> Iterator[Step]:
+        if self._chance(0.85):
+            yield HostAction("wait", argument=str(REPORT_SECONDS))
+            if self._site.is_healthy:
+                self._known_images = set(self._site.evidence().images)
+        yield from event()
+        if not self._site.conditions().groups:
+            if self._chance(0.15):
+                yield self._batch(self._some_guests())  # before the hosts have noticed
+            yield HostAction("detect")
+        yield from self._round()
+
+    def _sequels(self) -> dict[_Event, float]:
+        """Return what can happen next in an outage, with weights."""
+        conditions = self._site.conditions()
+        is_served, is_fenced = bool(conditions.groups), any(conditions.fenced.values())
+        has_lost = conditions.powered != self._site.layout.hosts
+        return {
+            self._fence: (10 if has_lost else 3) * (is_served and bool(self._fenceable())),
+            self._linger: 4 * (is_served and is_fenced),
+            self._restart_survivor: (4 if is_fenced else 2) * is_served,
+            self._boot_partly: (1.5 if is_served else 6) * has_lost,
+            self._break_daemon: 0.7,
+            self._partition: 0.3,
+            self._lose_host: 0.3,
+            self._cold_start: 0.7,
+        }
+
+    def _any_host(self) -> int:
+        return self._random.choice(sorted(self._site.conditions().powered or self._site.hosts))
+
+    def _any_daemon(self, n: int) -> str:
+        return self._pick({d: 3 if d == FENCED else 1 for d in self._site.hosts[n].daemons})
+
+    def _survivors(self) -> list[int]:
+        return sorted(n for group in self._site.conditions().groups for n in group)
+
+    def _break_daemon(self) -> Iterator[Step]:
+        n = self._any_host()
+        yield HostAction(self._pick(DAEMON_FAULTS), n, self._any_daemon(n))
+
+    def _partition(self) -> Iterator[Step]:
+        yield HostAction("partition", self._any_host(), self._pick(ISOLATIONS))
+
+    def _lose_host(self) -> Iterator[Step]:
+        n = self._any_host()
+        is_fenced = self._may_fence(n) and self._chance(0.3)
+        yield HostAction("fence" if is_fenced else "power_off", n)
+
+    def _maintain(self) -> Iterator[Step]:
+        """Evacuate a host and shut it down cleanly."""
+        n = self._any_host()
+        yield from self._evacuate(n)
+        self._reseed()
+        yield HostAction("wait", argument=str(REPORT_SECONDS))
+        yield from (HostAction("stop", n, each) for each in reversed(self._site.hosts[n].daemons))
+        if self._chance(0.8):
+            yield HostAction("power_off", n)
+
+    def _cold_start(self) -> Iterator[Step]:
+        """Cut all power, and bring back all hosts or all but one."""
+        hosts = list(self._site.hosts)
+        yield from (HostAction("power_off", n) for n in hosts)
+        yield from self._boot(self._random.sample(hosts, len(hosts) - self._chance(0.6)))
+
+    def _may_fence(self, n: int) -> bool:
+        """Return False if fencing would give up an image that the cluster may not know of."""
+        images = {image for image in self._site.evidence().images if image.host == n}
+        return self._is_cluster and images <= self._known_images
+
+    def _fenceable(self) -> list[int]:
+        site = self._site
+        faulty = [n for n in site.hosts if site.fault_of(n) not in ("", "fenced host")]
+        return [n for n in faulty if self._may_fence(n)]
+
+    def _fence(self) -> Iterator[Step]:
+        n, verb = self._random.choice(self._fenceable()), self._pick(FENCINGS)
+        if verb == "fence":
             yield HostAction(verb, n)
-            if may_confirm and self._chance(0.7):
-                if self._chance(0.5):
-                    yield from self._round()
-                yield HostAction(
-                    "confirm", n, str(self._random.choice([m for m in HOSTS if m != n]))
-                )
-                yield from self._round()
-        else:
-            daemons = self._site.hosts[n].daemons
-            yield HostAction(verb, n, self._pick({d: 2 if d == FENCED else 1 for d in daemons}))
+            return
+        yield from (HostAction("power_off", n), HostAction("detect"))
+        if any(image.host == n for image in self._site.evidence().images):
+            verb = "confirm"  # retirement gives up all images
+        if survivors := self._survivors():
+            yield HostAction(verb, n, str(self._random.choice(survivors)))
+
+    def _linger(self) -> Iterator[Step]:
+        yield HostAction("wait", argument=str(CONFIRMATION_SECONDS))
+
+    def _restart_survivor(self) -> Iterator[Step]:
+        n = self._random.choice(self._survivors())
+        daemon = self._any_daemon(n)
+        yield HostAction(self._random.choice(("stop", "kill")), n, daemon)
+        yield HostAction("start", n, daemon)
+
+    def _boot_partly(self) -> Iterator[Step]:
+        """Boot a host on which some daemons fail to start."""
+        n = self._random.choice([n for n, host in self._site.hosts.items() if not host.is_powered])
+        yield from self._power_on([n])
+        daemons = self._site.hosts[n].daemons
+        for daemon in daemons[: self._random.randrange(1, len(daemons))]:
+            yield HostAction("start", n, daemon)
+
+    def _power_on(self, hosts: Sequence[int]) -> Iterator[Step]:
+        # Only the hook can keep a fenced host that boots behind a partition from running guests.
+        if self._site.isolated and self._site.mode is not Mode.HOOK:
+            yield HostAction("heal")
+        yield from (HostAction("power_on", n) for n in hosts if not self._site.hosts[n].is_powered)
 
     def _evacuate(self, n: int) -> Iterator[Step]:
         """Migrate the guests away from a host, as before planned maintenance."""
@@ -102,32 +201,53 @@ class Generator:
     def _repair(self) -> Iterator[Step]:
         if self._site.isolated:
             yield HostAction("heal")
-        yield from self._restart_daemons()
+        yield from self._boot(list(self._site.hosts))
         if self._chance(0.3):
-            yield self._batch()  # while the hosts are rejoining
+            yield self._batch(self._some_guests())  # while the hosts are rejoining
         yield HostAction("settle")
         self._stalled.clear()
+        self._known_images.clear()
 
-    def _restart_daemons(self) -> Iterator[Step]:
-        """Bring back all hosts and daemons in random order, sometimes with a round in between."""
-        hosts = self._site.hosts
-        yield from (HostAction("power_on", n) for n in HOSTS if not hosts[n].is_powered)
-        missing = [(n, d) for n in HOSTS for d in hosts[n].daemons if not hosts[n].is_responsive(d)]
+    def _boot(self, hosts: Sequence[int]) -> Iterator[Step]:
+        """Bring back hosts and their daemons in random order, sometimes with a round in between."""
+        yield from self._power_on(hosts)
+        missing = [(n, daemon) for n in hosts for daemon in self._site.missing_daemons(n)]
         self._random.shuffle(missing)
-        interruption = self._random.randrange(2 * len(missing) + 1)
+        interruption = self._random.randrange(3 * len(missing) + 1)
         for index, (n, daemon) in enumerate(missing):
             if index and index == interruption:
+                yield HostAction("detect")
                 yield from self._round()
             yield HostAction("start", n, daemon)
 
     # -- Guests ------------------------------------------------------------------------------------
 
+    def _some_guests(self) -> list[str]:
+        """Choose the guests of a round, and more of them where the liveness rule is at stake."""
+        is_degraded = bool(self._survivors()) and not self._site.is_healthy
+        return self._random.sample(GUESTS, self._random.randint(2, 3) + is_degraded)
+
     def _round(self) -> Iterator[Step]:
+        guests = self._some_guests()
+        if self._site.is_healthy:
+            yield from self._start_guests()
+        yield from self._work_on(guests)
+        yield self._batch(guests)
+
+    def _start_guests(self) -> Iterator[Step]:
+        """Start most of the stopped guests, so that the next fault finds them running."""
         for uuid in GUESTS:
-            for _ in range(self._pick({0: 2, 1: 4, 2: 3, 3: 1})):
+            guest = self._site.evidence().of(uuid)
+            if not guest.live and self._chance(0.7):
+                hosts = [each.host for each in guest.definitions] or list(self._site.hosts)
+                yield self._pick(self._start_actions(uuid, self._random.choice(hosts), guest))
+
+    def _work_on(self, guests: Sequence[str]) -> Iterator[Step]:
+        for uuid in guests:
+            for _ in range(self._pick({0: 2 if self._site.is_healthy else 6, 1: 4, 2: 3, 3: 1})):
                 if choices := self._guest_actions(uuid, self._site.evidence().of(uuid)):
                     yield from self._watch(self._pick(choices))
-        yield self._batch()
+                    self._known_images &= set(self._site.evidence().images)
 
     def _watch(self, action: GuestAction) -> Iterator[Step]:
         started = time.monotonic()
@@ -137,11 +257,11 @@ class Generator:
 
     def _free_hosts(self, occupants: Sequence[Process | File]) -> list[int]:
         excluded = self._stalled | {occupant.host for occupant in occupants}
-        return [n for n in HOSTS if self._site.can_manage(n) and n not in excluded]
+        return [n for n in self._site.hosts if self._site.can_manage(n) and n not in excluded]
 
     def _guest_actions(self, uuid: str, guest: Evidence) -> dict[GuestAction, float]:
         """Return the possible actions with their weights."""
-        hosts = [n for n in HOSTS if self._site.can_manage(n)]
+        hosts = [n for n in self._site.hosts if self._site.can_manage(n)]
         choices: dict[GuestAction, float] = {}
         if guest.processes:
             choices |= self._process_actions(self._random.choice(guest.processes), guest)
@@ -201,8 +321,9 @@ class Generator:
         return GuestAction("migrate", process.uuid, process.host, name, destination, options)
 
     def _pick_host(self, hosts: Sequence[int]) -> int:
-        """Choose a host, preferably one with a fault."""
-        return self._pick({n: 3 if self._site.fault_of(n) else 1 for n in hosts})
+        """Choose a host, preferably one with a fault unless that breaks the layout's assumption."""
+        weight = 0.7 if self._site.layout.is_trusting else 2
+        return self._pick({n: weight if self._site.fault_of(n) else 1 for n in hosts})
 
     def _name_on(self, n: int, uuid: str, guest: Evidence) -> str:
         """Return the guest's name on a host, or choose one if it has none there."""
@@ -210,34 +331,40 @@ class Generator:
 
     def _new_name(self, uuid: str, besides: str = "") -> str:
         first, second = own_names(uuid)
-        weights = {first: 8.0, second: 2.0, SHARED_NAME: 0.4 * self._is_cluster}
+        may_share = self._is_cluster and (
+            self._site.is_healthy or not self._site.layout.is_trusting
+        )
+        weights = {first: 8.0, second: 2.0, SHARED_NAME: 0.4 * may_share}
         return self._pick({name: weight for name, weight in weights.items() if name != besides})
 
     # -- Requests ----------------------------------------------------------------------------------
 
-    def _batch(self) -> Batch:
+    def _batch(self, guests: Sequence[str]) -> Batch:
         evidence = self._site.evidence()
         requests: list[Request] = []
         affected: set[str] = set()
-        for uuid in self._random.sample(GUESTS, len(GUESTS)):
+        for uuid in guests:
             request = self._request(uuid, evidence.of(uuid), may_use_fence_xvm=not requests)
             uuids = evidence.denoted_by(request.target) | {uuid}
             if not uuids & affected:
                 requests.append(request)
                 affected |= uuids
         seconds = self._pick(TIMEOUT_SECONDS)
+        self._reseed()
         return Batch(tuple(request._replace(timeout_seconds=seconds) for request in requests))
 
     def _request(self, uuid: str, guest: Evidence, *, may_use_fence_xvm: bool) -> Request:
-        operation = self._pick(OPERATIONS if guest.live else OPERATIONS_WHEN_OFF)
+        operation = self._pick(
+            OPERATIONS if guest.live or not self._site.is_healthy else OPERATIONS_WHEN_OFF
+        )
         names = [item.name for item in guest.items]
-        is_current = names and self._chance(0.9)
+        is_current = names and self._chance(0.95)
         name = self._random.choice(names if is_current else own_names(uuid))
         request = Request(operation, uuid, uuid if self._chance(0.35) else name)
         if may_use_fence_xvm:
             request = request._replace(agent="fence_xvm")
         elif self._is_cluster and self._chance(0.15):
-            request = request._replace(agent="tcp", host=self._random.choice(HOSTS))
+            request = request._replace(agent="tcp", host=self._any_host())
         if len(guest.processes) == 1 and self._chance(RACE_PROBABILITY):
             return self._add_race(request, guest)
         return request

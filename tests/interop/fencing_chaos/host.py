@@ -36,6 +36,8 @@ read -r pid _ </proc/self/stat  # still the outer /proc, so this is the outer pi
 mount -t proc proc /proc
 for place in /run /dev/shm; do mount -t tmpfs -o mode=755 lab $place; done
 mkdir /run/unisono-fenced /run/machines
+cat /proc/sys/kernel/random/uuid >/run/boot_id
+mount --bind /run/boot_id /proc/sys/kernel/random/boot_id
 echo $pid
 cat  # the shell waits, and reaps orphans meanwhile
 """
@@ -45,14 +47,16 @@ class CommandFailed(Exception):
     """A command was refused or failed, which is an ordinary event in this test."""
 
 
-def wait_until(condition: Callable[[], object], seconds: float = SECONDS_MAX) -> bool:
+def wait_until(
+    condition: Callable[[], object], seconds: float = SECONDS_MAX, interval: float = 0.01
+) -> bool:
     """Poll until `condition` holds; return False on timeout."""
-    deadline, interval = time.monotonic() + seconds, 0.01
+    deadline, longest = time.monotonic() + seconds, max(interval, 0.3)
     while not condition():
         if time.monotonic() > deadline:
             return False
         time.sleep(interval)
-        interval = min(1.5 * interval, 0.3)
+        interval = min(1.5 * interval, longest)
     return True
 
 
@@ -160,6 +164,12 @@ class Host:
     def is_running(self, daemon: str) -> bool:
         return daemon in self._pids and self.is_alive(self._pids[daemon])
 
+    def reap(self) -> list[str]:
+        """Return the daemons that have exited by themselves since the last call."""
+        exited = [daemon for daemon in self._pids if not self.is_running(daemon)]
+        self._pids = {daemon: pid for daemon, pid in self._pids.items() if daemon not in exited}
+        return exited
+
     def is_responsive(self, daemon: str) -> bool:
         return self.is_running(daemon) and daemon not in self.frozen
 
@@ -178,4 +188,5 @@ class Host:
     def stop(self, daemon: str, number: int) -> None:
         if self.is_running(daemon):
             self.terminate(self._pids[daemon], signal.SIGKILL if daemon in self.frozen else number)
+        self._pids.pop(daemon, None)
         self.frozen.discard(daemon)

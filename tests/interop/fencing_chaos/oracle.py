@@ -5,7 +5,8 @@ from typing import Final, NamedTuple
 
 from tests.interop.fencing_chaos.agents import Answer
 from tests.interop.fencing_chaos.evidence import Evidence, File, Process
-from tests.interop.fencing_chaos.steps import Mode, Request
+from tests.interop.fencing_chaos.layouts import Mode
+from tests.interop.fencing_chaos.steps import SHARED_NAME, Request
 
 FALSE_OFF: Final = "false off"
 FALSE_ON: Final = "false on"
@@ -13,7 +14,7 @@ NOT_REBOOTED: Final = "memory survived reboot"
 LEFT_OFF: Final = "left off"
 DUPLICATED: Final = "runs twice"
 WRONG_HOST: Final = "wrong host"
-NOT_SERVED: Final = "not served while healthy"
+NOT_SERVED: Final = "forbidden refusal"
 
 
 class Violation(NamedTuple):
@@ -44,38 +45,62 @@ class Observation(NamedTuple):
     """Whether the guest has not run since `virsh save`. No daemon can remove that file."""
     is_disturbed: bool = False
     """Whether an earlier request that was given up may still start or stop the guest."""
+    able_hosts: frozenset[int] = frozenset()
+    """The healthy, quorate hosts that get the request and can account for the guest's host."""
+    unreported: frozenset[tuple[str, int]] = frozenset()
+    """The guests, each with a host, that were started against the assumption without the hook."""
 
 
 def judge(seen: Observation) -> Iterator[Violation]:
     request = seen.request
-    if seen.answer not in (Answer.DONE, Answer.IS_OFF):
+    if not seen.answer.is_success:
         if must_succeed(seen):
-            yield Violation(NOT_SERVED, f"{request.operation}, {_situation(seen, request.uuid)}")
+            yield Violation(NOT_SERVED, _describe_refusal(seen))
         return
     uuids = _resolve(seen)
     is_off = request.operation == "off" or seen.answer is Answer.IS_OFF
     if is_off or request.operation == "reboot":
         for uuid in sorted(uuids):
-            for survivor in _survivors(seen, uuid)[:1]:
+            survivors = [s for s in _survivors(seen, uuid) if (uuid, s.host) not in seen.unreported]
+            for survivor in survivors[:1]:
                 yield Violation(FALSE_OFF if is_off else NOT_REBOOTED, _explain(seen, survivor))
-    if not is_off and not seen.is_disturbed and uuids == {request.uuid}:
+    if not (is_off or seen.is_disturbed or breaks_assumption(seen)) and uuids == {request.uuid}:
         yield from _judge_running(seen)
 
 
+def breaks_assumption(seen: Observation) -> bool:
+    return any(uuid == seen.request.uuid for uuid, _ in seen.unreported)
+
+
 def must_succeed(seen: Observation) -> bool:
-    """Return True if the request is valid and nothing excuses a failure."""
+    """Return True if the request is valid, and the guest's host healthy and quorate, or fenced."""
     request, guest = seen.request, seen.before.of(seen.request.uuid)
-    if not seen.is_healthy or seen.is_disturbed or seen.is_saved_to_file:
+    if not seen.able_hosts or seen.is_saved_to_file or _is_ambiguous(seen):
         return False
-    if seen.before.denoted_by(request.target) != {request.uuid}:
+    if seen.is_disturbed and request.operation in ("on", "reboot"):
         return False
-    if seen.mode is Mode.INDEPENDENT:  # only the host that runs the guest can answer
-        is_found = any(request.target in (p.name, p.uuid) for p in guest.processes)
-        return is_found and request.migration is None
+    if request.migration is not None:
+        return (
+            seen.mode is not Mode.INDEPENDENT and request.migration.destination in seen.able_hosts
+        )
     if request.operation == "on" and not guest.live:
+        if seen.mode is Mode.INDEPENDENT and not seen.is_healthy:
+            return False  # an absent host may have run it last
         defined = {definition.host for definition in guest.definitions}
-        return bool(seen.last_hosts) and seen.last_hosts <= defined
+        return bool(seen.last_hosts) and seen.last_hosts <= defined & seen.able_hosts
     return True
+
+
+def _is_ambiguous(seen: Observation) -> bool:
+    """Return True if another guest has the name, or may have it in the hosts' records."""
+    request = seen.request
+    is_unique = seen.is_healthy and seen.before.denoted_by(request.target) == {request.uuid}
+    return request.target == SHARED_NAME and not is_unique
+
+
+def _describe_refusal(seen: Observation) -> str:
+    faults = " and ".join(sorted(filter(None, seen.faults.values()))) or "no fault"
+    return f"{seen.request.operation}, {_situation(seen, seen.request.uuid)}, {faults}"
 
 
 def _resolve(seen: Observation) -> set[str]:
@@ -111,7 +136,7 @@ def _judge_running(seen: Observation) -> Iterator[Violation]:
     before, after = seen.before.of(request.uuid), seen.after.of(request.uuid)
     situation = f"{request.operation}, {_situation(seen, request.uuid)}"
     if request.operation == "status":
-        if seen.is_healthy and not (before.live or seen.is_saved_to_file):
+        if (seen.is_healthy or must_succeed(seen)) and not (before.live or seen.is_saved_to_file):
             yield Violation(FALSE_ON, situation)
         return
     if not after.live and (before.live or request.operation == "on"):

@@ -15,23 +15,31 @@ from tests.interop.fencing_chaos.agents import Answer
 from tests.interop.fencing_chaos.evidence import Evidence, processes_on
 from tests.interop.fencing_chaos.generator import Generator
 from tests.interop.fencing_chaos.host import CommandFailed, wait_until
-from tests.interop.fencing_chaos.oracle import Observation, Violation, judge, must_succeed
-from tests.interop.fencing_chaos.site import FENCED, Site
+from tests.interop.fencing_chaos.installation import FENCED
+from tests.interop.fencing_chaos.knowledge import Hosts, Knowledge
+from tests.interop.fencing_chaos.layouts import Layout, Mode
+from tests.interop.fencing_chaos.oracle import (
+    NOT_SERVED,
+    Observation,
+    Violation,
+    breaks_assumption,
+    judge,
+    must_succeed,
+)
+from tests.interop.fencing_chaos.site import Site
 from tests.interop.fencing_chaos.steps import (
     GUESTS,
-    HOSTS,
     Batch,
     GuestAction,
     HostAction,
-    Mode,
     Request,
     Step,
     decode_step,
     encode_step,
 )
 
-PATIENT_SECONDS: Final = 60
-"""The agent's timeout for a request that must succeed."""
+PATIENT_SECONDS: Final = 30
+"""The agent's timeout for a request that must succeed, which is also its default."""
 LATE_EFFECT_SECONDS: Final = 30
 """How long a daemon may go on executing a request that its agent has given up."""
 OVERLAP_SECONDS: Final = 1.0
@@ -40,6 +48,8 @@ RECENT_STEPS: Final = 12
 """Number of steps that are shown with a violation."""
 RESET_SECONDS_MAX: Final = 20
 PROGRESS_REQUESTS: Final = 50
+STARTS: Final = ("start", "create", "restore", "migrate")
+HOOK_REFUSAL: Final = "may not run on this host"
 LOG_NAME: Final = "steps.jsonl"
 
 
@@ -48,18 +58,24 @@ class Settings:
     programs: Path
     """The directory of the unisono, unisonod and unisono-fenced under test."""
     directory: Path
-    """Receives a subdirectory for each mode, with the log of steps and the daemons' logs."""
+    """Receives a subdirectory for each layout, with the log of steps and the daemons' logs."""
     seed: int = 1
     keep_going: bool = False
 
 
 @dataclass
 class Summary:
-    """The results of one mode."""
+    """The results of one layout."""
 
     requests: int = 0
     required: int = 0
     """Number of requests that had to succeed."""
+    during_faults: int = 0
+    required_during_faults: int = 0
+    repeated: int = 0
+    """Number of required requests that were sent again while the hosts recovered."""
+    unreported: int = 0
+    """Number of requests for a guest that had been started against the assumption."""
     races: int = 0
     seconds: int = 0
     answers: Counter[str] = field(default_factory=Counter)
@@ -101,7 +117,7 @@ class History:
 
 
 def run(
-    mode: Mode,
+    layout: Layout,
     requests: int,
     settings: Settings,
     report: Callable[[str], None],
@@ -111,11 +127,11 @@ def run(
 
     `report` receives the progress and the first violation of each kind.
     """
-    directory = settings.directory / mode
+    directory = settings.directory / layout.name
     directory.mkdir(parents=True)
     started = time.monotonic()
     with ExitStack() as stack:
-        site = Site(mode, settings.programs, directory, stack)
+        site = Site(layout, settings.programs, directory, stack)
         site.boot()
         runner = Runner(site, stack.enter_context((directory / LOG_NAME).open("w")), report)
         summary = runner.summary
@@ -129,7 +145,7 @@ def run(
 
 
 def read_log(directory: Path) -> Iterator[Step]:
-    """Yield the steps that an earlier run logged in a mode's directory."""
+    """Yield the steps that an earlier run logged in a layout's directory."""
     for line in (directory / LOG_NAME).read_text().splitlines():
         if step := json.loads(line).get("step"):
             yield decode_step(step)
@@ -142,6 +158,7 @@ class Runner:
         self._log_file = log
         self._report = report
         self._histories = {uuid: History() for uuid in GUESTS}
+        self._knowledge = {uuid: Knowledge(site.layout) for uuid in GUESTS}
 
     def execute(self, step: Step) -> None:
         self._log(step=encode_step(step))
@@ -152,6 +169,9 @@ class Runner:
         else:
             self._act(step)
         self._update_histories()
+        for host in self._site.hosts.values():
+            for daemon in host.reap():  # it would otherwise pass for an injected fault
+                self._violate(Violation("unexpected exit", daemon), str(host.log(daemon)))
 
     def check_logs(self) -> None:
         for host in self._site.hosts.values():
@@ -166,20 +186,50 @@ class Runner:
         except CommandFailed as error:
             kind += " (refused)"
             self._log(refused=str(error))
-            if action.verb == "settle":
-                self._violate(Violation("no recovery"), str(error))
+            self._judge_refusal(action, str(error))
         else:
             if isinstance(action, GuestAction) and action.verb == "save":
                 self._histories[action.uuid].is_saved_to_file = self._site.mode is not Mode.QMP
         self.summary.actions[kind] += 1
         for uuid in [action.uuid] if isinstance(action, GuestAction) else GUESTS:
-            self._histories[uuid].steps.append(action)
+            if action.verb != "detect":
+                self._histories[uuid].steps.append(action)
+
+    def _judge_refusal(self, action: HostAction | GuestAction, error: str) -> None:
+        if action.verb in ("settle", "detect", "fence"):
+            self._violate(Violation("no recovery"), error)
+        elif action.verb in ("confirm", "retire"):
+            self._violate(Violation(NOT_SERVED, action.verb), error)
+        elif isinstance(action, GuestAction) and action.verb in STARTS:
+            if HOOK_REFUSAL in error and self._must_admit(action):
+                self._violate(Violation(NOT_SERVED, f"{action.verb} by the hook"), error)
+            self._note_attempt(action)
+
+    def _must_admit(self, action: GuestAction) -> bool:
+        """Return True if the hook has no reason to refuse a start or a migration."""
+        site, conditions = self._site, self._site.conditions()
+        group = conditions.contacts(action.destination or action.host)
+        others = site.layout.hosts - group - conditions.fenced_for(group)
+        return (
+            action.host in group
+            and not site.is_recovering
+            and len(others) <= len(group)
+            and all(item.host == action.host for item in site.evidence().of(action.uuid).live)
+            and not self._histories[action.uuid].is_saved_to_file
+            and self._knowledge[action.uuid].can_account(group, conditions)
+        )
+
+    def _note_attempt(self, action: GuestAction) -> None:
+        site, n = self._site, action.destination or action.host
+        if site.mode is not Mode.HOOK or action.destination or site.hosts[n].is_running(FENCED):
+            self._knowledge[action.uuid].note_attempt(n, time.monotonic())
 
     def _update_histories(self) -> None:
-        site, evidence = self._site, self._site.evidence()
+        site, evidence, conditions = self._site, self._site.evidence(), self._site.conditions()
         is_blackout = not any(host.is_responsive(FENCED) for host in site.hosts.values())
         for uuid, history in self._histories.items():
             history.update(evidence.of(uuid), time.monotonic(), is_healthy=site.is_healthy)
+            self._knowledge[uuid].update(evidence.of(uuid), conditions, time.monotonic())
             if is_blackout:
                 history.last_hosts = frozenset()
 
@@ -193,24 +243,24 @@ class Runner:
             site.mode, request, Answer.SILENT, before, Evidence(), Evidence(),
             last_hosts=history.last_hosts,
             raced_hosts=history.raced_hosts,
-            faults={n: site.fault_of(n) for n in HOSTS},
+            faults={n: site.fault_of(n) for n in site.hosts},
             is_healthy=site.is_healthy,
             is_saved_to_file=history.is_saved_to_file,
             is_disturbed=time.monotonic() < history.disturbed_until,
+            able_hosts=self._able_hosts(request, before.of(request.uuid)),
+            unreported=self._unreported(request),
         )  # fmt: skip
-        seconds = PATIENT_SECONDS if must_succeed(seen) else request.timeout_seconds
         with ThreadPoolExecutor(1) as thread:
             if request.migration is not None:
                 migration = thread.submit(self._migrate, request)
                 self._await_race(request, migration.done)
-                if site.mode in (Mode.CLUSTER, Mode.HOOK):
-                    # The destination's QEMU must go too, even if it has no memory yet. In the other
-                    # modes no daemon may be able to see it, and it counts only if it takes over.
+                if self._must_see_arrival(request.migration):
                     before = _with_new_processes(before, site.evidence())
-            answer = site.agents.send(request, seconds)
+            answer = self._send(seen)
             at_answer = site.evidence()
         if request.migration is not None:
             migration.result()
+            self._note_attempt(request.migration)
             if history.last_hosts:  # it may have run on the destination for an instant
                 history.raced_hosts |= {request.migration.destination} - history.last_hosts
                 history.last_hosts |= history.raced_hosts
@@ -218,6 +268,53 @@ class Runner:
             self._await_new_boot_id(before.of(request.uuid), request.uuid)
         after = site.evidence()
         return seen._replace(answer=answer, before=before, at_answer=at_answer, after=after)
+
+    def _able_hosts(self, request: Request, guest: Evidence) -> Hosts:
+        knowledge, conditions = self._knowledge[request.uuid], self._site.conditions()
+        asked = conditions.listening & ({request.host} if request.host else conditions.listening)
+        for group in conditions.groups:
+            if self._site.layout.is_cluster:
+                is_able = knowledge.can_account(group, conditions)
+            else:
+                is_able = knowledge.can_vouch(group, conditions) or any(
+                    p.host in group and request.target in (p.name, p.uuid) for p in guest.processes
+                )
+            if is_able and group & asked and knowledge.can_resolve(group, request.target):
+                return group
+        return frozenset()
+
+    def _unreported(self, request: Request) -> frozenset[tuple[str, int]]:
+        if not self._site.layout.is_trusting:
+            return frozenset()
+        conditions, migration = self._site.conditions(), request.migration
+        found = {(uuid, n) for uuid in GUESTS for n in self._knowledge[uuid].unreported(conditions)}
+        if migration is not None and (request.uuid, migration.host) in found:
+            found.add((request.uuid, migration.destination))
+        return frozenset(found)
+
+    def _must_see_arrival(self, migration: GuestAction) -> bool:
+        """Return True if the destination's QEMU must go even before it has the guest's memory.
+
+        Otherwise no daemon may be able to see it, and it counts only if it takes over.
+        """
+        site = self._site
+        is_reporting = migration.host in site.conditions().contacts(migration.destination)
+        return site.mode in (Mode.CLUSTER, Mode.HOOK) and (
+            is_reporting or not site.layout.is_trusting
+        )
+
+    def _send(self, seen: Observation) -> Answer:
+        """Send a request. Repeat one that must succeed if it is refused while the hosts recover."""
+        site, request = self._site, seen.request
+        if not must_succeed(seen):
+            return site.agents.send(request, request.timeout_seconds)
+        answer = site.agents.send(request, PATIENT_SECONDS)
+        self.summary.repeated += not answer.is_success and site.is_recovering
+        while not answer.is_success and site.is_recovering:
+            self._log(repeated=request[:5], answer=answer)
+            time.sleep(1)
+            answer = site.agents.send(request, PATIENT_SECONDS)
+        return answer
 
     def _migrate(self, request: Request) -> None:
         assert request.migration is not None
@@ -248,15 +345,26 @@ class Runner:
         request, summary = seen.request, self.summary
         summary.requests += 1
         summary.required += must_succeed(seen)
+        if any(seen.faults.values()):
+            summary.during_faults += 1
+            summary.required_during_faults += must_succeed(seen)
+        summary.unreported += breaks_assumption(seen)
         summary.races += request.migration is not None
         summary.agents[request.agent] += 1
         health = "healthy" if seen.is_healthy else "faulty"
         summary.answers[f"{health} {request.operation}: {seen.answer}"] += 1
-        self._log(request=summary.requests, sent=request[:3], answer=seen.answer)
+        self._log(
+            request=summary.requests,
+            sent=request[:3],
+            answer=seen.answer,
+            required=must_succeed(seen),
+        )
         steps = self._histories[request.uuid].steps
         for violation in judge(seen):
             self._violate(violation, _describe(seen, steps))
         steps.append(request)
+        if must_succeed(seen) and seen.answer.is_success and request.migration is None:
+            self._knowledge[request.uuid].note_answer(self._site.conditions())
         if seen.answer is Answer.ABANDONED and request.operation != "status":
             for uuid in seen.before.denoted_by(request.target) | {request.uuid}:
                 self._histories[uuid].disturbed_until = time.monotonic() + LATE_EFFECT_SECONDS
@@ -287,6 +395,7 @@ def _describe(seen: Observation, steps: Iterable[Step | Request]) -> str:
     earlier = "".join(f"  earlier: {step}\n" for step in steps)
     return (
         f"{earlier}  {seen.request} -> {seen.answer}\n"
-        f"  faults: {faults}, last ran on: {sorted(seen.last_hosts)}\n"
+        f"  faults: {faults}, last ran on: {sorted(seen.last_hosts)}, "
+        f"able to answer: {sorted(seen.able_hosts)}\n"
         f"  before: {seen.before.of(uuid)}\n  after: {seen.after.of(uuid)}"
     ).replace(f"uuid='{uuid}', ", "")

@@ -1,95 +1,178 @@
-"""Three hosts, their network and two agent machines, set up for one mode."""
+"""The hosts of one layout, their network and two agent machines."""
 
+import json
 import os
+import re
 import signal
+import socket
+import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
-from uuid import UUID, uuid4
 
-from tests.interop.conf import corosync_conf
-from tests.interop.fencing_chaos.agents import Agents, Answer
+from tests.interop.fencing_chaos import installation
+from tests.interop.fencing_chaos.agents import Agents
 from tests.interop.fencing_chaos.evidence import Evidence, collect
-from tests.interop.fencing_chaos.host import CommandFailed, Host, wait_until
+from tests.interop.fencing_chaos.host import SECONDS_MAX, CommandFailed, Host, wait_until
+from tests.interop.fencing_chaos.installation import ARBITER, FENCED, RING
+from tests.interop.fencing_chaos.knowledge import Conditions, Hosts
+from tests.interop.fencing_chaos.layouts import Layout, Mode
 from tests.interop.fencing_chaos.managers import LibvirtManager, QmpManager
-from tests.interop.fencing_chaos.steps import HOSTS, GuestAction, HostAction, Mode, Request
-from tests.interop.libvirt_host import CONFIGURATION, URI, USERS
+from tests.interop.fencing_chaos.steps import GuestAction, HostAction
+from tests.interop.libvirt_host import URI
 from tests.interop.netns import Network
 
-FENCED: Final = "unisono-fenced"
 AGENT_MACHINES: Final = (4, 5)
-TOTEM: Final = {"token": 1500, "token_coefficient": 0}
-CONFIRM_SECONDS_MAX: Final = 6
-"""How long to retry a confirmation, which is refused until the loss has been detected."""
-PROBE_SECONDS: Final = 5
-WITNESS: Final = str(UUID(int=1))
-"""A guest that is defined everywhere and never runs. It is off once all unguarded hosts report."""
-FENCE_VIRT_CONF: Final = """
-fence_virtd {{ listener = "multicast, tcp"; backend = "{backend}"; unknown = "{unknown}"; }}
-listeners {{ multicast {{ interface = "eth0"; }} tcp {{ address = "{address}"; }} }}
-backends {{ {backend} {{ {location} }} }}
-{cluster}
-"""
+WITH_AGENTS: Final = "with agents"
+FROM_HOSTS: Final = "from hosts"
+RECOVERY_SECONDS: Final = 15
+"""Time that the daemons get to reconnect and rejoin after the ring has followed a change."""
+POLL_SECONDS: Final = 4
+"""Time that the daemons get to read a fencing history."""
+_TCP_LISTENER: Final = ":04CD 00000000:0000 0A"
+"""How /proc/net/tcp shows a socket that listens on port 1229."""
 
 
 class Site:
     """The methods under "Host actions" execute the `HostAction` of the same name."""
 
-    def __init__(self, mode: Mode, programs: Path, directory: Path, stack: ExitStack) -> None:
+    def __init__(self, layout: Layout, programs: Path, directory: Path, stack: ExitStack) -> None:
         """Create powered-off hosts that run the daemons in `programs`; `stack` removes them."""
-        self.mode = mode
+        self.layout = layout
+        self.mode = layout.mode
         self.isolated = 0
         """The host that is partitioned from the others, or 0."""
         self.is_healthy = False
         """True from a successful `settle` until the next fault."""
+        self._isolation = ""
+        self._groups: tuple[Hosts, ...] = ()
+        self._joined_at: dict[int, float] = {}
+        self._fenced: dict[int, Hosts] = {}
+        self._changed_at = 0.0
         self._unisono = str(programs / "unisono")
-        self._network = Network(len(HOSTS) + len(AGENT_MACHINES))
+        self._history = directory / "fencings"
+        self._history.mkdir()
+        self._network = Network(max(AGENT_MACHINES))
         stack.callback(self._network.close)
-        key = os.urandom(4096)
+        key, commands = os.urandom(4096), installation.commands(layout, programs)
         self.hosts: dict[int, Host] = {}
-        for n in HOSTS:
-            self.hosts[n] = Host(n, self._network.host(n), directory, _commands(mode, programs))
+        for n in sorted(layout.hosts):
+            self.hosts[n] = Host(n, self._network.host(n), directory, commands)
             stack.callback(self.hosts[n].power_off)
-            _configure(self.hosts[n], mode, key)
-        self.manager = (QmpManager if mode is Mode.QMP else LibvirtManager)(self.hosts, directory)
+            installation.configure(self.hosts[n], layout, key, self._history)
+        if layout.has_device:
+            arbiter = Host(ARBITER, self._network.host(ARBITER), directory, {})
+            stack.callback(arbiter.power_off)
+            arbiter.power_on()
+            arbiter.spawn("corosync-qnetd", installation.QNETD)
+        manager = QmpManager if self.mode is Mode.QMP else LibvirtManager
+        self.manager = manager(self.hosts, directory)
         self.agents = Agents(*map(self._network.host, AGENT_MACHINES), key)
         stack.callback(self.agents.close)
 
     def boot(self) -> None:
         """Start all hosts and daemons for the first time."""
         for n, host in self.hosts.items():
-            host.power_on()
+            self.power_on(HostAction("power_on", n))
             if self.mode is Mode.HOOK:
                 host.run(self._unisono, "fence", "hook", "install")
             for daemon in host.daemons:
                 self.start(HostAction("start", n, daemon))
-            if isinstance(self.manager, LibvirtManager):
-                self.manager.define(GuestAction("define", WITNESS, n, "witness"))
         self.settle(HostAction("settle"))
+
+    def execute(self, action: HostAction | GuestAction) -> None:
+        """Execute an action, or raise CommandFailed."""
+        if isinstance(action, GuestAction):
+            getattr(self.manager, action.verb)(action)
+            return
+        if action.verb not in ("wait", "confirm", "retire"):
+            self.is_healthy, self._groups = False, ()
+        getattr(self, action.verb)(action)
+        self._joined_at = {n: at for n, at in self._joined_at.items() if not self.fault_of(n)}
+
+    # -- Ground truth ------------------------------------------------------------------------------
 
     def evidence(self) -> Evidence:
         return collect(self.hosts.values())
 
-    def execute(self, action: HostAction | GuestAction) -> None:
-        """Execute an action, or raise CommandFailed."""
-        if isinstance(action, HostAction):
-            self.is_healthy = False
-        getattr(self if isinstance(action, HostAction) else self.manager, action.verb)(action)
+    def conditions(self) -> Conditions:
+        """Return the current state. No host counts as quorate between a change and `detect`."""
+        now, hosts = time.monotonic(), self.hosts
+        reached = {WITH_AGENTS: {self.isolated}, FROM_HOSTS: hosts}.get(
+            self._isolation, self.layout.hosts - {self.isolated}
+        )
+        return Conditions(
+            powered=frozenset(n for n in hosts if hosts[n].is_powered),
+            listening=frozenset(n for n in reached if hosts[n].is_responsive(FENCED)),
+            groups=self._groups,
+            joining=frozenset(n for n in hosts if self._joined_at.get(n, now) >= now),
+            fenced=dict(self._fenced),
+            isolated=self.isolated,
+            changed_at=self._changed_at,
+        )
+
+    @property
+    def is_recovering(self) -> bool:
+        """Whether the daemons may still be reacting to the last change of an outage."""
+        return not self.is_healthy and time.monotonic() < self._changed_at + RECOVERY_SECONDS
 
     def can_manage(self, n: int) -> bool:
         """Return True if an administrator can work with the guests of a host."""
         host = self.hosts[n]
         return host.is_powered if self.mode is Mode.QMP else host.is_responsive("libvirtd")
 
+    def missing_daemons(self, n: int) -> list[str]:
+        return [each for each in self.hosts[n].daemons if not self.hosts[n].is_responsive(each)]
+
     def fault_of(self, n: int) -> str:
         """Describe what is wrong with a host, or return ""."""
-        host = self.hosts[n]
-        if not host.is_powered:
-            return "lost host"
+        if not self.hosts[n].is_powered:
+            return "fenced host" if self._fenced.get(n) else "lost host"
         if n == self.isolated:
             return "partitioned host"
-        missing = [daemon for daemon in host.daemons if not host.is_responsive(daemon)]
+        missing = self.missing_daemons(n)
         return f"host without {missing[-1]}" if missing else ""
+
+    def _sides(self) -> list[Hosts]:
+        return [self.layout.hosts - {self.isolated}, self.layout.hosts & {self.isolated}]
+
+    def _quorate_sides(self) -> list[Hosts] | None:
+        """Ask the ring daemons for their quorum; return None if they have yet to converge."""
+        if not self.layout.is_cluster:
+            return self._sides()
+        running = {n for n, host in self.hosts.items() if host.is_responsive(RING)}
+        quorate = []
+        for ring in filter(None, (side & running for side in self._sides())):
+            states = {_ring_state(self.hosts[n]) for n in ring}
+            if states == {(ring, True)}:
+                quorate.append(ring)
+            elif states != {(ring, False)}:
+                return None
+        if self.layout.has_device:  # it votes for exactly one of the rings that reach it
+            voters = running if self._isolation == FROM_HOSTS else running - {self.isolated}
+            if [ring <= voters for ring in quorate] != [True] * bool(voters):
+                return None
+        return quorate
+
+    def _is_starting(self, n: int) -> bool:
+        host = self.hosts[n]
+        return (
+            not self.missing_daemons(n)
+            and _TCP_LISTENER not in host.path("/proc/1/net/tcp").read_text()
+        )
+
+    def _is_serving(self, n: int) -> bool:
+        """Return True if a host reaches its hypervisor and, in cluster mode, all its peers."""
+        with socket.socket(socket.AF_UNIX) as stream, stream.makefile() as file:
+            stream.settimeout(SECONDS_MAX)
+            if stream.connect_ex(str(self.hosts[n].path("/run/unisono-fenced/status.sock"))):
+                return False
+            status = json.load(file)["fencing"]
+        if cluster := status.get("cluster"):
+            key = "hosts_guarded" if self.mode is Mode.HOOK else "hosts"
+            if not (cluster["answers"] and cluster["hosts"] == cluster[key] == self.layout.size):
+                return False
+        return all(status["hypervisors"].values())
 
     # -- Host actions ------------------------------------------------------------------------------
 
@@ -112,45 +195,88 @@ class Site:
         # The network namespace outlives the processes, and would go on refusing connections.
         self._network.switch.ip(f"link set port{action.host} down")
         self.hosts[action.host].power_off()
+        self._fenced = {n: told - {action.host} for n, told in self._fenced.items()}
 
     def power_on(self, action: HostAction) -> None:
-        if not self.hosts[action.host].is_powered:
+        host = self.hosts[action.host]
+        if not host.is_powered:
+            self._fenced.pop(action.host, None)
             self._network.switch.ip(f"link set port{action.host} up")
-            self.hosts[action.host].power_on()
+            host.power_on()
+            if self.layout.has_device:
+                host.spawn("corosync-qdevice", installation.QDEVICE)
+
+    def fence(self, action: HostAction) -> None:
+        """Cut a host's power, and record that in the history that `confirm_command` reads."""
+        self.power_off(action)
+        (self._history / "new").write_text(f"{time.time()}\n")
+        (self._history / "new").replace(self._history / self.hosts[action.host].name)
+        self.detect(action)
+        time.sleep(POLL_SECONDS)
+        self._fenced[action.host] = frozenset().union(*self._groups)
 
     def confirm(self, action: HostAction) -> None:
         """Tell the host named by the argument, truthfully, that a host has no power."""
         lost, survivor = self.hosts[action.host], self.hosts[int(action.argument)]
         assert not lost.is_powered
-        argv = (self._unisono, "fence", "confirm", lost.name, "--yes")
-        if not wait_until(lambda: _succeeds(survivor, *argv), CONFIRM_SECONDS_MAX):
-            survivor.run(*argv)
+        argv = (self._unisono, "fence", action.verb, lost.name, "--yes")
+        while not _succeeds(survivor, *argv):
+            time.sleep(1)
+            if not self.is_recovering:
+                survivor.run(*argv)
+                break
+        self._fenced[action.host] = self.conditions().contacts(survivor.number) | {survivor.number}
+
+    retire = confirm
 
     def partition(self, action: HostAction) -> None:
-        """Isolate a host, either alone or, if there is an argument, with the agents."""
-        self._network.heal()
-        self._network.partition(action.host, *(AGENT_MACHINES if action.argument else ()))
-        self.isolated = action.host
+        """Isolate a host: alone, WITH_AGENTS, or FROM_HOSTS only."""
+        self.heal(action)
+        self.isolated, self._isolation = action.host, action.argument
+        if action.argument != FROM_HOSTS:
+            self._network.partition(action.host, *(AGENT_MACHINES if action.argument else ()))
+            return
+        for side in self._sides():
+            others = ", ".join(Network.addresses(n)[0] for n in self.layout.hosts - side)
+            for n in side:
+                self._network.drop(n, f"ip saddr {{ {others} }}")
 
     def heal(self, action: HostAction) -> None:
         self._network.heal()
-        self.isolated = 0
+        if self._isolation == FROM_HOSTS:
+            for n in self.hosts:
+                self._network.drop(n)
+        self.isolated, self._isolation = 0, ""
+
+    def wait(self, action: HostAction) -> None:
+        time.sleep(float(action.argument))
+
+    def detect(self, action: HostAction) -> None:
+        """Wait until the rings match the faults, and note which hosts are healthy and quorate."""
+
+        def has_converged() -> bool:
+            sides = None if any(map(self._is_starting, self.hosts)) else self._quorate_sides()
+            healthy = {n for n in self.hosts if not self.missing_daemons(n)}
+            self._groups = tuple(side & healthy for side in sides or () if side & healthy)
+            return sides is not None
+
+        if not wait_until(has_converged, interval=0.5):
+            raise CommandFailed("the rings do not converge, or a fencing daemon does not listen")
+        self._changed_at = time.monotonic()
+        later = self._changed_at + RECOVERY_SECONDS
+        self._joined_at = {n: self._joined_at.get(n, later) for each in self._groups for n in each}
 
     def settle(self, action: HostAction) -> None:
         """Wait until every host serves requests again."""
-        for n in HOSTS:
-            if not wait_until(lambda n=n: self._is_serving(n)):
+        self.detect(action)
+        for n in self.hosts:
+            if self.missing_daemons(n) or not wait_until(
+                lambda n=n: self._is_serving(n), interval=0.3
+            ):
                 raise CommandFailed(f"host{n} does not serve requests after all faults have ended")
+        self._joined_at = dict.fromkeys(self.hosts, 0.0)
+        self._changed_at = time.monotonic()
         self.is_healthy = True
-
-    def _is_serving(self, n: int) -> bool:
-        """Return True if a host reaches its hypervisor and, in a libvirt cluster, its peers."""
-        if self.agents.send(Request("monitor", "", "", "tcp", n), PROBE_SECONDS) is not Answer.DONE:
-            return False
-        if self.mode not in (Mode.CLUSTER, Mode.HOOK):
-            return True
-        probe = Request("status", WITNESS, WITNESS, "tcp", n)
-        return self.agents.send(probe, PROBE_SECONDS) is Answer.IS_OFF
 
 
 def _succeeds(host: Host, *argv: str) -> bool:
@@ -160,34 +286,8 @@ def _succeeds(host: Host, *argv: str) -> bool:
     return False
 
 
-def _commands(mode: Mode, programs: Path) -> dict[str, tuple[str, ...]]:
-    commands = {
-        "libvirtd": ("libvirtd", "--listen"),
-        "unisonod": (str(programs / "unisonod"), "-f"),
-        FENCED: (str(programs / FENCED), "-F"),
-    }
-    unused = {Mode.QMP: "libvirtd", Mode.INDEPENDENT: "unisonod"}.get(mode)
-    return {daemon: argv for daemon, argv in commands.items() if daemon != unused}
-
-
-def _configure(host: Host, mode: Mode, key: bytes) -> None:
-    is_cluster = mode is not Mode.INDEPENDENT
-    files = {f"/etc/libvirt/{name}": text for name, text in CONFIGURATION.items()}
-    files["/etc/libvirt/libvirtd.conf"] += f'host_uuid = "{uuid4()}"\n'
-    files |= {f"/etc/{name}": Path("/etc", name).read_text() + USERS[name] for name in USERS}
-    files["/etc/corosync/corosync.conf"] = corosync_conf(
-        HOSTS, "udpu", 4, TOTEM, {"sched_rr": "no"}
-    )
-    files["/etc/fence_virt.conf"] = FENCE_VIRT_CONF.format(
-        backend="qmp" if mode is Mode.QMP else "libvirt",
-        location='path = "/run/machines";' if mode is Mode.QMP else f'uri = "{URI}";',
-        unknown="fail" if is_cluster else "silent",
-        address=Network.addresses(host.number)[0],
-        cluster='cluster { pacemaker = "no"; }' if is_cluster else "",
-    )
-    for path, text in files.items():
-        host.disk(path).write_text(text)
-    keys = {"/etc/cluster/fence_xvm.key": key, "/etc/corosync/authkey": key[::-1]}
-    for path, secret in keys.items():
-        host.disk(path).touch(0o600)
-        host.disk(path).write_bytes(secret)
+def _ring_state(host: Host) -> tuple[Hosts, bool]:
+    """Return the members of a host's ring, and whether it has quorum."""
+    output = host.run("sh", "-c", "timeout 10 corosync-quorumtool -s || true")
+    members = frozenset(map(int, re.findall(r" host(\d)", output)))
+    return members, bool(re.search(r"Quorate: +Yes", output))

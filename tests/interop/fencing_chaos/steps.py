@@ -1,25 +1,12 @@
 """The steps of a run. They contain every random choice, so a log of them can be replayed."""
 
-from enum import StrEnum
 from typing import Any, Final, NamedTuple, TypeAlias
 from uuid import UUID
 
-HOSTS: Final = (1, 2, 3)
 GUESTS: Final = tuple(str(UUID(int=n * int("1" * 32, 16))) for n in range(1, 7))
 """The UUIDs of the guests: 11111111-1111-... to 66666666-6666-...."""
 SHARED_NAME: Final = "spare"
 """A name that any guest may get, so that it can be ambiguous or pass from one guest to another."""
-
-
-class Mode(StrEnum):
-    CLUSTER = "cluster"
-    """Cluster mode with libvirt, without the hook."""
-    HOOK = "hook"
-    """Cluster mode with libvirt and its hook."""
-    QMP = "qmp"
-    """Cluster mode with the QMP backend."""
-    INDEPENDENT = "independent"
-    """Hosts with libvirt that do not know of each other, with `unknown = "silent"`."""
 
 
 class HostAction(NamedTuple):

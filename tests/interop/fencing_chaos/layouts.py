@@ -1,0 +1,56 @@
+"""The installations that the test can build."""
+
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+
+class Mode(StrEnum):
+    CLUSTER = "cluster"
+    """Cluster mode with libvirt, without the hook."""
+    HOOK = "hook"
+    """Cluster mode with libvirt and its hook."""
+    QMP = "qmp"
+    """Cluster mode with the QMP backend."""
+    INDEPENDENT = "independent"
+    """Hosts with libvirt that share a multicast address, without cluster mode."""
+
+
+class Layout(NamedTuple):
+    name: str
+    mode: Mode
+    size: int
+    has_device: bool = False
+    """Whether there is a quorum device. A ring of two hosts uses `two_node` otherwise."""
+    is_strict: bool = False
+    unknown: str = "fail"
+    """The setting `fence_virtd.unknown`."""
+
+    @property
+    def hosts(self) -> frozenset[int]:
+        return frozenset(range(1, self.size + 1))
+
+    @property
+    def is_cluster(self) -> bool:
+        return self.mode is not Mode.INDEPENDENT
+
+    @property
+    def is_trusting(self) -> bool:
+        """Whether the hosts assume that no guest is started on a host that cannot report it."""
+        return self.mode is not Mode.HOOK and not self.is_strict
+
+
+LAYOUTS: Final = {
+    layout.name: layout
+    for layout in (
+        Layout("two", Mode.CLUSTER, 2),
+        Layout("two-hook", Mode.HOOK, 2),
+        Layout("device", Mode.CLUSTER, 2, has_device=True),
+        Layout("device-hook", Mode.HOOK, 2, has_device=True),
+        Layout("three", Mode.CLUSTER, 3),
+        Layout("three-hook", Mode.HOOK, 3),
+        Layout("three-strict", Mode.CLUSTER, 3, is_strict=True),
+        Layout("three-qmp", Mode.QMP, 3),
+        Layout("two-independent", Mode.INDEPENDENT, 2),
+        Layout("three-independent", Mode.INDEPENDENT, 3, unknown="silent"),
+    )
+}
