@@ -9,7 +9,7 @@
 #   make controls    run the tests whose subject is stock Corosync or the Spin model; also takes AREA
 #   make sim         simulate the ring with SEEDS seeds, starting at FIRST (SIM_ARGS=--help for more)
 #   make mutants     inject each known bug and find a seed for which a checker detects it
-#   make model       check the model of the replication protocol with spin (10 minutes; MODEL_ARGS=--quick)
+#   make model       check the models of replication and fencing with spin (15 minutes; MODEL_ARGS=--quick)
 #   make bench       compare performance with Corosync; needs an idle machine
 #   make faults      inject faults into real daemons, with Corosync as the control (root, 10 minutes)
 #   make failover    compare failover times with etcd and Corosync (root, 10 minutes)

@@ -9,18 +9,17 @@
 | no host has the VM on, in the first query or after a change on `kvm2` | off | query all hosts again |
 | no host has the VM on in two queries, and nothing changed in between | off | respond: done |
 | the VM is off, and last ran on `kvm2` | on | start on `kvm2`, then query all hosts again |
-| the VM is off, and last ran on `kvm2`, which has just been fenced | on | respond: failed |
-| `kvm2` has just been fenced, or is retired | off | respond: done |
-| `kvm2` has just been fenced, or is retired | status | respond: off |
-| `kvm2` has just been fenced, or is retired | reboot | respond: done |
-| `kvm2` has just been fenced, but holds a managed save image of the VM | off | no response |
-| `kvm2` is lost or shut down, has no hook and no current confirmation | off | no response |
-| the same, while the VM runs on `kvm1` | off | power off on `kvm1`, then query all hosts again |
-| the same, while the VM runs on `kvm1` | reboot | no response |
-| `kvm2` has no hook, and its `unisono-fenced` was stopped, crashed or never ran | off | no response |
-| `kvm2` has no hook, and its hypervisor does not respond | off | no response |
-| `kvm2` does not reply, is guarded by the hook, and did not have the VM | off | respond: done |
-| `kvm2` does not reply, is guarded by the hook, and had the VM | off | no response |
+| the VM is off, and last ran on `kvm2`, which has been fenced | on | respond: failed |
+| `kvm2` has been fenced, or is retired | off | respond: done |
+| `kvm2` has been fenced, or is retired | status | respond: off |
+| `kvm2` has been fenced, or is retired | reboot | respond: done |
+| `kvm2` has been fenced, but holds a managed save image of the VM | off | no response |
+| `kvm2` is lost, and `kvm1` owns the VM, which is running | reboot | restart on `kvm1`, then query all hosts again |
+| `kvm2` is lost, and `kvm1` owns the VM, which is off | off | respond: done |
+| `kvm2` is lost and not fenced, and owns the VM | off | no response |
+| `kvm2` is lost and not fenced, and the VM was migrating to it | reboot | no response |
+| `kvm2` has neither a daemon nor the hook, and the VM has vanished from `kvm1` | off | no response |
+| `kvm2` has no hook and does not reply, and `strict` is on | off | no response |
 | this partition has no quorum | off | no response |
 | no host has ever reported the VM | off | respond: failed |
 | no host has ever reported the VM, and `unknown = "off"` is set | off | respond: done |
