@@ -21,11 +21,15 @@ async def serve() -> None:
 
 async def serve_with_lock(session: ais.Session) -> None:
     """Acquire the lock, then run the service until the lock may have been lost."""
-    async with session.lock("master"):  # the block is cancelled if the lock is lost
-        try:
-            await serve()
-        finally:
-            print("not serving any more", flush=True)
+    print("waiting", flush=True)
+    try:
+        async with session.lock("master"):  # the block is cancelled if the lock is lost
+            try:
+                await serve()
+            finally:
+                print("not serving any more", flush=True)
+    except ais.LeaseLost as error:
+        print(error, flush=True)
 
 
 async def main(instance: str | None) -> None:
@@ -35,9 +39,9 @@ async def main(instance: str | None) -> None:
     while True:
         try:
             async with ais.connect(instance) as session:
-                print("waiting", flush=True)
-                await serve_with_lock(session)
-        except (ClusterError, ais.LeaseLost) as error:
+                while True:  # unlike a new session, this one can end its old lease early
+                    await serve_with_lock(session)
+        except ClusterError as error:
             print(error, flush=True)
             await asyncio.sleep(1)
 

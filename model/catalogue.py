@@ -378,6 +378,7 @@ OWNERSHIP: Final = (
     *_scripted("VERSIONS_GROW", "C0 S1 C1 C2 C1", starts=2),
     *_scripted("SHARED_IS_NOT_RELOADED", "S0 C0 P1 C2", starts=2),
     *_scripted("ONLY_OWNER_RELOADS", "R0 S1 C1 C0 C2", starts=2),
+    *_scripted("LOSER_CONSENTS", "C2 C0 P1 S0 C0 C1 C2", starts=2),
     _reach("AFTER_MIGRATION", HOSTS_2),
     _reach("AFTER_TAKEOVER", HOSTS_2),
     _reach("AFTER_RESIGNATION", HOSTS_2),

@@ -33,6 +33,7 @@
 #define TENURE_IS_STORED       26
 #define FENCING_IS_STORED      27
 #define OWNER_FOLLOWS_RUN      28
+#define LOSER_CONSENTS         29
 
 /* The situations in which a reachability check expects "off" although a host is absent. */
 #define AFTER_MIGRATION        1
@@ -88,6 +89,7 @@ typedef Knowledge {
     byte number;      /* of the run */
     unsigned owner : 2;
     unsigned suspects : 3;
+    unsigned claimants : 3;
     unsigned standing : 2;
     unsigned doubted : 3;
     bit is_held
@@ -129,7 +131,8 @@ hidden int versions;
 
 inline copy_table(to, from) {
     to.entry[0] = from.entry[0]; to.entry[1] = from.entry[1]; to.entry[2] = from.entry[2];
-    to.number = from.number; to.owner = from.owner; to.suspects = from.suspects
+    to.number = from.number; to.owner = from.owner; to.suspects = from.suspects;
+    to.claimants = from.claimants
 }
 
 inline copy(to, from) {
@@ -139,12 +142,14 @@ inline copy(to, from) {
 
 inline clear(it) {
     it.entry[0] = 0; it.entry[1] = 0; it.entry[2] = 0; it.number = 0; it.owner = 0; it.suspects = 0;
-    it.standing = BLANK; it.doubted = ALL; it.is_held = false
+    it.claimants = 0; it.standing = BLANK; it.doubted = ALL; it.is_held = false
 }
 
 /* -- the table of a group (records.py, machine_records.py) ------------------------------------- */
 
 inline merge_in(it) {
+    WHEN(it.number && RULE(LOSER_CONSENTS),
+         merged.claimants = merged.claimants | it.claimants | ONLY(it.owner));
     is_ok = it.number > merged.number ||
             (it.number == merged.number && it.entry[it.owner] > merged.entry[it.owner]);
     WHEN(is_ok, merged.number = it.number; merged.owner = it.owner; merged.suspects = it.suspects);
@@ -175,18 +180,21 @@ inline report() {
     :: else -> value = STATE(merged.entry[a]) || (merged.owner == a && !HOLDERS(merged))
     fi;
     announce();
+    WHEN(!MEMORY(a).is_held, merged.claimants = merged.claimants & ~ONLY(a));
     merged.suspects = merged.suspects & ~ONLY(a)
 }
 
 /* MachineRecord.settle */
 inline follow_run() {
+    merged.claimants = merged.claimants & HOLDERS(merged) & ~ONLY(merged.owner);
+    WHEN(group & running, merged.claimants = 0);
     EACH(a) {
         is_ok = HAS(group & running, a) && STATE(merged.entry[merged.owner]) != RUNNING;
         WHEN(is_ok && RULE(OWNER_FOLLOWS_RUN), merged.owner = a; merged.number++)
     }
     EACH(a) {
         is_ok = HAS(group, a) && STATE(merged.entry[a]) == IDLE && merged.owner != a;
-        WHEN(is_ok && HOLDERS(merged) != ONLY(a),
+        WHEN(is_ok && HOLDERS(merged) != ONLY(a) && !HAS(merged.claimants, a),
              value = 0; announce(); entitled = entitled & ~ONLY(a))
     }
 }

@@ -165,7 +165,7 @@ def test_vms_start_after_each_way_of_leaving_and_the_peer_knows(site: TwoHypervi
     shell(two, f"{prerm} upgrade")
     assert two.path(HOOK_PATH).exists()
     assert "could not be told" in shell(two, f"{prerm} remove")
-    shell(two, "virsh start web2", "virsh destroy web2")
+    shell(two, "virsh start web2 && virsh destroy web2")
 
     two.start("unisonod")
     two.start(FENCED)

@@ -153,7 +153,10 @@ class _Watcher:
 
     async def _check(self, sources: Sequence[Source]) -> None:
         """Keep recording that a source answers, so that a broken one is noticed in time."""
-        queries, record = [*map(FencingQuery, sources)], FencingRecord(self._instance, SOURCE_CHECKED)
+        queries, record = (
+            [*map(FencingQuery, sources)],
+            FencingRecord(self._instance, SOURCE_CHECKED),
+        )
         while True:
             seconds = RECHECK_SECONDS
             with suppress(UnisonoError):  # the daemon is restarting

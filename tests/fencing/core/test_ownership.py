@@ -360,6 +360,33 @@ def test_lone_daemon_vouches_for_a_name_only_if_it_cannot_have_been_reused() -> 
     play(script, ALL, 3)
 
 
+@with_and_without_hook
+def test_transient_successor_of_a_fenced_hosts_vm_is_fenced(hooks: Collection[int]) -> None:
+    async def script(s: Script) -> None:
+        s.vm.defined.clear()
+        s.fence(2)
+        assert await s.ask(OFF) is Outcome.DONE
+        s.world.machines[0] = new = VirtualMachine(3, 1)
+        new.name, new.instances = "vm1", []
+        assert await s.world.start(new, 1)
+        new.defined.clear()
+        assert await s.ask(OFF) is Outcome.DONE
+
+    play(script, hooks)
+
+
+def test_former_owner_that_missed_a_move_lets_go_when_it_returns() -> None:
+    async def script(s: Script) -> None:
+        s.hosts[2].kill()
+        s.world.stop(s.vm, *s.vm.instances)
+        assert await s.world.start(s.vm, 1)
+        await restart(s, 2)
+        await s.lose(2)
+        assert await s.ask(OFF) is Outcome.DONE
+
+    play(script, ())
+
+
 def test_confirmation_survives_a_daemon_that_joins_with_a_later_inventory() -> None:
     async def script(s: Script) -> None:
         s.hosts[1].kill()

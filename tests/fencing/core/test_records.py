@@ -160,6 +160,20 @@ def test_confirmation_covers_only_inventories_that_preceded_it(
             assert not ours.hosts[2].confirmation
 
 
+@pytest.mark.parametrize("held", [(), (WEB.uuid,)])
+def test_owner_that_loses_a_merge_must_still_consent(held: tuple[str, ...]) -> None:
+    ours, theirs = Records(), Records()
+    for records, node in (ours, 1), (theirs, 2), (theirs, 3):
+        announce(records, node, WEB)
+        announce(records, node, WEB_OFF)
+    ours.merge(theirs.snapshot())
+    ours.apply(HostInventory(10, 0, ours.view, "host1", [WEB_OFF], held=held), 1)
+    announce(ours, 3, WEB._replace(power_state=PowerState.MIGRATING))
+    assert ours.machines.find_held(1) == {*held}
+    announce(ours, 3, WEB)
+    assert not ours.machines.find_held(1)
+
+
 def test_last_holder_stays_after_a_failed_start() -> None:
     records = lost()
     records.apply(HostFenced(2, records.hosts[2].stamp, 1), 1)

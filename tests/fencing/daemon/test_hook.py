@@ -66,7 +66,9 @@ def test_hook_obeys_the_daemon(tmp_path: Path, reply: bytes, status: int) -> Non
 
 
 @pytest.mark.parametrize("python", [sys.executable, "/deleted/venv/bin/python"])
-def test_orphaned_hook_admits_vms_and_warns_if_hosts_rely_on_it(tmp_path: Path, python: str) -> None:
+def test_orphaned_hook_admits_vms_and_warns_if_hosts_rely_on_it(
+    tmp_path: Path, python: str
+) -> None:
     for is_relied_on in (True, False):
         result = call_hook(tmp_path, "prepare", python, tmp_path / "deleted")
         assert (result.returncode, "Unisono is gone" in result.stderr) == (0, is_relied_on)

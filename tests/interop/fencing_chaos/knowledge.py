@@ -5,6 +5,7 @@ a host could not report. Both depend on which hosts were in contact, and when. N
 asked: hosts that have been in contact for REPORT_SECONDS are taken to have told each other all.
 """
 
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeAlias
@@ -13,6 +14,7 @@ from tests.interop.fencing_chaos.evidence import Evidence
 from tests.interop.fencing_chaos.layouts import Layout, Mode
 
 REPORT_SECONDS: Final = 3.0
+_UUID: Final = re.compile(r"[0-9a-fA-F-]{36}")
 Hosts: TypeAlias = frozenset[int]
 
 
@@ -128,6 +130,9 @@ class Knowledge:
 
     def can_resolve(self, group: Hosts, target: str) -> bool:
         """Return True if the guest has this name on its own host, or in a cluster's `group`."""
+        is_outvoted = self._layout.is_cluster and self._is_majority(self._layout.hosts - group)
+        if is_outvoted and not self._guest.items and not _UUID.fullmatch(target):
+            return False  # the other hosts may have given its name to a new guest
         known = self._targets(group).union(*(self._views[n].targets for n in group))
         hosts = {item.host for item in self._guest.live} or self._current
         if self._layout.is_cluster and any((n, target) in known for n in group):

@@ -63,11 +63,10 @@ runs_fence_virtd() {{
 }}
 if [ ! -e {package} ] || runs_fence_virtd; then
     [ -e {unused} ] && exit 0
-    if [ -e {package} ]; then
-        cd / && "$python" -m unisono fence hook remove --yes {options} 2>&1
-    else
-        echo "Unisono is gone, so $1 starts. Hosts that still run it may report this VM as off."
-    fi | logger --stderr --priority daemon.warning --tag unisono-hook
+    text="Unisono is gone, so $1 starts. Hosts that still run it may report this VM as off."
+    [ -e {package} ] && text=$(cd / && "$python" -m unisono fence hook remove --yes {options} 2>&1)
+    echo "$text" >&2
+    logger -p daemon.warning -t unisono-hook -- "$text"
     exit 0
 fi
 echo "$1 may not run on this host, because it could not be fenced: unisono-fenced is not running" \

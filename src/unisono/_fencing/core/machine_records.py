@@ -56,6 +56,8 @@ class MachineRecord:
     """Whether the owner knows that the run has ended, rather than moved."""
     suspects: list[int] = field(default_factory=list)
     """The hosts to which the run may have moved unseen, and that have not looked since."""
+    claimants: list[int] = field(default_factory=list)
+    """The owners in merged tables that disagreed. They stay holders, since none has consented."""
 
     @property
     def owner(self) -> int:
@@ -66,6 +68,11 @@ class MachineRecord:
     def copies(self) -> list[int]:
         """The hosts on which the VM can continue with its memory."""
         return [node for node, state in self.holders.items() if state is not PowerState.OFF]
+
+    @property
+    def is_located(self) -> bool:
+        """Whether any host holds the VM, or may have received it."""
+        return bool(self.holders or self.suspects)
 
     @property
     def name(self) -> str:
@@ -109,7 +116,7 @@ class MachineRecord:
             if state is PowerState.ON and node in present and not is_owned:
                 self.begin_run(node)
         for node, state in list(self.holders.items()):
-            is_spare = state is PowerState.OFF and node != self.owner
+            is_spare = state is PowerState.OFF and node not in (self.owner, *self.claimants)
             # The last holder stays, because its disk may still say that it needs no consent.
             if is_spare and node in present and len(self.holders) > 1:
                 del self.holders[node]
@@ -128,9 +135,11 @@ class MachineRecord:
         self.holders |= {node: state for node, state in theirs.holders.items() if node in newer}
         self.known_as = [*dict.fromkeys(self.known_as + theirs.known_as)][:FORMER_NAMES_MAX]
         self.uuid = self.uuid or theirs.uuid
+        claimants = {self.owner, theirs.owner, *self.claimants, *theirs.claimants} - {0}
         if not self.owners or (theirs.run, theirs.owner in newer) > (self.run, False):
             self.run, self.owners = theirs.run, theirs.owners
             self.has_ended, self.suspects = theirs.has_ended, theirs.suspects
+        self.claimants = sorted(claimants & self.holders.keys()) if len(claimants) > 1 else []
 
 
 class MachineRecords:
@@ -188,6 +197,12 @@ class MachineRecords:
             if is_retired and (node != record.owner or len({*record.names.values()}) == 1):
                 record.names.pop(node, None)
 
+    def limit_claims(self, node: int, held: Iterable[str]) -> None:
+        """Record that a host would vouch only for the VMs in `held`, even after a restart."""
+        for identity in self.records.keys() - held:
+            if node in self.records[identity].claimants:
+                self.records[identity].claimants.remove(node)
+
     def release_idle(self, node: int) -> None:
         """Record that a host has given up its VMs that are off."""
         for identity in self.find_held(node, [PowerState.OFF]):
@@ -204,9 +219,12 @@ class MachineRecords:
         """Return the identities of the VMs that a name or UUID refers to.
 
         A mere definition on a host that is not `responsive` counts only if nothing else matches.
-        After that comes the last VM to have had the name, if no host lists it any longer.
+        After that comes the last VM to have had the name, if no host lists it any longer. It
+        supersedes an earlier VM that only a fenced host lists.
         """
-        current, stale, vanished = [], [], []
+        current: list[str] = []
+        stale: list[str] = []
+        vanished: list[str] = []
         uuid = target.lower()
         for identity, record in self.records.items():
             nodes = [node for node, name in record.names.items() if name == target]
@@ -218,12 +236,13 @@ class MachineRecords:
                 stale.append(identity)
             elif not record.names and target in record.known_as:
                 vanished = [identity]
+                stale = [each for each in stale if self.records[each].is_located]
         return current or stale or ([] if self.find_renamed(target) else vanished)
 
     def find_renamed(self, name: str) -> MachineRecord | None:
-        """Return a VM that still exists and has had this name."""
-        records = self.records.values()
-        return next((each for each in records if each.names and name in each.known_as), None)
+        """Return a VM that still exists, and that has lost this name."""
+        records = (each for each in self.records.values() if each.names and name in each.known_as)
+        return next((each for each in records if name not in each.names.values()), None)
 
     def list_on(self, node: int) -> list[str]:
         """Return the names of the VMs that may be running on a host."""

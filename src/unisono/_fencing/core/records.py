@@ -16,6 +16,7 @@ from msgspec import convert, to_builtins
 
 from unisono._base.errors import WireError
 from unisono._base.levels import Levels
+from unisono._fencing.core.decision import PowerState
 from unisono._fencing.core.machine_records import MachineRecord, MachineRecords
 from unisono._fencing.core.operations import (
     CommandResult,
@@ -84,7 +85,7 @@ class HostRecord:
             older.confirmation is not None
             and older.incarnation == self.incarnation != 0
             and older.version < self.version
-            and self.ring < older.confirmation.ring
+            and 0 < self.ring < older.confirmation.ring
             and not was_confirmed
         )
 
@@ -154,6 +155,8 @@ class Records:
         for other in (*inventory.nodes, node):
             if other not in self.hosts:
                 self._add_host(HostRecord(other, unannounced_name(other)))
+        if inventory.view == self.view and not self.hosts[node].is_present:
+            self.machines.limit_claims(node, inventory.held)  # no acquisition is under way yet
         version = max(inventory.version, self.hosts[node].version + 1)
         self.hosts[node] = HostRecord(
             node, inventory.name, inventory.incarnation, version, inventory.is_complete,
@@ -166,7 +169,10 @@ class Records:
         self._settle(self.present | {node})
 
     def _settle(self, present: Collection[int]) -> None:
+        fresh = [node for node, host in self.hosts.items() if node in present and host.is_complete]
         for record in self.machines.records.values():
+            if record.claimants and PowerState.ON in map(record.holders.get, fresh):
+                record.claimants = []  # that run had their consent
             record.settle(present)
         for node in self.hosts.keys() & self.machines.evict():
             self.hosts[node].is_guarded = False
