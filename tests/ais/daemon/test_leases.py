@@ -62,7 +62,7 @@ def hand_over(
             await session.lock("master").acquire()
             times["acquired"] = cluster.now
 
-    async def main() -> float:
+    async def main() -> dict[str, float]:
         for node, program in ((3, watch), (1, wait)):
             cluster.spawn(node, program)
             await asyncio.sleep(0.7)
@@ -72,10 +72,9 @@ def hand_over(
                 stack.enter_context(frozen_sockets(cluster, 3))
             FAULTS[fault](cluster)
             await asyncio.sleep(seconds)
-        return start
+        return {name: time - start for name, time in times.items()}  # before the daemons are killed
 
-    start = cluster.run(main())
-    return {name: time - start for name, time in times.items()}
+    return cluster.run(main())
 
 
 @pytest.mark.parametrize("fault", ["hung", "partitioned"])

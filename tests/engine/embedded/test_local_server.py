@@ -11,6 +11,7 @@ import unisono
 from tests.engine.embedded.cluster import SECONDS_MAX, members, until, wait_for_view
 from unisono._base.errors import ConnectionLost
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
+from unisono._base.ring_interface import Leave
 from unisono._base.wire import stream_protocol
 from unisono._client.limits import CLIENT_INBOX_BYTES_MAX
 from unisono._client.stream import StreamCore
@@ -93,3 +94,15 @@ async def test_dropped_client_reads_its_events_before_the_error() -> None:
         assert await receive(group, 1) == [b"last"]
         with pytest.raises(ConnectionLost):
             await group.next()
+
+
+async def test_request_of_a_dismissed_replica_does_not_crash_its_member(tmp_path: Path) -> None:
+    async with members(tmp_path, 2) as nodes, asyncio.timeout(SECONDS_MAX):
+        await asyncio.gather(*(node.open("count", unisono.Counter) for node in nodes))
+        member = ring_member(nodes[0])
+        member._driver.submit(Leave())
+        for client in [*member.clients.connections.values()]:
+            client.core.request_status()
+            client.serve()
+        assert not member.stopped.done()
+        await member.stop()

@@ -77,6 +77,9 @@ class Relay:
     def on_frame(self, client: ClientId, frame: memoryview) -> None:
         """Forward or drop a client's DATAGRAM frame. Raises WireError if it is invalid."""
         sender, payload = self._cpg.members.get(client), frame[FRAME.size :]
+        if sender is None:  # a daemon that is stopping has dismissed this replica
+            self._counts["dropped"] += 1
+            return
         if type(sender) is not StreamClient or not sender.uses_relay:
             raise WireError("unexpected DATAGRAM frame: the client has not asked for the relay")
         if not 0 < (size := len(payload)) <= PAYLOAD_BYTES_MAX:

@@ -247,7 +247,9 @@ class Stream(Service):
 
     def _on_direct(self, direct: DirectRequest) -> None:
         """Serve this process's own client, which has every role and the same protocol level."""
-        client, context = self._cpg.members[direct.client], self.context
+        client, context = self._cpg.members.get(direct.client), self.context
+        if client is None:  # a member that is stopping has dismissed this replica
+            return
         assert isinstance(client, StreamClient)
         match request := direct.request:
             case stream.Send():
