@@ -526,3 +526,27 @@ def test_removal_takes_the_libvirt_hook_along(node: Container) -> None:
     apt(node, "remove unisono")
     assert node.check("ls /etc/libvirt/hooks/qemu.d") == ""
     assert node.run("pgrep -af '[u]nisono'") == (1, "")
+
+
+def test_packaged_units_survive_the_fencing_of_one_of_two_nodes(layer: Path) -> None:
+    second = "node {\n name: two\n nodeid: 2\n ring0_addr: 192.0.2.2\n}\n"
+    configure = CONFIGURE.replace("nodelist {\n", f"nodelist {{\n{second}")
+    configure = configure.replace("votequorum", "votequorum\n two_node: 1")
+    configure += "seq 100 >/etc/corosync/authkey\n"
+    disk = """--xml-text '<primitive id="disk" class="stonith" type="fence_scsi"/>'"""
+    with containers(debian_tree(), 2, layer=layer) as (one, two):
+        for each in (one, two):
+            apt(each, THERE)
+            each.check(f"{configure}{CONFIGURE_DAEMONS}\nsystemctl start corosync")
+            each.check("systemctl start --no-block unisono-aisd unisono-member")
+        start_resource(one, with_sbd=False)
+        two.wait_until("unisono ais list && unisono set prices tea 3")
+        one.check(f"cibadmin --create --scope resources {disk}")
+        two.check("ip link set eth0 down")
+        one.wait_until("unisono ais status 2>&1 | grep 'to be fenced'")
+        one.check("stonith_admin --confirm two")
+        one.wait_until("journalctl -u unisono-pair | grep 'by disk leaves the host running'")
+        one.check("test ! -e /run/unisono-pair/peer-fenced")
+        one.check(f"cibadmin --delete {disk}")
+        one.wait_until("unisono ais list && unisono set prices milk 1")
+        assert one.check("unisono get prices tea").strip('"') == "3"

@@ -133,7 +133,10 @@ def _create_sources(options: Namespace) -> list[Source]:
         if which(program) is None:
             raise UsageError(f"--command: {program} is not installed or not in PATH")
     return make_sources(
-        pacemaker=True, command=options.command or "", agents_file=options.agents_file or ""
+        pacemaker=True,
+        command=options.command or "",
+        agents_file=options.agents_file or "",
+        needs_power_off=True,
     )
 
 

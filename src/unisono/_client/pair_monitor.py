@@ -60,7 +60,8 @@ class PairMonitor:
         while not self._settings.authority:
             await asyncio.sleep(POLL_SECONDS)
             await self._poll()
-        sources = FencingRecord(self._instance), *make_sources(pacemaker=os.geteuid() == 0)
+        history = make_sources(pacemaker=os.geteuid() == 0, needs_power_off=True)
+        sources = FencingRecord(self._instance), *history
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._quorum.run())
             tasks.create_task(self._watch_source_checks())

@@ -32,6 +32,10 @@ FENCE_AGENT_SECONDS_MAX: Final = 30
 """Timeout for a fence agent, which has to log in to its device."""
 FENCE_AGENTS_FILE_BYTES_MAX: Final = 64 * KIB
 STONITH_ADMIN: Final = "stonith_admin"
+CIBADMIN: Final = "cibadmin"
+_NO_DEVICES_IN_CIB: Final = (102, 105)
+"""The exit statuses of cibadmin if the fencer runs without a CIB, and if nothing matches."""
+_FABRIC_AGENTS: Final = re.compile("fence_(scsi|mpath|brocade|cisco_mds|ifmib|sanbox2)")
 _FENCING_ACTIONS: Final = ("off", "reboot")
 _AGENT_STATUS_OFF: Final = 2
 _FORBIDDEN_PARAMETERS: Final = {
@@ -54,11 +58,13 @@ class Source(Protocol):
         """
 
 
-def make_sources(*, pacemaker: bool, command: str = "", agents_file: str = "") -> list[Source]:
+def make_sources(
+    *, pacemaker: bool, command: str = "", agents_file: str = "", needs_power_off: bool = False
+) -> list[Source]:
     """Return the configured sources, leaving out Pacemaker if it is not installed."""
     sources: list[Source] = []
     if pacemaker and PacemakerHistory.is_installed():
-        sources.append(PacemakerHistory())
+        sources.append(PacemakerPowerHistory() if needs_power_off else PacemakerHistory())
     if command:
         sources.append(Command(command))
     if agents_file:
@@ -88,6 +94,42 @@ class PacemakerHistory:
             return max(_read_history(output, host), default=None)
         except (ElementTree.ParseError, ValueError) as reason:
             raise OSError(f"cannot parse the output of {STONITH_ADMIN}: {reason}") from reason
+
+
+class PacemakerPowerHistory(PacemakerHistory):
+    """The same, for users that need the host's processes to have ended.
+
+    An entry does not name its device, so none counts if any device may leave the host running.
+    """
+
+    async def find_last(self, host: str, node: int) -> float | None:
+        """Return the Unix time at which the host last lost power or was reset, or None."""
+        fenced_at = await super().find_last(host, node)
+        query = [CIBADMIN, "--query", "--xpath", "//primitive[@class='stonith']"]
+        result = await _execute(query, FENCING_SOURCE_SECONDS_MAX)
+        if result.status in _NO_DEVICES_IN_CIB:
+            return fenced_at
+        if result.status:
+            raise OSError(f"{CIBADMIN}: {result.describe()}")
+        if devices := _list_fabric_devices(result.output):
+            raise OSError(
+                f"fencing by {', '.join(devices)} leaves the host running: ask a fence agent that "
+                "controls the power instead"
+            )
+        return fenced_at
+
+
+def _list_fabric_devices(output: bytes) -> list[str]:
+    try:
+        devices = ElementTree.fromstring(output).iter("primitive")
+    except ElementTree.ParseError as reason:
+        raise OSError(f"cannot parse the output of {CIBADMIN}: {reason}") from reason
+    return [
+        each.get("id", "")
+        for each in devices
+        if _FABRIC_AGENTS.fullmatch(each.get("type", ""))
+        or each.find(".//nvpair[@name='provides'][@value='unfencing']") is not None
+    ]
 
 
 def _read_history(output: bytes, host: str) -> Iterator[float]:

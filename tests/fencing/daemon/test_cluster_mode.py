@@ -5,6 +5,7 @@ import json
 import os
 import socket
 from collections.abc import AsyncIterator
+from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -91,6 +92,31 @@ async def test_pacemaker_history_returns_latest_successful_fencing(
     monkeypatch.setattr(fencing_sources, "STONITH_ADMIN", str(file))
     assert PacemakerHistory.is_installed()
     assert await PacemakerHistory().find_last("node2", 2) == seconds
+
+
+@pytest.mark.parametrize(
+    ("devices", "status", "error"),
+    [
+        ('<primitive id="a" type="fence_ipmilan"/>', 0, ""),
+        ("", 105, ""),
+        ('<xpath-query><primitive id="a" type="fence_scsi"/></xpath-query>', 0, "by a leaves"),
+        ('<primitive id="b"><nvpair name="provides" value="unfencing"/></primitive>', 0, "by b"),
+        ("", 0, "cannot parse"),
+        ("", 4, "exit status 4"),
+    ],
+)
+@pytest.mark.usefixtures("frozen_time")
+async def test_history_proves_a_loss_of_power_only_without_fabric_devices(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, devices: str, status: int, error: str
+) -> None:
+    (tmp_path / "--history").write_text(HISTORY.format(newest="2026-12-23 13:27:24Z"))
+    (tmp_path / "--query").write_text(devices)
+    file = program(tmp_path, f'cat {tmp_path}/$1; [ "$1" = --history ] || exit {status}')
+    for name in ("STONITH_ADMIN", "CIBADMIN"):
+        monkeypatch.setattr(fencing_sources, name, str(file))
+    (source,) = fencing_sources.make_sources(pacemaker=True, needs_power_off=True)
+    with pytest.raises(OSError, match=error) if error else nullcontext():
+        assert await source.find_last("node2", 2) == 1798032444.0
 
 
 @pytest.mark.usefixtures("frozen_time")
