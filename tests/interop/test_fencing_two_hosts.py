@@ -25,7 +25,7 @@ pytestmark = pytest.mark.slow
 TOOLS = (*libvirt_host.TOOLS, "pacemakerd", "pcs", "fence_ipmilan", "ipmitool", "ipmi_sim")
 GUIDE = "survive-a-host-failure.md"
 ROOT = Path(__file__).parents[2]
-QEMU_PID = "pgrep -f '[g]uest=web1,'"
+QEMU_PID = "pgrep -f 'guest=[w]eb1,'"
 IS_FENCED = "stonith_admin --history {} --verbose --output-as=xml | grep 'status=.success'"
 STRICT_CONFIRMATION_SECONDS = 60
 

@@ -5,7 +5,6 @@ from typing import Final
 from tests.mutants.mutant import Mutant
 from unisono._engine.services.cpg import Cpg
 from unisono._engine.services.cpg.groups import Groups
-from unisono._engine.services.stream import Stream
 from unisono._engine.services.stream.client import StreamClient
 
 CPG: Final = (
@@ -92,16 +91,16 @@ CPG: Final = (
     Mutant(
         "first-client-gets-the-block",
         "A batch is delivered only to the first stream client on each node.",
-        Stream,
-        "_deliver",
+        Cpg,
+        "deliver_batch",
         "for client in group.stream:",
         "for client in group.stream[:1]:",
     ),
     Mutant(
         "last-messages-count-as-held",
         "Batches delivered in a transitional configuration are not flagged.",
-        Stream,
-        "_deliver",
+        Cpg,
+        "deliver_batch",
         "flags = self.context.is_transitional",
         "flags = 0",
     ),
@@ -110,8 +109,8 @@ CPG: Final = (
         "Every view reports quorum, regardless of the votes.",
         StreamClient,
         "flush_changes",
-        "self._sent_quorate = bool(quorate)",
-        "self._sent_quorate = True",
+        "self._send_view(change, bool(quorate))",
+        "self._send_view(change, True)",
     ),
     Mutant(
         "first-client-gets-the-message",

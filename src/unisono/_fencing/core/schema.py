@@ -187,7 +187,8 @@ SECTIONS: Final[dict[str, SectionSchema]] = {row.path: row for row in (
             "guard, rather than only from the VM's owner and the target of its migration."),
         number("confirmation_seconds", 60,
             "With strict, how long a fenced host counts as off, unless the libvirt hook guards it. "
-            "Keep this below the time that a host needs to boot and start a VM.", low=1, high=86_400),
+            "Keep this below the time that a host needs to boot and start a VM.",
+            low=1, high=86_400),
         text("ignore_nodes",
             "IDs of cluster nodes that never run VMs, such as a node that only votes. Any other "
             "node without unisono-fenced counts as a host that is not responding."),

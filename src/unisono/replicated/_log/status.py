@@ -85,8 +85,10 @@ class StoreStatus:
     mismatches: tuple[str, ...] = ()
     """Why each running process with an incompatible version is left out."""
     failover: str = ""
-    """What lets one of two voters continue without the other's node: "device" (a quorum device),
-    "fencing", or an empty string if nothing does or the number of voters is not two."""
+    """What lets one of two voters continue without the other's node.
+
+    It is "device" for a quorum device, "fencing", or empty if nothing does or there are not two.
+    """
     warning: str = ""
     """Why two voters would not survive a failure at the moment, or an empty string."""
 
