@@ -284,6 +284,23 @@ def test_vm_keeps_the_name_that_it_had_on_its_retired_owner() -> None:
     assert records.machines.resolve(WEB.name, [1]) == [WEB.uuid]
 
 
+def test_standby_definition_after_a_retirement_does_not_rename_a_vm() -> None:
+    records = lost()
+    records.apply(HostFenced(2, records.hosts[2].stamp, 1, is_retired=True), 1)
+    announce(records, 1, WEB_OFF._replace(name="standby"))
+    assert records.machines.resolve(WEB.name, [1]) == [WEB.uuid]
+    announce(records, 1, WEB._replace(name="standby"))
+    assert records.machines.resolve(WEB.name, [1]) == []
+
+
+def test_name_on_a_fenced_host_does_not_rename_a_later_transient_run() -> None:
+    records = lost()
+    records.apply(HostFenced(2, records.hosts[2].stamp, 1), 1)
+    announce(records, 1, WEB._replace(name="recovered"))
+    announce(records, 1)
+    assert records.machines.resolve("recovered", [1]) == [WEB.uuid]
+
+
 def test_eviction_prefers_stopped_vms_and_retired_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(machine_records, "FENCING_MACHINES_MAX", 2)
     monkeypatch.setattr(records_module, "FENCING_HOSTS_MAX", 2)

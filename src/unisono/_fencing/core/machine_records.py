@@ -193,8 +193,7 @@ class MachineRecords:
             record.clear(node)
             if is_retired or record.holders.get(node) is not PowerState.SAVED:
                 record.holders.pop(node, None)
-            # Without its owner's name, a VM that other hosts call otherwise would look renamed.
-            if is_retired and (node != record.owner or len({*record.names.values()}) == 1):
+            if is_retired:
                 record.names.pop(node, None)
 
     def limit_claims(self, node: int, held: Iterable[str]) -> None:
@@ -220,11 +219,13 @@ class MachineRecords:
 
         A mere definition on a host that is not `responsive` counts only if nothing else matches.
         After that comes the last VM to have had the name, if no host lists it any longer. It
-        supersedes an earlier VM that only a fenced host lists.
+        supersedes an earlier VM that only a fenced host lists. A VM that is gone from its owner
+        also keeps its name, whatever other hosts call their definitions of it.
         """
         current: list[str] = []
         stale: list[str] = []
         vanished: list[str] = []
+        orphaned: list[str] = []
         uuid = target.lower()
         for identity, record in self.records.items():
             nodes = [node for node, name in record.names.items() if name == target]
@@ -237,12 +238,17 @@ class MachineRecords:
             elif not record.names and target in record.known_as:
                 vanished = [identity]
                 stale = [each for each in stale if self.records[each].is_located]
-        return current or stale or ([] if self.find_renamed(target) else vanished)
+            elif target in record.known_as:
+                orphaned.append(identity)
+        return current or stale or ([] if self.find_renamed(target) else vanished + orphaned)
 
     def find_renamed(self, name: str) -> MachineRecord | None:
-        """Return a VM that still exists, and that has lost this name."""
-        records = (each for each in self.records.values() if each.names and name in each.known_as)
-        return next((each for each in records if name not in each.names.values()), None)
+        """Return a VM that has lost this name on its owner, or on a host with its memory."""
+        for each in self.records.values():
+            has_lost_name = name in each.known_as and name not in each.names.values()
+            if has_lost_name and each.names.keys() & {each.owner, *each.copies}:
+                return each
+        return None
 
     def list_on(self, node: int) -> list[str]:
         """Return the names of the VMs that may be running on a host."""
