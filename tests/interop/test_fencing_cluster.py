@@ -30,9 +30,11 @@ def test_vm_on_dead_host_is_off_only_after_fencing(
         cluster.start_machine("web1", 3)
         cluster.start_machine("web2", 2)
         assert cluster.ask("status", "web1") == ON
+        survived_at = time.time()
         assert cluster.ask("off", "web2") == 0
         assert not cluster.runs("web2")
-        cluster.fenced_at(3, time.time() - 2)
+        time.sleep(4)  # the time at which a host was last alive lags by about 2 s
+        cluster.fenced_at(3, survived_at)
         cluster.kill(3)
         cluster.expect_no_response(
             "off", "web1", "for web1: the VM may be running on host3, which is lost"
