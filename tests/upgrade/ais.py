@@ -5,7 +5,7 @@ from typing import Any, Final
 from tests.upgrade.deployment import OnRing
 from tests.upgrade.hosts import NODES, Hosts
 from tests.upgrade.load import AIS_INSTANCE, KEY_FILE
-from tests.upgrade.releases import Release
+from tests.upgrade.releases import PINNED, Release
 
 CONFIGURATION: Final = "/run/aisd.conf"
 
@@ -25,7 +25,10 @@ class Ais(OnRing):
 
     def _configure(self, level_max: int) -> None:
         self._level_max = level_max
-        text = f"ais {{\n  key_file: {KEY_FILE}\n  max_format_level: {level_max}\n}}\n"
+        # The last daemon to stop has no majority, so its clients' locks wait for their leases. With
+        # these tests' token timeout, the default lease is over two minutes.
+        lease = "" if PINNED.startswith(self.old.name) else "  lease_seconds: 30\n"
+        text = f"ais {{\n  key_file: {KEY_FILE}\n  max_format_level: {level_max}\n{lease}}}\n"
         for n in NODES:
             self.hosts.path(n, CONFIGURATION).write_text(text)
 

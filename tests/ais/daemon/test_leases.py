@@ -32,6 +32,9 @@ FAULTS: dict[str, Callable[[Cluster], object]] = {
     "exited": lambda cluster: cluster.crash_ais(3),
     "stopped": lambda cluster: cluster.stop_ais(3),
     "restarted": lambda cluster: [step(3) for step in (cluster.crash_ais, cluster.start_ais)],
+    "all restarted": lambda cluster: [
+        step(node) for step in (cluster.crash_ais, cluster.start_ais) for node in (1, 2, 3)
+    ],
     "ring exited": lambda cluster: cluster.crash(3),
     "dropped": drop_clients,
     "bystander": lambda cluster: cluster.pause(2),
