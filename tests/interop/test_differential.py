@@ -22,7 +22,7 @@ from tests.interop.differential_real import RealDriver
 from tests.interop.differential_script import Observation, ScriptRunner
 from tests.interop.differential_scripts import FAIL_RECV_CONST, NODES, SCRIPTS, generate_script
 from tests.interop.differential_simulated import SimulatedDriver
-from tests.interop.lab import Lab
+from tests.interop.lab import LONG_TIMEOUTS, Lab
 from tests.support.cases import one_in
 
 ALLOWED_DIFFERENCES: Final = {
@@ -36,7 +36,6 @@ REQUIRED_DIFFERENCES: Final = {Difference.AFTER_LEAVE, Difference.SAFE}
 """Differences that do not depend on timing and, as documented, must always appear."""
 RANDOM_SCRIPT_DIFFERENCES: Final = {Difference.STOP, Difference.AFTER_LEAVE}
 SEEDS: Final = (1, 2)
-LONG_TIMEOUTS: Final = {"fail_recv_const": FAIL_RECV_CONST}
 
 
 def run_real(lab: Lab, title: str, script: str) -> Observation:
@@ -58,7 +57,9 @@ def run_simulated(title: str, script: str, *, all_unisono: bool) -> Observation:
 
 def compare(make_lab: Callable[..., Lab], script: str, allowed: set[Difference]) -> set[Difference]:
     """Run a script everywhere, check the results and return the differences seen on Corosync."""
-    labs = [make_lab(kinds, totem=LONG_TIMEOUTS) for kinds in ("ccc", "uuu")]
+    # On a busy host, cutting and healing a real network can take longer than the usual timeout.
+    totem = {"fail_recv_const": FAIL_RECV_CONST, **(LONG_TIMEOUTS if "blink" in script else {})}
+    labs = [make_lab(kinds, totem=totem) for kinds in ("ccc", "uuu")]
     with ThreadPoolExecutor(len(labs)) as pool:
         futures = [pool.submit(run_real, lab, "".join(lab.kinds.values()), script) for lab in labs]
         mixed = run_simulated("simulated mixed ring", script, all_unisono=False)
