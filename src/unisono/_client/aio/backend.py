@@ -29,7 +29,6 @@ from unisono._client.discovery import connect_stream
 from unisono._client.limits import (
     CLIENT_INBOX_BYTES_MAX,
     CLIENT_INBOX_BYTES_RESUME,
-    CLIENT_UNREAD_SECONDS_MAX,
 )
 from unisono._linux.qb.endpoint import Endpoint
 from unisono._os import forks
@@ -142,12 +141,7 @@ class QbConnection:
 
     async def wait_for_commit(self, commit: Commit) -> None:
         """Wait until `commit` is settled. Raises ClusterTimeout if the inbox stays full."""
-        while not commit.is_settled:
-            taken = self.core.taken_bytes
-            self.resume()
-            await wait_until_settled(commit, CLIENT_UNREAD_SECONDS_MAX)
-            if not commit.is_settled:
-                self.core.check_stalled(taken, CLIENT_UNREAD_SECONDS_MAX)
+        await wait_until_settled(commit, self.core, self.resume)
 
     def close(self) -> None:
         """Send what can be sent without waiting, then close the connection."""

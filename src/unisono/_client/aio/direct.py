@@ -149,11 +149,7 @@ class DirectConnection:
 
     async def wait_for_commit(self, commit: Commit) -> None:
         """Wait until `commit` is settled. Raises ClusterTimeout if the inbox stays full."""
-        while not commit.is_settled:
-            taken = self.core.taken_bytes
-            await wait_until_settled(commit, CLIENT_UNREAD_SECONDS_MAX)
-            if not commit.is_settled:
-                self.core.check_stalled(taken, CLIENT_UNREAD_SECONDS_MAX)
+        await wait_until_settled(commit, self.core, self.resume)
 
     def close(self) -> None:
         """Close the connection. The messages that are already queued are still sent."""

@@ -13,7 +13,7 @@ from typing import Protocol, TypeVar
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
 from unisono._base.ring_interface import Buffer
 from unisono._client.commits import Commit
-from unisono._client.core import AddResult
+from unisono._client.core import AddResult, Core
 from unisono._client.limits import (
     CLIENT_INBOX_BYTES_MAX,
     CLIENT_INBOX_BYTES_RESUME,
@@ -97,12 +97,7 @@ class StreamConnection(SocketDriver[StreamCore]):
 
     async def wait_for_commit(self, commit: Commit) -> None:
         """Wait until `commit` is settled. Raises ClusterTimeout if the inbox stays full."""
-        while not commit.is_settled:
-            taken = self.core.taken_bytes
-            self.resume()
-            await wait_until_settled(commit, CLIENT_UNREAD_SECONDS_MAX)
-            if not commit.is_settled:
-                self.core.check_stalled(taken, CLIENT_UNREAD_SECONDS_MAX)
+        await wait_until_settled(commit, self.core, self.resume)
 
     def close(self) -> None:
         """Send what the socket accepts without waiting, then close the connection."""
@@ -180,7 +175,17 @@ class StreamConnection(SocketDriver[StreamCore]):
                 receiver.on_batch_end()
 
 
-async def wait_until_settled(commit: Commit, seconds: float) -> None:
+async def wait_until_settled(commit: Commit, core: Core, resume: Callable[[], None]) -> None:
+    """Wait for a commit on any kind of connection. `resume` makes that connection read again."""
+    while not commit.is_settled:
+        taken = core.taken_bytes
+        resume()
+        await _wait_at_most(commit, CLIENT_UNREAD_SECONDS_MAX)
+        if not commit.is_settled:
+            core.check_stalled(taken, CLIENT_UNREAD_SECONDS_MAX)
+
+
+async def _wait_at_most(commit: Commit, seconds: float) -> None:
     """Wait until `commit` is settled or `seconds` have passed."""
     loop = asyncio.get_running_loop()
     future: asyncio.Future[bool] = loop.create_future()
