@@ -58,10 +58,10 @@ daemons spin guests:
 
 setup: dev daemons spin
 	@bash tools/setup.sh libvirt "$(VENV)"
-	@for what in $(BROWSER); do bash tools/setup.sh "$$what"; done
+	@for what in prometheus $(BROWSER); do bash tools/setup.sh "$$what"; done
 
 demo: run
-	@$(BIN)/unisono demo $(DEMO_ARGS)
+	@$(BIN)/unisono dev demo $(DEMO_ARGS)
 
 check: dev
 	@BIN="$(BIN)" bash tools/check.sh

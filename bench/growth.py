@@ -1,137 +1,96 @@
-"""Measure how long a large ring takes to form, and to recover from the loss of a member.
+"""Measure what a member costs as its objects and connections multiply, beside the baseline.
 
-Run `python -m bench.growth` as root. Each run appends one JSON line to results.jsonl. Either both
-engines use udpu, or Corosync 3.1.7 uses encrypted knet and Unisono uses UST.
-
-The engines alternate, with default timers and a fresh lab for each trial. The clock starts when the
-last daemon opens its transport, which excludes the time needed to load the programs.
+Run `python -m bench.growth`. Times are CPU times, so the machine need not be idle. The command
+exits with status 1 if a target is missed.
 """
 
 import argparse
 import json
-import re
-import statistics
+import os
+import subprocess
 import sys
-import time
-from collections.abc import Sequence
-from datetime import datetime
-from typing import Final
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final, NamedTuple
 
-from bench.processes import cpu_seconds
-from bench.ring import DEFAULT_TIMERS, RESULTS, run_metadata
-from tests.interop.lab import Lab
-from tests.interop.secure_lab import encrypted_corosync, secure, status
-from unisono._base.errors import UnisonoError
+from bench import connections
+from bench.baseline import BASELINE, export_baseline
 
-WAIT_SECONDS_MAX: Final = 150
-POLL_INTERVAL_SECONDS: Final = 0.05
-_OPENED: Final = re.compile(r"^(.+?) notice .*Initializing transport()", re.MULTILINE)
-_MEMBERS: Final = re.compile(r"^(.+?) notice .*QUORUM\] Members\[(\d+)\]", re.MULTILINE)
-Metrics = dict[str, float]
-
-
-def _create_lab(engine: str, count: int, transport: str) -> Lab:
-    kinds = engine[0] * count
-    if transport == "udpu":
-        return Lab(kinds, "udpu", totem=DEFAULT_TIMERS)
-    factory = encrypted_corosync if engine == "corosync" else secure
-    return factory(kinds, totem=DEFAULT_TIMERS)
-
-
-def _parse_timestamp(timestamp: str) -> float:
-    """Convert a log timestamp, which lacks the year, to seconds since the epoch."""
-    year = time.localtime().tm_year
-    return datetime.strptime(f"{year} {timestamp}", "%Y %b %d %H:%M:%S.%f").astimezone().timestamp()
+OBJECTS: Final = 10_000
+CHECKPOINT_RATIO_MAX: Final = 0.02
+CHARGE_BYTES_MAX: Final = 1_024
+MEMORY_RATIO_MAX: Final = 1.05
+_STEPS: Final = {
+    "checkpoint": "longest step of a checkpoint",
+    "restore": "longest step of loading a snapshot",
+    "view": "view change",
+    "collection": "full garbage collection",
+}
+_SIZES: Final = {
+    "charge": ("quota charged for an empty Dict", CHARGE_BYTES_MAX),
+    "charge after use": ("quota charged for an empty Dict after 4 MB of writes", CHARGE_BYTES_MAX),
+    "memory": ("resident memory of an empty Dict", None),
+}
 
 
-def _matching_lines(lab: Lab, node: int, pattern: re.Pattern[str]) -> list[tuple[float, int]]:
-    """Return the timestamp and the captured number of each matching line in the node's log."""
-    matches = pattern.findall(lab.log(node).read_text(errors="replace"))
-    return [(_parse_timestamp(timestamp), int(number or 0)) for timestamp, number in matches]
+class Row(NamedTuple):
+    """A figure, for which less is better."""
+
+    name: str
+    baseline: float | None
+    current: float
+    limit: float | None = None
 
 
-def _ring_size(lab: Lab, node: int) -> int:
-    """Return the ring size that the node's daemon reports."""
-    if lab.kinds[node] == "c":
-        return next((count for _, count in reversed(_matching_lines(lab, node, _MEMBERS))), 0)
-    try:
-        return len(status(lab, node)["daemon"]["members"])
-    except (UnisonoError, OSError):  # The daemon is not accepting clients yet.
-        return 0
+def _run_load(checkout: Path, objects: int) -> dict[str, float]:
+    command = [sys.executable, "-P", str(Path(__file__).with_name("growth_load.py")), str(objects)]
+    environment = os.environ | {"PYTHONPATH": str(checkout / "src")}
+    return dict(json.loads(subprocess.check_output(command, env=environment)))
 
 
-def _wait_for_ring(lab: Lab, nodes: Sequence[int]) -> float:
-    """Wait until all `nodes` report a ring of that size, and return the time at which it formed.
-
-    The time comes from the logs. A busy daemon may drop the log line, but at least one daemon logs
-    it.
-    """
-    end = time.time() + WAIT_SECONDS_MAX
-    for node in nodes:
-        while _ring_size(lab, node) != len(nodes):
-            if time.time() > end:
-                raise TimeoutError(
-                    f"no ring of {len(nodes)} nodes after {WAIT_SECONDS_MAX} s\n{lab.describe()}"
-                )
-            time.sleep(POLL_INTERVAL_SECONDS)
-    lines = [line for node in nodes for line in _matching_lines(lab, node, _MEMBERS)]
-    return max(timestamp for timestamp, count in lines if count == len(nodes))
+def measure_objects() -> Iterator[Row]:
+    """Compare catalogs of empty objects. The baseline's default quota has room for only 16,000."""
+    with TemporaryDirectory() as directory:
+        export_baseline(Path(directory))
+        old = _run_load(Path(directory), OBJECTS)
+    new, large = (_run_load(Path(__file__).parents[1], each) for each in (OBJECTS, 10 * OBJECTS))
+    for key, name in _STEPS.items():
+        limit = CHECKPOINT_RATIO_MAX * old[key] if key == "checkpoint" else None
+        yield Row(f"{name}, {OBJECTS:,} objects (ms)", old[key], new[key], limit)
+        yield Row(f"{name}, {10 * OBJECTS:,} objects (ms)", None, large[key], limit)
+    for key, (name, bytes_max) in _SIZES.items():
+        yield Row(f"{name} (bytes)", old[key], large[key], bytes_max)
 
 
-def trial(engine: str, count: int, transport: str) -> Metrics:
-    """Start `count` daemons concurrently, wait for the ring, then kill the last daemon."""
-    with _create_lab(engine, count, transport) as lab:
-        start = time.time()
-        lab.start(client=False)
-        formed = _wait_for_ring(lab, lab.nodes)
-        opened = max(
-            timestamp for node in lab.nodes for timestamp, _ in _matching_lines(lab, node, _OPENED)
-        )
-        cpu_time = sum(cpu_seconds(daemon.pid) for daemon in lab.daemons.values())
-        killed = time.time()
-        lab.kill(lab.nodes[-1])
-        reformed = _wait_for_ring(lab, lab.nodes[:-1])
-    return {
-        "start_to_last_open_s": round(opened - start, 2),
-        "last_open_to_ring_s": round(formed - opened, 2),
-        "processor_s": round(cpu_time, 2),
-        "killed_to_ring_s": round(reformed - killed, 2),
-    }
+def measure_connections() -> Iterator[Row]:
+    """Compare a member's memory after few and after many short connections."""
+    limit = None
+    for count, size in zip(connections.COUNTS, connections.measure(), strict=True):
+        yield Row(f"memory after {count:,} short connections (MiB)", None, size / 2**20, limit)
+        limit = limit or MEMORY_RATIO_MAX * size / 2**20
 
 
-def growth(count: int, transport: str, repeats: int) -> dict[str, dict[str, object]]:
-    """Run alternating trials and return each engine's medians and individual times."""
-    runs: dict[str, list[Metrics]] = {"corosync": [], "unisono": []}
-    for _ in range(repeats):
-        for engine, metrics in runs.items():
-            metrics.append(trial(engine, count, transport))
-            print(f"{count:3} {transport:4} {engine:8} {metrics[-1]}", flush=True)
-    return {
-        engine: {name: statistics.median(run[name] for run in trials) for name in trials[0]}
-        | {"runs": [[run["last_open_to_ring_s"], run["killed_to_ring_s"]] for run in trials]}
-        for engine, trials in runs.items()
-    }
+ROWS: Final[dict[str, Callable[[], Iterator[Row]]]] = {
+    "objects": measure_objects,
+    "connections": measure_connections,
+}
 
 
 def main() -> int:
-    """Run the benchmark, print the results and append them to results.jsonl."""
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
-    parser.add_argument("--nodes", default="8,16,24", help="cluster sizes (default: 8,16,24)")
-    parser.add_argument("--transport", choices=("udpu", "ust"), default="udpu")
-    parser.add_argument("--repeats", type=int, default=5)
-    parser.add_argument("--note", default="", help="note to save with the results")
-    parser.add_argument("--no-save", action="store_true", help="do not append to results.jsonl")
-    options = parser.parse_args()
-    record = run_metadata() | {"note": options.note, "transport": options.transport}
-    record["growth"] = {
-        count: growth(int(count), options.transport, options.repeats)
-        for count in options.nodes.split(",")
-    }
-    print(json.dumps(record["growth"], indent=1))
-    if not options.no_save:
-        with RESULTS.open("a") as file:
-            file.write(json.dumps(record) + "\n")
-    return 0
+    """Print the table, and return the exit status."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--only", choices=ROWS, help="measure only these rows")
+    only, has_missed = parser.parse_args().only, False
+    print(f"{'':62}{BASELINE:>12}{'current':>12}{'at most':>12}{'ratio':>9}")
+    for name in [only] if only else ROWS:
+        for row in ROWS[name]():
+            cells = "".join(f"{'-':>12}" if each is None else f"{each:12,.1f}" for each in row[1:])
+            ratio = f"{row.current / row.baseline:.4f}" if row.baseline else "-"
+            is_missed = row.limit is not None and row.current > row.limit
+            has_missed |= is_missed
+            print(f"{row.name:62}{cells}{ratio:>9}{'  MISSED' * is_missed}", flush=True)
+    return int(has_missed)
 
 
 if __name__ == "__main__":

@@ -34,7 +34,7 @@ from unisono.testing import Cluster, Process
 PROGRAM: Final = Path(sys.executable).with_name("unisono")
 TARGET: Final = Path(__file__).resolve().parents[1] / "docs" / "_static"
 COLUMNS, ROWS = 80, 28
-DEMO: Final = ("demo", "--seconds", "10")
+DEMO: Final = ("dev", "demo", "--seconds", "10")
 FRAME_SECONDS: Final = 0.5
 """Screen updates within this interval are merged into one frame."""
 FINAL_FRAME_SECONDS: Final = 10.0

@@ -16,7 +16,7 @@ import shtab
 from tools.pages import ROOT, finish
 from unisono._base.config.directive import SectionSchema, Status
 from unisono._base.config.schema import SECTIONS
-from unisono._cli.main import COMMANDS, TOOLS
+from unisono._cli.main import COMMANDS, TOOLS, list_commands
 from unisono._engine.daemon import main as daemon
 from unisono._fencing.agent.manual import ABOUT as ABOUT_AGENT
 from unisono._fencing.agent.manual import PARAMETERS, REBOOT_NOTE, STATUSES, default_of
@@ -35,7 +35,7 @@ INSTANCE: Final = (
 FILES: Final = {
     "unisonod": {
         "/etc/corosync/corosync.conf": "Configuration, in the format of corosync.conf(5).",
-        "/etc/corosync/authkey": "Cluster key, created by unisono-keygen(1).",
+        "/etc/corosync/authkey": "Cluster key, created by unisono-auth-keygen(1).",
         "/etc/corosync/uidgid.d/": "Users and groups that are allowed to connect.",
         "/var/lib/corosync/": "Persistent state and blackbox dumps.",
     },
@@ -118,8 +118,8 @@ section takes the keys described in unisonod.conf(5); the audit log is the subsy
 validates the file, and SIGHUP reloads it atomically."""
 AGENT_NAMES: Final = """
 When invoked as fence_xvm or fence_virt, the agent accepts only the options of that program. Use
-unisono-link-tools(1) to create links with these names. If there are no arguments, options are read
-from standard input, one KEY=VALUE pair per line."""
+unisono-corosync-link-tools(1) to create links with these names. If there are no arguments,
+options are read from standard input, one KEY=VALUE pair per line."""
 SEE_ALSO: Final = ".SH SEE ALSO\n.BR unisono (1),\n.BR unisonod (8),\n.BR unisonod.conf (5)\n"
 SEE_FENCING: Final = (
     ".SH SEE ALSO\n.BR unisono\\-fenced (8),\n.BR unisono\\-fenced.conf (5),\n"
@@ -157,10 +157,23 @@ def arguments(parser: argparse.ArgumentParser) -> list[argparse.Action]:
     return [action for action in parser._actions if action.dest != "help"]
 
 
+def group_parser(name: str) -> CommandParser:
+    """Describe a command that only groups others."""
+    parser = CommandParser(name, "Each command has its own page.", {2: "unknown command"})
+    subparsers = parser.add_subparsers(metavar="COMMAND", parser_class=argparse.ArgumentParser)
+    for word, summary in list_commands(name).items():
+        subparsers.add_parser(word, help=summary)
+    return parser
+
+
 def programs() -> Iterator[Program]:
     """Yield the subcommands of `unisono`, followed by the daemons."""
     for name, command in COMMANDS.items():
-        own = import_module(command.module, "unisono._cli").parser()
+        own = (
+            import_module(command.module, "unisono._cli").parser()
+            if command.module
+            else group_parser(name)
+        )
         assert isinstance(own, CommandParser)
         yield Program(f"unisono {name}", command.summary, own, own.statuses)
     yield Program("unisonod", "cluster daemon", daemon.build_parser(), daemon.EXIT_STATUSES, 8)
@@ -273,8 +286,10 @@ def manual(program: Program) -> str:
         parts += [".SH OPTIONS", *options(program.actions)]
     for verb, (summary, actions) in subcommands(program).items():
         usage = synopsis(f"{program.name} {verb}", actions)
+        if verb in list_commands(program.name.removeprefix("unisono ")):
+            usage = escape(f"See {program.page}-{verb}(1).")
         parts += [f".SS {verb}: {escape(summary)}", usage, *options(actions)]
-    if program.name == "unisono link-tools":
+    if program.name == "unisono corosync link-tools":
         modules = {name: f"unisono._cli.corosync.{module}" for name, module in TOOLS.items()}
         tools = {name: import_module(module).parser() for name, module in modules.items()}
         descriptions = {name: " ".join(tool.description.split()) for name, tool in tools.items()}
@@ -354,8 +369,14 @@ def umbrella_parser(commands: Sequence[Program]) -> argparse.ArgumentParser:
     parser.add_argument("-V", "--version", action="version", help="print the version")
     subparsers = parser.add_subparsers(metavar="COMMAND")
     for command in commands:
-        name = command.name.removeprefix("unisono ")
-        subparsers.add_parser(name, help=command.summary, parents=[command.parser], add_help=False)
+        group, _, name = command.name.removeprefix("unisono ").rpartition(" ")
+        if group:
+            (verbs,) = arguments(subparsers.choices[group])
+            assert isinstance(verbs, argparse._SubParsersAction)
+            verbs.choices[name] = command.parser
+        else:
+            parents = [command.parser]
+            subparsers.add_parser(name, help=command.summary, parents=parents, add_help=False)
     return parser
 
 

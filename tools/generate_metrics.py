@@ -15,10 +15,13 @@ HEAD = """\
 # Metrics
 
 `unisono metrics` exports these metrics to standard output or [over
-HTTP](../how-to/watch-with-prometheus.md). Their names, labels and units are stable. Counters are
-reset when the daemon starts; those of a log target are reset when the target is opened.
+HTTP](../how-to/watch-with-prometheus.md), and a member [serves them
+itself](../how-to/monitor-the-store.md#scrape-the-members). Their names, labels and units are
+stable. Counters are reset when the process starts; those of a log target are reset when the target
+is opened.
 
-The last column gives the path of the value in the [JSON status](status.md). Booleans are exported
+The store's metrics come from the [status of a member](store-status.md). For the others,
+the last column gives the path of the value in the [JSON status](status.md). Booleans are exported
 as 0 or 1, and lists and objects as their length. A string becomes either a label or a flag that is
 1 if the string is not empty. A metric is omitted if the status does not contain its value, for
 example because it applies only to another transport.

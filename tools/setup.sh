@@ -7,6 +7,7 @@
 #   setup.sh libvirt VENV  build libvirt-python, which needs some of those packages
 #   setup.sh spin          install spin and gcc, to check the model of the replication protocol
 #   setup.sh browser       install Chromium, for the tests of the web pages
+#   setup.sh prometheus    install Prometheus and promtool, for the tests of the alerting rules
 #   setup.sh guests        install what builds and boots the Debian 13 guests of the acceptance tests
 #   setup.sh postgresql    install PostgreSQL, for the acceptance tests of the Patroni adapter
 #
@@ -193,7 +194,7 @@ libvirt() { # build libvirt-python in an existing environment, if its build depe
   fi
 }
 
-what=${1:?run, dev, daemons, libvirt, spin, browser, guests or postgresql}
+what=${1:?run, dev, daemons, libvirt, spin, browser, prometheus, guests or postgresql}
 case $what in
   run | dev | libvirt) venv=${2:?path of the virtual environment} ;;&
   run | dev) environment "$what" ;;
@@ -201,10 +202,11 @@ case $what in
   libvirt) libvirt ;;
   spin) install_packages spin gcc libc6-dev ;;
   browser) install_packages chromium ;;
+  prometheus) install_packages prometheus ;;
   guests) install_packages e2fsprogs mmdebstrap qemu-system-x86 qemu-utils systemd-container ;;
   postgresql) install_packages postgresql ;;
   *)
-    say "unknown command $what: expected run, dev, daemons, libvirt, spin, browser, guests or postgresql"
+    say "unknown command $what: expected run, dev, daemons, libvirt, spin, browser, prometheus, guests or postgresql"
     exit 2
     ;;
 esac

@@ -38,8 +38,8 @@ DURABLE_TABLES: Final = {
 }
 """The tables with fixed rows: each one's function, and its default sessions and seconds."""
 FIGURE: Final = ROOT / "docs/_static/workers.svg"
-PAGES: Final = ("README.md", "docs/explanation/performance.md")
-"""The files in which `--write-docs` replaces the text between a table's markers."""
+PAGE: Final = ROOT / "docs/explanation/performance.md"
+"""The file in which `--write-docs` replaces the text between a table's markers."""
 
 
 def start_systems(table: str, lab: Lab, programs_directory: Path) -> dict[str, System]:
@@ -76,7 +76,7 @@ def measure_table(table: str, rows: list[Row], options: argparse.Namespace) -> r
 
 
 def write_docs(table: str, text: str, metadata: dict[str, Any]) -> None:
-    """Replace a table in the pages that show it."""
+    """Replace a table in the manual."""
     storage = "on its disk" if table in DURABLE_TABLES else "in memory"
     caption = (
         f"Measured at commit {metadata['commit']} with Python {metadata['python']}. All processes "
@@ -85,9 +85,8 @@ def write_docs(table: str, text: str, metadata: dict[str, Any]) -> None:
     if table == "clients":
         caption += " For locks over TLS, the members have data directories on tmpfs."
     start, end = f"<!-- bench.applications: {table} -->\n", "<!-- end -->"
-    for page in map(ROOT.joinpath, PAGES):
-        new = f"{start}\n{text}\n{caption}\n\n{end}"
-        page.write_text(re.sub(f"{start}.*?{end}", new, page.read_text(), flags=re.DOTALL))
+    new = f"{start}\n{text}\n{caption}\n\n{end}"
+    PAGE.write_text(re.sub(f"{start}.*?{end}", new, PAGE.read_text(), flags=re.DOTALL))
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -103,7 +102,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--data", type=Path, help="parent of the data directories")
     add("--programs", type=Path, default=ROOT / ".venv/others", help="download directory")
     add("--json", action="store_true", help="print JSON instead of Markdown")
-    add("--write-docs", action="store_true", help="update the tables in the README and the manual")
+    add("--write-docs", action="store_true", help="update the tables in the manual")
     add("--note", default="", help="note to save with the results")
     add("--no-save", action="store_true", help="do not append to results.jsonl")
     options = parser.parse_args()

@@ -7,7 +7,7 @@ from unisono._base.lazy import lazy_exports
 if TYPE_CHECKING:
     from unisono._client.aio.admin import Admin
     from unisono.replicated._client.lock_info import LockHolder, LockInfo
-    from unisono.replicated._log.status import StoreMember, StoreStatus
+    from unisono.replicated._log.status import StoreMember, StoreStatus, StoreWait
     from unisono.replicated._server.admin.offline import (
         StoreReport,
         backup_store,
@@ -24,7 +24,7 @@ else:
         {
             "unisono._client.aio.admin": ("Admin",),
             "unisono.replicated._client.lock_info": ("LockHolder", "LockInfo"),
-            "unisono.replicated._log.status": ("StoreMember", "StoreStatus"),
+            "unisono.replicated._log.status": ("StoreMember", "StoreStatus", "StoreWait"),
             "unisono.replicated._server.admin.offline": (
                 "StoreReport",
                 "backup_store",
@@ -47,6 +47,7 @@ __all__ = [
     "StoreMember",
     "StoreReport",
     "StoreStatus",
+    "StoreWait",
     "backup_store",
     "force_new_cluster",
     "inspect_store",

@@ -13,9 +13,11 @@ from tests.client.remote import test_faults, test_fuzzing, test_locks
 from tests.replicated.aio import test_leases, test_linearizability, test_survival
 from tests.replicated.aio.conftest import shrink_chunks
 from tests.replicated.aio.workload import disable_direct_channel
+from tests.replicated.deletion import test_random_deletions
 from tests.replicated.keys import test_batching, test_key_faults, test_model
 from tests.replicated.recipes import simulated
 from tests.simulation.replication.generator import generate_plan
+from tests.simulation.replication.intruders import run_intruder_seed
 from tests.simulation.replication.run import run_seed
 from tests.testing import test_kv_store
 from tests.testing.simulator.full_stack import run_on_full_stack
@@ -23,6 +25,7 @@ from unisono.replicated._client.aio.session import Session
 from unisono.testing import Process
 
 replication = run_seed
+intruders = run_intruder_seed
 recipes = simulated.check
 kv_example = test_kv_store.test_replicas_converge_on_all_committed_writes_after_faults
 keys = test_model.compare
@@ -40,6 +43,14 @@ def _small_chunks() -> Iterator[pytest.MonkeyPatch]:
 def batching(seed: int) -> None:
     for kind in ("Dict", "Set", "Counter"):
         test_batching.compare(seed, kind)
+
+
+def deletion(seed: int) -> Counter[str]:
+    test_random_deletions.fuzz(seed)
+    with TemporaryDirectory() as directory:
+        return Counter(
+            deletions=test_random_deletions.delete_under_faults(seed, Path(directory), 3)
+        )
 
 
 def full_stack(seed: int) -> Counter[str]:

@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import re
 import signal
 import socket
 import subprocess
@@ -55,9 +56,10 @@ def read_values(text: str, parse=parse_text) -> Values:
     samples: list[Sample] = [sample for family in parse(text) for sample in family.samples]
     values = {}
     for sample in samples:
-        family = NAMES[sample.name]
-        assert set(sample.labels) == set(family.labels)
-        values[sample.name, *(sample.labels[label] for label in family.labels)] = sample.value
+        family = NAMES.get(sample.name) or NAMES[re.sub("_(bucket|count|sum)$", "", sample.name)]
+        labels = ("le",) if sample.name.endswith("_bucket") else family.labels
+        assert set(sample.labels) == set(labels)
+        values[sample.name, *(sample.labels[label] for label in labels)] = sample.value
     assert len(values) == len(samples)
     return values
 

@@ -1,4 +1,4 @@
-"""Tests for `unisono demo`."""
+"""Tests for `unisono dev demo`."""
 
 import os
 import pty

@@ -1,4 +1,4 @@
-"""Tests for the named demos: `unisono demo fence`, `ais`, `sam` and `blackbox`."""
+"""Tests for the named demos: `unisono dev demo fence`, `ais`, `sam` and `blackbox`."""
 
 import json
 import os

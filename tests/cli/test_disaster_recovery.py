@@ -1,6 +1,7 @@
 """Run the commands of the disaster recovery page against real member processes."""
 
 import doctest
+import os
 import re
 import subprocess
 import time
@@ -19,6 +20,7 @@ SERVICE = Path(__file__).with_name("shop_service.py")
 NETWORK = f"{LOOP}.74."
 SECONDS_MAX = 120
 """How long the cluster may take to reach the state that the page shows."""
+DRILL = 0
 RUN_ONCE = {"backup", "restore", "force-new-cluster"}
 FAILURES = {"is damaged": 1, "blocked": 3}
 """The exit status of a command whose output contains the given text."""
@@ -61,6 +63,12 @@ class Machines:
                 with self._services.pop(machine) as service:
                     service.terminate()
                 assert service.returncode == 0
+            case ["unisono", *arguments, "&"]:
+                self._services[DRILL] = forked.start(
+                    "-m", "unisono._cli.main", *arguments, cwd=root, text=True
+                )
+            case ["kill", *_]:
+                self.run(DRILL, "systemctl stop shop", "")
             case ["unisono", *arguments]:
                 self._run_until_output_matches(root, arguments, expected)
             case _:
@@ -79,9 +87,10 @@ class Machines:
         assert result.returncode == 0, result.stderr
         return {*admin.read_object(file, "load")}
 
-    @staticmethod
-    def _localize(text: str) -> str:
+    def _localize(self, text: str) -> str:
         text = re.sub(r"(?<!\S)/(var|etc)/", r"\1/", text).replace("/backup/", "../backup/")
+        text = text.replace("--owner shop", f"--owner {os.geteuid()}")
+        text = text.replace("unix:/var/lib", f"unix:{self.directory}")
         return text.replace("10.0.0.", NETWORK)
 
     def _start(self, machine: int) -> None:
@@ -114,7 +123,7 @@ def test_procedures_work_and_lose_no_acknowledged_write(tmp_path: Path) -> None:
     acknowledged_before: dict[str, set[str]] = {}
     with closing(Machines(tmp_path)) as machines:
         for heading, *step in read_steps():
-            if heading not in acknowledged_before:
+            if not {heading, "Restore a backup"} & acknowledged_before.keys():
                 acknowledged_before[heading] = machines.read_acknowledged()
                 assert acknowledged_before[heading] <= machines.read_keys(2), heading
             machines.run(*step)

@@ -119,7 +119,7 @@ def test_findings_fit_the_terminal_and_commands_stay_whole(
     main(["doctor", "--instance", str(tmp_path)])
     lines = capsys.readouterr().out.splitlines()
     assert "1. No daemon is" in lines
-    assert "   `unisono run`." in lines
+    assert "   `unisono dev run`." in lines
 
 
 @both_daemons

@@ -1,4 +1,4 @@
-"""Tests for `unisono keygen` and for reading key files."""
+"""Tests for `unisono auth keygen` and for reading key files."""
 
 import os
 import stat

@@ -1,4 +1,4 @@
-"""Tests for the argument handling and output of `unisono keyring`."""
+"""Tests for the argument handling and output of `unisono auth keyring`."""
 
 from pathlib import Path
 
@@ -29,7 +29,7 @@ def test_invalid_arguments_exit_with_2(
     with pytest.raises(SystemExit) as exit_info:
         keyring.run(arguments)
     assert exit_info.value.code == 2
-    assert "usage: unisono keyring" in capsys.readouterr().err
+    assert "usage: unisono auth keyring" in capsys.readouterr().err
 
 
 def test_missing_daemon_prints_one_line_error(
@@ -78,7 +78,7 @@ def test_install_prints_progress_and_result(
     assert keyring.run(["install", "--generate", "--timeout", "5"]) == 0
     assert capsys.readouterr().out.splitlines() == [
         "waiting for node 2",
-        "0a0b0c0d is installed on nodes 1, 2; next: unisono keyring use",
+        "0a0b0c0d is installed on nodes 1, 2; next: unisono auth keyring use",
         "absent: node 3; the key is sent when they are back",
     ]
     ((verb, key, force, seconds),) = requests
@@ -95,7 +95,7 @@ def test_rejected_command_prints_reason_and_nodes(
     assert keyring.run(["use", "0a0b0c0d", "--force"]) == 1
     captured = capsys.readouterr()
     assert captured.out == ""
-    assert captured.err == "unisono keyring: these nodes do not have the key yet: nodes 2, 3\n"
+    assert captured.err == "unisono auth keyring: these nodes do not have the key yet: nodes 2, 3\n"
 
 
 def test_unsupported_transport_error_mentions_ust(

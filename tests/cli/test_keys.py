@@ -1,4 +1,4 @@
-"""Tests of `unisono get`, `set`, `delete` and `watch`."""
+"""Tests of `unisono data get`, `set`, `delete` and `watch`."""
 
 import io
 import json
@@ -47,7 +47,7 @@ def run(
 
 def test_documented_session(run: Run) -> None:
     session = PAGE.read_text().partition("## Read and write from the shell")[2].split("```")[1]
-    steps = session.split("$ unisono ")[1:]
+    steps = session.split("$ unisono data ")[1:]
     assert len(steps) > 3
     for line, _, output in (step.partition("\n") for step in steps):
         assert run(line) == (0, output)

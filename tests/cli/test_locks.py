@@ -1,7 +1,8 @@
-"""Tests of `unisono locks`."""
+"""Tests of `unisono admin locks`."""
 
 import json
 import os
+import socket
 from contextvars import Context
 from pathlib import Path
 
@@ -10,6 +11,7 @@ import pytest
 from tests.cli.member_process import member
 from unisono import blocking
 from unisono._cli.lock import listing
+from unisono.replicated._server.gateway.access import UnixAccounts
 
 
 def test_locks_are_listed_and_broken(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -34,7 +36,7 @@ def test_locks_are_listed_and_broken(tmp_path: Path, capsys: pytest.CaptureFixtu
         assert run("--break", "job\x1b") == (0, "")
         with pytest.raises(blocking.LeaseLost, match="broken"):
             lock.check()
-        me = f"{holder['node_id']}:{os.getpid()}"
+        me = f"{UnixAccounts((), ()).name(os.geteuid())}@{socket.gethostname()}:{os.getpid()}"
         assert run() == (0, f"gpu\tsemaphore(2)\t{me}\t0\njob\\x1b\texclusive\t{me}(broken)\t0\n")
         assert run("--break", "gpu", "--force") == (0, "")
         assert run("gpu") == (0, "")

@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -23,7 +24,32 @@ def _run(*arguments: str) -> subprocess.CompletedProcess[str]:
 def test_no_arguments_lists_all_commands() -> None:
     result = _run()
     assert result.returncode == 2
-    assert all(name in result.stdout for name in umbrella.COMMANDS)
+    listed = [line.split()[0] for line in result.stdout.splitlines() if line.startswith("  ")]
+    assert listed == [name for name in umbrella.COMMANDS if " " not in name]
+    assert len(listed) <= 15
+
+
+@in_one_test("name", [name for name in umbrella.COMMANDS if " " in name])
+def test_group_lists_its_commands(name: str, capsys: pytest.CaptureFixture[str]) -> None:
+    group, word = name.split()
+    with suppress(SystemExit):
+        umbrella.main([group, "--help"])
+    assert f"  {word} " in capsys.readouterr().out
+
+
+@in_one_test(
+    ("old", "new"),
+    [("store backup", "admin backup"), ("ready", "admin ready"), ("cmapctl", "corosync cmapctl")],
+)
+def test_earlier_spellings_work(old: str, new: str, capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit):
+        umbrella.main([*old.split(), "--help"])
+    assert capsys.readouterr().out.startswith(f"usage: unisono {new} ")
+
+
+def test_command_of_another_group_gets_suggestion(capsys: pytest.CaptureFixture[str]) -> None:
+    assert umbrella.main(["data", "send"]) == 2
+    assert "did you mean 'group send'?" in capsys.readouterr().err
 
 
 def test_unknown_command_is_reported() -> None:
@@ -42,7 +68,7 @@ def test_mistyped_command_gets_suggestion() -> None:
 def test_help_lists_exit_statuses_within_80_columns(
     name: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    for arguments in ([name, "--help"], ["help", name]):
+    for arguments in ([*name.split(), "--help"], ["help", *name.split()]):
         with pytest.raises(SystemExit) as exit_info:
             umbrella.main(arguments)
         text = capsys.readouterr().out

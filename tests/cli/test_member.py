@@ -1,4 +1,4 @@
-"""Tests of `unisono member` and `unisono ready`."""
+"""Tests of `unisono member` and `unisono admin ready`."""
 
 import asyncio
 import json
@@ -83,6 +83,7 @@ def test_command_line_overrides_the_environment() -> None:
         ("--in-memory --data-dir d", {}),
         ("--private", {}),
         ("--class Stock", {}),
+        ("--no-verify-replay stock", {}),
         ("", {"UNISONO_MEMBER_SIZE": "many"}),
         ("", {"UNISONO_MEMBER_DAEMON": "perhaps"}),
     ],
@@ -149,9 +150,10 @@ def test_service_manager_is_notified(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "notify"))
         manager.settimeout(SECONDS_MAX)
-        variables = {"NOTIFY_SOCKET": manager.getsockname(), "WATCHDOG_USEC": "30000000"}
+        variables = {"NOTIFY_SOCKET": manager.getsockname(), "WATCHDOG_USEC": "200000"}
         with member(env=os.environ | variables) as running:
-            assert manager.recv(1000).startswith(b"READY=1")
+            while not manager.recv(1000).startswith(b"READY=1"):
+                pass
             for expected in (b"STATUS=ready", b"WATCHDOG=1"):
                 while manager.recv(1000) != expected:
                     pass
@@ -179,6 +181,7 @@ def test_member_exits_with_an_error_if_its_replica_fails(
         status, log = running.wait()
     assert status == 1
     assert "the replica has failed: injected" in log
+    assert "the replica has failed" in command("blackbox", running.info["store"]).stdout
 
 
 def test_data_of_another_release_is_a_permanent_failure(
@@ -231,7 +234,7 @@ def test_member_exits_only_when_idle() -> None:
 
 
 @pytest.mark.long
-def test_hosted_class_is_stored_and_a_different_one_is_refused(tmp_path: Path) -> None:
+def test_hosted_class_is_stored_and_a_mismatch_fails_only_its_object(tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(STOCK)
     arguments = ("--data-dir", "data", "--probe", "127.0.0.1:0", "--class")
     with member(*arguments, "stock=shop:Stock", cwd=tmp_path) as running:
@@ -240,9 +243,13 @@ def test_hosted_class_is_stored_and_a_different_one_is_refused(tmp_path: Path) -
         with blocking.connect("unix:") as client:
             client.open("visits", Counter).add()
         assert running.stop()[0] == 0
-    result = command("member", *arguments, "visits=shop:Stock", cwd=tmp_path)
-    assert result.returncode == 1
-    assert "cannot open 'visits'" in result.stderr
+    with member(*arguments, "visits=shop:Stock", cwd=tmp_path) as running:
+        wait_until(lambda: running.probe("/readyz")[0] == 200)
+        assert "failed objects on this member: 1" in command("admin", "status").stdout
+        assert "cannot open 'visits'" in command("admin", "objects").stdout
+        with blocking.connect("unix:") as client:
+            assert client.open("visits", Counter).add() == 2
+        assert "Cannot host object 'visits'" in running.stop()[1]
 
 
 # -- readiness -------------------------------------------------------------------------------------
@@ -258,7 +265,7 @@ def test_member_is_not_ready_as_soon_as_it_cannot_commit() -> None:
             for node in nodes:
                 await stack.enter_async_context(node)
             await nodes[0].ready()
-            health = Health(nodes[0]._member.session)
+            health = Health(nodes[0]._member)
             stack.callback(asyncio.create_task(health.run()).cancel)
             assert await asyncio.gather(health.find_problem(), health.find_problem()) == ["", ""]
             cluster.partition([1], [2, 3])

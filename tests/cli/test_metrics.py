@@ -37,8 +37,8 @@ def test_printed_metrics_match_daemon_status(pair: Path) -> None:
     assert (result.returncode, result.stderr) == (0, "")
     values = read_values(result.stdout)
     assert set(values) == set(before) == set(after)
-    # This pair reports every status key, so only the fencing metrics may be missing.
-    others = {name for name in NAMES if name.startswith("unisono_fencing_")}
+    # This pair reports every status key, so only the metrics of other programs may be missing.
+    others = {name for name in NAMES if name.startswith(("unisono_fencing_", "unisono_store_"))}
     assert {name[0] for name in values} == set(NAMES) - others
     for name, value in values.items():
         if NAMES[name[0]].kind is Kind.COUNTER:

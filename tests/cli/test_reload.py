@@ -1,4 +1,4 @@
-"""Tests for `unisono reload` against unresponsive daemons."""
+"""Tests for `unisono admin reload` against unresponsive daemons."""
 
 import os
 import socket
@@ -35,7 +35,7 @@ def test_hung_daemon_is_reported_with_remedy(
 ) -> None:
     assert reload.run(["--instance", str(tmp_path)]) == reload.EXIT_REJECTED
     waiting, error = capsys.readouterr().err.splitlines()
-    assert waiting == f"unisono reload: waiting for the daemon (process {os.getpid()}) ..."
+    assert waiting == f"unisono admin reload: waiting for the daemon (process {os.getpid()}) ..."
     assert "running but not responding" in error
     assert "restart it" in error
 
@@ -50,5 +50,5 @@ def test_hung_peers_are_reported(
         monkeypatch.setattr(request, "connect_stream", lambda _endpoint: client)
         assert reload.run(["--instance", str(tmp_path)]) == reload.EXIT_REJECTED
     waiting, error = capsys.readouterr().err.splitlines()
-    assert waiting == "unisono reload: waiting for the other nodes ..."
+    assert waiting == "unisono admin reload: waiting for the other nodes ..."
     assert "`unisono status`" in error

@@ -1,4 +1,4 @@
-"""Tests for `unisono send`, `unisono listen` and `unisono run`."""
+"""Tests for `unisono group send`, `unisono group listen` and `unisono dev run`."""
 
 import json
 import os
@@ -110,7 +110,7 @@ def test_missing_daemon_prints_one_line_error(name: str, tmp_path: Path) -> None
     with _command(name, "chat", "--instance", tmp_path) as process:
         output, errors = process.communicate("", timeout=SECONDS_MAX)
         assert (process.returncode, output) == (1, "")
-        assert errors.startswith(f"unisono {name}: ")
+        assert errors.startswith(f"unisono group {name}: ")
         assert errors.count("\n") == 1
 
 

@@ -61,7 +61,7 @@ def test_counters_have_readable_labels() -> None:
 
 def test_omitted_groups_are_counted() -> None:
     shown = list(describe({"groups": {"a": []}, "groups_left_out": 9}))
-    assert shown[-1] == "  and 9 more; run `unisono cpgtool` to list all"
+    assert shown[-1] == "  and 9 more; run `unisono corosync cpgtool` to list all"
 
 
 def test_control_characters_in_group_names_are_escaped() -> None:

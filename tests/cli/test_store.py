@@ -1,4 +1,4 @@
-"""Tests for `unisono store`. Procedures with several members are in test_disaster_recovery.py."""
+"""Tests for `unisono admin`. Procedures with several members are in test_disaster_recovery.py."""
 
 import io
 import json
@@ -73,6 +73,21 @@ def test_quota_is_shown_and_changed(store: Store, node: blocking.Cluster, data_d
     assert "no member is running" in store("quota", data_dir.parent).err
 
 
+def test_objects_are_listed_in_pages_and_deleted(
+    store: Store, node: blocking.Cluster, data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("unisono.replicated._limits.OBJECT_PAGE_ROWS", 1)
+    node.open("visits", blocking.Counter).add()
+    node.mirror("tags", blocking.Set, writes="always").add("a")
+    sizes = [each["size"] for each in json.loads(store("objects", data_dir, "--json").out)]
+    assert (len(sizes), sum(sizes)) == (3, node.admin.quota().used_bytes)
+    assert store("delete-object", data_dir, "orders").status == 1
+    assert store("delete-object", data_dir, "orders", "--yes").out == "Deleted 'orders'.\n"
+    assert "pass --mergeable" in store("delete-object", data_dir, "tags", "--yes").err
+    assert store("delete-object", data_dir, "tags", "--yes", "--mergeable").status == 0
+    assert (node.delete("visits"), node.admin.objects()) == (True, ())
+
+
 def test_live_and_offline_inspection_agree(
     store: Store, node: blocking.Cluster, data_dir: Path, tmp_path: Path
 ) -> None:
@@ -86,7 +101,7 @@ def test_live_and_offline_inspection_agree(
         assert json.loads(store("show", path, "orders", "--json").out) == {"x": VALUE_AS_JSON}
         assert r'"é\u001b\x9b\ud800"' in store("show", path, "orders").out
         assert json.loads(store("verify", path, "--json").out)["is_intact"]
-        assert store("show", path, "x") == (1, "", "unisono store: there is no object named 'x'\n")
+        assert store("show", path, "x") == (1, "", "unisono admin: there is no object named 'x'\n")
 
     inspect(data_dir, "present")
     assert "offline" in store("status", data_dir, "--offline").out
@@ -119,7 +134,7 @@ def test_errors_are_one_line(
         (("force-new-cluster", data_dir, "--yes"), "is running"),
     ]:
         status, out, err = store(*words, "--json")
-        assert (status, err) == (1, f"unisono store: {json.loads(out)['error']}\n")
+        assert (status, err) == (1, f"unisono admin: {json.loads(out)['error']}\n")
         assert message in err
 
 

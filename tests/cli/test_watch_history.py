@@ -152,7 +152,7 @@ async def test_status_socket_is_used_if_clients_are_not_served(
     status = healthy(state="gather") | {"stream_levels": STREAM_LEVELS}
     monkeypatch.setattr(poll, "read_status", lambda *_: status)
     history = history_of()
-    await anext(poll.poll(tmp_path, history, 1))
+    await poll._follow_daemon(tmp_path, history, 1, lambda: None)
     daemon = history.snapshot.daemon
     assert daemon
     assert (daemon.state, daemon.groups) == ("gather", None)

@@ -11,6 +11,7 @@ import pytest
 
 import unisono
 from unisono import Counter, UsageError, blocking, testing
+from unisono._base.permissions import READ_WRITE
 from unisono._cli.member.demand import wait_until_unneeded
 from unisono._client.url import Url, format_url, parse_url, private_socket
 
@@ -111,7 +112,11 @@ def test_simulated_members_restart_with_their_data(tmp_path: Path) -> None:
     (sim := testing.Cluster(3)).run(main())
 
 
-def test_remote_client_may_inspect_but_not_change_the_cluster() -> None:
+def test_remote_client_may_inspect_but_not_change_the_cluster(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("unisono.testing.client_network.UNRESTRICTED", READ_WRITE)
+
     async def main() -> None:
         sim.start_members()
         async with unisono.connect(sim.url) as cluster:
@@ -119,7 +124,7 @@ def test_remote_client_may_inspect_but_not_change_the_cluster() -> None:
             await (await cluster.open("visits", Counter)).add()
             assert (await admin.status())["quorate"]
             assert [each.name for each in await admin.objects()] == ["visits"]
-            with pytest.raises(unisono.PermissionDenied, match="may not call remove_member"):
+            with pytest.raises(unisono.PermissionDenied, match="may not remove_member"):
                 await admin.remove_member("node2")
             for request in [("backup", ("file",), 1.0), ("quota", (1,), 1.0), ()]:
                 with pytest.raises(UsageError, match="invalid administrative request"):

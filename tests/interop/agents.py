@@ -1,6 +1,6 @@
 """Runs our agent and Debian's against the same host.
 
-Ours is called through the links that `unisono link-tools` creates.
+Ours is called through the links that `unisono corosync link-tools` creates.
 """
 
 import os

@@ -49,7 +49,7 @@ mount --bind /run/pacemaker /var/lib/pacemaker
 for each in blackbox cib cores pengine; do mkdir /var/lib/pacemaker/$each; done
 chown -R hacluster:haclient /var/lib/pacemaker /var/log/pacemaker /run/crm
 hostname node{n}
-{bin}/unisono link-tools /run/sbin fence_xvm
+{bin}/unisono corosync link-tools /run/sbin fence_xvm
 mount -t overlay overlay -o lowerdir=/run/sbin:/usr/sbin /usr/sbin
 mount -t overlay overlay -o lowerdir={directory}/agents:/usr/lib/ocf/resource.d \
   /usr/lib/ocf/resource.d

@@ -1,12 +1,16 @@
 """Tests of the shared accept loop. The tests act as the event loop, so no time passes."""
 
+import asyncio
 import errno
 import socket
+from contextlib import closing
+from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
-from unisono._linux.acceptor import BACKOFF_SECONDS, Acceptor
+from unisono._linux.acceptor import BACKOFF_SECONDS, Acceptor, on_socket_lost
+from unisono._linux.listen_socket import Listener
 
 
 class Harness:
@@ -91,3 +95,28 @@ def test_stop_from_callback_ends_batch() -> None:
     harness.on_accept.side_effect = lambda *_: harness.acceptor.stop()
     harness.acceptor.start()
     assert harness.poll() == 1
+
+
+async def test_lost_socket_is_reported_and_restored(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("unisono._linux.acceptor.PATH_CHECK_SECONDS", 0.005)
+    reports: asyncio.Queue[bool] = asyncio.Queue()
+    accepted: asyncio.Queue[socket.socket] = asyncio.Queue()
+    path = tmp_path / "run" / "a.sock"
+    path.parent.mkdir(0o755)
+    with closing(Listener(f"unix:{path}", mode=0o606)) as listener:
+        token = on_socket_lost.set(lambda _text, is_restored: reports.put_nowait(is_restored))
+        server = Acceptor(listener.socket, lambda stream, _: accepted.put_nowait(stream))
+        on_socket_lost.reset(token)
+        server.start()
+        path.parent.rename(tmp_path / "old")
+        assert not await reports.get()
+        path.parent.mkdir(0o755)
+        assert await reports.get()
+        assert path.stat().st_mode & 0o777 == 0o606
+        with socket.socket(socket.AF_UNIX) as client:
+            client.connect(str(path))
+            (await accepted.get()).close()
+        server.stop()
+    assert not path.exists()

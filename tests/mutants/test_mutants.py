@@ -9,6 +9,7 @@ from tests.mutants.ais import AIS, AIS_GROUP
 from tests.mutants.catalogue import MUTANTS, PACKAGES
 from tests.mutants.cuts import CUTS
 from tests.mutants.fencing import RULES
+from tests.mutants.intruders import INTRUDERS
 from tests.mutants.membership import CONSENSUS_TIMEOUT, JOIN_NOT_REPEATED
 from tests.mutants.mutant import Mutant, SnippetMismatch
 from tests.mutants.ordering import CARGO
@@ -27,7 +28,8 @@ def test_mutant_names_are_unique() -> None:
 
 def test_every_mutant_applies() -> None:
     """A stale snippet raises SnippetMismatch. Only the slow tests run the mutated code."""
-    for mutant in (*MUTANTS.values(), *AIS, *AIS_GROUP, *CARGO, *CUTS, *RULES, *REPLICATION):
+    store = *REPLICATION, *INTRUDERS
+    for mutant in (*MUTANTS.values(), *AIS, *AIS_GROUP, *CARGO, *CUTS, *RULES, *store):
         with mutant.applied():
             pass
 

@@ -117,8 +117,8 @@ find /usr/lib/python3/dist-packages/unisono -name '*.py' -exec cp /run/bad {} ';
 USE_DAEMONS = """
 export PYTHONPATH=/opt
 unisono ais status; unisono ais list
-unisono set prices tea 3; unisono lock till -- true; unisono locks
-unisono store backup /var/lib/unisono-member /run/backup; rm /run/backup
+unisono data set prices tea 3; unisono lock till -- true; unisono admin locks
+unisono admin backup /var/lib/unisono-member /run/backup; rm /run/backup
 unisono fence status web1 --ipaddr 127.0.0.1
 python3 -c 'from urllib.request import urlopen; urlopen("http://127.0.0.1:9166/metrics").read()'
 """
@@ -437,7 +437,7 @@ def test_upgrade_and_downgrade_restart_nothing(next_debs: Path, node: Container)
     for directory, suffix in (("/debs/next", True), ("/debs", False)):
         output = apt(node, f"install --allow-downgrades {directory}/*.deb")
         assert "corosync.service runs the previous version" in output
-        assert ("+next" in node.check("unisono version")) == suffix
+        assert ("+next" in node.check("unisono --version")) == suffix
         node.check(f"{USE_DAEMONS}\ntest -e /run/resource; test ! -e /run/stopped")
         assert node.check(show) == before
 
@@ -452,7 +452,7 @@ def test_running_daemons_do_not_need_their_files(node: Container) -> None:
     """An upgrade replaces the modules, and a new one may not work with the old ones."""
     apt(node, THERE)
     node.check(f"{CONFIGURE}{CONFIGURE_DAEMONS}\nsystemctl start corosync {OTHER_DAEMONS}")
-    node.wait_until("unisono ais status && unisono store status /var/lib/unisono-member")
+    node.wait_until("unisono ais status && unisono admin status /var/lib/unisono-member")
     node.check(BREAK_MODULES)
     node.wait_until(USE_DAEMONS)
     node.check("""export PYTHONPATH=/opt
@@ -540,7 +540,7 @@ def test_packaged_units_survive_the_fencing_of_one_of_two_nodes(layer: Path) -> 
             each.check(f"{configure}{CONFIGURE_DAEMONS}\nsystemctl start corosync")
             each.check("systemctl start --no-block unisono-aisd unisono-member")
         start_resource(one, with_sbd=False)
-        two.wait_until("unisono ais list && unisono set prices tea 3")
+        two.wait_until("unisono ais list && unisono data set prices tea 3")
         one.check(f"cibadmin --create --scope resources {disk}")
         two.check("ip link set eth0 down")
         one.wait_until("unisono ais status 2>&1 | grep 'to be fenced'")
@@ -548,5 +548,5 @@ def test_packaged_units_survive_the_fencing_of_one_of_two_nodes(layer: Path) -> 
         one.wait_until("journalctl -u unisono-pair | grep 'by disk leaves the host running'")
         one.check("test ! -e /run/unisono-pair/peer-fenced")
         one.check(f"cibadmin --delete {disk}")
-        one.wait_until("unisono ais list && unisono set prices milk 1")
-        assert one.check("unisono get prices tea").strip('"') == "3"
+        one.wait_until("unisono ais list && unisono data set prices milk 1")
+        assert one.check("unisono data get prices tea").strip('"') == "3"

@@ -19,7 +19,7 @@ from unisono.replicated._log.storage.layout import RESTORE_MARKER
 pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(1800)]
 SET_UP = {
     "unisono-aisd": """
-        unisono keygen -k /etc/unisono-aisd.key; chown unisono-aisd /etc/unisono-aisd.key
+        unisono auth keygen -k /etc/unisono-aisd.key; chown unisono-aisd /etc/unisono-aisd.key
         printf 'ais {\\nadmit: uid=root\\n}\\n' >/etc/unisono-aisd.conf
         printf 'logging {\\nto_syslog: yes\\n}' >>/etc/unisono-aisd.conf
     """,
@@ -30,7 +30,7 @@ SET_UP = {
 PROBES = {
     "unisono-aisd": "unisono ais status && unisono ais list",
     "unisono-fenced": "unisono fence list --ipaddr 127.0.0.1 | grep web1",
-    "unisono-member": "unisono set shop colour red && unisono get shop colour | grep red",
+    "unisono-member": "unisono data set shop colour red && unisono data get shop colour | grep red",
     "unisono-metrics": "exec 3<>/dev/tcp/127.0.0.1/9166; "
     "printf 'GET /metrics HTTP/1.0\\r\\n\\r\\n' >&3; grep '^unisono_up 1' <&3",
 }

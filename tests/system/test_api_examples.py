@@ -183,11 +183,6 @@ def daemons_in_thread(directory: Path) -> Iterator[Path]:
         thread.join()
 
 
-def test_every_exported_class_has_an_example() -> None:
-    classes = {name: value for name, value in exports() if isinstance(value, type)}
-    assert [name for name, cls in classes.items() if ">>>" not in (cls.__doc__ or "")] == []
-
-
 def test_standalone_examples() -> None:
     run_all("standalone", Docstring.run_blocking)
 

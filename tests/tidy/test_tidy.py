@@ -82,6 +82,17 @@ def test_link_check_finds_missing_files_and_headings(tmp_path: Path) -> None:
     assert list(broken_links(page)) == ["#other", "missing.md"]
 
 
+def test_every_guarantee_links_to_an_existing_test() -> None:
+    page = ROOT / "docs" / "reference" / "guarantees.md"
+    guarantees = re.findall(r"(?m)^\* .*(?:\n  .*)*", page.read_text())
+    assert guarantees
+    for guarantee in guarantees:
+        links = re.findall(r"\[`(\w+)`\]\(\.\./\.\./(tests/\S+\.py)\)", guarantee)
+        assert links, f"no test for: {guarantee}"
+        for name, file in links:
+            assert f"def {name}(" in (ROOT / file).read_text(), f"{file} has no {name}"
+
+
 def test_modules_have_no_import_cycles() -> None:
     """Imports in functions and under TYPE_CHECKING count too."""
     graph = grimp.build_graph("unisono", cache_dir=None)

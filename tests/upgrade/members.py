@@ -21,7 +21,10 @@ class Members(Deployment):
         self._ids: dict[int, tuple[str, str]] = {}
 
     def _status(self, n: int) -> Any:
-        return self.hosts.query(n, self.other_release(n), "store", "status", DATA_DIR)
+        release = self.other_release(n)
+        if self.old.version == "0.2.0":  # its members have another control protocol
+            release = self.installed[n]
+        return self.hosts.query(n, release, "store", "status", DATA_DIR)
 
     def _complete_status(self, n: int) -> Any:
         """Return a member's status, or None unless it shows all voters as present."""

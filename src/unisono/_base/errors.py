@@ -126,6 +126,21 @@ class UsageError(UnisonoError):
     """
 
 
+class ObjectDeleted(UsageError):
+    """The object that a mirror was following has been deleted. A new mirror creates it again.
+
+    Example:
+        >>> class Empty(unisono.Replicated):
+        ...     pass
+        >>> mirror = await cluster.mirror("empty", Empty)
+        >>> await cluster.delete("empty")
+        True
+        >>> await mirror.latest()
+        Traceback (most recent call last):
+        ObjectDeleted: object 'empty' has been deleted
+    """
+
+
 class ConfigError(UnisonoError):
     """The configuration is invalid. The message gives the location, key and expected value.
 

@@ -16,14 +16,23 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from unisono._base.errors import CsError, UnisonoError, WireError
+from unisono._base.errors import ConnectionLost, CsError, Unavailable, UnisonoError, WireError
 from unisono._base.event import event
 from unisono._base.wire import stream_protocol
+from unisono._cli.client_command import add_location, find_local_member, find_url
 from unisono._cli.local_config import state_directory
 from unisono._client.core import cs_error
 from unisono._client.daemon_status import find_process
-from unisono._client.discovery import ais_status_endpoint, fenced_endpoint, find_instance
+from unisono._client.discovery import (
+    MEMBER_RUN_DIR,
+    ais_status_endpoint,
+    fenced_endpoint,
+    find_instance,
+    member_socket,
+    status_endpoint,
+)
 from unisono._client.request import REQUEST_ID, call
+from unisono._client.url import URL_VARIABLE, parse_url
 from unisono._os.process_identity import boot_id, start_ticks
 from unisono._runtime.blackbox.dump_directory import (
     DUMP_SIGNAL,
@@ -31,14 +40,16 @@ from unisono._runtime.blackbox.dump_directory import (
     dump_subdirectory,
     list_dumps,
 )
+from unisono._runtime.blackbox.file_blackbox import CURRENT, PREVIOUS, to_dump
 from unisono._runtime.blackbox.formatting import format_records
 from unisono._runtime.blackbox.save_directory import SUBDIRECTORY, list_saves
 from unisono._runtime.blackbox.wire.dump import Dump, decode_dump, is_dump
-from unisono._runtime.blackbox.wire.dump_file import DIED
+from unisono._runtime.blackbox.wire.dump_file import DIED, REQUESTED
 from unisono._runtime.blackbox.wire.entry import PRIORITIES, Entry
 from unisono._runtime.blackbox.wire.libqb import decode_libqb, encode_libqb, is_libqb
-from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser, add_instance, report_error
+from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser, report_error
 from unisono._runtime.limits import LIBQB_DUMP_BYTES_MAX
+from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
 
 EXIT_DAMAGED: Final = 2
 _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun",
@@ -53,6 +64,8 @@ STATE_DIRECTORIES: Final = {
     "unisono-aisd": Path("/var/lib/unisono-aisd"),
 }
 """The default state directories of the daemons other than unisonod."""
+MEMBER: Final = "unisono-member"
+MEMBER_DATA_DIR: Final = Path("/var/lib/unisono-member")
 _STATUS_ENDPOINTS: Final = {"unisono-fenced": fenced_endpoint, "unisono-aisd": ais_status_endpoint}
 
 
@@ -76,7 +89,7 @@ def parser() -> CommandParser:
     parser = CommandParser(
         "blackbox",
         "Print a blackbox dump, which contains the last events and log lines before a daemon "
-        "crashed. Dumps written by Corosync and Pacemaker are also supported.",
+        "or a member crashed. Dumps written by Corosync and Pacemaker are also supported.",
         {
             0: "the dump is intact",
             EXIT_FAILED: "no dump was found",
@@ -84,13 +97,20 @@ def parser() -> CommandParser:
         },
     )
     parser.add_argument(
-        "file", nargs="?", type=Path, metavar="FILE", help="dump file (default: the newest dump)"
+        "file",
+        nargs="?",
+        type=Path,
+        metavar="FILE",
+        help="dump file, or the data directory of a member (default: the newest dump)",
     )
-    add_instance(parser)
+    add_location(parser.add_argument_group("connection"))
+    parser.set_defaults(path=None, timeout=MEMBER_SECONDS_MAX)
     parser.add_argument(
         "--daemon",
-        choices=("unisonod", *STATE_DIRECTORIES),
-        help="the daemon whose newest dump to print (default unisonod)",
+        choices=("unisonod", *STATE_DIRECTORIES, MEMBER),
+        metavar="NAME",
+        help=f"whose newest dump to print: unisonod, {', '.join(STATE_DIRECTORIES)} or {MEMBER} "
+        "(default: unisonod, or else the local member)",
     )
     parser.add_argument("--json", action="store_true", help="print JSON")
     parser.add_argument(
@@ -106,6 +126,7 @@ def parser() -> CommandParser:
 
 
 REQUEST_SECONDS_MAX: Final = 30.0
+MEMBER_SECONDS_MAX: Final = 5.0
 POLL_INTERVAL_SECONDS: Final = 0.05
 RESEND_SECONDS: Final = 2.0
 """Interval between dump signals. A daemon ignores one that closely follows another."""
@@ -249,7 +270,7 @@ def _log(text: str) -> None:
     print(f"unisono blackbox: {text}", file=sys.stderr)
 
 
-def _headline(path: Path, decoded: DecodedDump) -> str:
+def _headline(path: Path | str, decoded: DecodedDump) -> str:
     if not decoded.metadata:
         return f"{path}: {len(decoded.entries)} entries in libqb format"
     metadata = decoded.metadata
@@ -268,7 +289,7 @@ def _headline(path: Path, decoded: DecodedDump) -> str:
     return f"{path}: {count} entries of {origin}; {cause}{running_note}"
 
 
-def _print(path: Path, decoded: DecodedDump, *, as_json: bool) -> None:
+def _print(path: Path | str, decoded: DecodedDump, *, as_json: bool) -> None:
     if as_json:
         fields = ("when_ns", "priority", "function", "line", "tag", "text")
         entries = [{name: getattr(entry, name) for name in fields} for entry in decoded.entries]
@@ -305,11 +326,83 @@ def _locate_dump(instance: Path | None, daemon: str | None, *, request: bool) ->
     return newest_dump(instance or state_directory(), hint)
 
 
-def _run(options: argparse.Namespace) -> int:
-    path: Path = options.file or _locate_dump(
-        find_instance(options.instance), options.daemon, request=options.request
-    )
+def _read_member_file(path: Path) -> bytes:
+    """Return the dump in a file, which may be one that a member is still writing."""
     data = read_file(path)
+    with suppress(WireError):
+        if not is_dump(data) and _metadata(decode_dump(to_dump(data)))["running"]:
+            return to_dump(data, REQUESTED)
+    return to_dump(data)
+
+
+def _read_member_directory(directory: Path, *, is_current: bool) -> tuple[Path, bytes]:
+    """Return the dump of the last run that has failed, or else of the current one."""
+    present = {each.name for each in directory.iterdir()}
+    names = [CURRENT] if is_current else [CURRENT, PREVIOUS]
+    found = [(directory / x, _read_member_file(directory / x)) for x in names if x in present]
+    if not found:
+        raise DumpError(f"{directory} contains no blackbox: no member runs or has crashed there")
+    with suppress(WireError):
+        if decode_dump(found[0][1]).reason == DIED:
+            return found[0]
+    return found[-1]
+
+
+def _ask_member(options: argparse.Namespace) -> tuple[Path | str, bytes]:
+    from unisono._cli.store.requests import reach_member, request
+
+    url = find_url(options)
+    target = parse_url(url, {})
+    sockets = [Path(x.removeprefix("unix:")) for x in target.addresses if x.startswith("unix:")]
+    if not target.addresses:
+        namespace = options.namespace or DEFAULT_NAMESPACE
+        sockets = [member_socket(find_instance(target.instance), namespace)]
+    try:
+        with reach_member(options):
+            return url, request(options, "blackbox", (options.request,), bytes)
+    except (ConnectionLost, Unavailable) as error:
+        directories = [Path(f"{each}.store") for each in sockets]
+        directories += [sockets[0].with_name("data")] if options.shared else []
+        directories += [MEMBER_DATA_DIR for each in sockets if each.parent == MEMBER_RUN_DIR]
+        for directory in filter(os.path.isdir, directories):
+            return _read_member_directory(directory, is_current=options.request)
+        raise DumpError(f"{error}; pass its data directory if the member has stopped") from None
+
+
+def _fetch(options: argparse.Namespace) -> tuple[Path | str, bytes]:
+    """Return the selected dump and its origin."""
+    if options.file and options.file.is_dir():
+        return _read_member_directory(options.file, is_current=options.request)
+    if options.file:
+        return options.file, _read_member_file(options.file)
+    is_default = not (options.daemon or options.instance)
+    is_in_environment = is_default and os.environ.get(URL_VARIABLE, "").startswith(("tls", "unix"))
+    if options.daemon == MEMBER or _names_member(options) or is_in_environment:
+        return _ask_member(options)
+    instance = find_instance(options.instance)
+    try:
+        path = _locate_dump(instance, options.daemon, request=options.request)
+    except (DumpError, ConnectionLost):
+        if options.daemon or instance or _runs_ring_daemon() or not find_local_member(options):
+            raise
+        return _ask_member(options)
+    return path, read_file(path)
+
+
+def _names_member(options: argparse.Namespace) -> bool:
+    return bool(options.url or options.shared or options.credentials or options.namespace)
+
+
+def _runs_ring_daemon() -> bool:
+    try:
+        find_process(status_endpoint(None))
+    except ConnectionLost:
+        return False
+    return True
+
+
+def _run(options: argparse.Namespace) -> int:
+    path, data = _fetch(options)
     try:
         decoded = decode_any_dump(data)
     except WireError as error:
@@ -331,7 +424,10 @@ def run(arguments: Sequence[str]) -> int:
     """Print or convert a dump and return the exit status."""
     command = parser()
     options = command.parse_args(arguments)
-    if options.file and (options.request or options.instance or options.daemon):
+    if _names_member(options) and (options.file or options.daemon not in (None, MEMBER)):
+        command.error("options such as --url cannot be combined with FILE or another --daemon")
+    is_live = options.request and not (options.file and options.file.is_dir())
+    if options.file and (is_live or options.instance or options.daemon):
         command.error("FILE cannot be combined with --request, --instance or --daemon")
     try:
         return _run(options)

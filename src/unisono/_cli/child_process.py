@@ -1,4 +1,4 @@
-"""Child processes and their temporary directory, for `unisono run`, the demos and tests."""
+"""Child processes and their temporary directory, for `unisono dev run`, the demos and tests."""
 
 import os
 import shutil

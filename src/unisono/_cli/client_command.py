@@ -4,10 +4,10 @@ import argparse
 import asyncio
 import logging
 import os
-from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack, closing, contextmanager
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote
 
 import unisono
@@ -19,14 +19,25 @@ from unisono._base.errors import (
     UsageError,
 )
 from unisono._cli.lock.statuses import UNAVAILABLE
-from unisono._client.discovery import SYSTEM_MEMBER_SOCKET, find_instance, member_socket
+from unisono._client.discovery import (
+    SYSTEM_MEMBER_SOCKET,
+    cpg_endpoint,
+    find_instance,
+    member_socket,
+    stream_endpoint,
+)
 from unisono._client.url import DAEMON, URL_VARIABLE, format_url, private_socket
 from unisono._linux.command import between
+from unisono._linux.qb.endpoint import Endpoint
 from unisono._runtime.cli_arguments import EXIT_USAGE, add_instance, report_error
 from unisono._runtime.printable import printable
 from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
 from unisono.replicated._client.remote.addresses import UNIX
 
+if TYPE_CHECKING:
+    from unisono import blocking
+
+CONNECT_SECONDS: Final = 10.0
 EXIT_REFUSED: Final = 4
 EXIT_UNKNOWN: Final = 75
 STATUSES: Final = {
@@ -42,15 +53,18 @@ def add_location(group: argparse._ArgumentGroup) -> None:
         "--url",
         metavar="URL",
         help=f"tls://HOST:PORT,..., unix:PATH or daemon: (default: ${URL_VARIABLE}, or the member "
-        "of $UNISONO_INSTANCE, the current user's own, or that of the system-wide daemon)",
+        "of $UNISONO_INSTANCE, the current user's own, the system-wide one, or that of shared())",
     )
     group.add_argument(
         "--credentials",
         type=Path,
         metavar="FILE",
-        help="file from `unisono credentials`, for tls:// (default: $UNISONO_CREDENTIALS)",
+        help="file from `unisono auth credentials`, for tls:// (default: $UNISONO_CREDENTIALS)",
     )
     add_instance(group)
+    group.add_argument(
+        "--shared", metavar="NAME", help="use the member that shared(NAME) runs for this user"
+    )
     group.add_argument(
         "--namespace",
         metavar="NAME",
@@ -72,31 +86,100 @@ def add_connection(parser: argparse.ArgumentParser, timeout: float = 10.0) -> No
     parser.add_argument("--json", action="store_true", help="print JSON")
 
 
-def find_url(options: argparse.Namespace) -> str:
-    """Return the URL that the options select. Raises UsageError if they contradict each other."""
-    if options.url and options.instance:
-        raise UsageError("pass either --url or --instance, not both")
+def has_location(options: argparse.Namespace) -> bool:
+    """Return True if any of the options of `add_location` is given."""
+    names = "url", "credentials", "instance", "shared", "namespace"
+    return any(getattr(options, name) for name in names)
+
+
+def find_url(options: argparse.Namespace, *, may_start: bool = False) -> str:
+    """Return the URL that the options select. Raises UsageError if that is ambiguous."""
+    given = [name for name in ("url", "instance", "shared") if getattr(options, name)]
+    if len(given) > 1:
+        raise UsageError(f"pass either --{given[0]} or --{given[1]}, not both")
+    if options.shared:
+        from unisono.replicated._client.shared.directory import member_directory
+
+        return _shared_url(member_directory(options.shared))
     if url := options.url or (not options.instance and os.environ.get(URL_VARIABLE)):
         return str(url)
     if instance := find_instance(options.instance):
         return DAEMON + quote(str(instance))
+    return find_local_member(options, may_start=may_start) or DAEMON
+
+
+def find_local_member(options: argparse.Namespace, *, may_start: bool = False) -> str | None:
+    """Return the URL of the member that this host offers by default, if there is one."""
     daemon = member_socket(None, options.namespace or DEFAULT_NAMESPACE)
     system = format_url([f"{UNIX}{SYSTEM_MEMBER_SOCKET}"])
     urls = {private_socket(): UNIX, daemon: DAEMON, SYSTEM_MEMBER_SOCKET: system}
-    # Path.exists would raise without permission.
-    return urls[next(filter(os.path.exists, urls), daemon)]
+    for path in filter(os.path.exists, urls):  # Path.exists would raise without permission
+        return urls[path]
+    return _find_shared_member(may_start=may_start)
+
+
+def _find_shared_member(*, may_start: bool) -> str | None:
+    from unisono._cli.local_config import configuration_file
+    from unisono.replicated._client.shared.directory import list_member_directories
+
+    found = [x for x in list_member_directories() if _is_listening(Endpoint("", x / "member.sock"))]
+    if not found or any(map(_is_listening, (stream_endpoint(None), cpg_endpoint(None)))):
+        return None
+    names = ", ".join(each.name.rpartition("-")[0] for each in found)
+    # A lock must not move to another cluster just because the daemon is down.
+    if may_start and os.access(configuration_file(), os.F_OK):
+        raise ConnectionLost(f"the daemon is not running; to use {names}, pass --shared NAME")
+    if len(found) > 1:
+        raise UsageError(f"several members of shared() are running ({names}): pass --shared NAME")
+    return _shared_url(found[0])
+
+
+def _shared_url(directory: Path) -> str:
+    return format_url([f"{UNIX}{directory}/member.sock"]) + f"?member_uid={os.geteuid()}"
+
+
+def _is_listening(endpoint: Endpoint) -> bool:
+    try:
+        endpoint.connect(1.0).close()
+    except OSError as error:
+        return isinstance(error, BlockingIOError | PermissionError)
+    return True
+
+
+def _describe_client(options: argparse.Namespace, *, may_start: bool) -> dict[str, Any]:
+    url = find_url(options, may_start=may_start)
+    more = {"start": False} if url.startswith((DAEMON, "/")) and not may_start else {}
+    return {"url": url, "credentials": options.credentials, "namespace": options.namespace, **more}
 
 
 def connect(
     options: argparse.Namespace, *, may_start: bool = False, **more: Any
 ) -> "unisono.Cluster":
     """Return a client of the selected members. `may_start` lets it start a daemon's member."""
-    url = find_url(options)
-    if url.startswith((DAEMON, "/")) and not may_start:
-        more["start"] = False
-    return unisono.connect(
-        url, credentials=options.credentials, namespace=options.namespace, **more
-    )
+    return unisono.connect(**_describe_client(options, may_start=may_start), **more)
+
+
+@contextmanager
+def connect_blocking(options: argparse.Namespace) -> "Iterator[blocking.Cluster]":
+    """Yield a blocking client once a member has answered, with or without a majority."""
+    from unisono import blocking
+
+    arguments = _describe_client(options, may_start=False)
+    client = blocking.connect(**arguments, timeout=min(options.timeout, CONNECT_SECONDS))
+    with _silence_library(), closing(client):
+        client._session.start()
+        yield client
+
+
+@contextmanager
+def _silence_library() -> Iterator[None]:
+    """Hide the client's log, because the final message gives the reason for a failure."""
+    logger, silence = logging.getLogger("unisono"), logging.NullHandler()
+    logger.addHandler(silence)
+    try:
+        yield
+    finally:
+        logger.removeHandler(silence)
 
 
 class Call:
@@ -113,11 +196,10 @@ def run_client(
     name: str, options: argparse.Namespace, work: Callable[[Call], Awaitable[int]]
 ) -> int:
     """Connect, run `work` within the timeout, and return its exit status or that of an error."""
-    logger, silence = logging.getLogger("unisono"), logging.NullHandler()
-    logger.addHandler(silence)  # the final message gives the reason for a failure
     try:
-        client = connect(options, timeout=options.timeout)
-        return asyncio.run(_run(client, options.timeout, work))
+        with _silence_library():
+            client = connect(options, timeout=options.timeout)
+            return asyncio.run(_run(client, options.timeout, work))
     except UnisonoError as error:
         report_error(name, printable(str(error)), as_json=options.json)
         if isinstance(error, Unavailable | ConnectionLost):
@@ -125,8 +207,6 @@ def run_client(
         if isinstance(error, CommitUnknown):
             return EXIT_UNKNOWN
         return EXIT_USAGE if isinstance(error, UsageError) else EXIT_REFUSED
-    finally:
-        logger.removeHandler(silence)
 
 
 async def _run(

@@ -1,4 +1,4 @@
-"""`unisono keygen`: generate a cluster authkey or, with `--node`, a node's key pair."""
+"""`unisono auth keygen`: generate a cluster authkey or, with `--node`, a node's key pair."""
 
 import argparse
 import os
@@ -32,7 +32,7 @@ EXIT_NOT_WRITTEN: Final = 4
 def parser() -> CommandParser:
     """Build the argument parser."""
     parser = CommandParser(
-        "keygen",
+        "auth keygen",
         "Generate the secret key that all nodes of a cluster share, and write it to a file that "
         "only its owner can read.",
         {
@@ -118,7 +118,7 @@ def _run_cluster(options: argparse.Namespace, config: Path) -> int:
     try:
         key = _read_random(options.random_file, size)
     except (OSError, UsageError) as error:
-        print(f"unisono keygen: cannot create a key: {error}", file=sys.stderr)
+        print(f"unisono auth keygen: cannot create a key: {error}", file=sys.stderr)
         return EXIT_BAD_OPTION
     if status := _write(
         path,
@@ -146,7 +146,7 @@ def _run_node(options: argparse.Namespace, config: Path) -> int:
     try:
         key = _read_random(options.random_file, KEY_BYTES)
     except (OSError, UsageError) as error:
-        print(f"unisono keygen: cannot create a key: {error}", file=sys.stderr)
+        print(f"unisono auth keygen: cannot create a key: {error}", file=sys.stderr)
         return EXIT_BAD_OPTION
     if status := _write(
         path,
@@ -185,13 +185,15 @@ def _write(path: Path, key: bytes, reason: str, *, replace: bool) -> int:
         write_key_file(path, key, replace=replace)
     except FileExistsError:
         print(
-            f"unisono keygen: {path} exists: {reason}. Use --force to replace it.",
+            f"unisono auth keygen: {path} exists: {reason}. Use --force to replace it.",
             file=sys.stderr,
         )
         return EXIT_NOT_CREATED
     except OSError as error:
         remedy = "" if path.parent.is_dir() else f"; run `mkdir -p {path.parent}` as root"
-        print(f"unisono keygen: cannot write {path}: {error.strerror}{remedy}", file=sys.stderr)
+        print(
+            f"unisono auth keygen: cannot write {path}: {error.strerror}{remedy}", file=sys.stderr
+        )
         return EXIT_NOT_WRITTEN if path.parent.is_dir() else EXIT_NOT_CREATED
     return 0
 

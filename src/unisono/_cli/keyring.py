@@ -1,23 +1,33 @@
-"""`unisono keyring`: show and rotate the authkeys of a running cluster."""
+"""`unisono auth keyring`: show and rotate the authkeys of a running cluster."""
 
 import argparse
 import json
 import os
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import nullcontext, suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from unisono._base.crypto.keys import AUTHKEY_BYTES_MAX
+from unisono._base.crypto.keys import AUTHKEY_BYTES_MAX, expand_hex_key
 from unisono._base.errors import CsError, UnisonoError, UsageError
 from unisono._base.limits import KEYRING_SECONDS_MAX
 from unisono._base.wire.stream_protocol import Verb
-from unisono._client.discovery import find_instance
+from unisono._cli.client_command import add_location, connect_blocking, find_url, has_location
+from unisono._client.discovery import find_instance, member_socket, stream_endpoint
 from unisono._client.keyring import KeyringResponse, send_keyring_command
+from unisono._client.url import DAEMON, URL_VARIABLE, parse_url
 from unisono._linux.command import between
 from unisono._linux.key_file import read_key_file
-from unisono._runtime.cli_arguments import CommandParser, add_instance, report_error
+from unisono._runtime.cli_arguments import CommandParser, report_error
+from unisono._runtime.printable import printable
+from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
 
+if TYPE_CHECKING:
+    from unisono.replicated._server.admin.key_rotation import KeyCensus
+
+T = TypeVar("T")
+ROLES: Final = "active", "next", "previous"
 SECONDS_DEFAULT: Final = 30.0
 SECONDS_MIN: Final = 0.1
 KEY_BYTES: Final = 256
@@ -40,7 +50,12 @@ def _fingerprint(text: str) -> bytes:
 def parser() -> CommandParser:
     """Build the argument parser."""
     common = argparse.ArgumentParser(add_help=False)
-    add_instance(common)
+    location = common.add_argument_group("connection")
+    add_location(location)
+    location.add_argument(
+        "--data-dir", dest="path", type=Path, metavar="DIR", help="use the member that runs here"
+    )
+    common.set_defaults(timeout=SECONDS_DEFAULT, force=False, generate=False, file=None, kid=b"")
     common.add_argument("--json", action="store_true", help="print the result as JSON")
     change = argparse.ArgumentParser(add_help=False, parents=[common])
     change.add_argument(
@@ -51,12 +66,13 @@ def parser() -> CommandParser:
         help=f"how long to wait for the other nodes (default {SECONDS_DEFAULT:g})",
     )
     change.add_argument(
-        "--force", action="store_true", help="proceed even if some nodes do not have the key"
+        "--force", action="store_true", help="proceed even if that shuts out nodes or clients"
     )
     parser = CommandParser(
-        "keyring",
+        "auth keyring",
         "Rotate the cluster key without downtime: install the new key, switch to it with `use`, "
-        "then remove the old one.",
+        "replace the clients' credentials, then remove the old key. If the options lead to a "
+        "daemon or, by default, if one is running, the command applies to that daemon's key.",
         {
             0: "the command succeeded on all connected nodes",
             EXIT_REJECTED: "the command was rejected, or a node did not respond",
@@ -101,50 +117,106 @@ def run(arguments: Sequence[str]) -> int:
     options = parser().parse_args(arguments)
     verb = Verb[options.verb.upper()]
     try:
-        response = _send_command(options, verb)
+        argument = options.kid if options.file is None else _read_key(options.file)
+        if (url := _find_daemon(options)) is None:
+            response, lines = _run_on_member(options, verb, argument)
+        else:
+            instance = find_instance(parse_url(url, {}).instance)
+            response = _run_on_daemon(options, instance, verb, argument)
+            lines = _DESCRIBE[verb](response.body)
     except UnisonoError as error:
-        return report_error("keyring", error, as_json=options.json)
+        return report_error("auth keyring", error, as_json=options.json)
     if options.json:
         print(json.dumps(response.body, indent=2))
     elif response.error is CsError.OK:
-        print("\n".join(_DESCRIBE[verb](response.body)))
+        print("\n".join(map(printable, lines)))
     if response.error is not CsError.OK:
-        print(f"unisono keyring: {_format_error(response)}", file=sys.stderr)
+        print(f"unisono auth keyring: {_format_error(response)}", file=sys.stderr)
         return EXIT_REJECTED
     return 0
 
 
-def _send_command(options: argparse.Namespace, verb: Verb) -> KeyringResponse:
+def _find_daemon(options: argparse.Namespace) -> str | None:
+    """Return the URL of the selected daemon, or None if a member is selected."""
+    if options.path is not None:
+        if has_location(options):
+            raise UsageError("pass either --data-dir or the options of a connection, not both")
+        return None
+    if not (has_location(options) or os.environ.get(URL_VARIABLE)):
+        with suppress(OSError), stream_endpoint(None).connect(1.0):
+            return DAEMON
+    url = find_url(options)
+    return url if url.startswith((DAEMON, "/")) else None
+
+
+def _run_on_daemon(
+    options: argparse.Namespace, instance: Path | None, verb: Verb, argument: bytes
+) -> KeyringResponse:
     """Send the command, print progress updates and return the final response."""
-    seconds = SECONDS_DEFAULT if verb is Verb.SHOW else options.timeout
-    force = verb is not Verb.SHOW and options.force
-    argument = _key_to_install(options) if verb is Verb.INSTALL else getattr(options, "kid", b"")
+    if options.generate:
+        argument = os.urandom(KEY_BYTES)
+    if verb is Verb.REMOVE and not options.force and (text := _consult_member(options, instance)):
+        return KeyringResponse(True, CsError.BAD_OPERATION, {"text": text})
     response = KeyringResponse(True, CsError.LIBRARY, {})
     for response in send_keyring_command(
-        find_instance(options.instance), verb, argument, force=force, seconds=seconds
+        instance, verb, argument, force=options.force, seconds=options.timeout
     ):
         if not response.is_final and not options.json:
             print(f"waiting for {_format_nodes(response.body.get('missing'))}", flush=True)
     return response
 
 
-def _key_to_install(options: argparse.Namespace) -> bytes:
-    """Return the key to install, or empty bytes to resume an interrupted installation."""
-    if options.generate:
-        return os.urandom(KEY_BYTES)
-    if options.file is None:
-        return b""
-    key = read_key_file(options.file, AUTHKEY_BYTES_MAX)
-    if not key:
-        raise UsageError(f"key file {options.file} is empty")
-    return key
+def _consult_member(options: argparse.Namespace, instance: Path | None) -> str:
+    """Return why the members on a daemon still need the key that is about to be removed."""
+    if not os.access(member_socket(instance, options.namespace or DEFAULT_NAMESPACE), os.F_OK):
+        return ""
+    *_, shown = send_keyring_command(instance, Verb.SHOW, seconds=options.timeout)
+    kid = options.kid or bytes.fromhex(shown.body.get("previous") or "")
+    if not (options.url or instance):
+        options.url = DAEMON
+    try:
+        return str(_ask(options, "rotate_key", ("check", kid, False), dict[str, Any])["text"])
+    except UnisonoError as error:
+        return f"cannot ask this node's member whether it needs the key ({error}): see --force"
+
+
+def _run_on_member(
+    options: argparse.Namespace, verb: Verb, argument: bytes
+) -> tuple[KeyringResponse, Iterator[str]]:
+    from msgspec import to_builtins
+
+    from unisono.replicated._server.admin.key_rotation import KeyCensus
+
+    if verb is Verb.SHOW:
+        census = _ask(options, "keys", (), KeyCensus)
+        body = {role: census.keys.get(role) for role in ROLES} | to_builtins(census)
+        return KeyringResponse(True, CsError.OK, body), _describe_census(census)
+    step = "generate" if options.generate else options.verb
+    body = _ask(options, "rotate_key", (step, argument, options.force), dict[str, Any])
+    error = CsError.BAD_OPERATION if "text" in body else CsError.OK
+    return KeyringResponse(True, error, body), _DESCRIBE[verb](body)
+
+
+def _ask(
+    options: argparse.Namespace, method: str, arguments: tuple[object, ...], result: type[T]
+) -> T:
+    from unisono._cli.store.requests import request
+
+    with nullcontext() if options.path else connect_blocking(options) as options.client:
+        return request(options, method, arguments, result)
+
+
+def _read_key(path: Path) -> bytes:
+    if not (key := read_key_file(path, AUTHKEY_BYTES_MAX)):
+        raise UsageError(f"key file {path} is empty")
+    return expand_hex_key(key)
 
 
 def _format_error(response: KeyringResponse) -> str:
     if response.error is CsError.NOT_SUPPORTED and not response.body:
         return (
             "this daemon does not use transport ust (totem.transport); with knet, write the new "
-            "key file on all nodes, then run `unisono reload`"
+            "key file on all nodes, then run `unisono admin reload`"
         )
     text = str(response.body.get("text") or response.error.name)
     missing = response.body.get("missing")
@@ -155,14 +227,14 @@ def _format_error(response: KeyringResponse) -> str:
 
 
 def _describe_show(body: Body) -> Iterator[str]:
-    for role in ("active", "next", "previous"):
+    for role in ROLES:
         if body.get(role):
             yield f"{role:<10}{body[role]}"
     if body.get("retired"):
         yield f"{'removed':<10}{' '.join(body['retired'])}"
     yield f"{'node':<10}{'active':<10}{'next':<10}previous"
     for row in body["nodes"]:
-        kids = "".join(f"{row.get(role) or '-':<10}" for role in ("active", "next", "previous"))
+        kids = "".join(f"{row.get(role) or '-':<10}" for role in ROLES)
         absent = (
             "" if row["is_present"] else "absent; last known keys" if "active" in row else "absent"
         )
@@ -171,8 +243,27 @@ def _describe_show(body: Body) -> Iterator[str]:
         yield "The connected nodes do not all have the same keys yet."
 
 
+def _describe_census(census: "KeyCensus") -> Iterator[str]:
+    yield from (f"{role:<10}{kid}" for role, kid in census.keys.items())
+    width = 2 + max(map(len, ["member", *census.absent, *(x.name for x in census.members)]))
+    yield f"{'member':<{width}}active    next      previous  file of the active key"
+    for member in census.members:
+        kids = "".join(f"{member.keys.get(role, '-'):<10}" for role in ROLES)
+        yield f"{member.name:<{width}}{kids}{member.file or '-'}"
+    yield from (f"{name:<{width}}absent" for name in census.absent)
+    if clients := census.find_clients(census.previous):
+        yield f"clients with credentials of the previous key: {', '.join(clients)}"
+    yield from _describe_outdated(census.find_outdated())
+
+
+def _describe_outdated(names: Sequence[str]) -> Iterator[str]:
+    if names:
+        yield f"put the active key into the key file or UNISONO_KEY of {', '.join(names)}"
+
+
 def _describe_install(body: Body) -> Iterator[str]:
-    yield f"{body['kid']} is installed on {_format_nodes(body['done'])}; next: unisono keyring use"
+    nodes = _format_nodes(body["done"])
+    yield f"{body['kid']} is installed on {nodes}; next: unisono auth keyring use"
     yield from _describe_absent(body)
 
 
@@ -180,8 +271,11 @@ def _describe_use(body: Body) -> Iterator[str]:
     nodes = _format_nodes(body["done"])
     yield f"{body['kid']} is active on {nodes}; the previous key is still accepted"
     yield from _describe_absent(body)
-    if not body["absent"]:
-        yield "next: unisono keyring remove"
+    if "outdated" in body:  # only members have clients with credentials
+        yield from _describe_outdated(body["outdated"])
+        yield "next: replace the clients' credentials, then unisono auth keyring remove"
+    elif not body["absent"]:
+        yield "next: unisono auth keyring remove"
 
 
 def _describe_absent(body: Body) -> Iterator[str]:
@@ -191,6 +285,7 @@ def _describe_absent(body: Body) -> Iterator[str]:
 
 def _describe_remove(body: Body) -> Iterator[str]:
     yield f"{body['kid']} is removed from {_format_nodes(body['done'])} and no longer accepted"
+    yield from _describe_outdated(body.get("outdated", ()))
     if body["by_hand"]:
         yield (
             f"absent: {_format_nodes(body['by_hand'])}; they may not have the current key: "
@@ -206,7 +301,7 @@ _DESCRIBE: Final[dict[Verb, Callable[[Body], Iterator[str]]]] = {
 }
 
 
-def _format_nodes(nodes: Sequence[int] | None) -> str:
+def _format_nodes(nodes: Sequence[int | str] | None) -> str:
     if not nodes:
         return "no node"
     return f"node{'s' if len(nodes) > 1 else ''} {', '.join(map(str, nodes))}"

@@ -1,4 +1,4 @@
-"""`unisono listen`: print the messages and membership changes of a group."""
+"""`unisono group listen`: print the messages and membership changes of a group."""
 
 import base64
 import json
@@ -19,7 +19,7 @@ COUNT_MAX: Final = 10**12
 def parser() -> CommandParser:
     """Build the argument parser."""
     parser = CommandParser(
-        "listen",
+        "group listen",
         "Join a group and print its messages and membership changes until interrupted. Members, "
         "including this process, are shown as NODE:PID.",
         {
@@ -63,7 +63,7 @@ def run(arguments: Sequence[str]) -> int:
                     if not remaining:
                         break
     except UnisonoError as error:
-        print(f"unisono listen: {error}", file=sys.stderr)
+        print(f"unisono group listen: {error}", file=sys.stderr)
         return EXIT_FAILED
     return 0
 

@@ -1,4 +1,4 @@
-"""A cluster of daemons on the loopback interface, for `unisono run`, the demos and tests.
+"""A cluster of daemons on the loopback interface, for `unisono dev run`, the demos and tests.
 
 Each node has its own instance directory. If a daemon fails to start or rejects the current user,
 the error includes the end of its log.
@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from unisono._base.errors import ClusterError, CsError, UnisonoError
 from unisono._cli.child_process import ChildProcess, stop_all
+from unisono._client.daemon_member import ON_DEMAND_BIT
 from unisono._client.daemon_status import read_status
 from unisono._client.discovery import ais_status_endpoint, member_socket
 from unisono._client.sync.node import connect
@@ -128,9 +129,8 @@ class MembersOnDemand:
     def __init__(self, nodes: Sequence[Daemon]) -> None:
         self.started: list[ChildProcess] = []
         self._nodes = nodes
-        self._placeholders = [
-            Listener(f"{UNIX}{member_socket(node.directory, DEFAULT_NAMESPACE)}") for node in nodes
-        ]
+        paths = [member_socket(node.directory, DEFAULT_NAMESPACE) for node in nodes]
+        self._placeholders = [Listener(f"{UNIX}{x}", mode=0o600 | ON_DEMAND_BIT) for x in paths]
 
     def poll(self, seconds: float) -> None:
         """Wait for at most `seconds`, and start the members if a client has connected."""

@@ -11,64 +11,65 @@ from importlib import import_module
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from unisono._base.version import VERSION
 from unisono._linux.command import run_command
 from unisono._runtime.cli_arguments import EXIT_USAGE
 
 
 class Command(NamedTuple):
-    """A subcommand, whose module defines `run(arguments) -> int`."""
+    """A subcommand, whose module defines `run(arguments) -> int`, or a group of subcommands."""
 
     summary: str
-    module: str
+    module: str | None = None
 
 
 COMMANDS: Final[dict[str, Command]] = {
-    "demo": Command(
-        "watch replication, fencing, AIS, SAM or the blackbox handle a failure",
-        module=".demo.command",
+    "member": Command("store objects and locks, and serve clients", ".member.command"),
+    "data": Command("read, write and watch the keys of a replicated Dict"),
+    "data get": Command("print keys of a replicated Dict", ".keys.get"),
+    "data set": Command("set a key of a replicated Dict", ".keys.set"),
+    "data delete": Command("delete keys of a replicated Dict", ".keys.delete"),
+    "data watch": Command("print the changes of a replicated Dict", ".keys.watch"),
+    "lock": Command("run a command on one node at a time", ".lock.command"),
+    "group": Command("send and receive ordered messages"),
+    "group send": Command("send messages to a group", ".send"),
+    "group listen": Command("print the messages and membership changes of a group", ".listen"),
+    "status": Command("show the state of the store and the ring", ".status"),
+    "doctor": Command("find problems and suggest fixes", ".doctor.command"),
+    "view": Command("show the cluster in a web browser", ".watch.view"),
+    "metrics": Command("export metrics for Prometheus", ".metrics.command"),
+    "blackbox": Command("print the blackbox of a daemon or member", ".blackbox"),
+    "auth": Command("create and rotate keys and credentials"),
+    "auth keygen": Command("create a cluster key", ".keygen"),
+    "auth credentials": Command("create or revoke the credentials of a client", ".credentials"),
+    "auth keyring": Command("show or rotate the keys of a running cluster", ".keyring"),
+    "admin": Command("inspect, back up, repair and reconfigure a cluster", ".store.command"),
+    "admin locks": Command("list locks, or break one", ".lock.listing"),
+    "admin ready": Command("check that a member can commit", ".member.ready"),
+    "admin reload": Command("reload the configuration of all daemons", ".reload"),
+    "admin pair": Command("report that the other of two nodes has been fenced", ".pair"),
+    "dev": Command("watch a demonstration, or start a local cluster"),
+    "dev demo": Command("watch a cluster handle a failure", ".demo.command"),
+    "dev run": Command("start a local cluster for experiments and tests", ".run"),
+    "corosync": Command("run cmapctl, cfgtool, quorumtool, cpgtool or notifyd"),
+    "corosync cmapctl": Command("read and write CMAP keys", ".corosync.cmapctl"),
+    "corosync cfgtool": Command("show links or stop a daemon", ".corosync.cfgtool"),
+    "corosync quorumtool": Command("show votes and quorum", ".corosync.quorumtool"),
+    "corosync cpgtool": Command("list process groups", ".corosync.cpgtool"),
+    "corosync notifyd": Command("log cluster events", ".corosync.notifyd"),
+    "corosync link-tools": Command(
+        "create symlinks for Corosync's tools and the fencing agents", ".corosync.links"
     ),
-    "run": Command("start a local cluster for experiments and tests", module=".run"),
-    "member": Command("store objects and locks, and serve clients", module=".member.command"),
-    "ready": Command("check that a member can commit", module=".member.ready"),
-    "get": Command("print keys of a replicated Dict", module=".keys.get"),
-    "set": Command("set a key of a replicated Dict", module=".keys.set"),
-    "delete": Command("delete keys of a replicated Dict", module=".keys.delete"),
-    "watch": Command("print the changes of a replicated Dict", module=".keys.watch"),
-    "send": Command("send messages to a group", module=".send"),
-    "listen": Command("print the messages and membership changes of a group", module=".listen"),
-    "lock": Command("run a command on one node at a time", module=".lock.command"),
-    "locks": Command("list locks, or break one", module=".lock.listing"),
-    "status": Command("show members, links, groups and rates", module=".status"),
-    "view": Command("show the cluster in a web browser", module=".watch.view"),
-    "doctor": Command("check this host's daemons and suggest fixes", module=".doctor.command"),
-    "reload": Command("reload the configuration on all nodes", module=".reload"),
-    "keygen": Command("create a cluster key", module=".keygen"),
-    "credentials": Command("create or revoke the credentials of a client", module=".credentials"),
-    "keyring": Command("show or rotate the keys of a running cluster", module=".keyring"),
-    "blackbox": Command("print a daemon's blackbox dump", module=".blackbox"),
-    "store": Command("inspect, back up and repair replicated data", module=".store.command"),
-    "pair": Command("report that the other of two nodes has been fenced", module=".pair"),
     "ais": Command(
-        "inspect AIS objects, their permissions and the audit log",
-        module="unisono.ais._cli.command",
+        "inspect AIS objects, their permissions and the audit log", "unisono.ais._cli.command"
     ),
     "fence": Command(
         "control virtual machines and diagnose fencing", "unisono._fencing.cli.command"
     ),
-    "cmapctl": Command("read and write CMAP keys, like corosync-cmapctl", ".corosync.cmapctl"),
-    "cfgtool": Command("show links or stop a daemon, like corosync-cfgtool", ".corosync.cfgtool"),
-    "quorumtool": Command(
-        "show votes and quorum, like corosync-quorumtool", ".corosync.quorumtool"
-    ),
-    "cpgtool": Command("list process groups, like corosync-cpgtool", ".corosync.cpgtool"),
-    "notifyd": Command("log cluster events, like corosync-notifyd", ".corosync.notifyd"),
-    "link-tools": Command(
-        "create symlinks for Corosync's tools and the fencing agents", ".corosync.links"
-    ),
-    "metrics": Command("export metrics for Prometheus", module=".metrics.command"),
-    "version": Command("print the version", module=".version"),
 }
-"""The subcommands, in the order of the help text."""
+"""The subcommands by their full names, in the order of the help text."""
+_ALIASES: Final = {name.split()[-1]: name for name in COMMANDS} | {"store": "admin"}
+"""A group's name may be left out, as in the scripts, units and probes written for release 0.2."""
 TOOLS: Final = {
     "corosync": "cluster_daemon",
     "corosync-blackbox": "recorder",
@@ -83,12 +84,23 @@ TOOLS: Final = {
 """The module in `unisono._cli.corosync` that implements each Corosync program."""
 
 
-def usage() -> str:
-    """Return the top-level help text."""
-    rows = "\n".join(f"  {name:<10} {command.summary}" for name, command in COMMANDS.items())
+def list_commands(group: str = "") -> dict[str, str]:
+    """Return the summaries of the commands in a group, or at the top level, by their last word."""
+    return {
+        name.split()[-1]: command.summary
+        for name, command in COMMANDS.items()
+        if name.rpartition(" ")[0] == group
+    }
+
+
+def usage(group: str = "") -> str:
+    """Return the help text of a group, or of the top level."""
+    program = f"unisono {group}".strip()
+    rows = "\n".join(f"  {name:<12} {summary}" for name, summary in list_commands(group).items())
+    hint = "" if group else " To start the daemon, run `unisonod`."
     return (
-        f"usage: unisono COMMAND [ARGUMENT ...]\n\n{rows}\n\nRun `unisono COMMAND --help` for "
-        "details. To start the daemon, run `unisonod`."
+        f"usage: {program} COMMAND [ARGUMENT ...]\n\n{rows}\n\n"
+        f"Run `{program} COMMAND --help` for details.{hint}"
     )
 
 
@@ -113,25 +125,32 @@ def _load(module: str) -> Callable[[Sequence[str]], int]:
     return run
 
 
-def _suggestion(name: str) -> str:
+def _explain(group: str, word: str | None) -> int:
+    """Respond to a word that names no command in `group`, and return the exit status."""
+    if word is None or word in {"-h", "--help", "help"}:
+        print(usage(group))
+        return 0 if word else EXIT_USAGE
     from difflib import get_close_matches
 
-    matches = get_close_matches(name, COMMANDS, n=1)
-    return f"; did you mean {matches[0]!r}?" if matches else "; `unisono --help` lists all commands"
+    program = f"unisono {group}".strip()
+    hint = f"`{program} --help` lists all commands"
+    if matches := get_close_matches(word, _ALIASES, n=1):
+        hint = f"did you mean {_ALIASES[matches[0]]!r}?"
+    print(f"{program}: unknown command {word!r}; {hint}", file=sys.stderr)
+    return EXIT_USAGE
 
 
 def _run(argv: Sequence[str]) -> int:
-    if argv[:1] == ["help"] and argv[1:]:
-        argv = [argv[1], "--help"]
-    if not argv or argv[0] in {"-h", "--help", "help"}:
-        print(usage())
-        return 0 if argv else EXIT_USAGE
-    name = "version" if argv[0] in {"-V", "--version"} else argv[0]
-    command = COMMANDS.get(name)
-    if command is None:
-        print(f"unisono: unknown command {name!r}{_suggestion(name)}", file=sys.stderr)
-        return EXIT_USAGE
-    return _load(command.module)(list(argv[1:]))
+    words = [*argv[1:], "--help"] if argv and argv[0] == "help" else [*argv]
+    if words and words[0] in {"-V", "--version", "version"}:
+        print(f"unisono {VERSION}")
+        return 0
+    name = _ALIASES[words.pop(0)] if words and words[0] in _ALIASES else ""
+    if words and f"{name} {words[0]}" in COMMANDS:
+        name += f" {words.pop(0)}"
+    if name and (module := COMMANDS[name].module):
+        return _load(module)(words)
+    return _explain(name, next(iter(words), None))
 
 
 def main(argv: Sequence[str] | None = None) -> int:

@@ -1,4 +1,4 @@
-"""`unisono pair`: tell the replicas on one of two nodes that the other has been fenced."""
+"""`unisono admin pair`: tell the replicas on one of two nodes that the other has been fenced."""
 
 import asyncio
 import logging
@@ -36,14 +36,14 @@ QUERY_SECONDS_MAX: Final = 10.0
 _NOT_BY_FENCING: Final = {
     Authority.NONE: "this is not a ring of two nodes with quorum.two_node",
     Authority.DEVICE: "the quorum device decides which node continues, and may have chosen the "
-    "other before it failed. If its data is lost, use `unisono store force-new-cluster`",
+    "other before it failed. If its data is lost, use `unisono admin force-new-cluster`",
 }
 
 
 def parser() -> CommandParser:
     """Build the argument parser."""
     parser = CommandParser(
-        "pair",
+        "admin pair",
         "Tell the AIS daemon and the members on this node that the other node of a two_node ring "
         "has lost power, so that they can continue alone. A replica that may be stale still "
         "refuses to serve. This command needs root, and never fences a node itself.",
@@ -84,8 +84,10 @@ def run(arguments: Sequence[str]) -> int:
             asyncio.run(_Watcher(instance).run(sources))
         else:
             print("Nothing to watch: Pacemaker is not installed, and no other source is given.")
+    except PermissionError as error:
+        return report_error("admin pair", f"{error}: run this command as root")
     except (UnisonoError, OSError) as error:
-        return report_error("pair", str(error), as_json=False)
+        return report_error("admin pair", str(error), as_json=False)
     return 0
 
 

@@ -1,4 +1,4 @@
-"""`unisono reload`: reload the configuration atomically on all nodes.
+"""`unisono admin reload`: reload the configuration atomically on all nodes.
 
 Unlike `corosync-cfgtool -R`, which reports only the local result, this command reports the outcome
 on every node. It exits with 0 if the changes were applied and with 1 if no node changed anything.
@@ -25,7 +25,7 @@ Outcome = Mapping[str, Any]
 def parser() -> CommandParser:
     """Build the argument parser."""
     parser = CommandParser(
-        "reload",
+        "admin reload",
         "Reload the configuration file on every node. The changes are applied on all nodes or on "
         "none: if any node's file is invalid, needs a restart or has different quorum settings, "
         "the reload is rejected.",
@@ -42,13 +42,13 @@ def run(arguments: Sequence[str]) -> int:
     try:
         error, outcome = request_reload(find_instance(options.instance))
     except UnisonoError as failure:
-        return report_error("reload", failure, as_json=options.json)
+        return report_error("admin reload", failure, as_json=options.json)
     if options.json:
         print(json.dumps(outcome, indent=2))
     else:
         print("\n".join(describe(outcome)))
     if error is not CsError.OK:
-        print(f"unisono reload: {outcome['text']}", file=sys.stderr)
+        print(f"unisono admin reload: {outcome['text']}", file=sys.stderr)
         return EXIT_REJECTED
     return 0
 
@@ -72,7 +72,7 @@ def request_reload(directory: Path | None) -> tuple[CsError, Outcome]:
 
 
 def _log_waiting(text: str) -> None:
-    print(f"unisono reload: waiting for {text} ...", file=sys.stderr, flush=True)
+    print(f"unisono admin reload: waiting for {text} ...", file=sys.stderr, flush=True)
 
 
 def describe(outcome: Outcome) -> Iterator[str]:

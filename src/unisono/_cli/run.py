@@ -1,4 +1,4 @@
-"""`unisono run`: run a temporary cluster of daemons on the local host."""
+"""`unisono dev run`: run a temporary cluster of daemons on the local host."""
 
 import argparse
 import os
@@ -41,7 +41,7 @@ SIGNAL_EXIT_OFFSET: Final = 128
 def parser() -> CommandParser:
     """Build the argument parser."""
     parser = CommandParser(
-        "run",
+        "dev run",
         "Start a cluster on this host, for experiments and tests. Each node runs unisonod and "
         "unisono-aisd, and `unisono member` from the first use of an object or a lock. It needs "
         "neither root nor a configuration file. The cluster runs until "
@@ -73,7 +73,7 @@ def parser() -> CommandParser:
         "command",
         nargs=argparse.REMAINDER,
         metavar="COMMAND ...",
-        help="command to run against node 1, as in `unisono run 3 pytest`; the other nodes "
+        help="command to run against node 1, as in `unisono dev run 3 pytest`; the other nodes "
         "are in $UNISONO_INSTANCE/../node2 and so on",
     )
     return parser
@@ -107,7 +107,7 @@ def run(arguments: Sequence[str]) -> int:
             print("\n".join(usage_hints(daemons)), flush=True)
             _supervise(daemons, ais_daemons, members, lambda: False)
     except UnisonoError as error:
-        print(f"unisono run: {error}", file=sys.stderr)
+        print(f"unisono dev run: {error}", file=sys.stderr)
         return EXIT_FAILED
     return 0
 
@@ -140,8 +140,8 @@ def usage_hints(daemons: Sequence[Daemon]) -> Iterator[str]:
     yield f"  export UNISONO_INSTANCE={daemons[0].directory}"
     yield "  unisono status"
     yield "  unisono view                       (opens in a browser)"
-    yield "  unisono listen chat"
-    yield '  unisono send chat "hello"          (from a third terminal)'
+    yield "  unisono group listen chat"
+    yield '  unisono group send chat "hello"          (from a third terminal)'
     yield "  unisono lock backup -- date"
     yield "  unisono ais list                   (in Python: unisono.ais.connect())"
     yield "  unisono doctor"

@@ -1,4 +1,4 @@
-"""`unisono send`: send messages to a group from the shell.
+"""`unisono group send`: send messages to a group from the shell.
 
 The exit status is 0 only if every member of the group has received every message.
 """
@@ -23,9 +23,9 @@ READ_BYTES: Final = 64 * 1024
 def parser() -> CommandParser:
     """Build the argument parser."""
     parser = CommandParser(
-        "send",
+        "group send",
         "Join a group, send messages to it and leave. Every member of the group receives them in "
-        "the same order; `unisono listen GROUP` prints them.",
+        "the same order; `unisono group listen GROUP` prints them.",
         {
             0: "all members of the group received all messages",
             1: "the connection to the daemon failed, or delivery was not confirmed",
@@ -54,7 +54,7 @@ def run(arguments: Sequence[str]) -> int:
         ):
             _send(group, lines)
     except UnisonoError as error:
-        print(f"unisono send: {error}", file=sys.stderr)
+        print(f"unisono group send: {error}", file=sys.stderr)
         return EXIT_FAILED
     return 0
 

@@ -1,4 +1,4 @@
-"""`unisono status`: print a daemon's status as text or JSON."""
+"""`unisono status`: print the status of a daemon, a member or both, as text or JSON."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ import json
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from msgspec import to_builtins
 
 from unisono._base.errors import ConnectionLost, UnisonoError
 from unisono._cli.events import format_event, read_events, without_short_pauses
@@ -15,9 +17,11 @@ from unisono._cli.health import UNHEALTHY_STATES, Names, describe_health, descri
 from unisono._cli.peers import count_key_faults, describe_peers, describe_transport
 from unisono._cli.rates import rates
 from unisono._cli.releases import describe_level, describe_releases
+from unisono._cli.target import Reading, Target, add_target
+from unisono._cli.watch.store_panel import HEALTHY, LABEL_WIDTH, format_panel, summarize_store
 from unisono._client.sync.node import connect
 from unisono._linux.command import EXIT_INTERRUPTED, between
-from unisono._runtime.cli_arguments import CommandParser, add_instance, report_error
+from unisono._runtime.cli_arguments import CommandParser, report_error
 from unisono._runtime.printable import printable
 
 if TYPE_CHECKING:
@@ -27,7 +31,8 @@ RATE_SECONDS: Final = 1.0
 SECONDS_MAX: Final = 3600
 EXIT_NO_DAEMON: Final = 1
 EXIT_KEY_FAULTS: Final = 2
-LABEL_WIDTH: Final = 12
+EXIT_STORE_FAULTS: Final = 3
+ROWS_SHOWN_MAX: Final = 20
 INCIDENTS_SHOWN_MAX: Final = 10
 
 
@@ -35,16 +40,19 @@ def parser() -> CommandParser:
     """Build the argument parser."""
     parser = CommandParser(
         "status",
-        "Show members, quorum, exclusions, links, recent incidents, groups and rates, as seen "
-        "by the local daemon.",
+        "Show the store's voters, lag, latency, quota, objects, clients, lock holders and waits, "
+        "and the ring's nodes, quorum, links, incidents, groups and rates. This works for the "
+        "local daemon and for any member, even without a majority.",
         {
             0: "no problem found",
-            EXIT_NO_DAEMON: "cannot connect to the daemon",
+            EXIT_NO_DAEMON: "cannot connect to the daemon or the member",
             EXIT_INTERRUPTED: "--watch: stopped by Ctrl-C",
             EXIT_KEY_FAULTS: "a peer is incompatible, fails authentication or uses an unknown key",
+            EXIT_STORE_FAULTS: "a voter is absent or lagging, the store is waiting for something, "
+            "an object has failed, or the quota is full",
         },
     )
-    add_instance(parser)
+    add_target(parser)
     parser.add_argument("--json", action="store_true", help="print the complete status as JSON")
     parser.add_argument(
         "--seconds",
@@ -161,7 +169,7 @@ def _describe_groups_and_rates(status: Status) -> Iterator[str]:
         member_list = _join_or_none(f"{member['node']}:{member['pid']}" for member in members)
         yield f"  {printable(name):<24} {len(members):>3}  {member_list}"
     if omitted := status.get("groups_left_out"):
-        yield f"  and {omitted} more; run `unisono cpgtool` to list all"
+        yield f"  and {omitted} more; run `unisono corosync cpgtool` to list all"
     if not status.get("groups"):
         yield "  none"
     if "rates" in status:
@@ -182,7 +190,7 @@ def _join_or_none(values: Iterable[object]) -> str:
     return " ".join(map(str, values)) or "none"
 
 
-def _watch(options: argparse.Namespace) -> int:
+def _watch(target: Target, options: argparse.Namespace) -> int:
     """Run the live view, which is imported late because it loads rich."""
     if options.json or not options.seconds:
         parser().error(
@@ -190,18 +198,64 @@ def _watch(options: argparse.Namespace) -> int:
         )
     from unisono._cli.watch.terminal import watch
 
-    return watch(options.instance, options.seconds)
+    return watch(target, options.seconds)
+
+
+def _describe_member_ring(status: Status) -> Iterator[str]:
+    """Yield the part of a ring's status that matters to the operator of a member."""
+    names, transport = Names(status), status.get("daemon", {}).get("transport", {})
+    rows = [("ring", _format_members(status, names)), *_describe_absences(status, names)]
+    yield from (f"{label:<{LABEL_WIDTH}}{text}" for label, text in rows)
+    if transport.get("peers") or transport.get("complaints"):
+        yield from describe_peers(transport, names)
+    yield from _describe_incidents(status)
+
+
+def _add_rates(readings: Sequence[Reading]) -> Status | None:
+    first, last = readings[0].ring, readings[-1].ring
+    if first and last and first.get("node_id") == last.get("node_id"):
+        start, end = (each.get("daemon", {}).get("uptime_seconds", 0) for each in (first, last))
+        if end > start:
+            return {**last, "rates": rates(first, last, end - start)}
+    return last
+
+
+def _show(target: Target, options: argparse.Namespace) -> int:
+    readings = target.read_once(options.seconds if options.json else 0)
+    result: dict[str, Any] = {}
+    ring, exit_status = None, 0
+    if target.has_daemon():
+        try:
+            ring = sample(target.instance, options.seconds)
+            lines = [*describe(ring)]
+        except UnisonoError as error:
+            if not (readings and readings[-1].store):
+                raise
+            result["error"], exit_status = str(error), EXIT_NO_DAEMON
+            lines = [f"{'daemon':<{LABEL_WIDTH}}{printable(str(error))}"]
+    elif readings[-1].store is None:
+        raise UnisonoError(readings[-1].error)
+    else:
+        ring = _add_rates(readings)
+        lines = [*map(printable, _describe_member_ring(ring))] if ring else []
+    if ring and count_key_faults(ring.get("daemon", {}).get("transport", {})):
+        exit_status = EXIT_KEY_FAULTS
+    for reading in readings[-1:]:
+        panel = summarize_store(reading.store, reading.error)
+        summary = {"verdict": panel.verdict, "problems": panel.problems}
+        result["store"] = summary | (to_builtins(reading.store) or {})
+        lines = [*format_panel(panel, ROWS_SHOWN_MAX), "", *lines]
+        if not (exit_status or panel.verdict == HEALTHY or target.is_optional(reading)):
+            exit_status = EXIT_STORE_FAULTS if reading.store else EXIT_NO_DAEMON
+    print(json.dumps({**(ring or {}), **result}, indent=2) if options.json else "\n".join(lines))
+    return exit_status
 
 
 def run(arguments: Sequence[str]) -> int:
     """Print the status and return the exit status."""
     options = parser().parse_args(arguments)
-    if options.watch:
-        return _watch(options)
     try:
-        status = sample(options.instance, options.seconds)
+        return (_watch if options.watch else _show)(Target(options), options)
     except UnisonoError as error:
         hint = "; run `unisono doctor` for details" * isinstance(error, ConnectionLost)
-        return report_error("status", f"{error}{hint}", as_json=options.json)
-    print(json.dumps(status, indent=2) if options.json else "\n".join(describe(status)))
-    return EXIT_KEY_FAULTS if count_key_faults(status.get("daemon", {}).get("transport", {})) else 0
+        return report_error("status", printable(f"{error}{hint}"), as_json=options.json)

@@ -1,7 +1,9 @@
 """Finding the member that serves the clients of a daemon, and starting one if there is none."""
 
 import os
+import stat
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, Final
@@ -9,10 +11,13 @@ from typing import Any, Final
 from unisono._client.discovery import find_instance, member_socket
 from unisono._client.url import Url
 from unisono.replicated._client.member_options import DEFAULT_NAMESPACE, IDLE_SECONDS
+from unisono.replicated._client.shared.directory import list_member_directories
 from unisono.replicated._client.shared.launcher import Launcher
 from unisono.replicated._client.shared.settings import KEY_VARIABLE, Settings
 
 SYSTEM_KEY_FILE: Final = Path("/etc/unisono-member.key")
+ON_DEMAND_BIT: Final = stat.S_ISVTX
+"""Marks the mode of a socket that stands in for a member until a client needs one."""
 
 daemon_dialer: Final[ContextVar[Callable[[Url], Awaitable[Any]] | None]] = ContextVar(
     "unisono_daemon_dialer", default=None
@@ -42,6 +47,16 @@ class DaemonMember:
             if self._launcher.is_listening():
                 return self._launcher.address
         return f"unix:{self._socket}"
+
+    def exists(self) -> bool:
+        """Return True if there is a member, or a supervised one has left its socket behind."""
+        with suppress(OSError):
+            return not self._socket.stat().st_mode & ON_DEMAND_BIT
+        directories = list_member_directories(of_daemons=True)
+        directories += self._instance.glob("daemon-*") if self._instance else ()
+        if not any(os.access(each / "member.sock", os.F_OK) for each in directories):
+            return False  # a launcher would create its directory
+        return Launcher(self._describe(), self._instance).is_listening()
 
     def _describe(self) -> Settings:
         url, instance = self._url, self._instance and self._instance.resolve()

@@ -1,13 +1,12 @@
 """The client side of the status sockets of the daemons."""
 
-import json
 from typing import Any, Final
 
-from unisono._base.errors import ClusterTimeout, ConnectionLost, WireError
+from unisono._base.errors import WireError
 from unisono._base.levels import Levels
-from unisono._base.limits import STREAM_FRAME_BYTES_MAX
 from unisono._base.wire.announcement import Announcement
 from unisono._base.wire.stream_protocol import THIS_PROCESS
+from unisono._client.control import read_response
 from unisono._client.core import version_error
 from unisono._client.discovery import AIS_RUN_DIR, connect_stream
 from unisono._linux.credentials import peer_credentials
@@ -26,24 +25,11 @@ def read_status(endpoint: Endpoint, timeout: float = TIMEOUT_SECONDS) -> dict[st
         WireError: If the response is not a JSON object.
     """
     with connect_stream(endpoint, *_trusted_users(endpoint)) as stream:
-        stream.settimeout(timeout)
-        try:
-            with stream.makefile("rb") as reader:
-                status = json.loads(reader.read(STREAM_FRAME_BYTES_MAX))
-        except TimeoutError:
-            text = f"{endpoint.name} did not report its status within {timeout:g} s"
-            raise ClusterTimeout(text) from None
-        except OSError as error:
-            raise ConnectionLost(f"cannot read from {endpoint.path}: {error.strerror}") from error
-        except ValueError:
-            status = None
-    if not isinstance(status, dict):
-        raise WireError(f"invalid response from {endpoint.path}: expected a JSON status")
-    return status
+        return read_response(stream, endpoint.name, timeout)
 
 
 def check_ring_status(status: dict[str, Any]) -> dict[str, Any]:
-    """Return a document from unisonod's status socket, which has no handshake, if it is compatible.
+    """Return a document from unisonod's status socket if its format is compatible.
 
     Raises:
         ClusterError: With code VERSION, if it has no level in common with this process.

@@ -44,5 +44,5 @@ class Destination(NamedTuple):
             return "the embedded member is not running: use it inside its `with` or `async with`"
         return (
             f"this call needs embedded(), but the process is a client of {self.label}: use "
-            "`unisono store` or the options of `unisono member` instead"
+            "`unisono admin` or the options of `unisono member` instead"
         )

@@ -3,7 +3,6 @@
 import asyncio
 import logging
 import os
-import stat
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -13,6 +12,7 @@ from unisono._client.cmap_client import CmapClient
 from unisono._client.service import Service
 from unisono._linux.atomic_file import write_atomically
 from unisono._linux.fencing_sources import Source
+from unisono._os.trusted_path import Role, check_path
 from unisono._os.wall_clock import wall_time
 from unisono.replicated._log.protocol.configuration import Authority
 
@@ -106,7 +106,7 @@ def is_device_voting(instance: Path | None) -> bool:
 
 
 class FencingRecord:
-    """A file through which `unisono pair` passes a time to unprivileged replicas."""
+    """A file through which `unisono admin pair` passes a time to unprivileged replicas."""
 
     def __init__(self, instance: Path | None, name: str = "peer-fenced") -> None:
         self._path = (instance or PAIR_RUN_DIR) / name
@@ -125,14 +125,11 @@ class FencingRecord:
 
     def _read(self) -> float | None:
         try:
+            check_path(self._path, Role.FILE)
             descriptor = os.open(self._path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
         except FileNotFoundError:
             return None
         try:
-            status = os.fstat(descriptor)
-            is_shared = status.st_mode & (stat.S_IWGRP | stat.S_IWOTH)
-            if is_shared or status.st_uid not in (0, os.geteuid()):
-                raise PermissionError("another user than root can write to it")
             return float(os.read(descriptor, _RECORD_BYTES_MAX))
         except ValueError:
             raise OSError("it does not hold a Unix time") from None

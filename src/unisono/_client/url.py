@@ -7,10 +7,13 @@ from typing import Any, Final, NamedTuple, TypedDict
 from urllib.parse import quote, unquote
 
 from unisono._base.errors import UsageError
+from unisono._os.trusted_path import find_own_directory
 from unisono.replicated._client.member_options import DEFAULT_NAMESPACE, parse_member_options
 from unisono.replicated._client.remote.addresses import UNIX, parse_address
 
 URL_VARIABLE: Final = "UNISONO_URL"
+TEST_URL_VARIABLE: Final = "UNISONO_TEST_URL"
+"""Set by the pytest plugin, so that `shared` uses the test's store and starts no member."""
 CREDENTIALS_VARIABLE: Final = "UNISONO_CREDENTIALS"
 DAEMON: Final = "daemon:"
 TLS: Final = "tls://"
@@ -57,11 +60,15 @@ _DAEMON_OPTIONS: Final[Mapping[str, Callable[[str], object]]] = {
 }
 
 
-def private_socket() -> Path:
-    """Return the socket on which `unisono member` serves the current user by default."""
+def private_socket(*, create: bool = False) -> Path:
+    """Return the socket on which `unisono member` serves the current user by default.
+
+    With `create`, a directory in /tmp is created, so that no other user can take its name.
+    """
     if runtime_directory := os.environ.get("XDG_RUNTIME_DIR"):
         return Path(runtime_directory, "unisono-member", "member.sock")
-    return Path(f"/tmp/unisono-member-{os.geteuid()}", "member.sock")  # noqa: S108  # both ends check the owner
+    stem = Path(f"/tmp/unisono-member-{os.geteuid()}")  # noqa: S108  # both ends check the owner
+    return find_own_directory(stem, create=create) / "member.sock"
 
 
 def format_url(addresses: Sequence[str]) -> str:

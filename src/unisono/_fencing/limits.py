@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from unisono._base.limits import KIB, NODES_MAX
+from unisono._base.limits import NODES_MAX
 
 # -- Single host -----------------------------------------------------------------------------------
 FENCING_SECTION_DEPTH_MAX: Final = 16
@@ -62,6 +62,5 @@ FENCING_PENDING_QUERIES_MAX: Final = 1_024
 """Maximum number of status queries that may still be followed by a power command."""
 FENCING_CONTROL_SECONDS_MAX: Final = 15
 """Timeout for handling one request on the control socket."""
-FENCING_CONTROL_BYTES_MAX: Final = 4 * KIB
 FENCING_CONTROL_CLIENTS_MAX: Final = 64
 """Maximum number of concurrent requests on the control socket. Further ones wait."""

@@ -3,13 +3,23 @@
 A listening socket stays readable while `accept` fails for lack of file descriptors or memory, so an
 event loop that kept watching it would spin. The acceptor backs off instead, and new connections
 wait in the kernel's backlog in the meantime.
+
+The acceptor also restores a Unix socket whose file has gone, since no client could reach it.
 """
 
 import asyncio
+import concurrent.futures.thread  # noqa: F401  # asyncio would import it on the running loop
 import errno
+import logging
+import os
 import socket
 from collections.abc import Callable
+from contextvars import ContextVar
+from functools import partial
 from typing import Any, Final
+
+from unisono._linux.listen_socket import PathSocket
+from unisono._os.exhaustion import EXHAUSTED
 
 BATCH_MAX: Final = 16
 """Default number of connections accepted per event-loop iteration."""
@@ -20,6 +30,13 @@ _CONNECTION_ERRNOS: Final = frozenset({
     errno.ENETUNREACH, errno.ENONET, errno.ENOPROTOOPT, errno.EPROTO,
 })  # fmt: skip
 """Errors that affect only the connection being accepted; see accept(2)."""
+PATH_CHECK_SECONDS: Final = 1.0
+
+on_socket_lost: Final[ContextVar[Callable[[str, bool], None]]] = ContextVar(
+    "unisono_on_socket_lost",
+    default=lambda text, _is_restored: logging.getLogger("unisono").warning("%s", text),
+)
+"""Receives a message about a socket whose file has gone, and whether the socket is restored."""
 
 
 class Acceptor:
@@ -34,6 +51,7 @@ class Acceptor:
         batch_max: Maximum number of connections to accept per event-loop iteration.
         on_backoff: Called with the error, typically EMFILE, whenever the acceptor backs off.
         loop: The event loop to use. Defaults to the running loop.
+        watches_path: Whether to restore the file of a `PathSocket` until the socket is closed.
     """
 
     __slots__ = (
@@ -49,6 +67,7 @@ class Acceptor:
         batch_max: int = BATCH_MAX,
         on_backoff: Callable[[OSError], None] | None = None,
         loop: asyncio.AbstractEventLoop | None = None,
+        watches_path: bool = True,
     ) -> None:
         self._listener = listener
         self._on_accept = on_accept
@@ -58,6 +77,16 @@ class Acceptor:
         self._is_reading = False
         self._remaining: int | None = None
         self._backoff_timer: asyncio.TimerHandle | None = None
+        if watches_path and isinstance(listener, PathSocket) and listener.path:
+            _PathWatch(listener, self.adopt, self._loop).schedule()
+
+    def adopt(self, new: socket.socket) -> None:
+        """Make the listening socket a duplicate of `new`."""
+        if self._is_reading:
+            self._loop.remove_reader(self._listener)
+        os.dup2(new.fileno(), self._listener.fileno(), inheritable=False)
+        if self._is_reading:
+            self._loop.add_reader(self._listener, self._on_readable)
 
     def start(self, limit: int | None = None) -> None:
         """Start or resume accepting connections.
@@ -109,3 +138,54 @@ class Acceptor:
         if self._backoff_timer is not None:
             self._backoff_timer.cancel()
             self._backoff_timer = None
+
+
+class _PathWatch:
+    def __init__(
+        self,
+        listener: PathSocket,
+        adopt: Callable[[socket.socket], None],
+        loop: asyncio.AbstractEventLoop,
+    ) -> None:
+        self._listener = listener
+        self._adopt = adopt
+        self._loop = loop
+        self._problem = ""
+        self._task: asyncio.Task[None] | None = None
+
+    def schedule(self, *, was_lost: bool = False) -> None:
+        tick = round(self._loop.time() / PATH_CHECK_SECONDS) + 1  # all sockets share one wake-up
+        self._loop.call_at(tick * PATH_CHECK_SECONDS, self._check, was_lost)
+
+    def _check(self, was_lost: bool) -> None:
+        if self._listener.fileno() < 0:
+            return
+        try:
+            result = self._loop.run_in_executor(None, self._listener.is_lost)
+        except RuntimeError:  # no thread can start at the moment
+            self.schedule()
+        else:
+            result.add_done_callback(partial(self._on_checked, was_lost))
+
+    def _on_checked(self, was_lost: bool, result: asyncio.Future[bool]) -> None:
+        is_lost = not result.cancelled() and result.result() and self._listener.fileno() >= 0
+        if is_lost and was_lost:  # a recursive removal has had time to finish
+            self._task = self._loop.create_task(self._restore())
+        else:
+            self.schedule(was_lost=is_lost)
+
+    async def _restore(self) -> None:
+        report, subject = on_socket_lost.get(), f"The socket {self._listener.path}"
+        try:
+            await self._listener.restore(self._adopt)
+        except RuntimeError:  # no thread can start at the moment
+            pass
+        except OSError as error:
+            problem = f"{subject} has gone and cannot be restored: {error.strerror}"
+            if error.errno not in {*EXHAUSTED, errno.EBADF} and problem != self._problem:
+                self._problem = problem
+                report(problem, False)
+        else:
+            self._problem = ""
+            report(f"{subject} had gone, and is restored", True)
+        self.schedule()

@@ -13,7 +13,14 @@ from typing import Final
 
 from unisono._base.crypto.keys import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN, expand_hex_key
 from unisono._base.errors import ConfigError, UsageError
-from unisono._linux.key_file import write_key_file
+from unisono._linux.key_file import (
+    MissingKeyFile,
+    next_path,
+    previous_path,
+    read_key_file,
+    write_key_file,
+)
+from unisono._os.trusted_path import Role, check_path
 
 KEY_BYTES: Final = 256
 KEY_VARIABLE: Final = "UNISONO_KEY"
@@ -49,6 +56,27 @@ def choose_key(key: bytes | str | None, key_file: object) -> bytes:
     return secret
 
 
+def read_cluster_key(path: Path) -> bytes:
+    """Return the key in a file. Raises ConfigError."""
+    key = expand_hex_key(read_key_file(path, AUTHKEY_BYTES_MAX))
+    if not AUTHKEY_BYTES_MIN <= len(key) <= AUTHKEY_BYTES_MAX:
+        expected = f"{AUTHKEY_BYTES_MIN} to {AUTHKEY_BYTES_MAX} bytes"
+        raise ConfigError(f"{path} is not a cluster key: expected {expected}")
+    return key
+
+
+def read_cluster_keys(path: Path) -> dict[str, bytes]:
+    """Return the active key, and any next or previous one beside it. Raises ConfigError."""
+    keys = {"active": b""}
+    # Keys move through the files in this order, so a concurrent rotation cannot hide one.
+    with suppress(MissingKeyFile):
+        keys["next"] = read_cluster_key(next_path(path))
+    keys["active"] = read_cluster_key(path)
+    with suppress(MissingKeyFile):
+        keys["previous"] = read_cluster_key(previous_path(path))
+    return keys
+
+
 def ensure_key_file(path: Path) -> bool:
     """Create a random key at `path` unless the file exists, and return True if it was created.
 
@@ -58,6 +86,7 @@ def ensure_key_file(path: Path) -> bool:
     try:
         if path.exists():
             return False
+        check_path(path.parent, Role.PARENT)
         with suppress(FileExistsError):
             write_key_file(path, os.urandom(KEY_BYTES), replace=False)
             return True

@@ -5,6 +5,7 @@ be parsed never counts as a confirmation. No source fences a host itself.
 """
 
 import asyncio
+import errno
 import os
 import re
 import shlex
@@ -22,6 +23,7 @@ from unisono._base.errors import ConfigError
 from unisono._base.ids import SECOND
 from unisono._base.limits import KIB, MIB
 from unisono._linux.key_file import read_key_file
+from unisono._os.trusted_path import Role, check_path, explain_distrust
 from unisono._os.wall_clock import wall_time
 
 FENCING_SOURCE_SECONDS_MAX: Final = 10
@@ -215,8 +217,15 @@ def read_fence_agents(path: Path) -> dict[str, dict[str, str]]:
     for host, parameters in hosts.items():
         if not (agent := parameters.get("agent")):
             raise ConfigError(f"{path}: section [{host}] needs a line such as agent=fence_ipmilan")
+        if _FABRIC_AGENTS.fullmatch(name := Path(agent).name) or name == "fence_sbd":
+            raise ConfigError(
+                f"{path}: {name} can report [{host}] as off while it runs: use an agent that "
+                "reads the power state"
+            )
         if "\0" in agent or which(agent) is None:
             raise ConfigError(f"{path}: the agent of [{host}] is not installed or not in PATH")
+        if problem := explain_distrust(which(agent) or agent, Role.FILE):
+            raise ConfigError(f"{path}: the agent of [{host}] cannot be trusted: {problem}")
     return hosts
 
 
@@ -275,11 +284,23 @@ async def _run(arguments: Sequence[str]) -> bytes:
     return result.output
 
 
+def _find_program(name: str) -> str:
+    """Return the path of a program. Raises OSError if it is missing or another user controls it."""
+    if (program := name if "/" in name else which(name)) is None:
+        raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), name)
+    check_path(program, Role.FILE)
+    return program
+
+
 async def _execute(arguments: Sequence[str], seconds: float, given: bytes = b"") -> _Exit:
     """Run a program with `given` as its input; kill it and its children unless it finishes."""
     pipe = asyncio.subprocess.PIPE
+    try:
+        program = await asyncio.to_thread(_find_program, arguments[0])
+    except RuntimeError as error:  # no thread can start
+        raise OSError(str(error)) from error
     process = await asyncio.create_subprocess_exec(
-        *arguments, stdin=pipe, stdout=pipe, stderr=pipe, start_new_session=True
+        program, *arguments[1:], stdin=pipe, stdout=pipe, stderr=pipe, start_new_session=True
     )
     assert process.stdin is not None
     assert process.stdout is not None

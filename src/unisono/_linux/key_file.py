@@ -13,17 +13,11 @@ from typing import Final
 
 from unisono._base.errors import ConfigError
 from unisono._linux.atomic_file import sync_directory, write_atomically
+from unisono._os.trusted_path import Role, UntrustedPath, check_path, explain_distrust
 
 KEY_FILE_MODE: Final = 0o400
 _OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
 _OTHERS_READ: Final = stat.S_IRGRP | stat.S_IROTH
-_MOUNT_ADVICE: Final = (
-    "it is mounted read-only, so use chmod 0400 on the original; for a Kubernetes Secret, set "
-    "`defaultMode: 0400`, and `fsGroup` unless the container runs as root"
-)
-_MOUNT_OWNER_ADVICE: Final = (
-    "it is mounted read-only, so use chown on the original, or run the container as its owner"
-)
 
 
 class MissingKeyFile(ConfigError):
@@ -71,7 +65,11 @@ def restrict_key_file(path: Path, *, dry_run: bool = False) -> int | None:
     followed if another user could have created it, because it could point to any file.
     """
     with suppress(OSError), ExitStack() as stack:
-        no_follow = os.O_NOFOLLOW if _others_can_write(path.parent) else 0
+        check_path(path.parent, Role.PARENT)
+        is_safe = not (
+            explain_distrust(path.parent, Role.PRIVATE) or explain_distrust(path, Role.FILE)
+        )
+        no_follow = 0 if is_safe else os.O_NOFOLLOW
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | no_follow)
         stack.callback(os.close, descriptor)
         status = os.fstat(descriptor)
@@ -84,29 +82,27 @@ def restrict_key_file(path: Path, *, dry_run: bool = False) -> int | None:
     return None
 
 
-def _others_can_write(directory: Path) -> bool:
-    status = directory.stat()
-    is_shared = bool(status.st_mode & (stat.S_IWGRP | stat.S_IWOTH))
-    return is_shared or status.st_uid not in (0, os.geteuid())
-
-
 def read_key_file(path: Path, bytes_max: int, *, checks_access: bool = True) -> bytes:
     """Return the contents of a key file, up to `bytes_max` + 1 bytes.
 
     Raises:
         MissingKeyFile: If the file does not exist.
-        ConfigError: If the file is unreadable, not a regular file, or accessible to other users.
+        ConfigError: If the file is unreadable, not a regular file, or other users can access or
+            replace it.
     """
     try:
+        if checks_access:
+            if not stat.S_ISREG(path.stat().st_mode):
+                raise ConfigError(f"the key file {path} is not a regular file")
+            check_path(path, Role.SECRET)
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
     except FileNotFoundError as error:
         raise MissingKeyFile(f"the key file {path} is missing") from error
+    except UntrustedPath as error:
+        raise ConfigError(f"cannot trust the key file {path}: {error}") from error
     except OSError as error:
         raise ConfigError(f"cannot read the key file {path}: {error.strerror}") from error
     try:
-        if checks_access:
-            is_read_only = bool(os.fstatvfs(descriptor).f_flag & os.ST_RDONLY)
-            _check(os.fstat(descriptor), path, is_read_only=is_read_only)
         with os.fdopen(descriptor, "rb", closefd=False) as file:
             return file.read(bytes_max + 1)
     finally:
@@ -124,26 +120,5 @@ def check_config_file(path: Path) -> None:
             f"{path} contains totem.key and is readable by other users (mode "
             f"{stat.S_IMODE(status.st_mode):04o}): run chmod 0600 {path}"
         )
-
-
-def _check(status: os.stat_result, path: Path, *, is_read_only: bool = False) -> None:
-    if not stat.S_ISREG(status.st_mode):
-        raise ConfigError(f"the key file {path} is not a regular file")
-    others = _OTHERS
-    # Allow root to share the key with a group, which is how Kubernetes mounts secrets. A root
-    # process needs no such group, so it accepts only what fsGroup gives it.
-    is_fs_group = is_read_only and status.st_gid in os.getgroups()
-    if status.st_uid == 0 and (os.geteuid() != 0 or is_fs_group):
-        others &= ~stat.S_IRGRP
-    if status.st_mode & others:
-        mode = stat.S_IMODE(status.st_mode)
-        advice = _MOUNT_ADVICE if is_read_only else f"run chmod 0400 {path}"
-        raise ConfigError(
-            f"the key file {path} is accessible to other users (mode {mode:04o}): {advice}"
-        )
-    if status.st_uid not in (0, os.geteuid()):
-        advice = _MOUNT_OWNER_ADVICE if is_read_only else f"run chown root {path}"
-        raise ConfigError(
-            f"the key file {path} is owned by uid {status.st_uid}, expected root or the current "
-            f"user: {advice}"
-        )
+    if problem := explain_distrust(path, Role.FILE):
+        raise ConfigError(f"cannot trust totem.key in {path}: {problem}")

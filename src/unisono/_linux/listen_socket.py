@@ -11,10 +11,13 @@ import ipaddress
 import os
 import socket
 import stat
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import UnisonoError, UsageError
+from unisono._linux.open_files import is_open_at
+from unisono._os.trusted_path import Role, check_path
 
 SOCKET_MODE: Final = 0o660
 BACKLOG: Final = 16
@@ -28,10 +31,74 @@ class ListenError(UnisonoError):
     """The server cannot listen on the requested address."""
 
 
+class PathSocket(socket.socket):
+    """A non-blocking Unix socket that can tell whether its path still leads to it."""
+
+    def __init__(self) -> None:
+        super().__init__(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+        self.path = ""
+        """The absolute path, or an empty string if the socket has none."""
+        self._status: os.stat_result
+
+    def record_path(self, path: str) -> None:
+        """Note that the socket has been bound to `path`."""
+        self._status = os.lstat(path)
+        is_indirect = path.startswith("/proc/self/fd/")
+        self.path = os.path.realpath(path) if is_indirect else str(Path(path).absolute())
+
+    def is_lost(self) -> bool:
+        """Return True if the file or a parent has been removed, renamed or replaced.
+
+        The call can block on a network file system.
+        """
+        try:
+            status = os.lstat(self.path)
+        except OSError as error:
+            return error.errno in {errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.EACCES}
+        if not os.path.samestat(status, self._status):
+            return True
+        self._status = status  # the mode may have been changed
+        return False
+
+    async def restore(self, adopt: Callable[[socket.socket], None]) -> None:
+        """Listen at the path again. `adopt` must duplicate the new socket onto this one.
+
+        Raises:
+            OSError: If the directory is missing or untrusted, or another server has the path.
+        """
+        import asyncio
+
+        with PathSocket() as new:
+            option = socket.SOL_SOCKET, socket.SO_PASSCRED
+            new.setsockopt(*option, self.getsockopt(*option))
+            await asyncio.to_thread(self._bind_again, new)
+            if self.fileno() < 0:
+                new.unlink()
+            else:
+                adopt(new)
+                self._status = new._status
+
+    def _bind_again(self, new: "PathSocket") -> None:
+        parent, name = os.path.split(self.path)
+        check_path(parent, Role.PARENT)
+        directory = os.open(parent, os.O_PATH)  # the absolute path may be too long for bind(2)
+        try:
+            _bind(new, f"/proc/self/fd/{directory}/{name}", stat.S_IMODE(self._status.st_mode))
+        finally:
+            os.close(directory)
+        new.listen(socket.SOMAXCONN)
+
+    def unlink(self) -> None:
+        """Remove the path, unless another server has taken it over."""
+        if self.path and self.fileno() >= 0 and not self.is_lost():
+            with contextlib.suppress(OSError):
+                os.unlink(self.path)
+
+
 class Listener:
     """A non-blocking listening socket. The caller must close it."""
 
-    __slots__ = ("_identity", "_path", "socket", "display_address")
+    __slots__ = ("socket", "display_address")
 
     def __init__(self, address: str, *, is_public: bool = False, mode: int = SOCKET_MODE) -> None:
         """Listen on `unix:PATH` with the permissions `mode`, `127.0.0.1:PORT` or `[::1]:PORT`.
@@ -42,13 +109,11 @@ class Listener:
             UsageError: If the address is malformed or not a loopback address.
             ListenError: If the address cannot be bound.
         """
-        self._path = ""
-        self._identity = (0, 0)
+        self.socket: socket.socket
         if address.startswith(UNIX):
-            self._path = address.removeprefix(UNIX)
-            if not self._path:
+            if address == UNIX:
                 raise UsageError(f"invalid address {address!r}: the path is missing")
-            self.socket, self._identity = _listen_at_path(self._path, mode)
+            self.socket = _listen_at_path(address.removeprefix(UNIX), mode)
             self.display_address = address
             return
         host, port = parse_numeric(address) if is_public else parse_loopback(address)
@@ -59,11 +124,9 @@ class Listener:
 
     def close(self) -> None:
         """Close the socket and remove its path, unless another server has taken the path over."""
+        if isinstance(self.socket, PathSocket):
+            self.socket.unlink()
         self.socket.close()
-        if self._path:
-            with contextlib.suppress(OSError):
-                if _identity_of(self._path) == self._identity:
-                    os.unlink(self._path)
 
 
 def parse_numeric(address: str) -> tuple[str, int]:
@@ -110,16 +173,16 @@ def _listen_on_port(address: str, host: str, port: int) -> socket.socket:
     return listener
 
 
-def _listen_at_path(path: str, mode: int) -> tuple[socket.socket, tuple[int, int]]:
-    """Listen on a Unix socket, and return it with the device and inode number of its path."""
-    listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+def _listen_at_path(path: str, mode: int) -> PathSocket:
+    listener = PathSocket()
     try:
-        with _lock_path(path):
-            _check_unused(path)
-            return listener, _bind(listener, path, mode)
+        parent = Path(path).parent
+        check_path(parent.resolve() if path.startswith("/proc/self/fd/") else parent, Role.PARENT)
+        _bind(listener, path, mode)
     except OSError as error:
         listener.close()
         raise ListenError(f"{UNIX}{path}: {error.strerror or error}") from error
+    return listener
 
 
 @contextlib.contextmanager
@@ -133,8 +196,8 @@ def _lock_path(path: str) -> Iterator[None]:
     try:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            is_locked = os.path.samestat(os.fstat(descriptor), os.lstat(name))
-        except (BlockingIOError, FileNotFoundError):  # its holder may have just removed the file
+            is_locked = is_open_at(descriptor, name)  # its holder may have just removed the file
+        except BlockingIOError:
             is_locked = False
         if not is_locked:
             raise OSError(errno.EBUSY, "another server is starting on this socket")
@@ -164,22 +227,18 @@ def _check_unused(path: str) -> None:
     raise OSError(errno.EADDRINUSE, "another server is listening on this socket")
 
 
-def _bind(listener: socket.socket, path: str, mode: int) -> tuple[int, int]:
+def _bind(listener: PathSocket, path: str, mode: int) -> None:
     """Bind to a temporary name and rename it, so that clients never see an unfinished socket."""
     temporary = f"{path}.{os.urandom(4).hex()}"
-    listener.bind(temporary)
-    try:
-        os.chmod(temporary, mode)
-        listener.listen(BACKLOG)
-        identity = _identity_of(temporary)
-        os.rename(temporary, path)
-    except OSError:
-        with contextlib.suppress(OSError):
-            os.unlink(temporary)
-        raise
-    return identity
-
-
-def _identity_of(path: str) -> tuple[int, int]:
-    status = os.lstat(path)
-    return status.st_dev, status.st_ino
+    with _lock_path(path):
+        _check_unused(path)
+        listener.bind(temporary)
+        try:
+            os.chmod(temporary, mode)
+            listener.listen(BACKLOG)
+            os.rename(temporary, path)
+        except OSError:
+            with contextlib.suppress(OSError):
+                os.unlink(temporary)
+            raise
+        listener.record_path(path)

@@ -21,6 +21,7 @@ from collections.abc import Iterable
 from typing import Final, NoReturn
 
 from unisono._base.errors import UnisonoError
+from unisono._linux.open_files import is_open_at
 from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
 
 PID_FILE_MODE: Final = 0o640
@@ -200,7 +201,7 @@ class PidFile:
     def remove(self) -> None:
         """Unlink the file, unless it has been replaced, and then release the lock."""
         with contextlib.suppress(OSError):
-            if _is_same_file(self._descriptor, self.path):
+            if is_open_at(self._descriptor, self.path):
                 os.unlink(self.path)
         os.close(self._descriptor)
 
@@ -221,7 +222,7 @@ def _open_locked(path: str) -> int:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, PID_FILE_MODE)
         try:
             _lock(descriptor, path)
-            if _is_same_file(descriptor, path):
+            if is_open_at(descriptor, path):
                 return descriptor
         except BaseException:
             os.close(descriptor)
@@ -242,13 +243,6 @@ def _lock(descriptor: int, path: str) -> None:
         raise AlreadyRunning(
             f"{path} is locked: another instance is running (pid {holder or 'unknown'})"
         ) from error
-
-
-def _is_same_file(descriptor: int, path: str) -> bool:
-    try:
-        return os.path.samestat(os.fstat(descriptor), os.stat(path, follow_symlinks=False))
-    except FileNotFoundError:
-        return False
 
 
 def raise_descriptor_limit() -> None:

@@ -15,7 +15,7 @@ import asyncio
 import os
 import signal
 import sys
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -27,6 +27,9 @@ from unisono._base.config.settings import LoggingSettings
 from unisono._base.errors import AddressUnavailable, ConfigError, UnisonoError
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
+from unisono._linux.acceptor import on_socket_lost
+from unisono._linux.control_server import EVERYONE, ControlServer, Response
+from unisono._linux.listen_socket import ListenError
 from unisono._linux.memory import keep_freed_memory, lock_memory
 from unisono._linux.notify import Notifier
 from unisono._linux.process import (
@@ -42,6 +45,8 @@ from unisono._linux.process import (
     raise_priority,
     unblock_signals,
 )
+from unisono._linux.qb.endpoint import Endpoint
+from unisono._os.trusted_path import Role, check_path, explain_distrust
 from unisono._runtime import config_wait
 from unisono._runtime.blackbox.control import BlackboxControl
 from unisono._runtime.blackbox.dump_directory import DUMP_SIGNAL, dump_subdirectory
@@ -49,6 +54,7 @@ from unisono._runtime.errno_hints import errno_hint
 from unisono._runtime.gc_policy import IdleGarbageCollector
 from unisono._runtime.instance import Instance
 from unisono._runtime.logs.daemon_log import DaemonLog, failure_text
+from unisono._runtime.logs.log_messages import Level
 from unisono._runtime.readiness import Readiness
 
 STATUS_FAILURE: Final = 1
@@ -131,6 +137,29 @@ class RunningDaemon:
             block_signals(_BLOCKED_SIGNALS)  # closing the loop restores the fatal default actions
             if self._collector is not None:
                 self._collector.stop()
+
+    def serve_status(self, endpoint: Endpoint, status: Callable[[], Response]) -> ControlServer:
+        """Send `status()` to any local user until the result is closed. Failure is only logged."""
+        server = ControlServer(endpoint, EVERYONE, status=status)
+        try:
+            assert endpoint.path is not None
+            endpoint.path.parent.mkdir(mode=STATE_DIR_MODE, exist_ok=True)
+            server.start()
+        except (OSError, ListenError) as error:
+            text = f"Failed to open the status socket; metrics are unavailable: {error}"
+            self.log.write(Level.WARNING, "MAIN", text)
+        return server
+
+    def report_lost_sockets(self, stop: StopCallback | None = None) -> None:
+        """Log the loss of any socket that is opened later, and `stop` if it cannot be restored."""
+
+        def report(text: str, is_restored: bool) -> None:
+            self.log.write(Level.WARNING if is_restored else Level.ERROR, "MAIN", text)
+            self.readiness.update(text)
+            if stop is not None and not is_restored:
+                stop(text, status=STATUS_TRY_AGAIN)
+
+        on_socket_lost.set(report)
 
     def started(self, ready: "asyncio.Future[str]", work: Callable[[], int] = lambda: 0) -> None:
         """Start readiness notification and idle garbage collection.
@@ -246,7 +275,9 @@ class Daemon:
         except KeyboardInterrupt:
             raise StartupError("stopped while waiting for the host to become ready", 0) from None
 
-    def detach(self, state_dir: str, *, option: str = "system.state_dir") -> None:
+    def detach(
+        self, state_dir: str, *, option: str = "system.state_dir", files: Iterable[str] = ()
+    ) -> None:
         """Fork into the background, unless running in the foreground, and lock the PID file.
 
         Signals stay blocked until `RunningDaemon.handle_signals` is entered.
@@ -255,6 +286,7 @@ class Daemon:
             state_dir: The state directory, which is created if necessary. A background daemon uses
                 it as its working directory.
             option: The configuration key that sets `state_dir`, for use in error messages.
+            files: Glob patterns for the files in `state_dir` that the daemon trusts.
         """
         directory = Path(state_dir).absolute()
         try:
@@ -270,6 +302,8 @@ class Daemon:
                 f"run `mkdir -p {directory}` as root, or set {option}"
             )
             raise StartupError(text, STATUS_NO_STATE_DIR) from error
+        if problem := explain_distrust(directory, Role.DIRECTORY, files):
+            raise StartupError(f"state directory {directory}: {problem}", STATUS_NO_STATE_DIR)
         self._become_daemon(str(directory))
 
     def serve(
@@ -296,6 +330,10 @@ class Daemon:
         except OSError as error:
             raise ConfigError(f"cannot open the log file: {error}") from error
         keep_freed_memory()
+        return self.serve_with_log(serve, log)
+
+    def serve_with_log(self, serve: ServeFunction, log: DaemonLog) -> int:
+        """Run `serve` in a new event loop, close `log` and return the exit status."""
         raise_descriptor_limit()
         try:
             return asyncio.run(self._serve(serve, log))
@@ -340,6 +378,9 @@ class Daemon:
     def _lock(self) -> None:
         try:
             self.instance.prepare()
+            check_path(
+                self.instance.pid_file.parent, Role.PARENT, entries=[self.instance.pid_file.name]
+            )
             self._pid_file = PidFile(str(self.instance.pid_file))
         except AlreadyRunning as error:
             raise StartupError(str(error), STATUS_RUNNING) from error

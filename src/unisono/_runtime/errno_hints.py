@@ -3,6 +3,8 @@
 import errno
 from typing import Final
 
+from unisono._os.trusted_path import UntrustedPath
+
 _REMEDIES: Final = {
     errno.ENOENT: "create its directory",
     errno.ENOTDIR: "create its directory",
@@ -18,4 +20,4 @@ def errno_hint(error: OSError) -> str:
     """Return the error's description, followed by a remedy if one is known."""
     remedy = _REMEDIES.get(error.errno or 0)
     text = error.strerror or str(error)
-    return f"{text}; {remedy}" if remedy else text
+    return f"{text}; {remedy}" if remedy and not isinstance(error, UntrustedPath) else text

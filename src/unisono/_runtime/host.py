@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._linux.interfaces import LocalAddress, local_addresses
+from unisono._os.trusted_path import Role, explain_distrust
 
 UIDGID_FILES_MAX: Final = 1_024
 """Maximum number of files read from uidgid.d. This limit is specific to Unisono."""
@@ -97,3 +98,12 @@ def read_uidgid_files(config_file: str) -> list[tuple[str, str]]:
         except OSError:
             continue
     return results
+
+
+def warn_of_untrusted(*config_files: str | Path) -> list[str]:
+    """Return a warning for each configuration file that other users can change.
+
+    Corosync and fence_virtd accept such a file, so their replacements must start with it.
+    """
+    problems = {file: explain_distrust(file, Role.FILE) for file in config_files}
+    return [f"other users can change {file}: {text}" for file, text in problems.items() if text]

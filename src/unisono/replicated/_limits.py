@@ -44,6 +44,8 @@ COMMANDS_WAITING_MAX: Final = 100_000
 """Maximum number of queued commands per replica. Further commands are rejected."""
 HISTORY_BYTES_MIN: Final = 4 * MIB
 """Size that the history of a user-defined object may reach before an image replaces it."""
+IDLE_HISTORY_BYTES: Final = 16 * KIB
+"""The size that it may keep while the object is idle, or the quota is nearly used up."""
 STEPS_PER_VOTE_MAX: Final = 16_384
 """Maximum number of batches whose effects are compared at a time."""
 CHANGES_UNREAD_MAX: Final = 100_000
@@ -76,8 +78,17 @@ QUOTA_BYTES: Final = 1_024 * MIB
 """The default for the memory that all objects of a cluster may occupy on each member."""
 QUOTA_BYTES_MIN: Final = MIB
 QUOTA_BYTES_MAX: Final = 2**50
-OBJECT_BYTES: Final = 64 * KIB
-"""What an empty object counts against the quota. It also bounds the work of a view change."""
+OBJECT_BYTES: Final = 768
+"""What an empty object counts against the quota besides its name, which is stored twice."""
+CLOCK_BYTES: Final = 8 * KIB
+"""What an object counts in addition while it has timers, since it then cannot be packed."""
+PACKED_BYTES_MAX: Final = 16 * KIB
+"""Size up to which an idle built-in object is kept in encoded form."""
+UNPACKED_OBJECTS_MAX: Final = 1_024
+"""Number of such objects that are kept ready for use. Each takes about 6 KiB more."""
+OBJECTS_PER_STEP_MAX: Final = 64
+"""Number of open objects from which one log entry removes the members that have left."""
+OBJECT_PAGE_ROWS: Final = 500
 FREED_BYTES_PER_TURN: Final = 64 * KIB
 """Memory that an entry may free, about 300 keys, before the next waits for the event loop."""
 ADDED_BYTES_PER_TURN: Final = 384 * KIB
@@ -105,7 +116,9 @@ TTL_SECONDS_MAX: Final = 100 * 365 * 24 * 3600
 WATCH_HISTORY_BYTES_MAX: Final = 4 * MIB
 """Size of the latest changes that a Dict keeps for watches."""
 WATCH_HISTORY_BYTES_MIN: Final = 64 * KIB
-"""What it keeps of them while the cluster is at its quota."""
+"""The least that watches expect it to keep. At level 1, it kept only that at the quota."""
+WATCH_HISTORIES_BYTES_MIN: Final = 8 * MIB
+"""What all Dicts keep together, besides the quota. It is an eighth of the quota if that is more."""
 CLOCK_CHECKPOINT_SECONDS: Final = 300.0
 """How often the progress of long TTLs is logged. A full restart prolongs them by up to this."""
 

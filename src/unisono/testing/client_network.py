@@ -14,8 +14,10 @@ from typing import TYPE_CHECKING, Final
 from unisono._base.errors import ConfigError
 from unisono._base.ids import Pid
 from unisono._base.ipc_interface import Credentials
+from unisono._base.permissions import UNRESTRICTED
 from unisono._os.watched_socket import Socket, WatchedSocket
 from unisono.replicated._client.remote.addresses import parse_address
+from unisono.replicated._server.clients import Principal
 from unisono.testing.local_socket import LocalSocket
 
 if TYPE_CHECKING:
@@ -101,7 +103,9 @@ class ClientNetwork:
         ours, theirs = self._create_end(process, member), self._create_end(member, process)
         ours.peer, theirs.peer = theirs, ours
         pid = process.pid if process and isinstance(parse_address(address), str) else None
-        context.run(lambda: gateway.accept(WatchedSocket(theirs), f"process {process}", pid))
+        host = f"node{process.node}" if process else "test"
+        client = Principal(f"process-{process.pid}" if process else "test", UNRESTRICTED, host, pid)
+        context.run(lambda: gateway.accept(WatchedSocket(theirs), client))
         return WatchedSocket(ours)
 
     def break_connections(self) -> None:

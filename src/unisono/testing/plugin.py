@@ -14,7 +14,7 @@ from typing import Final, TypeAlias
 
 import pytest
 
-from unisono._client.url import URL_VARIABLE, format_url
+from unisono._client.url import TEST_URL_VARIABLE, URL_VARIABLE, format_url
 from unisono.testing.cluster import Cluster
 from unisono.testing.store import Store
 
@@ -54,14 +54,19 @@ def pytest_configure(config: pytest.Config) -> None:
         config.add_cleanup(directory.cleanup)
         config.add_cleanup(patch.undo)
         path = config.stash[_SOCKET] = Path(directory.name, "store")
-        patch.setenv(URL_VARIABLE, format_url([f"unix:{path}"]))
+        _redirect(patch, format_url([f"unix:{path}"]))
+
+
+def _redirect(patch: pytest.MonkeyPatch, url: str) -> None:
+    patch.setenv(URL_VARIABLE, url)
+    patch.setenv(TEST_URL_VARIABLE, url)
 
 
 @pytest.fixture
 def unisono_store(pytestconfig: pytest.Config, monkeypatch: pytest.MonkeyPatch) -> Iterator[Store]:
-    """Provide an empty `Store`, and set `UNISONO_URL` so that a plain `connect()` uses it."""
+    """Provide an empty `Store`, which `shared()` and a plain `connect()` then use."""
     with Store(pytestconfig.stash.get(_SOCKET, None)) as store:
-        monkeypatch.setenv(URL_VARIABLE, store.url)
+        _redirect(monkeypatch, store.url)
         yield store
 
 

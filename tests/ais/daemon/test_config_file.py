@@ -36,5 +36,5 @@ def test_world_readable_key_is_rejected(tmp_path: Path) -> None:
 
 
 def test_missing_key_error_suggests_keygen(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match="unisono keygen -k"):
+    with pytest.raises(ConfigError, match="unisono auth keygen -k"):
         read_configuration(write(tmp_path), tmp_path)

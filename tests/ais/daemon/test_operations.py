@@ -164,6 +164,24 @@ def test_configured_state_id_keeps_an_empty_state_from_being_served(site: Site) 
 
 
 @pytest.mark.slow
+def test_daemon_that_was_forced_by_mistake_does_not_stop_the_majority(site: Site) -> None:
+    site.start(0, 1, 2)
+    site.stop(2)
+    site.write(0, "k", b"paid")
+    run_store("force-new-cluster", "--yes", site.state_dir(2))
+    site.configure("nodes: 1\nlease_seconds: 60", 2)
+    site.stop(0, 1)
+    site.start(2)
+    site.until(2, lambda status: "no lock is granted for" in str(status["warnings"]))
+    site.stop(2)
+    site.start(0, 1)
+    site.start(2, wait=False)
+    log = site.daemons[2].log
+    site.daemons[0].wait_until(lambda: "still has a majority" in log.read_text(), "refuse it")
+    assert site.read(1, "k") == b"paid"
+
+
+@pytest.mark.slow
 def test_voters_are_added_removed_and_forced(site: Site) -> None:
     site.start(0, 1, wait=False)
     site.until(0, lambda status: "set ais.nodes" in status["reason"])

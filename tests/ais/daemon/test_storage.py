@@ -20,6 +20,6 @@ def test_directory_is_private_and_must_not_become_world_writable(tmp_path: Path)
 
 @pytest.mark.root
 def test_directory_of_another_user_is_refused(tmp_path: Path) -> None:
-    os.chown(tmp_path, 1001, 1001)
-    with pytest.raises(StorageError, match="owner uid 1001"):
+    os.chown(tmp_path, 61001, 61001)
+    with pytest.raises(StorageError, match="owned by uid 61001"):
         check_directory(tmp_path)

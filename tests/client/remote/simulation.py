@@ -23,6 +23,7 @@ class Members:
         directory: Path | None = None,
     ) -> None:
         self.cluster = cluster
+        self.voters = len(cluster.nodes)
         self.addresses = [f"node{node}:7000" for node in cluster.nodes]
         self.url = "tls://" + ",".join(self.addresses)
         self.processes: dict[int, Process] = {}
@@ -48,7 +49,7 @@ class Members:
 
     async def _run(self, process: Process) -> None:
         data_dir = self._directory and self._directory / str(process.node)
-        node = process.member(reconnect=True, voters=len(self.cluster.nodes), data_dir=data_dir)
+        node = process.member(reconnect=True, voters=self.voters, data_dir=data_dir)
         async with node, node.admin.serve("0.0.0.0:7000") as gateway:
             for name, cls in self._hosted.items():
                 await node.open(name, cls)

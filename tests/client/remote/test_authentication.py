@@ -291,7 +291,7 @@ async def test_mistakes_are_explained(site: Site) -> None:
     for address in ("tls://shop", "tls://shop:0", "tls://::1:7000", "http://shop:7000"):
         with pytest.raises(UsageError, match=r"invalid (address|URL)"):
             unisono.connect(address, credentials=site.pem)
-    with pytest.raises(UsageError, match="unisono credentials"):
+    with pytest.raises(UsageError, match="unisono auth credentials"):
         unisono.connect("tls://[::1]:7000")
     with pytest.raises(ConfigError, match="not a credentials file"):
         await site.client(credentials=site.key_file).__aenter__()

@@ -23,11 +23,11 @@ from unisono.replicated._server.queries.classes import check_write
 from unisono.replicated._state import operations
 from unisono.replicated._state.builtin_types import BUILTIN_TYPES
 from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.catalog_snapshot import snapshot_object
 from unisono.replicated._state.command_machine import CommandMachine
 from unisono.replicated._state.decoding_cost import check_client_batch
 from unisono.replicated._state.leases import LeaseRecord
 from unisono.replicated._state.lock_table import SIGNATURES
+from unisono.replicated._state.object_table import snapshot_object
 from unisono.replicated._state.operations import Connect, Expire, Open, Request
 from unisono.replicated._state.plain_values import encode, pack
 from unisono.replicated._state.program import Parameter, Program, describe_program, find_commands

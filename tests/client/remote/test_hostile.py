@@ -18,6 +18,7 @@ from unisono.replicated._limits import CLIENT_COMMANDS_PER_BATCH_MAX
 from unisono.replicated._server import queries
 from unisono.replicated._server.gateway import limits
 from unisono.replicated._server.gateway.server import Gateway
+from unisono.replicated._server.queries import Need
 from unisono.replicated._state import object_state
 from unisono.replicated._state.history import DIGEST_BYTES, Verdict
 from unisono.replicated._state.operations import (
@@ -118,7 +119,7 @@ def add_costly_query(scene: Scene, seconds: float) -> None:
     def burn(_query: queries.Query) -> None:
         _cpu[0] += seconds
 
-    scene.patch.setitem(queries._HANDLERS, ("test", "burn"), queries.Handler(burn, True))
+    scene.patch.setitem(queries._HANDLERS, ("test", "burn"), queries.Handler(burn, True, Need.READ))
 
 
 @beside_a_good_client
@@ -381,7 +382,7 @@ def test_costly_reads_get_a_share_of_the_loop(
         rate = getattr(limits, f"{share}_SHARE").rate
         assert 0.7 < len(rogue.answers) * 0.01 / (seconds * rate) < 1.3
 
-    handler = queries.Handler(burn if method == "burn" else poll, needs_majority=True)
+    handler = queries.Handler(burn if method == "burn" else poll, True, Need.READ)
     monkeypatch.setitem(queries._HANDLERS, ("test", method), handler)
     run(monkeypatch)
 
@@ -419,7 +420,7 @@ async def test_lone_identity_lets_the_loop_run_between_its_connections(scene: Sc
         _cpu[0] += 0.004
         asyncio.get_running_loop().call_soon(lambda: readings.append(_cpu[0]))
 
-    scene.patch.setitem(queries._HANDLERS, ("test", "burn"), queries.Handler(burn, True))
+    scene.patch.setitem(queries._HANDLERS, ("test", "burn"), queries.Handler(burn, True, Need.READ))
     await asyncio.gather(*(each.answer(each.read("test", b"", "burn")) for each in rogues))
     assert max(after - before for before, after in pairwise(readings)) < 0.02
     assert not scene.gateway.counters["throttled_requests"]

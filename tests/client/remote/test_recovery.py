@@ -2,13 +2,16 @@
 
 import asyncio
 from pathlib import Path
+from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 import unisono
 from tests.client.remote.simulation import Members, in_listed_order, locks_in_memory  # noqa: F401  # fixtures
 from tests.replicated.aio.workload import Sum
 from unisono import Counter, Dict
+from unisono.replicated._client.remote.channel import NO_STATUS
 from unisono.replicated._client.remote.cluster_pin import ClusterPin
 from unisono.replicated._client.remote.writer import Writer
 from unisono.testing import Cluster
@@ -43,7 +46,7 @@ def test_open_objects_survive_an_empty_restart(size: int, caplog: pytest.LogCapt
             with pytest.raises(unisono.CommitUnknown):
                 await sent
             assert await waiting
-            with pytest.raises(unisono.Unavailable, match="lost the object"):
+            with pytest.raises(unisono.Unavailable, match="deleted or lost"):
                 await too_early
             assert await (await total.latest()).add(1) == 1
             assert [each async for each in carts.items()] == [("bob", 2)]
@@ -120,15 +123,22 @@ def test_early_failures_do_not_slow_down_a_later_failover() -> None:
 
 def test_client_stays_with_its_cluster() -> None:
     pin = ClusterPin(None)
-    assert not pin.check_names("shop", "default")
-    assert "cluster 'bank'" in pin.check_names("bank", "default")
-    assert "namespace 'billing'" in pin.check_names("shop", "billing")
-    assert not pin.check_id("a", b"1")
-    assert not pin.adopt("a", b"1")
-    assert "another cluster" in pin.check_id("b", b"2")
-    assert not pin.check_id("a", b"2")
-    assert pin.adopt("a", b"2")
-    assert not pin.check_id("b", b"2")
+
+    def meet(address: str, cluster: bytes, is_last_resort: bool = True, **changes: Any) -> str:
+        status = replace(NO_STATUS, **{"cluster": cluster, "voters": 3, **changes})
+        return str(pin.admit(address, status, 0, is_last_resort=is_last_resort) or "")
+
+    assert not meet("a", b"1")
+    assert "cluster 'bank'" in meet("a", b"1", cluster_name="bank")
+    assert "namespace 'billing'" in meet("a", b"1", namespace="billing")
+    assert "unrelated" in meet("b", b"2")
+    assert "drill" in meet("a", b"2", voters=1)
+    assert "another cluster" in meet("a", b"2", is_last_resort=False)
+    assert not meet("a", b"2")
+    assert not meet("b", b"2")
+    assert not meet("c", b"3", predecessor=b"2", is_restored=True)
+    assert not meet("d", b"4", predecessor=b"2", is_restored=True)
+    assert "from which" in meet("a", b"2")
 
 
 def test_session_that_ends_while_it_is_resumed_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import shutil
 import signal
 import socket
 import stat
@@ -148,8 +149,25 @@ def test_older_client_restarts_its_member_if_the_replacement_fails(host: Host) -
 
 
 @pytest.mark.long
-def test_open_objects_start_empty_after_the_only_copy_is_lost(host: Host) -> None:
+def test_data_survives_the_member_by_default(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+    home = member_directory("shop").parent
+    monkeypatch.delenv(directory.VARIABLE)
+    monkeypatch.setattr(directory, "_claim_home", lambda: home)
+    with blocking.shared("shop", **PATIENT) as client:
+        client.open("visits", Counter).add(10)
+    os.kill(*host.members(), signal.SIGKILL)
+    with blocking.shared("shop", **PATIENT) as client:
+        assert client.open("visits", Counter).get() == 10
+        with pytest.raises(ConfigError, match="storage is the default there"):
+            blocking.shared("shop", in_memory=True, **PATIENT).__enter__()
+
+
+@pytest.mark.long
+def test_open_objects_start_empty_after_the_only_copy_is_lost(
+    host: Host, caplog: pytest.LogCaptureFixture
+) -> None:
     with blocking.shared("shop", **PATIENT) as client, blocking.timeout(100):
+        assert "will lose its data when it exits" in caplog.text
         visits = client.open("visits", Counter)
         with client.lock("report"):
             visits.add(10)
@@ -211,3 +229,24 @@ def test_symbolic_link_cannot_redirect_a_checked_directory(
     (tmp_path / "link").symlink_to(tmp_path)
     monkeypatch.setenv(directory.VARIABLE, str(tmp_path / "link"))
     assert member_directory("shop").parent == tmp_path
+
+
+@pytest.mark.long
+def test_member_outlives_its_directory_only_while_it_has_clients(host: Host) -> None:
+    options = {"in_memory": True, "idle_timeout": 3_600, "lease": 100, **PATIENT}
+    with blocking.shared("shop", **options) as old, old.lock("invoice") as lock:
+        assert old.open("visits", Counter).add() == 1
+        members, path = host.members(), member_directory("shop")
+        path.parent.rename(host.directory / "first")
+        with blocking.shared("shop", **options) as new:
+            assert new.open("visits", Counter).add() == 2
+        lock.check()
+        assert host.members() == members
+        wait_for(lambda: "is restored" in (path / "member.log").read_text())
+        wait_for((path / "member.sock.store" / "admin.sock").exists)
+
+    def has_exited() -> bool:
+        shutil.rmtree(path, ignore_errors=True)
+        return not host.members()
+
+    wait_for(has_exited)

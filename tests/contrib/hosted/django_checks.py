@@ -122,7 +122,9 @@ def test_write_under_a_lost_lock_is_rejected(cluster: Cluster) -> None:
 
 
 def test_workers_share_a_member() -> None:
-    cache = cache_on([], SHARED={"name": f"cache-{os.getpid()}", "idle_timeout": 5})
+    cache = cache_on(
+        [], SHARED={"name": f"cache-{os.getpid()}", "idle_timeout": 5, "in_memory": True}
+    )
     cache.set("count", 0)
     count_in_children(cache, children=2, times=5)
     assert cache.get("count") == 10

@@ -149,7 +149,9 @@ class LiveNode:
             elif isinstance(value, set):
                 state[path] = frozenset(each for each in value if isinstance(each, int | str))
             elif isinstance(value, socket.socket):
-                state[path] = value.fileno() >= 0 and value.getsockname()
+                state[path] = value.fileno() >= 0 and (
+                    getattr(value, "path", "") or value.getsockname()
+                )
             elif id(value) not in seen and type(value) is not MethodType:
                 if not _is_value(type(value)):  # equal values may or may not be shared
                     seen.add(id(value))

@@ -82,7 +82,7 @@ def test_missing_key_file_error_suggests_keygen(tmp_path: Path) -> None:
     path = tmp_path / "authkey"
     assert refusal(SecureSettings(key_file=str(path))) == (
         f"the key file {path} is missing: copy it from another node; if the cluster has none yet, "
-        "run `unisono keygen` on one node and copy the file to all nodes"
+        "run `unisono auth keygen` on one node and copy the file to all nodes"
     )
 
 
@@ -209,7 +209,7 @@ def test_low_order_public_key_is_refused(level_2: SecureSettings, point: bytes) 
         (b"tell-tale" * 3, 0o400, "expected exactly 32 bytes"),
         (b"tell-tale" * 4, 0o400, "expected exactly 32 bytes"),
         (b"1" * 32, 0o404, "run chmod 0400"),
-        (None, 0, "private is missing: run `unisono keygen --node` on this node"),
+        (None, 0, "private is missing: run `unisono auth keygen --node` on this node"),
     ],
 )
 def test_invalid_private_key_error_explains_the_problem(
@@ -293,5 +293,5 @@ def test_single_node_without_key_file_gets_an_ephemeral_key(
     secure = SecureSettings(key_file=str(tmp_path / "authkey"))
     first = load_keyring(secure, "demo", NO_FILE, single_node=True)
     assert first.active.kid != load_keyring(secure, "demo", NO_FILE, single_node=True).active.kid
-    with pytest.raises(ConfigError, match="unisono keygen"):
+    with pytest.raises(ConfigError, match="unisono auth keygen"):
         load_keyring(secure, "demo", NO_FILE, single_node=False)

@@ -42,7 +42,7 @@ async def ring(tmp_path: Path) -> AsyncIterator[SecureRing]:
 
 
 async def keyring(ring: SecureRing, node: int, *arguments: str) -> tuple[int, str, str]:
-    """Run `unisono keyring` against a node and return its exit status, stdout and stderr."""
+    """Run `unisono auth keyring` against a node and return its exit status, stdout and stderr."""
     verb, *rest = arguments
     return await run_cli("keyring", verb, "--instance", str(ring.path(node)), *rest)
 

@@ -138,7 +138,7 @@ async def test_start_without_a_key_file_fails(ring):
     assert secure is not None
     node = ring.make(1, transport=replace(settings.transport, secure=secure))
     (ring.path(1) / "authkey").unlink()
-    with pytest.raises(ConfigError, match="unisono keygen"):
+    with pytest.raises(ConfigError, match="unisono auth keygen"):
         node.start()
 
 

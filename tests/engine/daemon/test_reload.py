@@ -140,7 +140,10 @@ async def test_reload_command_reports_each_node(ring):
     assert "totem.cluster_name: (unset) -> other needs a restart" in output
     assert "stop unisonod on all nodes" in output
     assert "node 2: invalid configuration: f:3: totem.token: found x" in output
-    assert errors == "unisono reload: vetoed by node 1, node 2; nothing was changed on any node\n"
+    assert (
+        errors
+        == "unisono admin reload: vetoed by node 1, node 2; nothing was changed on any node\n"
+    )
     status, output, _ = await run_cli("reload", "--json", "--instance", str(ring.path(1)))
     assert status == 1
     assert json.loads(output)["nodes"]["2"]["problems"] == ["f:3: totem.token: found x"]
@@ -232,7 +235,7 @@ async def test_renumbering_running_nodes_is_refused(ring_class, tmp_path):
         status, output, errors = await run_cli("reload", "--instance", str(ring.path(1)))
         assert (status, errors) == (
             1,
-            "unisono reload: vetoed by node 1, node 2; nothing was changed on any node\n",
+            "unisono admin reload: vetoed by node 1, node 2; nothing was changed on any node\n",
         )
         assert output.count("is running and would become node 7") == 4
         assert "needs a restart" not in output

@@ -1,6 +1,7 @@
 """Tests of what an embedded member needs in containers and during development."""
 
 import asyncio
+import socket
 
 import pytest
 
@@ -9,7 +10,7 @@ from tests.engine.embedded.cluster import unique_addresses
 from unisono import Counter
 from unisono._base.errors import ConfigError
 from unisono._engine.embedded import names, running_member
-from unisono._engine.embedded.addresses import Peer
+from unisono._engine.embedded.addresses import NotResolved, Peer
 from unisono._engine.embedded.peer_table import PeerTable
 
 KEY = "0123456789abcdef" * 4
@@ -62,3 +63,59 @@ async def test_address_in_use_suggests_a_shared_member() -> None:
     async with unisono.embedded("shop", listen=address):
         with pytest.raises(ConfigError, match=r"already in use.*unisono\.shared"):
             await unisono.embedded("shop", listen=address).__aenter__()
+
+
+PODS = ["shop-0.shop:7000", "shop-1.shop:7000"]
+HERE, FORMER, ELSEWHERE = "127.0.0.1", "203.0.113.1", "203.0.113.2"
+
+
+def resolve(table: PeerTable, *answers: str) -> dict[Peer, tuple[str, ...]]:
+    known = dict(zip(PODS, answers, strict=True))
+    return {peer: (known.get(str(peer), peer.host),) for peer in table.hosts}
+
+
+@pytest.mark.parametrize("listen", [None, PODS[1], f"{HERE}:7000", "0.0.0.0:7000"])
+def test_pod_waits_for_its_own_name_even_at_a_peers_former_address(
+    monkeypatch: pytest.MonkeyPatch, listen: str | None
+) -> None:
+    monkeypatch.setattr(socket, "gethostname", lambda: "shop-1")
+    table = PeerTable.parse(PODS, listen, None, None)
+    for peers_address in (ELSEWHERE, HERE):
+        with pytest.raises(NotResolved):
+            table.locate(resolve(table, peers_address, FORMER))
+        table.locate(resolve(table, peers_address, HERE))
+        assert table.local_name == PODS[1]
+
+
+def test_pod_with_another_host_name_waits_while_two_names_lead_to_it() -> None:
+    table = PeerTable.parse(PODS, None, None, None)
+    with pytest.raises(NotResolved, match="all resolve to"):
+        table.locate(resolve(table, HERE, HERE))
+
+
+def test_stale_advertised_name_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+    table = PeerTable.parse(PODS, None, PODS[1], None)
+    table.locate(resolve(table, ELSEWHERE, FORMER))
+    for host_name in ("behind-nat", "shop-1"):
+        monkeypatch.setattr(socket, "gethostname", host_name.lower)
+        assert table.may_be_stale == (host_name == "shop-1")
+    table.check_advertised(resolve(table, ELSEWHERE, FORMER))
+    with pytest.raises(unisono.UsageError, match="has moved"):
+        table.check_advertised(resolve(table, ELSEWHERE, HERE))
+
+
+@pytest.mark.parametrize("argument", ["listen", "advertise"])
+async def test_pod_waits_while_its_name_resolves_to_its_former_address(
+    monkeypatch: pytest.MonkeyPatch, argument: str
+) -> None:
+    host, _, port = unique_addresses(1)[0].partition(":")
+    if argument == "advertise":
+        options = {"advertise": f"shop-1.shop:{port}", "listen": f"{host}:{port}"}
+    else:
+        options = {"listen": f"shop-1.shop:{port}"}
+    answers = iter([[FORMER]] * 3)
+    monkeypatch.setattr(socket, "gethostname", lambda: "shop-1")
+    monkeypatch.setattr(names, "look_up", lambda *_: next(answers, [host]))
+    monkeypatch.setattr(running_member, "RESOLVE_RETRY_SECONDS", 0.001)
+    async with unisono.embedded("shop", key=KEY, timeout=100, **options):
+        assert next(answers, None) is None

@@ -1,4 +1,4 @@
-"""Tests that run the embedded examples from the README and the manual."""
+"""Tests that run the embedded examples from the manual."""
 
 import re
 import signal
@@ -68,8 +68,8 @@ def test_tutorial_cluster_loses_majority_when_two_members_exit(
 
 
 @pytest.mark.long
-def test_readme_example_forms_a_three_member_cluster(tmp_path: Path, network: str) -> None:
-    code, _ = code_of("README.md", "two teas", network)
+def test_guide_example_forms_a_three_member_cluster(tmp_path: Path, network: str) -> None:
+    code, _ = code_of("docs/how-to/embed-a-member.md", "two teas", network)
     script = tmp_path / "orders.py"
     script.write_text(code.replace("shop.key", str(tmp_path / "shop.key")))
     with ExitStack() as stack:

@@ -300,7 +300,9 @@ async def test_dynamic_members_discover_each_other_through_one_seed(tmp_path: Pa
         async with first, third:
             for node in (first, second, third):
                 await until(node, lambda status: len(status["members"]) == 3)
-            assert len((await third.admin.status())["nodes"]) == 3
+            status = await third.admin.status()
+            assert len(status["nodes"]) == 3
+            assert set(status["members"]) <= set(status["nodes"])
         assert not (await second.admin.status())["quorate"]
         async with first, fourth:
             await until(second, lambda status: len(status["members"]) == 3 and status["quorate"])

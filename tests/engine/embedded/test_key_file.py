@@ -14,6 +14,8 @@ from unisono._base.errors import ConfigError, UsageError
 from unisono._engine.driver.key_files import read_authkey
 from unisono._linux import key_file
 from unisono._linux.cluster_key import KEY_BYTES, choose_key, ensure_key_file
+from unisono._os import trusted_path
+from unisono._os.trusted_path import UntrustedPath
 
 STARTERS = 8
 
@@ -58,12 +60,13 @@ def test_group_readable_key_is_accepted_only_if_owned_by_root(
     found = os.stat_result((stat.S_IFREG | mode, 1, 1, 1, owner, 0, 256, 0, 0, 0))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(os, "geteuid", lambda: user)
+        patch.setattr(trusted_path, "_is_read_only", lambda _: False)
         with (
             nullcontext()
             if is_good
-            else pytest.raises(ConfigError, match="accessible to other users")
+            else pytest.raises(UntrustedPath, match="accessible to other users")
         ):
-            key_file._check(found, Path("shop.key"))
+            trusted_path._Walk(0, on_behalf=False)._check_secret(Path("shop.key"), found)
 
 
 def test_mounted_secret_is_accepted_with_fs_group_or_else_explained(
@@ -71,13 +74,14 @@ def test_mounted_secret_is_accepted_with_fs_group_or_else_explained(
 ) -> None:
     def check(mode: int, group: int) -> None:
         found = os.stat_result((stat.S_IFREG | mode, 1, 1, 1, 0, group, 256, 0, 0, 0))
-        key_file._check(found, Path("shop.key"), is_read_only=True)
+        trusted_path._Walk(0, on_behalf=False)._check_secret(Path("shop.key"), found)
 
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     monkeypatch.setattr(os, "getgroups", lambda: [2000])
+    monkeypatch.setattr(trusted_path, "_is_read_only", lambda _: True)
     check(0o440, 2000)
     for mode, group in ((0o440, 3000), (0o644, 2000)):
-        with pytest.raises(ConfigError, match="defaultMode: 0400"):
+        with pytest.raises(UntrustedPath, match="defaultMode: 0400"):
             check(mode, group)
 
 

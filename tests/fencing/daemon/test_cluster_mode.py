@@ -15,6 +15,7 @@ import pytest
 
 from tests.fencing.core.simulation import Disk
 from unisono._base.config.diagnostics import ConfigErrors
+from unisono._base.control import HEADER
 from unisono._base.errors import StorageError, UsageError
 from unisono._base.ids import SECOND, Nanos, Pid
 from unisono._base.ipc_interface import Credentials
@@ -33,21 +34,19 @@ from unisono._fencing.core.operations import (
     encode_operation,
 )
 from unisono._fencing.core.settings import BackendSettings, ClusterSettings
-from unisono._fencing.core.versions import CONTROL_HEADER
 from unisono._fencing.daemon import (
     confirmation,
-    control_server,
     host_group,
 )
 from unisono._fencing.daemon.cluster import ClusterBackend
 from unisono._fencing.daemon.cluster_mode import ClusterMode
+from unisono._fencing.daemon.commands import serve_commands
 from unisono._fencing.daemon.confirmation import Confirmer
-from unisono._fencing.daemon.control_server import ControlServer
 from unisono._fencing.daemon.host_group import HostGroup
 from unisono._fencing.daemon.host_keys import HostKeys
 from unisono._fencing.daemon.local_backend import LocalBackend
 from unisono._fencing.wire.protocol import OFF
-from unisono._linux import fencing_sources
+from unisono._linux import control_server, fencing_sources
 from unisono._linux.fencing_sources import Command, PacemakerHistory
 from unisono.replicated._log.protocol.log import ORIGIN, make_entry
 
@@ -195,15 +194,12 @@ class Confirmations:
 async def server(tmp_path: Path, frozen_time: None) -> AsyncIterator[tuple[Path, Confirmations]]:
     confirmations: Any = Confirmations()
     path = fenced_control_path(tmp_path)
-    created = ControlServer(path, confirmations, confirmations)
-    task = asyncio.create_task(created.run())
+    created = serve_commands(path, confirmations, confirmations)
     yield path, confirmations
-    task.cancel()
-    await asyncio.wait([task])
     created.close()
 
 
-async def ask(path: Path, data: bytes, header: object = CONTROL_HEADER) -> dict[str, str]:
+async def ask(path: Path, data: bytes, header: object = HEADER) -> dict[str, str]:
     if header and data.startswith(b"{"):
         data = json.dumps(header).encode()[:-1] + b"," + data[1:]
     loop = asyncio.get_running_loop()
@@ -211,7 +207,9 @@ async def ask(path: Path, data: bytes, header: object = CONTROL_HEADER) -> dict[
         stream.setblocking(False)
         await loop.sock_connect(stream, str(path))
         await loop.sock_sendall(stream, data)
-        return dict(json.loads(await loop.sock_recv(stream, 10_000)))
+        response = dict(json.loads(await loop.sock_recv(stream, 10_000)))
+    assert response.pop("control") == HEADER
+    return response
 
 
 async def test_control_server_explains_and_confirms(

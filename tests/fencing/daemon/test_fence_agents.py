@@ -95,3 +95,9 @@ async def test_broken_source_is_reported_until_it_is_repaired(
         await asyncio.sleep(0.01)
     task.cancel()
     await asyncio.wait([task])
+
+
+@pytest.mark.parametrize("agent", ["fence_scsi", "/usr/sbin/fence_ifmib", "fence_sbd"])
+def test_agent_that_does_not_report_power_is_refused(tmp_path: Path, agent: str) -> None:
+    with pytest.raises(ConfigError, match="as off while it runs"):
+        read_fence_agents(write_agents(tmp_path, f"[host2]\nagent={agent}"))

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.descriptors import descriptors_left
+from unisono._base.control import HEADER
 from unisono._base.ids import Nanos
 from unisono._fencing.cli import hook
 from unisono._fencing.cli.command import run
@@ -19,7 +20,6 @@ from unisono._fencing.core.cluster import Cluster
 from unisono._fencing.core.decision import PowerState
 from unisono._fencing.core.hook_script import render_hook
 from unisono._fencing.core.machine_records import MachineRecord
-from unisono._fencing.core.versions import CONTROL_HEADER
 from unisono._fencing.daemon import decommissioning, hook_monitor, link_probe
 from unisono._fencing.daemon.hook_monitor import HookMonitor
 from unisono._fencing.daemon.hypervisors.null_hypervisor import NullHypervisor
@@ -61,7 +61,7 @@ def test_hook_obeys_the_daemon(tmp_path: Path, reply: bytes, status: int) -> Non
         with listener.accept()[0] as stream:
             request = json.loads(stream.recv(4096))
             stream.sendall(reply)
-    assert request == {**CONTROL_HEADER, "command": "admit", "name": "web 1", "uuid": UUID}
+    assert request == {**HEADER, "command": "admit", "name": "web 1", "uuid": UUID}
     assert called.result().returncode == status
 
 

@@ -28,7 +28,7 @@ def read(directory: Path, key: bytes | None, mode: int = 0o400) -> HostKeys | No
 @pytest.mark.parametrize(
     ("key", "mode", "words"),
     [
-        (None, 0, "is missing.*unisono keygen"),
+        (None, 0, "is missing.*unisono auth keygen"),
         (b"short", 0o400, "has 5 bytes"),
         (HOSTS, 0o444, "accessible to other users"),
         (AGENTS, 0o400, "the fence agents have too"),

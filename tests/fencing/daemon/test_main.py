@@ -73,7 +73,9 @@ def test_daemon_detaches_and_stops_on_sigterm(tmp_path: Path, port: int) -> None
     assert "Serving 0 VMs on tcp" in (tmp_path / "i" / "log").read_text()
 
 
-@pytest.mark.parametrize(("directory_mode", "mode"), [(0o755, 0o600), (0o775, 0o644)])
+@pytest.mark.parametrize(
+    ("directory_mode", "mode"), [(0o755, 0o600), (0o777, 0o644), (0o1777, 0o644)]
+)
 def test_link_to_key_is_followed_only_in_a_protected_directory(
     tmp_path: Path, directory_mode: int, mode: int
 ) -> None:

@@ -34,8 +34,8 @@ from unisono._fencing.wire.protocol import (
     SUCCESS,
     answer_challenge,
 )
+from unisono._linux.control_server import EVERYONE, ControlServer
 from unisono._runtime.logs.daemon_log import DaemonLog
-from unisono._runtime.status_server import StatusServer
 
 CONFIGURATION = """
 fence_virtd {{ listener = "tcp"; backend = "null"; }}
@@ -280,7 +280,8 @@ async def test_metrics_socket_is_world_accessible(files: Files, start: Start) ->
     assert path is not None
     with pytest.raises(ConnectionLost, match="Cannot connect to unisono-fenced"):
         await measure_fenced(files.directory)
-    server = StatusServer(path, service.status)
+    server = ControlServer(fenced_endpoint(files.directory), EVERYONE, status=service.status)
+    server.start()
     try:
         assert os.stat(path).st_mode & 0o777 == 0o666
         measured = await measure_fenced(files.directory)

@@ -1,80 +1,87 @@
-"""The admin socket's permissions, limits and handling of bad clients."""
+"""The control socket's permissions, limits and handling of bad clients, and downloads."""
 
 import asyncio
+import json
 import os
 import socket
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
 from pathlib import Path
 from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
-from unisono import UsageError
-from unisono._base.levels import Levels
+from unisono import ClusterError, UsageError
+from unisono._base.control import HEADER, REQUEST_BYTES_MAX
 from unisono._base.version import VERSION
-from unisono.replicated._server.admin import socket_server
-from unisono.replicated._server.admin.socket_client import NotRunning, RequestFailed, send_request
-from unisono.replicated._server.admin.socket_protocol import (
-    SOCKET_NAME,
-    Flush,
-    Request,
-    ShowObject,
-    encode_frame,
-    socket_address,
-)
-from unisono.replicated._server.admin.socket_server import CONNECTIONS_MAX, AdminServer
+from unisono._client.control import ControlError, NotRunning, read_response, send_request
+from unisono._linux import control_server
+from unisono._linux.control_server import CONNECTIONS_MAX, OWNER, ControlServer
+from unisono._linux.qb.endpoint import shorten_path
+from unisono.replicated._server.admin.control_socket import SOCKET_NAME, admin_endpoint, serve_admin
+from unisono.replicated._server.admin.downloads import DOWNLOADS_MAX, PART_BYTES, Downloads
+
+ECHO = json.dumps({**HEADER, "command": "echo", "text": "x"}).encode()
 
 
-async def echo(request: Request) -> str:
-    if not isinstance(request, ShowObject):
+async def echo(request: dict[str, Any], _peer: object) -> dict[str, Any] | None:
+    if request.get("command") == "refuse":
         raise UsageError("refused")
-    return request.name
+    return {"text": request["text"]} if request.get("command") == "echo" else None
 
 
-async def ask(data_dir: Path, name: str = "x") -> str:
-    return await asyncio.to_thread(send_request, data_dir, ShowObject(60, name), str)
+def serve(data_dir: Path, execute: Any = echo) -> "closing[ControlServer]":
+    server = ControlServer(admin_endpoint(data_dir), OWNER, execute=execute)
+    server.start()
+    return closing(server)
+
+
+async def ask(data_dir: Path, **fields: object) -> object:
+    request = {"command": "echo", "text": "x", **fields}
+    return (await asyncio.to_thread(send_request, admin_endpoint(data_dir), 60, **request))["text"]
 
 
 def connect(data_dir: Path) -> socket.socket:
     stream = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-    with socket_address(data_dir) as address:
-        stream.connect(address)
+    with shorten_path(data_dir / SOCKET_NAME) as path:
+        stream.connect(str(path))
     return stream
 
 
 async def test_socket_is_private_and_works_at_a_long_path(tmp_path: Path) -> None:
     data_dir = tmp_path / ("d" * 200)
     data_dir.mkdir()
-    with socket.socket(socket.AF_UNIX) as stale, socket_address(data_dir) as address:
-        stale.bind(address)
+    with socket.socket(socket.AF_UNIX) as stale, shorten_path(data_dir / SOCKET_NAME) as path:
+        stale.bind(str(path))
     with pytest.raises(NotRunning):
         await ask(data_dir)
-    async with AdminServer(data_dir, echo).run():
+    with closing(ControlServer(admin_endpoint(data_dir), OWNER, execute=echo)) as server:
+        await asyncio.to_thread(server.listen)
+        server.start()
         assert (data_dir / SOCKET_NAME).stat().st_mode & 0o777 == 0o600
         assert await ask(data_dir) == "x"
-        with pytest.raises(RequestFailed, match=r"^refused$"):
-            await asyncio.to_thread(send_request, data_dir, Flush(60), bool)
+        with pytest.raises(ControlError, match=r"^refused$"):
+            await ask(data_dir, command="refuse")
     assert not (data_dir / SOCKET_NAME).exists()
 
 
 async def test_other_users_are_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     other = SimpleNamespace(uid=os.geteuid() + 1)
-    monkeypatch.setattr(socket_server, "peer_credentials", lambda _: other)
-    server = AdminServer(tmp_path, echo)
-    async with server.run():
-        with pytest.raises(RequestFailed, match="another user"):
-            await ask(tmp_path)
+    monkeypatch.setattr(control_server, "peer_credentials", lambda _: other)
+    with serve(tmp_path) as server, pytest.raises(ControlError, match="permission denied for user"):
+        await ask(tmp_path)
     assert server.counters == {"rejected_peers": 1}
 
 
 async def test_malformed_requests_are_counted_and_dropped(tmp_path: Path) -> None:
-    requests = [b"\xff\xff\xff\xff", b"\0\0\0\0", b"\1\0\0\0\xc1", encode_frame(Flush(-1))]
-    server, loop = AdminServer(tmp_path, echo), asyncio.get_running_loop()
-    async with server.run():
+    requests = [b"\xff", b"[" * 5_000, b"{}", b"{" * REQUEST_BYTES_MAX, json.dumps(HEADER).encode()]
+    loop = asyncio.get_running_loop()
+    with serve(tmp_path) as server:
         for data in requests:
             with connect(tmp_path) as stream:
                 await loop.sock_sendall(stream, data)
-                assert await loop.sock_recv(stream, 1) == b""
+                assert b"malformed request" in await loop.sock_recv(stream, 1_000)
         assert await ask(tmp_path) == "x"
     assert server.counters == {"malformed_requests": len(requests)}
 
@@ -82,29 +89,28 @@ async def test_malformed_requests_are_counted_and_dropped(tmp_path: Path) -> Non
 async def test_idle_clients_are_limited_and_dropped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(socket_server, "TRANSFER_SECONDS_MAX", 0.05)
-    server, loop = AdminServer(tmp_path, echo), asyncio.get_running_loop()
-    async with server.run():
-        with ExitStack() as stack:
-            *_, last = [stack.enter_context(connect(tmp_path)) for _ in range(CONNECTIONS_MAX + 1)]
-            await loop.sock_sendall(last, encode_frame(ShowObject(60, "x")))
-            assert await loop.sock_recv(last, 100)
-            assert server.counters["lost_connections"] > 0
+    monkeypatch.setattr(control_server, "TRANSFER_SECONDS_MAX", 0.05)
+    loop = asyncio.get_running_loop()
+    with serve(tmp_path) as server, ExitStack() as stack:
+        *_, last = [stack.enter_context(connect(tmp_path)) for _ in range(CONNECTIONS_MAX + 1)]
+        await loop.sock_sendall(last, ECHO)
+        assert await loop.sock_recv(last, 100)
+        assert server.counters["lost_connections"] > 0
 
 
 async def test_request_is_cancelled_when_the_client_hangs_up(tmp_path: Path) -> None:
     started, cancelled = asyncio.Event(), asyncio.Event()
 
-    async def hang(_: Request) -> None:
+    async def hang(*_: object) -> None:
         started.set()
         try:
             await asyncio.Future()
         finally:
             cancelled.set()
 
-    async with AdminServer(tmp_path, hang).run():
+    with serve(tmp_path, hang):
         with connect(tmp_path) as stream:
-            await asyncio.get_running_loop().sock_sendall(stream, encode_frame(Flush(60)))
+            await asyncio.get_running_loop().sock_sendall(stream, ECHO)
             await started.wait()
         await cancelled.wait()
 
@@ -112,26 +118,51 @@ async def test_request_is_cancelled_when_the_client_hangs_up(tmp_path: Path) -> 
 async def test_oversized_response_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(socket_server, "RESPONSE_BYTES_MAX", 100)
-    async with AdminServer(tmp_path, echo).run():
-        with pytest.raises(RequestFailed, match="--offline"):
-            await ask(tmp_path, "x" * 100)
+    monkeypatch.setattr(control_server, "RESPONSE_BYTES_MAX", 200)
+    with serve(tmp_path), pytest.raises(ControlError, match="too large"):
+        await ask(tmp_path, text="x" * 200)
 
 
 async def test_unusable_socket_is_only_logged(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     (tmp_path / SOCKET_NAME).mkdir()
-    async with AdminServer(tmp_path, echo).run():
+    unused: Any = None
+    async with serve_admin(tmp_path, unused, unused):
         assert "Cannot listen" in caplog.text
 
 
 async def test_request_of_another_release_is_refused_with_both_releases(tmp_path: Path) -> None:
-    class NewRequest(Flush, frozen=True, tag="NewRequest"):
-        pass
+    requests: list[dict[str, object]] = [{"levels": [7, 8]}, {"command": "new"}]
+    with serve(tmp_path):
+        for fields in requests:
+            with pytest.raises(ControlError, match=rf"\(release {VERSION}\).*release 9\.0"):
+                await ask(tmp_path, release="9.0", **fields)
 
-    requests = Flush(60, versions=Levels(7, 8), release="9.0"), NewRequest(60, release="9.0")
-    async with AdminServer(tmp_path, echo).run():
-        for request in requests:
-            with pytest.raises(RequestFailed, match=rf"member \(release {VERSION}\).*release 9\.0"):
-                await asyncio.to_thread(send_request, tmp_path, request, bool)
+
+def test_response_is_checked_for_its_version() -> None:
+    def read(response: object) -> object:
+        ours, theirs = socket.socketpair()
+        with ours:
+            with theirs:
+                theirs.sendall(json.dumps(response).encode())
+            return read_response(ours, "unisonod", 60)
+
+    assert read({"a": 1}) == read({"a": 1, "control": HEADER}) == {"a": 1}
+    with pytest.raises(ClusterError, match=r"unisonod \(release 9\.0\)"):
+        read({"control": {"release": "9.0", "levels": [8, 9]}})
+
+
+async def test_download_can_be_repeated_but_never_ends_early() -> None:
+    def produce() -> Iterator[bytes]:
+        yield bytes(PART_BYTES + 1)
+        raise UsageError("broken")
+
+    downloads = Downloads()
+    evicted, *_, ticket = [downloads.open(produce()) for _ in range(DOWNLOADS_MAX + 1)]
+    assert downloads.read(ticket, 0) == downloads.read(ticket, 0) == bytes(PART_BYTES)
+    for reason in ("broken", "interrupted"):
+        with pytest.raises(UsageError, match=reason):
+            downloads.read(ticket, 1)
+    with pytest.raises(UsageError, match="interrupted"):
+        downloads.read(evicted, 0)

@@ -11,6 +11,7 @@ from types import SimpleNamespace
 from typing import Any, NamedTuple, TypeAlias, cast
 
 import unisono
+from unisono._base.permissions import UNRESTRICTED
 from unisono._base.ring_interface import Buffer
 from unisono._client.aio.route import Route
 from unisono._client.destination import Destination
@@ -19,6 +20,7 @@ from unisono.replicated._levels import LEVELS
 from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._log.protocol.configuration import TOKEN_GAP
 from unisono.replicated._log.protocol.log import Entry
+from unisono.replicated._server.clients import Principal
 from unisono.replicated._server.gateway.pipe import PipeEnd
 from unisono.replicated._server.gateway.server import Gateway
 from unisono.replicated._server.key_expiry import KeyExpiry
@@ -124,7 +126,9 @@ class ModelMember:
         self.on_ended: list[object] = []
         self.sending, self.receiving = Link(self._send), Link(self._receive)
         self._pending: deque[Operation] = deque()
-        configuration = SimpleNamespace(cluster=log.cluster, is_durable=True)
+        configuration = SimpleNamespace(
+            cluster=log.cluster, is_durable=True, voters=(), predecessor=b"", is_restored=False
+        )
         state = SimpleNamespace(executor=SimpleNamespace(configuration=configuration))
         self.driver = SimpleNamespace(core=SimpleNamespace(state=state), position=None)
         self.driver.read = self.read
@@ -136,6 +140,7 @@ class ModelMember:
         member = Member(cast(Any, None), None, "default")
         member.session = session = cast(Any, self)
         member.submitter, member.expiry = Submitter(session), LeaseExpiry(session, LEASE)
+        member.audit.start(session)
         member.key_expiry = KeyExpiry(session)
         self.catalog.on_wake = member.changes.wake
         self._receive()
@@ -221,7 +226,7 @@ class ModelClient(unisono.Cluster):
     async def _dial(self, _address: str) -> PipeEnd:
         ours, theirs = WireEnd(self.sending), WireEnd(self.receiving)
         ours.peer, theirs.peer = theirs, ours
-        self.member.gateway.accept(theirs, "client")
+        self.member.gateway.accept(theirs, Principal("client", UNRESTRICTED, "host"))
         return ours
 
 

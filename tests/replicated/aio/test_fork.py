@@ -17,7 +17,8 @@ async def write(carts):
     await carts.set("child", 1)
 
 async def main(listen, data_dir):
-    async with unisono.embedded("test", listen=listen, data_dir=data_dir) as node:
+    serve = [f"unix:{data_dir}.sock"]
+    async with unisono.embedded("test", listen=listen, data_dir=data_dir, serve=serve) as node:
         carts = await node.open("carts", Dict)
         if not await carts.count():
             await carts.set("ann", 1)
@@ -36,6 +37,7 @@ async def main(listen, data_dir):
                     assert "after fork()" in str(error), error
                     sys.exit(7)  # leave the `with` block normally
             assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
+            assert os.path.exists(f"{data_dir}.sock") and os.path.exists(f"{data_dir}/admin.sock")
             await lock.check()
             await carts.set("bob", 2)
             os.kill(os.getpid(), signal.SIGKILL)
@@ -51,6 +53,6 @@ def test_forked_child_does_not_destroy_the_log(
     """SQLite deletes its WAL when a database is closed, even by a forked child."""
     script = tmp_path / "forking.py"
     script.write_text(FORKING)
-    killed, again = (forked.run(script, *unique_addresses(1), tmp_path / "carts") for _ in range(2))
+    killed, again = (forked.run(script, *unique_addresses(1), tmp_path / "c") for _ in range(2))
     assert killed.returncode == -signal.SIGKILL, killed.stderr
     assert again.stdout.split() == ["ann", "bob"], again.stderr

@@ -166,7 +166,7 @@ def test_results_and_exceptions_survive_an_image() -> None:
         "[SoldOut('tea', 3), LookupError('milk'), UnisonoError('Strange: '), "
         "UnisonoError('TooFew: only 3 left'), UsageError('command steal is not available "
         "in all replicas yet: start the new release everywhere first, and for a built-in type run "
-        "`unisono store raise-level`')]"
+        "`unisono admin raise-level`')]"
     )
 
 
@@ -382,7 +382,7 @@ def test_describe_and_export_need_no_classes() -> None:
     log.open(ANN, DictState)
     log.call(ANN, *(put(encode_key(number), "x" * 10_000) for number in range(300)))
     ((name, class_name, _, size, *rest),) = catalog.describe()
-    assert (name, class_name, *rest) == ("object", "Dict", True, 1)
+    assert (name, class_name, *rest) == ("object", "Dict", True, 1, "")
     assert 2_700_000 < size < 3_300_000
     assert catalog.export("object")[299] == "x" * 10_000
     with pytest.raises(UsageError, match="no object named 'other'"):

@@ -100,10 +100,10 @@ def test_expiry_is_void_after_a_renewal_a_write_or_a_view() -> None:
 
 
 def test_holdings_go_in_steps_across_a_state_transfer(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "HOLDINGS_PER_STEP_MAX", 10)
+    monkeypatch.setattr(limits, "HOLDINGS_PER_STEP_MAX", 40)
     client = Client(log := Log(2))
     catalog, other = client.catalog, log.replicas[1]
-    client.reserve(25)
+    client.reserve(100)
     client.lock()
     log.append(ANN, Evict(client.row.id))
     assert not catalog.locks.tickets

@@ -27,6 +27,7 @@ from tests.ais.wire.formats import describe
 from tests.client.remote.simulation import Members
 from tests.client.remote.test_fuzzing import Fuzzer
 from unisono import Counter, Dict, Put, Queue, Set
+from unisono._base import control
 from unisono.admin import StoreStatus
 from unisono.replicated._client.remote import wire
 from unisono.replicated._levels import LEVELS
@@ -37,7 +38,6 @@ from unisono.replicated._log.protocol.snapshot import SnapshotHeader
 from unisono.replicated._log.protocol.transfer import Trailer
 from unisono.replicated._log.storage import database, records
 from unisono.replicated._log.storage.maintenance import read_logs
-from unisono.replicated._server.admin import socket_protocol
 from unisono.replicated._state import (
     catalog_snapshot,
     class_feed,
@@ -52,7 +52,7 @@ from unisono.replicated._state.history import Step
 from unisono.replicated._state.key_encoding import encode_key
 from unisono.replicated._state.leases import LeaseRecord
 from unisono.replicated._state.lock_table import Row
-from unisono.replicated._state.object_state import ObjectState
+from unisono.replicated._state.object_table import ObjectRecord
 from unisono.replicated._state.plain_values import encode_plain
 from unisono.testing import Cluster
 
@@ -72,14 +72,15 @@ def describe_layouts() -> list[str]:
     """Return the version numbers, and the fields of everything that is sent or stored."""
     versions = (
         f"replication protocol {messages.PROTOCOL_VERSION}, client protocol {wire.VERSION}, "
-        f"admin protocol {socket_protocol.VERSIONS}, storage format {records.FORMAT_VERSION}, "
+        f"control protocol {control.LEVELS}, storage format {records.FORMAT_VERSION}, "
         f"snapshot layout {catalog_snapshot.FORMAT}"
     )
     layouts = describe(
         *(messages.Message, Trailer),
-        *(wire.FromClient, wire.FromMember, socket_protocol.Request, StoreStatus),
+        *(wire.FromClient, wire.FromMember, StoreStatus),
         *(operations.Operation, operations.LeaseOperation, operations.SetQuota),
-        *(operations.Request, LeaseRecord, catalog_snapshot.Header, ObjectState, Step, Row),
+        *(operations.Delete, operations.Discard, operations.Discarded),
+        *(operations.Request, LeaseRecord, catalog_snapshot.Header, ObjectRecord, Step, Row),
         *(
             records.Manifest,
             SnapshotHeader,

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from msgspec import convert
+from msgspec import convert, msgpack
 
 import unisono
 from tests.replicated.core.test_catalog import Replica
@@ -19,6 +19,7 @@ from unisono.replicated._log.protocol.log import Entry, ViewRecord
 from unisono.replicated._log.protocol.planning import Blocked
 from unisono.replicated._log.storage.maintenance import read_logs
 from unisono.replicated._state.catalog import Catalog
+from unisono.replicated._state.level1.clients import Level1Clients
 from unisono.testing import Cluster
 
 
@@ -113,7 +114,7 @@ def test_subclasses_of_built_in_types_are_exported_but_not_opened(tmp_path: Path
     async def main() -> None:
         stock = type("Stock", (unisono.Dict,), {"label": unisono.command(lambda self: None)})
         async with cluster.member(1, data_dir=tmp_path / "data") as member:
-            with pytest.raises(unisono.UsageError, match=r"own Jobs.*store show"):
+            with pytest.raises(unisono.UsageError, match=r"own Jobs.*admin show"):
                 await (await member.open("jobs", Jobs)).put("c")
             with pytest.raises(unisono.UsageError, match="cannot add commands"):
                 await member.open("stock", stock)
@@ -130,3 +131,15 @@ def test_subclasses_of_built_in_types_are_exported_but_not_opened(tmp_path: Path
         "hits": {"_value": 0, "_by_writer": None, "<pending commands>": [["add", [5]]]},
     }
     assert {name: admin.read_object(tmp_path / "data", name) for name in expected} == expected
+
+
+def test_only_leases_in_use_are_bequeathed() -> None:
+    clients = Level1Clients({})
+    session, counters = (2, b"b", 1, 1, (), 20.0, 5), (3, b"", 7, 0, 0, 280.0, 0.0)
+    clients.load_locks(msgpack.encode([counters, session]))
+    clients._observe([[1, 1, "migration", 1, 290.0]], b"a")
+    assert clients.bequeath(0).seconds == 290
+    clients._observe([[3, 1]], b"a")
+    copy = Level1Clients({})
+    copy.load_locks(*clients.snapshot_locks(0))
+    assert clients.bequeath(0).seconds == copy.bequeath(0).seconds == 20

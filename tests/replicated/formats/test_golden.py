@@ -94,14 +94,14 @@ def test_recorded_files_are_read_and_encoded_as_before(
     views = [each.data for log in logs.values() for each in log.entries if not each.client]
     assert views
     encoded = [msgpack.encode(decode_view_record(each)) for each in views]
-    assert encoded == [*map(add_pair_fields, views)], ADVICE
+    assert encoded == [*map(add_later_fields, views)], ADVICE
 
 
-def add_pair_fields(view: bytes) -> bytes:
+def add_later_fields(view: bytes) -> bytes:
     """Extend a view record of level 1, which is only ever read, by the defaults of level 2."""
     if decode_view_record(view).configuration.level > 1:
         return view
     fields = msgpack.decode(view)
     for configuration in (fields[1], *fields[5]):
-        configuration.extend((0, b""))
+        configuration.extend((0, b"", False))
     return msgpack.encode(fields)

@@ -134,11 +134,11 @@ class Requests:
     def tick(self, clock_ms: int, sender: bytes = MEMBER, serial: int = 2**62) -> None:
         self.append(Tick(NAME, self.items._tick_id, clock_ms, serial, 0), sender)
 
-    def call(self, *calls: tuple[Any, ...], kind: str = "Dict") -> list[Any]:
+    def call(self, *calls: tuple[Any, ...], kind: str = "Dict", name: bytes = NAME) -> list[Any]:
         """Execute one batch. Return its results, with the names of errors in their place."""
         session, number = self.catalogs[0].leases.sessions[CLIENT], self._number + 1
         runs, self._number = encode_calls(*calls), number
-        self.append(Request(session.id, 1, number, number - 1, (), kind, NAME, runs=runs))
+        self.append(Request(session.id, 1, number, number - 1, (), kind, name, runs=runs))
         is_executed, self.outcome = session.outcomes[number]
         if not is_executed:
             return [type(decode_error(self.outcome)).__name__] * len(calls)

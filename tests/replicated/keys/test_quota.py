@@ -59,7 +59,7 @@ def test_client_is_refused_at_the_quota_and_can_make_room(cls: Any) -> None:
         await store.set_quota(MIB)
         async with members.connect() as client:
             spare = await client.open("spare", Dict)
-            await spare.set("ballast", BLOB * 2)
+            await spare.set("ballast", bytes(900 * KIB))
             target = await (client.mirror if cls is Notes else client.open)("target", cls)
             name = {Dict: "set", Queue: "put"}.get(cls, "add")
 

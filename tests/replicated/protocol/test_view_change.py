@@ -323,6 +323,19 @@ def test_forced_cluster_supersedes_its_predecessor() -> None:
     assert participants(view) == "d"
 
 
+def test_old_member_that_holds_up_a_restore_is_explained() -> None:
+    seed = voters("", cluster=b"", predecessor=CLUSTER, declared_size=3)
+    decision = decide(report("a", THREE), report("b", seed), report("c", member=b"C"))
+    assert isinstance(decision, Blocked)
+    assert "member b belongs to a new, restored cluster" in decision.reason
+
+
+def test_stale_clone_on_the_same_node_is_the_one_that_stops() -> None:
+    clone = report("b", THREE, client=b"a" * 8)
+    view = start(clone, report("b", THREE, view=2), report("c", THREE, view=2))
+    assert [rejected for rejected, _ in view.rejected] == [process("a")]
+
+
 def test_restored_data_seeds_a_new_cluster() -> None:
     seed = voters("", cluster=b"", predecessor=CLUSTER, token_base=5_000, declared_size=3)
     view = start(report("a"), report("b", seed, length=500), report("c"))

@@ -286,3 +286,29 @@ def test_database_that_cannot_be_examined_is_not_taken_for_missing(tmp_path: Pat
     with pytest.raises(StorageError, match="Too many levels of symbolic links"):
         load(tmp_path)
     assert database.is_symlink()
+
+
+def test_other_users_have_nothing_that_they_could_lock_or_read(tmp_path: Path) -> None:
+    create(tmp_path)
+    for path in tmp_path.iterdir():
+        path.chmod(0o644)
+    directory = os.open(tmp_path, os.O_RDONLY)
+    try:
+        fcntl.flock(directory, fcntl.LOCK_EX)
+        with opened(tmp_path):
+            assert {path.stat().st_mode & 0o777 for path in tmp_path.iterdir()} == {0o600}
+            (tmp_path / ".lock").unlink()
+            with pytest.raises(StorageError, match="in use by a running member"):
+                load(tmp_path)
+    finally:
+        os.close(directory)
+
+
+@pytest.mark.parametrize("exposed", [".", "data", "data/main.db"])
+def test_data_that_other_users_can_replace_is_refused(tmp_path: Path, exposed: str) -> None:
+    create(data := tmp_path / "data")
+    (tmp_path / exposed).chmod(0o777)
+    before = read_files(data)
+    with pytest.raises(StorageError, match=f"chmod go-w {tmp_path / exposed}$"):
+        load(data)
+    assert read_files(data) == before

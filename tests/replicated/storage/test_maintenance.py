@@ -22,7 +22,7 @@ from tests.replicated.storage.model import (
     read_files,
     replace_in,
 )
-from unisono._base.errors import StorageError
+from unisono._base.errors import StorageError, UsageError
 from unisono.replicated._log.protocol.log import decode_view_record
 from unisono.replicated._log.protocol.storage import Contents, Transaction
 from unisono.replicated._log.storage import maintenance
@@ -232,6 +232,22 @@ def test_root_leaves_files_to_the_service_user(tmp_path: Path, command: str) -> 
 
 
 @pytest.mark.root
+@pytest.mark.parametrize("owner", ["1234", None], ids=["named", "parent"])
+def test_root_restores_into_a_new_directory_for_a_user(tmp_path: Path, owner: str | None) -> None:
+    create(tmp_path / "old")
+    backup(tmp_path / "old", file := tmp_path / "backup")
+    (data := tmp_path / "home/data").parent.mkdir(0o755)
+    os.chown(data.parent, 0 if owner else 1234, 0)
+    with pytest.raises(UsageError, match="no user named"):
+        restore(file, data, owner="no such user")
+    restore(file, data, owner=owner)
+    assert {each.stat().st_uid for each in (data, *data.iterdir())} == {1234}
+    with pytest.raises(StorageError, match="not empty"):
+        restore(file, tmp_path / "old", owner="1234")
+    assert (tmp_path / "old").stat().st_uid == 0
+
+
+@pytest.mark.root
 def test_root_does_not_follow_the_service_users_links(tmp_path: Path) -> None:
     create(data := tmp_path / "data")
     os.chown(data, 1234, 5678)
@@ -242,6 +258,18 @@ def test_root_does_not_follow_the_service_users_links(tmp_path: Path) -> None:
     with pytest.raises(StorageError, match="symbolic link"):
         force_new_cluster(data)
     assert (victim.stat().st_uid, victim.read_text()) == (0, "intact")
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("name", ["main.witness", "main.db"])
+def test_root_does_not_salvage_through_a_link(tmp_path: Path, name: str) -> None:
+    create(data := tmp_path / "data")
+    os.chown(data, 1234, 5678)
+    (data / name).symlink_to(victim := (data / name).rename(tmp_path / "victim"))
+    before = victim.read_bytes()
+    with pytest.raises(StorageError, match="symbolic link"):
+        force_new_cluster(data, salvage=True)
+    assert victim.read_bytes() == before
 
 
 @pytest.mark.root

@@ -1,5 +1,6 @@
 """The fast system under test: real replica cores on models of the daemons, links and disks."""
 
+import dataclasses
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import count
@@ -18,6 +19,7 @@ from tests.simulation.replication.message_text import describe_message
 from tests.simulation.replication.plan import HOSTS, Action, Plan
 from tests.simulation.replication.system import Observer
 from unisono._base.ids import SECOND
+from unisono._base.levels import Levels
 from unisono.replicated._log.protocol.configuration import ProcessId, Reconfiguration
 from unisono.replicated._log.protocol.local_state import LocalState
 from unisono.replicated._log.protocol.messages import MEMBER_ID_BYTES
@@ -59,6 +61,8 @@ class ModelCluster:
         self._plan = plan
         self._is_tracing = log is not None
         self.hosts = {number: Host(number, Disk(self.random), scheduler) for number in HOSTS}
+        self.levels: dict[int, Levels] = {}
+        """The format levels of the hosts that run another release."""
         self._pids = count(1)
         self._backup = Contents()
 
@@ -98,6 +102,7 @@ class ModelCluster:
         """Start a member, and its daemon if necessary."""
         plan, process = self._plan, (host, next(self._pids))
         settings = ReplicaSettings(str(host), size, plan.is_durable, plan.is_mergeable, plan.tuning)
+        settings = dataclasses.replace(settings, levels=self.levels.get(host, settings.levels))
         member = self.hosts[host].member = Member(self, self.hosts[host], process, settings)
         member.has_safe_delivery = host in plan.direct_hosts
         self._connect(member)
@@ -183,7 +188,7 @@ class ModelCluster:
         return True
 
     def seed_cluster(self, host: int, action: Action) -> Sequence[int] | None:
-        """Replace a store with a snapshot that belongs to no cluster, as `unisono store` does."""
+        """Replace a store with a snapshot that belongs to no cluster, as `unisono admin` does."""
         disk, ledger = self.hosts[host].disk, Ledger()
         state = LocalState(ReplicaSettings("", 1), ledger, self.random.randbytes)
         for _ in state.load(self._backup if action is Action.RESTORE else disk.read()):
@@ -195,6 +200,7 @@ class ModelCluster:
         if (old := header.configuration) is None:
             return None
         new = replace(old, cluster=b"", voters=(), predecessor=old.cluster or old.predecessor)
+        new = replace(new, is_restored=action is Action.RESTORE)
         changes: list[Change] = [*map(StageChunk, count(), cut_into_chunks(records, 1_000))]
         header = replace(header, configuration=new)
         changes.append(InstallSnapshot(header, len(changes), discards_log=True))

@@ -62,6 +62,10 @@ class Disk:
             assert len(image.entries) == head.index - base.index, "stored log has a gap"
         self._image = image
 
+    def copy_from(self, other: "Disk", *, is_detectable: bool) -> None:
+        """Take another host's store, as files or as an image of the whole disk."""
+        self._image = other._image._replace(is_copy=is_detectable)
+
     def alter(self, action: Action) -> None:
         """Copy, damage or replace the store."""
         image, random = self._image, self._random

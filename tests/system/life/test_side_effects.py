@@ -71,7 +71,7 @@ def audit_commands() -> dict[str, object]:
 
     audit_all("before")
     for name in COMMANDS:
-        results[f"{name} --help"] = _audit(COMMAND, name, "--help")
+        results[f"{name} --help"] = _audit(COMMAND, *name.split(), "--help")
     results["version"] = _audit(COMMAND, "version")
     daemon = setup.start()
     audit_all("beside")

@@ -181,7 +181,7 @@ def _public_key(node: Block) -> bytes:
         node.error(
             "ust_pubkey",
             f"found {printable(text)}; allowed: {PUBLIC_KEY_BYTES} bytes in base64 or "
-            "hexadecimal, as printed by `unisono keygen --node`",
+            "hexadecimal, as printed by `unisono auth keygen --node`",
         )
     return key or b""
 

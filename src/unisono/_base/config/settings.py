@@ -168,8 +168,6 @@ class SecureSettings(LinkedSettings):
     """The path of this node's private key, or "" if only the cluster key is used."""
     accepts_unlisted: bool = False
     """Whether unlisted nodes that have the cluster key may join. Used by embedded members."""
-    secret: bytes = field(default=b"", repr=False)
-    """The cluster key of an embedded member that has no key file."""
 
 
 @dataclass(frozen=True, slots=True)

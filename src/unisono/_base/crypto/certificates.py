@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from unisono._base.errors import UsageError
+from unisono._base.permissions import READ_WRITE, Permissions, parse_uris
 
 NAME_CHARS_MAX: Final = 64
 """The upper bound of a common name in RFC 5280."""
@@ -35,6 +36,13 @@ def check_client_name(name: str) -> None:
         )
 
 
+def read_permissions(credentials: bytes) -> Permissions:
+    """Return what a credentials file claims, without verifying it. Raises ValueError."""
+    extensions = [each.value for each in x509.load_pem_x509_certificate(credentials).extensions]
+    names = [each for each in extensions if isinstance(each, x509.SubjectAlternativeName)]
+    return parse_uris(names[0].get_values_for_type(x509.UniformResourceIdentifier) if names else ())
+
+
 class Authority:
     """The certificate authority of the clusters that use `cluster_key`. Its output is PEM."""
 
@@ -46,19 +54,27 @@ class Authority:
         builder = self._begin(self._name, self._key, NEVER, is_authority=True)
         self.certificate = builder.sign(self._key, None).public_bytes(Encoding.PEM)
 
-    def issue_client(self, name: str, expires: datetime) -> bytes:
+    def issue_client(
+        self, name: str, expires: datetime, permissions: Permissions = READ_WRITE
+    ) -> bytes:
         """Return a new client's certificate, its private key and the authority's certificate."""
         check_client_name(name)
-        return self._issue(name, ExtendedKeyUsageOID.CLIENT_AUTH, expires) + self.certificate
+        uris = permissions.to_uris()
+        return self._issue(name, ExtendedKeyUsageOID.CLIENT_AUTH, expires, *uris) + self.certificate
 
     def issue_member(self) -> bytes:
         """Return a new member's certificate and private key, which are meant to stay in memory."""
         return self._issue("Unisono member", ExtendedKeyUsageOID.SERVER_AUTH, NEVER)
 
-    def _issue(self, name: str, usage: x509.ObjectIdentifier, expires: datetime) -> bytes:
+    def _issue(
+        self, name: str, usage: x509.ObjectIdentifier, expires: datetime, *uris: str
+    ) -> bytes:
         key = Ed25519PrivateKey.generate()
         builder = self._begin(_common_name(name), key, expires, is_authority=False)
         builder = builder.add_extension(x509.ExtendedKeyUsage([usage]), critical=True)
+        if uris:
+            names = x509.SubjectAlternativeName(map(x509.UniformResourceIdentifier, uris))
+            builder = builder.add_extension(names, critical=False)
         certificate = builder.sign(self._key, None).public_bytes(Encoding.PEM)
         return certificate + key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
 
@@ -86,6 +102,12 @@ class Authority:
             .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
             .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer), False)
         )
+
+
+def read_identity(credentials: bytes) -> tuple[str, int]:
+    """Return the unverified name and serial number in a credentials file. Raises ValueError."""
+    certificate = x509.load_pem_x509_certificate(credentials)
+    return certificate.subject.rfc4514_string().removeprefix("CN="), certificate.serial_number
 
 
 def _common_name(name: str) -> x509.Name:

@@ -1,4 +1,4 @@
-"""`corosync-keygen`, for scripts that expect it. Interactive users should run `unisono keygen`.
+"""`corosync-keygen`, for scripts that expect it. People should run `unisono auth keygen`.
 
 The key file is written atomically, and an existing key is replaced only after confirmation or with
 `--force`. See tools/corosync-keygen.c and corosync-keygen(8).

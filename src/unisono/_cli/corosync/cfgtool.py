@@ -41,7 +41,7 @@ _NODE: Final = integer_type(1, U32_MAX, "The nodeid was not valid, try a positiv
 def parser() -> CommandParser:
     """Build the argument parser."""
     parser = tool_parser(
-        "cfgtool",
+        "corosync cfgtool",
         "Show the links of this node, or send an administrative command to unisonod or corosync. "
         "Options, output and exit status match corosync-cfgtool(8), with these differences: "
         "links show the local address with udp and udpu as well; -i selects a link; and the exit "

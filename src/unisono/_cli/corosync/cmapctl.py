@@ -41,7 +41,7 @@ _CHANGE_NAMES: Final = {
 def parser() -> CommandParser:
     """Build the argument parser."""
     parser = tool_parser(
-        "cmapctl",
+        "corosync cmapctl",
         "Read, write and track the CMAP keys of unisonod or corosync. Options, output and exit "
         "status match corosync-cmapctl(8), with these differences: numbers with trailing "
         "characters are rejected; negative numbers are accepted; strings in a -p file may "

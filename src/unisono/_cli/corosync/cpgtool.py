@@ -19,7 +19,7 @@ from unisono._runtime.cli_arguments import CommandParser
 def parser() -> CommandParser:
     """Build the argument parser."""
     parser = tool_parser(
-        "cpgtool",
+        "corosync cpgtool",
         "List the process groups of the cluster. Options, output and exit status match "
         "corosync-cpgtool(8), except that the exit status is 1 if the list is incomplete or a "
         "node's address is unavailable.",

@@ -1,4 +1,4 @@
-"""`unisono link-tools`: create symlinks named after Corosync's tools and fence_virt's agents.
+"""`unisono corosync link-tools`: link the names of Corosync's tools and fence_virt's agents.
 
 An existing file is replaced only if it is a symlink to a Unisono program.
 """
@@ -22,7 +22,7 @@ _HINT: Final = "remove it first, or keep using that program"
 def parser() -> CommandParser:
     """Build the argument parser."""
     parser = tool_parser(
-        "link-tools",
+        "corosync link-tools",
         f"Create symlinks in DIR that act as the Corosync programs {', '.join(TOOLS)}, and as the "
         f"fencing agents {' and '.join(AGENTS)}. Add DIR to the PATH of the programs that call "
         "them. The original tools also work with unisonod.",
@@ -59,10 +59,10 @@ def run(arguments: Sequence[str]) -> int:
     """Create the links and return the exit status."""
     options = parser().parse_args(arguments)
     if not options.directory.is_dir():
-        return fail(f"unisono link-tools: {options.directory} is not a directory")
+        return fail(f"unisono corosync link-tools: {options.directory} is not a directory")
     if unknown := [name for name in options.names if name not in PROGRAMS]:
         return fail(
-            f"unisono link-tools: unknown tool {unknown[0]!r}: expected one of "
+            f"unisono corosync link-tools: unknown tool {unknown[0]!r}: expected one of "
             f"{', '.join(PROGRAMS)}"
         )
     status = 0
@@ -71,10 +71,10 @@ def run(arguments: Sequence[str]) -> int:
             continue
         program = find_program(program_name)
         if program is None:
-            status = fail(f"unisono link-tools: {program_name} is not installed")
+            status = fail(f"unisono corosync link-tools: {program_name} is not installed")
             continue
         try:
             print(f"{options.directory / name}: {link(options.directory / name, Path(program))}")
         except UnisonoError as error:
-            status = fail(f"unisono link-tools: {error}")
+            status = fail(f"unisono corosync link-tools: {error}")
     return status

@@ -36,7 +36,7 @@ _UNSUPPORTED_HINT: Final = "use Debian's corosync-notifyd, which also works with
 def parser() -> CommandParser:
     """Build the argument parser."""
     parser = tool_parser(
-        "notifyd",
+        "corosync notifyd",
         "Log changes to membership, quorum, links and local connections. Options and output "
         "match corosync-notifyd(8), with these differences: node names come from the nodelist "
         "instead of the resolver; the process stays in the foreground, for use with systemd; and "

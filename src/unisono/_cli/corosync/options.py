@@ -34,7 +34,7 @@ def tool_parser(
 ) -> CommandParser:
     """Create the parser of a tool. `default` is the action to run if no option selects one."""
     parser = CommandParser(name, description, statuses, usage_status=EXIT_FAILED)
-    if name.startswith("corosync"):  # a stand-alone program, not a `unisono` subcommand
+    if " " not in name:  # a stand-alone program, not a `unisono` subcommand
         parser.prog = name
     parser.set_defaults(action=default)
     return parser

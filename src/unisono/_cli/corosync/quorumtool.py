@@ -60,7 +60,7 @@ _SORT_KEYS: Final[dict[str, Callable[[Node], Any] | None]] = {
 def parser() -> CommandParser:
     """Build the argument parser."""
     parser = tool_parser(
-        "quorumtool",
+        "corosync quorumtool",
         "Show quorum, votes and members, or change votes. Options, output and exit status match "
         "corosync-quorumtool(8), except that the tool prints nothing and exits with 1 if the "
         "daemon does not report the votes or address of a member.",

@@ -1,4 +1,4 @@
-"""`unisono demo ais`: a checkpoint survives a node failure and a crash of the whole cluster.
+"""`unisono dev demo ais`: a checkpoint survives a node failure and a crash of the whole cluster.
 
 The values are random and the demo keeps its own record of them, against which it compares what the
 daemons return.

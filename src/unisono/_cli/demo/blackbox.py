@@ -1,4 +1,4 @@
-"""`unisono demo blackbox`: crash a daemon and print its last records.
+"""`unisono dev demo blackbox`: crash a daemon and print its last records.
 
 The demo knows which process it crashed, how, and what happened just before, and it checks that the
 dump says the same.

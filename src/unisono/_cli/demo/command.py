@@ -1,4 +1,4 @@
-"""Entry point of `unisono demo`."""
+"""Entry point of `unisono dev demo`."""
 
 import argparse
 import asyncio
@@ -34,7 +34,7 @@ SCENARIOS: Final = {
 def parser() -> CommandParser:
     """Build the argument parser."""
     parser = CommandParser(
-        "demo",
+        "dev demo",
         "Run real components on this host, make one of them fail and check the outcome. No demo "
         "needs root. Without NAME, three processes write to a replicated key-value store while "
         "one of them is killed and restarted, and then the replicas are compared.",
@@ -94,6 +94,6 @@ def _run_replication(options: argparse.Namespace) -> int:
             workers = create_workers(directory, REPLICAS, options.input)
             succeeded = asyncio.run(Runner(workers, options.input, seconds, view).run())
     except UnisonoError as error:
-        print(f"unisono demo: {error}", file=sys.stderr)
+        print(f"unisono dev demo: {error}", file=sys.stderr)
         return EXIT_FAILED
     return 0 if succeeded else EXIT_FAILED

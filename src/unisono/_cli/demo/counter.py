@@ -1,4 +1,4 @@
-"""The supervised program of `unisono demo sam`, and its supervisor.
+"""The supervised program of `unisono dev demo sam`, and its supervisor.
 
 Usage: python -m unisono._cli.demo.counter INSTANCE
 """

@@ -1,4 +1,4 @@
-"""`unisono demo fence`: power off a hung VM, and refuse to vouch for one that is out of reach.
+"""`unisono dev demo fence`: power off a hung VM, and refuse to vouch for one that is out of reach.
 
 The guests are children of the demo, so the kernel tells it whether they are running. It never has
 to take the daemon's word for it.

@@ -1,4 +1,4 @@
-"""`unisono demo sam`: a supervised program crashes, hangs and loses contact with the cluster.
+"""`unisono dev demo sam`: a supervised program crashes, hangs and loses contact with the cluster.
 
 The program (`counter`) prints each step with its process ID. The demo judges by that output and by
 the process table, not by what the supervisor reports.

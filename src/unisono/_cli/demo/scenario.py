@@ -112,6 +112,6 @@ def play(name: str, script: Callable[[Scenario], None], *, as_json: bool) -> int
     elif error is None:
         print(f"\nAll checks passed in {seconds} s. The demo's processes and files are gone.")
     if error is not None:
-        print(f"unisono demo {name}: {error}", file=sys.stderr)
+        print(f"unisono dev demo {name}: {error}", file=sys.stderr)
         return EXIT_FAILED
     return 0

@@ -6,9 +6,13 @@ import shutil
 import sys
 import textwrap
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from msgspec import to_builtins
+
+from unisono._base.errors import UnisonoError
 from unisono._cli.doctor.daemons import (
     AIS,
     FENCING,
@@ -18,16 +22,20 @@ from unisono._cli.doctor.daemons import (
     find_ring_process,
 )
 from unisono._cli.doctor.last_minute import LastMinute, format_last_minute, read_last_minutes
+from unisono._cli.doctor.member import MEMBER, PEER_REPORT_SECONDS, examine_member
 from unisono._cli.doctor.report import Finding, Report, State
 from unisono._cli.doctor.ring_rules import RECENT_MINUTES
 from unisono._cli.local_config import state_directory
-from unisono._client.discovery import find_instance
+from unisono._cli.target import Reading, Target, add_target
+from unisono._cli.watch.store_panel import format_panel, summarize_store
 from unisono._linux.command import between
-from unisono._runtime.cli_arguments import CommandParser, add_instance
+from unisono._runtime.cli_arguments import CommandParser, report_error
 from unisono._runtime.printable import printable
+from unisono.replicated._server.admin.overview import Overview
 
 EXIT_PROBLEMS_FOUND: Final = 1
 MINUTES_MAX: Final = 1_000_000
+ROWS_SHOWN_MAX: Final = 5
 _NO_BREAK: Final = "\N{NO-BREAK SPACE}"
 
 
@@ -35,19 +43,20 @@ def parser() -> CommandParser:
     """Build the argument parser."""
     parser = CommandParser(
         "doctor",
-        "Check unisonod, unisono-aisd and unisono-fenced on this host, and suggest a fix for each "
+        "Check a member of the store and, unless a URL names that member, unisonod, unisono-aisd "
+        "and unisono-fenced on this host. Suggest a fix for each "
         "problem. For unisonod, this host comes first, even if the daemon is down or hung: its "
         "network, free space and limits, and whether the daemon could start again. Then the recent "
         "incidents of all nodes are analysed, and the settings that matter to sbd, DLM and "
         "Pacemaker. After a fencing or a crash, the last minute that unisonod saved is shown. "
         "A note names each check that was not possible. A daemon that "
-        "is not configured is no problem, unless none is.",
+        "is not configured is no problem, unless there is nothing to check.",
         {
-            0: "every configured daemon is healthy",
+            0: "the member and every configured daemon are healthy",
             EXIT_PROBLEMS_FOUND: "there is or recently was a problem, or a check failed",
         },
     )
-    add_instance(parser)
+    add_target(parser)
     parser.add_argument(
         "-c", dest="config", type=Path, metavar="FILE", help="configuration file of unisonod"
     )
@@ -67,19 +76,42 @@ def diagnose(
     config: Path | None, instance: Path | None, minutes: float = RECENT_MINUTES
 ) -> dict[str, Report]:
     """Return the report of each daemon, by name."""
-    reports = {
+    return {
         RING.name: check_ring(instance, config, minutes),
         AIS.name: check_daemon(AIS, instance),
         FENCING.name: check_daemon(FENCING, instance),
     }
-    if all(report.state is State.NOT_CONFIGURED for report in reports.values()):
+
+
+def _check_all(
+    target: Target, reading: Reading | None, config: Path | None, minutes: float
+) -> tuple[dict[str, Report], Sequence[LastMinute]]:
+    instance, member = target.instance, examine_member(reading, minutes) if reading else None
+    if reading and target.is_optional(reading):
+        member = Report(State.UNKNOWN, notes=[reading.error])
+    if member and target.is_named and not config:
+        return {MEMBER: member}, ()
+    reports = diagnose(config, instance, minutes)
+    used = {name: each for name, each in reports.items() if each.state is not State.NOT_CONFIGURED}
+    if member and not (config or target.has_daemon()):
+        if used.pop(RING.name, None):  # Corosync's package brings a configuration file
+            note = "it does not use unisonod, which has a configuration file but is not running"
+            member = member._replace(notes=[*member.notes, note])
+        return {MEMBER: member, **used}, ()
+    if member:
+        reports[MEMBER] = member
+    elif not used:
         place = f"in {instance}" if instance else "on this host"
         finding = Finding(
-            f"No daemon is running or configured {place}",
-            f"Write {RING.config_file()}, select another --instance, or try `unisono run`",
+            f"No daemon is running or configured {place}, and no member was found",
+            "Name a member with --url or a daemon with --instance. To try Unisono out, use "
+            "`unisono member` or `unisono dev run`",
         )
         reports[RING.name] = Report(State.NOT_CONFIGURED, [finding])
-    return reports
+    state_dir = instance or state_directory(config)
+    saved, notes = read_last_minutes(state_dir, minutes, find_ring_process(instance))
+    reports[RING.name] = reports[RING.name]._replace(notes=[*reports[RING.name].notes, *notes])
+    return reports, saved
 
 
 def _wrap(line: str) -> str:
@@ -93,10 +125,17 @@ def _wrap(line: str) -> str:
     ).replace(_NO_BREAK, " ")
 
 
-def _format_text(reports: Mapping[str, Report], saved: Sequence[LastMinute]) -> Iterator[str]:
+def _format_text(
+    reports: Mapping[str, Report], saved: Sequence[LastMinute], store: Overview | None
+) -> Iterator[str]:
     for name, report in reports.items():
         yield f"{name:<16}{report.state}"
     yield ""
+    if store:
+        yield from format_panel(
+            replace(summarize_store(store), problems=(), notes=()), ROWS_SHOWN_MAX
+        )
+        yield ""
     for minute in saved:
         yield from map(_wrap, format_last_minute(minute))
     findings = [finding for report in reports.values() for finding in report.findings]
@@ -110,25 +149,34 @@ def _format_text(reports: Mapping[str, Report], saved: Sequence[LastMinute]) -> 
         yield "No problems found."
 
 
-def _format_json(reports: Mapping[str, Report], saved: Sequence[LastMinute], *, is_ok: bool) -> str:
+def _format_json(
+    reports: Mapping[str, Report],
+    saved: Sequence[LastMinute],
+    store: Overview | None,
+    *,
+    is_ok: bool,
+) -> str:
     daemons = {
         name: report._asdict() | {"findings": [finding._asdict() for finding in report.findings]}
         for name, report in reports.items()
     }
-    return json.dumps({"ok": is_ok, "daemons": daemons, "last_minutes": saved}, indent=2)
+    result = {"ok": is_ok, "daemons": daemons, "last_minutes": saved}
+    return json.dumps(result | ({"store": to_builtins(store)} if store else {}), indent=2)
 
 
 def run(arguments: Sequence[str]) -> int:
     """Print the findings and return the exit status."""
     options = parser().parse_args(arguments)
-    instance = find_instance(options.instance)
-    reports = diagnose(options.config, instance, options.since)
-    state_dir = instance or state_directory(options.config)
-    saved, notes = read_last_minutes(state_dir, options.since, find_ring_process(instance))
-    reports[RING.name] = reports[RING.name]._replace(notes=[*reports[RING.name].notes, *notes])
+    try:
+        target = Target(options)
+    except UnisonoError as error:
+        return report_error("doctor", printable(str(error)), as_json=options.json)
+    reading = next(reversed(target.read_once(PEER_REPORT_SECONDS)), None)
+    store = reading.store if reading else None
+    reports, saved = _check_all(target, reading, options.config, options.since)
     is_ok = not any(report.findings for report in reports.values())
     if options.json:
-        print(_format_json(reports, saved, is_ok=is_ok))
+        print(_format_json(reports, saved, store, is_ok=is_ok))
     else:
-        print("\n".join(_format_text(reports, saved)))
+        print("\n".join(_format_text(reports, saved, store)))
     return 0 if is_ok else EXIT_PROBLEMS_FOUND

@@ -84,8 +84,8 @@ def _misconfiguration(evidence: Evidence, group: list[Episode]) -> Finding:
         nodes,
         Period(start, end),
         f"The configuration of {evidence.names(nodes)} differs from the others': {detail}",
-        "Copy the current corosync.conf to that node, then run `unisono reload`, or restart its "
-        "daemon if it is outside the ring",
+        "Copy the current corosync.conf to that node, then run `unisono admin reload`, or restart "
+        "its daemon if it is outside the ring",
     )
 
 

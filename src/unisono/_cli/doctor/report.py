@@ -61,6 +61,13 @@ class Cause(StrEnum):
     QUORUM_CONFIG = "quorum_config"
     UNSAFE_FENCING = "unsafe_fencing"
     UNSAFE_UNIT = "unsafe_unit"
+    VOTER_ABSENT = "voter_absent"
+    VOTER_LAGGING = "voter_lagging"
+    MEMBER_REFUSED = "member_refused"
+    WAITING = "waiting"
+    QUOTA = "quota"
+    OBJECT_FAILED = "object_failed"
+    CREDENTIALS = "credentials"
     UNKNOWN = "unknown"
     OTHER = "other"
     """The cause is known, and only the text describes it."""
@@ -107,7 +114,7 @@ class Finding(NamedTuple):
 
 
 class Report(NamedTuple):
-    """The condition of one daemon. Any state but HEALTHY and NOT_CONFIGURED has findings."""
+    """The condition of one daemon or member. Only its findings count as problems."""
 
     state: State
     findings: Sequence[Finding] = ()

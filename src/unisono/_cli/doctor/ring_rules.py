@@ -166,7 +166,7 @@ def _check_settings(evidence: Evidence, findings: Sequence[Finding]) -> list[Fin
     status = evidence.status
     if any(item.cause is Cause.CONFIG_MISMATCH and item.end is None for item in findings):
         return []
-    remedy = "Copy the newest corosync.conf to all nodes, then run `unisono reload`"
+    remedy = "Copy the newest corosync.conf to all nodes, then run `unisono admin reload`"
     versions = {node: row["config_version"] for node, row in evidence.rows.items()}
     newest = max(versions.values(), default=0)
     if nodes := [node for node, version in versions.items() if 0 < version < newest]:
@@ -213,7 +213,7 @@ def _check_quorum(status: Status) -> Iterator[Finding]:
         )
     if _WAIT_FOR_ALL in reason:
         remedy += (
-            "; if you are sure that they are powered off, run `unisono cmapctl -s "
+            "; if you are sure that they are powered off, run `unisono corosync cmapctl -s "
             "quorum.cancel_wait_for_all u8 1`"
         )
     yield Finding(f"No quorum: {reason}", remedy, Cause.NO_QUORUM)

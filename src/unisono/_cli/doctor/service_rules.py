@@ -35,7 +35,7 @@ def _ais_remedy(reason: str, commands: Commands) -> str:
     if "to be fenced" in reason:
         return (
             "Bring the other node back, or fence it; if it has been fenced, check "
-            "`journalctl -u unisono-pair`, or run `unisono pair confirm`"
+            "`journalctl -u unisono-pair`, or run `unisono admin pair confirm`"
         )
     if "ring daemon" in reason or "no quorum" in reason:
         return "Fix the ring first: run `unisono doctor` on each node"

@@ -34,7 +34,7 @@ _SELF_CHECKS: Final = {
     Kind.CONFIG_CHANGED: (
         Cause.CONFIG_MISMATCH,
         "would behave differently after a restart",
-        "Undo the change, or make it on all nodes and run `unisono reload`",
+        "Undo the change, or make it on all nodes and run `unisono admin reload`",
     ),
 }
 _MISTAKE: Final = re.compile(
@@ -69,7 +69,7 @@ def check_files(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Fin
 def check_warnings(evidence: Evidence, warnings: Iterable[str]) -> Iterator[Finding]:
     """Report the warnings about the configuration file that point to a mistake."""
     for warning in filter(_MISTAKE.search, warnings):
-        remedy = "Correct this on all nodes, then run `unisono reload`"
+        remedy = "Correct this on all nodes, then run `unisono admin reload`"
         yield Finding(warning, remedy, Cause.CONFIG_WARNING, evidence.local)
 
 
@@ -118,7 +118,7 @@ def check_refusals(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[
         )
         remedy = "Run `unisono doctor` on that node, and look for a client that leaks connections"
         if is_denial:
-            remedy = "If that user should have access, add it to uidgid and run `unisono reload`"
+            remedy = "If that user needs access, add it to uidgid and run `unisono admin reload`"
         if is_denial and episode.occurrences < DENIALS_MIN:
             evidence.notes.append(text)
         else:

@@ -1,1 +1,1 @@
-"""`unisono get`, `set`, `delete` and `watch`, which use the keys of a replicated `Dict`."""
+"""`unisono data get`, `set`, `delete` and `watch`, which use the keys of a replicated `Dict`."""

@@ -1,4 +1,4 @@
-"""`unisono delete`: remove a key, or all keys with a prefix."""
+"""`unisono data delete`: remove a key, or all keys with a prefix."""
 
 import argparse
 from collections.abc import Sequence
@@ -13,7 +13,7 @@ from unisono._runtime.cli_arguments import CommandParser
 def parser() -> CommandParser:
     """Build the argument parser."""
     parser = common.create_parser(
-        "delete",
+        "data delete",
         "Delete KEY from a replicated Dict, and wait until the change is committed.",
         {
             0: "the key was deleted; with --prefix, no such key is left",
@@ -40,7 +40,7 @@ def parser() -> CommandParser:
 def run(arguments: Sequence[str]) -> int:
     """Run the command and return the exit status."""
     options = parser().parse_args(arguments)
-    return run_client("delete", options, partial(_delete, options))
+    return run_client("data delete", options, partial(_delete, options))
 
 
 async def _delete(options: argparse.Namespace, call: Call) -> int:
@@ -50,7 +50,9 @@ async def _delete(options: argparse.Namespace, call: Call) -> int:
         count = await table.delete_prefix(key)
     elif not (count := int(await table.delete(key, if_revision=options.revision))):
         condition = "" if options.revision is None else f" with revision {options.revision}"
-        return common.decline("delete", options, f"{options.dict!r} has no key {key!r}{condition}")
+        return common.decline(
+            "data delete", options, f"{options.dict!r} has no key {key!r}{condition}"
+        )
     if options.json:
         common.print_record(deleted=count)
     return 0

@@ -1,4 +1,4 @@
-"""`unisono get`: print a value, or all keys with a prefix."""
+"""`unisono data get`: print a value, or all keys with a prefix."""
 
 import argparse
 import sys
@@ -16,7 +16,7 @@ from unisono._runtime.printable import printable
 def parser() -> CommandParser:
     """Build the argument parser."""
     parser = common.create_parser(
-        "get",
+        "data get",
         "Print the value of KEY in a replicated Dict. The read is linearizable. Strings and bytes "
         "are printed as they are, and other values as JSON. With --prefix, or without KEY, print "
         "one line for each key, in sorted order, with a tab before the value.",
@@ -30,7 +30,7 @@ def parser() -> CommandParser:
 def run(arguments: Sequence[str]) -> int:
     """Run the command and return the exit status."""
     options = parser().parse_intermixed_args(arguments)
-    return run_client("get", options, partial(_get, options))
+    return run_client("data get", options, partial(_get, options))
 
 
 async def _get(options: argparse.Namespace, call: Call) -> int:
@@ -45,7 +45,7 @@ async def _get(options: argparse.Namespace, call: Call) -> int:
             async for each in entries:
                 print(f"{common.format_value(each.key)}\t{common.format_value(each.value)}")
     elif (entry := await table.entry(options.key)) is None:
-        return common.decline("get", options, f"{options.dict!r} has no key {options.key!r}")
+        return common.decline("data get", options, f"{options.dict!r} has no key {options.key!r}")
     elif options.json:
         common.print_record(**entry._asdict())
     else:

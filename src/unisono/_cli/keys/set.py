@@ -1,4 +1,4 @@
-"""`unisono set`: write a value, optionally with a lifetime or as a compare-and-set."""
+"""`unisono data set`: write a value, optionally with a lifetime or as a compare-and-set."""
 
 import argparse
 import json
@@ -19,7 +19,7 @@ from unisono._runtime.cli_arguments import CommandParser, as_bytes
 def parser() -> CommandParser:
     """Build the argument parser."""
     parser = common.create_parser(
-        "set",
+        "data set",
         "Set KEY to VALUE in a replicated Dict, which is created if necessary, and wait until the "
         "change is committed. With --json, print the key's new revision.",
         {
@@ -58,7 +58,7 @@ def run(arguments: Sequence[str]) -> int:
         value = _read_value(options.value, options.type)
     except (ValueError, RecursionError) as error:
         parser().error(f"invalid VALUE for --type {options.type}: {error}")
-    return run_client("set", options, partial(_set, options, value))
+    return run_client("data set", options, partial(_set, options, value))
 
 
 def _read_value(argument: str, kind: str) -> Any:
@@ -75,7 +75,9 @@ async def _set(options: argparse.Namespace, value: Any, call: Call) -> int:
     call.limit.reschedule(None)  # the call has a deadline, and knows whether it was sent
     revision = await table.set(key, value, ttl=options.ttl, if_revision=options.revision)
     if revision is None:
-        return common.decline("set", options, f"{key!r} does not have revision {options.revision}")
+        return common.decline(
+            "data set", options, f"{key!r} does not have revision {options.revision}"
+        )
     if options.json:
         common.print_record(key=key, revision=revision)
     return 0

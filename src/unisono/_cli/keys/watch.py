@@ -1,4 +1,4 @@
-"""`unisono watch`: print the changes of a key, or of all keys with a prefix."""
+"""`unisono data watch`: print the changes of a key, or of all keys with a prefix."""
 
 import argparse
 import asyncio
@@ -19,7 +19,7 @@ POLL_SECONDS: Final = 0.25
 def parser() -> CommandParser:
     """Build the argument parser."""
     parser = common.create_parser(
-        "watch",
+        "data watch",
         "Print one line for each change of KEY in a replicated Dict: "
         "the revision, the event (put, delete or expire), the key and a new value, "
         "separated by tabs. Without KEY, watch all keys. The command fails if it has been without "
@@ -50,7 +50,7 @@ def parser() -> CommandParser:
 def run(arguments: Sequence[str]) -> int:
     """Run the command and return the exit status."""
     options = parser().parse_intermixed_args(arguments)
-    return run_client("watch", options, partial(_watch, options))
+    return run_client("data watch", options, partial(_watch, options))
 
 
 async def _watch(options: argparse.Namespace, call: Call) -> int:
@@ -70,7 +70,7 @@ async def _watch(options: argparse.Namespace, call: Call) -> int:
             ):
                 break
     except Compacted as error:
-        report_error("watch", error, as_json=options.json)
+        report_error("data watch", error, as_json=options.json)
         return EXIT_COMPACTED
     finally:
         monitor.cancel()

@@ -1,4 +1,4 @@
-"""`unisono locks`: list the locks that are held or awaited, or break one."""
+"""`unisono admin locks`: list the locks that are held or awaited, or break one."""
 
 import argparse
 import json
@@ -19,9 +19,10 @@ EXIT_NOT_HELD: Final = 1
 def parser() -> CommandParser:
     """Build the argument parser."""
     parser = CommandParser(
-        "locks",
+        "admin locks",
         "List the locks and semaphores whose names start with NAME, one per line: the name, the "
-        "mode, the holders as NODE:PID and the number of waiters, separated by tabs. With --break, "
+        "mode, the holders as CLIENT@HOST:PID and the number of waiters, separated by tabs. "
+        "With --break, which needs admin permission, "
         "tell the holders of the lock NAME that they have lost it. The next holder starts once "
         "they have stopped, or their leases are over.",
         {
@@ -51,13 +52,13 @@ def run(arguments: Sequence[str]) -> int:
     if options.force and not options.breaks:
         command.error("--force needs --break")
     work = partial(_break if options.breaks else _list, options)
-    return client_command.run_client("locks", options, work)
+    return client_command.run_client("admin locks", options, work)
 
 
 async def _break(options: argparse.Namespace, call: client_command.Call) -> int:
     call.may_have_written = True
     if not await call.client.admin.break_lock(options.name, force=options.force):
-        report_error("locks", f"lock {options.name!r} has no holder", as_json=options.json)
+        report_error("admin locks", f"lock {options.name!r} has no holder", as_json=options.json)
         return EXIT_NOT_HELD
     if options.json:
         print(json.dumps({"broken": options.name}))
@@ -78,7 +79,7 @@ async def _list(options: argparse.Namespace, call: client_command.Call) -> int:
 
 
 def _describe(holder: "LockHolder") -> str:
-    return f"{holder.node_id}:{holder.pid}" + "(broken)" * holder.is_broken
+    return printable(f"{holder.client}@{holder.host}:{holder.pid}") + "(broken)" * holder.is_broken
 
 
 def _to_record(info: "LockInfo") -> dict[str, object]:

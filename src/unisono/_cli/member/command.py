@@ -39,7 +39,7 @@ def parser() -> CommandParser:
         DESCRIPTION,
         {
             0: "stopped by SIGTERM, SIGINT or --exit-when-idle",
-            EXIT_FAILED: "the member could not start, or its replica or a hosted object has failed",
+            EXIT_FAILED: "the member could not start, or its replica has failed",
             EXIT_USAGE: "invalid arguments",
             EXIT_REFUSED: "the member cannot use its data directory or join its cluster until an "
             "administrator intervenes, for example because of a version mismatch",
@@ -130,6 +130,14 @@ def _add_data(group: argparse._ArgumentGroup) -> None:
         help="host the object NAME, whose class is imported from MODULE; the built-in types are "
         "always hosted",
     )
+    group.add_argument(
+        "--no-verify-replay",
+        nargs="+",
+        action="extend",
+        metavar="NAME",
+        help="open the hosted object NAME although its corrected class gives past commands other "
+        "effects than they had",
+    )
 
 
 def _add_clients(group: argparse._ArgumentGroup) -> None:
@@ -147,7 +155,8 @@ def _add_clients(group: argparse._ArgumentGroup) -> None:
             nargs="+",
             action="extend",
             metavar=kind.upper(),
-            help=f"also admit this {kind} on Unix sockets",
+            help=f"also admit this {kind} on Unix sockets, to read and write everything; append "
+            ":read=PREFIX, :write=PREFIX or :admin[=PREFIX] to grant only that",
         )
     group.add_argument(
         "--revoked-file",
@@ -158,7 +167,7 @@ def _add_clients(group: argparse._ArgumentGroup) -> None:
     group.add_argument(
         "--probe",
         metavar="ADDRESS:PORT",
-        help="answer the HTTP probes /readyz and /livez on this numeric address",
+        help="serve /metrics, /readyz and /livez over HTTP on this numeric address",
     )
     group.add_argument(
         "--exit-when-idle",
@@ -204,14 +213,16 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> argparse.
         command_parser.error(f"--name {options.name} looks like a daemon's URL: use --daemon")
     elif (options.size or len(options.peers)) > 1 and not has_key:
         command_parser.error("a cluster with several members needs --key-file or UNISONO_KEY")
-    _check_storage(command_parser, options)
+    _check_data(command_parser, options)
     for name, value in DEFAULTS.items():
         if getattr(options, name) is None:
             setattr(options, name, value)
     return options
 
 
-def _check_storage(command_parser: CommandParser, options: argparse.Namespace) -> None:
+def _check_data(command_parser: CommandParser, options: argparse.Namespace) -> None:
+    if unknown := {*(options.no_verify_replay or ())} - dict(options.classes or ()).keys():
+        command_parser.error(f"--no-verify-replay {min(unknown)} needs a --class with that name")
     if options.data_dir and options.in_memory:
         command_parser.error("pass either --data-dir or --in-memory, not both")
     if (options.size or len(options.peers)) > 1 and not (options.data_dir or options.in_memory):

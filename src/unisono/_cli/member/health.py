@@ -1,4 +1,4 @@
-"""The readiness and liveness of a standalone member, and the HTTP probes that report them.
+"""The HTTP endpoints of a standalone member: readiness, liveness and metrics.
 
 A member is ready if it has just committed an operation; having been in a view is not enough. It is
 live if its event loop responds. Restarting a member does not bring back a majority, so liveness
@@ -6,61 +6,115 @@ does not depend on the other members.
 """
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final
+from typing import Final, Generic, TypeVar
 
+from unisono._base.errors import UnisonoError
 from unisono._cli.http_server import PLAIN_TEXT, HttpError, Request, Response
-from unisono.replicated._client.session import Session
+from unisono._cli.metrics.scrape import MISSING_DEPENDENCY, PATH
+from unisono._client.metrics.metric_table import measure_status
+from unisono._client.metrics.store_table import measure_store
+from unisono.replicated._server.member import Member
+from unisono.replicated._server.queries.monitoring import measure_replica, summarize_member
 
 COMMIT_SECONDS_MAX: Final = 0.8
 """Shorter than the default timeout of a Kubernetes probe, so that the reason gets through."""
 COMMIT_INTERVAL_SECONDS_MIN: Final = 0.05
-"""Bounds the load that unauthenticated requests can put on the cluster."""
+SCRAPE_INTERVAL_SECONDS_MIN: Final = 0.25
+RING_SECONDS_MAX: Final = 0.5
+
+T = TypeVar("T")
+
+
+def preload_metrics() -> None:
+    """Import prometheus-client, if it is installed, before there is a ring that would wait."""
+    with suppress(ModuleNotFoundError):
+        import unisono._client.metrics.exposition  # noqa: F401  # only loads it
+
+
+class _SharedJob(Generic[T]):
+    """Runs once for all who are waiting, which bounds the load from unauthenticated requests."""
+
+    def __init__(self, job: Callable[[], Awaitable[T]], pause: float) -> None:
+        self._job = job
+        self._pause = pause
+        self._next: asyncio.Future[T | Exception] | None = None
+        self._is_wanted = asyncio.Event()
+
+    def request(self) -> asyncio.Future[T | Exception]:
+        """Return the outcome of a run that begins after this call. Do not cancel it."""
+        if self._next is None:
+            self._next = asyncio.get_running_loop().create_future()
+            self._is_wanted.set()
+        return self._next
+
+    async def run(self) -> None:
+        while await self._is_wanted.wait():
+            self._is_wanted.clear()
+            outcome, self._next = self._next, None
+            assert outcome is not None
+            try:
+                outcome.set_result(await self._job())
+            except Exception as error:  # noqa: BLE001  # the response reports it
+                outcome.set_result(error)
+            await asyncio.sleep(self._pause)
 
 
 class Health:
-    """Answers probes. Concurrent ones share a commit, and at most one commit is pending."""
+    """Answers probes and scrapes. The ring's metrics are included unless a daemon exports them."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, member: Member, *, has_own_ring: bool = True) -> None:
         self.unopened: set[str] = set()
         """The hosted objects that are not open yet."""
-        self._session = session
-        self._next_commit: asyncio.Future[None] | None = None
-        self._is_wanted = asyncio.Event()
+        self._member = member
+        self._session = member.session
+        self._has_own_ring = has_own_ring
+        self._commit = _SharedJob(lambda: self._session.commit(b""), COMMIT_INTERVAL_SECONDS_MIN)
+        self._scrape = _SharedJob(self._export, SCRAPE_INTERVAL_SECONDS_MIN)
 
     def explain(self) -> str:
         """Return why the member is not ready, as far as it knows without trying to commit."""
         if not self._session.is_synced:
             return self._session.explain_unavailability() or str(self._session.error)
-        return f"still opening {', '.join(sorted(self.unopened))}" if self.unopened else ""
+        return f"still opening {len(self.unopened)} hosted object(s)" if self.unopened else ""
 
     async def run(self) -> None:
-        """Commit an empty operation whenever a probe is waiting for one, until cancelled."""
-        while await self._is_wanted.wait():
-            self._is_wanted.clear()
-            committed, self._next_commit = self._next_commit, None
-            assert committed is not None
-            with suppress(Exception):  # the probes time out, and the service reports a failure
-                await self._session.commit(b"")
-                committed.set_result(None)
-            await asyncio.sleep(COMMIT_INTERVAL_SECONDS_MIN)
+        """Do what requests are waiting for, until cancelled."""
+        await asyncio.gather(self._commit.run(), self._scrape.run())
 
     async def find_problem(self) -> str:
         """Return why the member is not ready, or "" after a commit that began after this call."""
         if problem := self.explain():
             return problem
-        if self._next_commit is None:
-            self._next_commit = asyncio.get_running_loop().create_future()
-            self._is_wanted.set()
-        done, _ = await asyncio.wait([self._next_commit], timeout=COMMIT_SECONDS_MAX)
-        return self.explain() or ("" if done else f"no commit within {COMMIT_SECONDS_MAX} s")
+        commit = self._commit.request()
+        await asyncio.wait([commit], timeout=COMMIT_SECONDS_MAX)
+        is_done = commit.done() and not isinstance(commit.result(), Exception)
+        return self.explain() or ("" if is_done else f"no commit within {COMMIT_SECONDS_MAX} s")
+
+    async def _export(self) -> Response:
+        from unisono._client.metrics.exposition import expose
+
+        member, ring = self._member, {}
+        store = summarize_member(member, await measure_replica(member.driver))
+        if self._has_own_ring:
+            with suppress(UnisonoError, TimeoutError):
+                async with asyncio.timeout(RING_SECONDS_MAX):
+                    ring = await member._node.status()
+        return Response(*expose([*measure_status(ring), *measure_store(store)]))
 
     async def respond(self, request: Request) -> Response:
         """Answer an HTTP request."""
         if request.path == "/livez":
             return Response(b"live\n", PLAIN_TEXT)
+        if request.path == PATH:
+            page = await asyncio.shield(self._scrape.request())
+            if isinstance(page, Exception):
+                is_missing = isinstance(page, ModuleNotFoundError)
+                raise HttpError(503, MISSING_DEPENDENCY if is_missing else f"no metrics: {page!r}")
+            return page
         if request.path != "/readyz":
-            raise HttpError(404, "not found: use /readyz or /livez")
+            raise HttpError(404, f"not found: use {PATH}, /readyz or /livez")
         if problem := await self.find_problem():
             raise HttpError(503, f"not ready: {problem}")
         return Response(b"ready\n", PLAIN_TEXT)

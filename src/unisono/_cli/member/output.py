@@ -4,12 +4,18 @@ import json
 import logging
 import os
 import shlex
-import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
+from unisono._base.config.settings import LoggingSettings
+from unisono._runtime.logs.daemon_log import DaemonLog
+from unisono._runtime.logs.log_messages import Level
 from unisono._runtime.printable import printable
+
+MESSAGE_CHARS_MAX: Final = 8_192
+"""Enough for a traceback."""
 
 
 class _Formatter(logging.Formatter):
@@ -22,14 +28,35 @@ class _Formatter(logging.Formatter):
         message = super().format(record)
         if self._as_json:
             return json.dumps({"time": time, "level": level, "message": message})
-        return "\n".join(map(printable, f"{time} {level}: {message}".splitlines()))
+        # An exception may quote a client, whose lines must not pass for entries of the audit log.
+        return "\n  ".join(map(printable, f"{time} {level}: {message}".splitlines()))
 
 
-def start_logging(*, as_json: bool) -> None:
-    """Send all log records of level INFO and above to stderr."""
-    handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(_Formatter(as_json=as_json))
-    logging.basicConfig(level=logging.INFO, handlers=[handler], force=True)
+class _Forwarder(logging.Handler):
+    def __init__(self, log: DaemonLog) -> None:
+        super().__init__()
+        self.setFormatter(logging.Formatter())
+        self._log = log
+
+    def emit(self, record: logging.LogRecord) -> None:
+        try:
+            text = getattr(record, "for_operators", "") or self.format(record)
+        except Exception as error:  # noqa: BLE001  # a hosted class may log anything
+            text = f"Cannot format a log message of {record.name}: {error!r}"
+        level = max((each for each in Level if each <= record.levelno), default=Level.TRACE)
+        self._log.write(level, record.name, text)
+
+
+def start_logging(*, as_json: bool) -> DaemonLog:
+    """Send all log records of level INFO and above to stderr, without ever waiting for it."""
+    settings = LoggingSettings(
+        to_stderr=True, to_syslog=False, to_logfile=False, logfile_priority="info"
+    )
+    formatter = _Formatter(as_json=as_json)
+    log = DaemonLog(settings, stderr_format=formatter, text_chars_max=MESSAGE_CHARS_MAX)
+    logging.basicConfig(level=logging.INFO, handlers=[_Forwarder(log)], force=True)
+    logging.captureWarnings(capture=True)
+    return log
 
 
 def announce(
@@ -42,7 +69,7 @@ def announce(
     else:
         lines = [f"Serving clients on {', '.join(addresses)}", f"  Python:  {call}"]
         if store is not None:
-            lines.append(f"  Inspect: unisono store status {shlex.quote(str(store))}")
+            lines.append(f"  Inspect: unisono admin status {shlex.quote(str(store))}")
         if probe:
             lines.append(f"  Probes:  {probe}/readyz and {probe}/livez")
     with suppress(OSError):  # the process that started the member may have exited

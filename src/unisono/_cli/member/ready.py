@@ -1,4 +1,4 @@
-"""`unisono ready`: check that a member can commit, for a container's health check or a script."""
+"""`unisono admin ready`: check that a member can commit, for a health check or a script."""
 
 import json
 from collections.abc import Sequence
@@ -10,7 +10,7 @@ from unisono._runtime.cli_arguments import EXIT_FAILED, EXIT_USAGE, CommandParse
 def parser() -> CommandParser:
     """Build the argument parser."""
     parser = CommandParser(
-        "ready",
+        "admin ready",
         "Wait until a member commits an operation, which proves that it is in contact with a "
         "majority and that writes succeed. To check one particular member, give only its address.",
         {
@@ -39,5 +39,5 @@ def run(arguments: Sequence[str]) -> int:
         print(json.dumps({"state": state}) if options.json else state)
         return 0
 
-    status = run_client("ready", options, check)
+    status = run_client("admin ready", options, check)
     return status if status in (0, EXIT_USAGE) else EXIT_FAILED  # Docker defines only 0 and 1

@@ -2,12 +2,10 @@
 
 import argparse
 import asyncio
-import os
 import pkgutil
-import signal
 import sys
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, closing, contextmanager, suppress
+from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -17,19 +15,18 @@ import unisono._client.cmap_settings  # now, because an upgrade may replace it b
 from unisono._base.errors import StorageError, UnisonoError, UsageError
 from unisono._cli.http_server import Server
 from unisono._cli.member.demand import wait_until_unneeded
-from unisono._cli.member.health import Health
+from unisono._cli.member.health import Health, preload_metrics
 from unisono._cli.member.output import announce, start_logging
 from unisono._client.discovery import find_instance, member_socket
 from unisono._client.url import DAEMON, format_url, private_socket
 from unisono._linux.listen_socket import UNIX, Listener
-from unisono._linux.notify import Notifier
-from unisono._linux.process import raise_descriptor_limit
 from unisono._linux.qb.endpoint import check_instance_directory, make_instance_directory
+from unisono._runtime.blackbox.file_blackbox import FileBlackbox
 from unisono._runtime.cli_arguments import EXIT_FAILED, EXIT_REFUSED, EXIT_USAGE
+from unisono._runtime.daemon import Daemon, RunningDaemon
 from unisono.replicated._log.driver import LOG
 from unisono.replicated._log.storage.records import is_io_error
-from unisono.replicated._server.admin.requests import execute_request
-from unisono.replicated._server.admin.socket_server import AdminServer
+from unisono.replicated._server.admin.control_socket import serve_admin
 from unisono.replicated._server.gateway.server import Gateway
 from unisono.replicated._server.member import Member
 from unisono.replicated._state.replicated_object import Replicated
@@ -39,12 +36,21 @@ POLL_SECONDS: Final = 0.25
 
 def serve(options: argparse.Namespace) -> int:
     """Run the member until it is stopped, and return the exit status."""
-    raise_descriptor_limit()
-    start_logging(as_json=options.json)
+
+    def start(daemon: Daemon) -> int:
+        log = start_logging(as_json=options.json)
+        with closing(FileBlackbox()) as blackbox:
+            log.listener = blackbox.listener
+            return daemon.serve_with_log(partial(_run, options, blackbox), log)
+
+    return Daemon("unisono member", foreground=True).run(start)
+
+
+async def _run(options: argparse.Namespace, blackbox: FileBlackbox, running: RunningDaemon) -> int:
     service = None
     try:
-        service = _Service(options, import_classes(options.classes or ()))
-        asyncio.run(service.run())
+        service = _Service(options, import_classes(options.classes or ()), blackbox, running)
+        await service.run()
     except (UnisonoError, OSError) as error:
         LOG.error("%s", error)
         # Every restart costs the other members a view change, and can cure only an I/O error.
@@ -52,6 +58,9 @@ def serve(options: argparse.Namespace) -> int:
             return EXIT_REFUSED
         # Later errors, such as a name that does not resolve, may be gone after a restart.
         return EXIT_USAGE if isinstance(error, UsageError) and service is None else EXIT_FAILED
+    except Exception:  # noqa: BLE001  # the blackbox must have it
+        LOG.exception("Stopping because of an unexpected error")
+        return EXIT_FAILED
     return 0
 
 
@@ -63,7 +72,7 @@ def import_classes(locations: Sequence[tuple[str, str]]) -> dict[str, type[Repli
     for name, location in locations:
         try:
             found = pkgutil.resolve_name(location)
-        except Exception as error:  # the module may raise anything
+        except (Exception, SystemExit) as error:  # the module may raise anything
             raise UsageError(f"--class: cannot import {location}: {error!r}") from error
         if not (isinstance(found, type) and issubclass(found, Replicated)):
             raise UsageError(f"--class: {location} is not a subclass of Replicated")
@@ -74,11 +83,16 @@ def import_classes(locations: Sequence[tuple[str, str]]) -> dict[str, type[Repli
 
 class _Service:
     def __init__(
-        self, options: argparse.Namespace, classes: Mapping[str, type[Replicated]]
+        self,
+        options: argparse.Namespace,
+        classes: Mapping[str, type[Replicated]],
+        blackbox: FileBlackbox,
+        running: RunningDaemon,
     ) -> None:
         self._options = options
         self._classes = classes
-        self._notifier = Notifier(os.environ)
+        self._blackbox = blackbox
+        self._running = running
         self._addresses, self._python_call = _choose_addresses(options)
         self._cluster = self._create_member()
         self._cluster._route.will_serve = True
@@ -86,16 +100,18 @@ class _Service:
 
     async def run(self) -> None:
         task = asyncio.create_task(self._serve())
-        for number in (signal.SIGTERM, signal.SIGINT):
-            asyncio.get_running_loop().add_signal_handler(number, self._on_signal, task)
-        await asyncio.wait([task])
+
+        def stop(*_reason: object, **_options: object) -> None:
+            if not self._is_stopping:  # a second signal must not interrupt the final checkpoint
+                self._is_stopping = True
+                task.cancel()
+
+        with self._running.handle_signals(stop, self._running.log.reopen):
+            # A stray exception, perhaps of a hosted class, must not cost the cluster a vote.
+            asyncio.get_running_loop().set_exception_handler(None)
+            await asyncio.wait([task])
         if not task.cancelled():
             task.result()
-
-    def _on_signal(self, task: asyncio.Task[None]) -> None:
-        if not self._is_stopping:  # a second signal must not interrupt the final checkpoint
-            self._is_stopping = True
-            task.cancel()
 
     def _create_member(self) -> unisono.Cluster:
         options = self._options
@@ -114,6 +130,7 @@ class _Service:
         async with AsyncExitStack() as stack:
             probe = None
             if options.probe:
+                preload_metrics()
                 probe = stack.enter_context(closing(Listener(options.probe, is_public=True)))
             cluster = await stack.enter_async_context(self._cluster)
             serving = cluster.admin.serve(
@@ -124,12 +141,7 @@ class _Service:
                 revoked_file=options.revoked_file,
             )
             gateway = await stack.enter_async_context(serving)
-            store = options.data_dir
-            if store is None and (local := [*filter(_is_local, self._addresses)]):
-                store = Path(local[0].removeprefix(UNIX) + ".store")
-                stack.enter_context(_private_directory(store))
-                admin = AdminServer(store, partial(execute_request, gateway.member))
-                await stack.enter_async_context(admin.run())
+            store = await stack.enter_async_context(self._open_directory(gateway.member))
             url = probe.display_address if probe else ""
             announce(self._addresses, self._python_call, store, url, as_json=options.json)
             try:
@@ -142,16 +154,35 @@ class _Service:
                 return
             finally:
                 self._is_stopping = True
-                self._notifier.stopping()
-        raise failure
+                self._running.readiness.stopping("")
+            raise failure
+
+    @asynccontextmanager
+    async def _open_directory(self, member: Member) -> AsyncGenerator[Path | None, None]:
+        """Yield the directory with the control socket and the blackbox, if the member has one."""
+        store, member.read_blackbox = self._options.data_dir, self._blackbox.read
+        async with AsyncExitStack() as stack:
+            if store is None and (local := [*filter(_is_local, self._addresses)]):
+                store = member.admin_directory = Path(local[0].removeprefix(UNIX) + ".store")
+                stack.enter_context(_private_directory(store))
+                await stack.enter_async_context(serve_admin(store, member, member.audit.record))
+            if store is not None:
+                try:
+                    await asyncio.to_thread(self._blackbox.persist, store.absolute())
+                except OSError as error:
+                    LOG.warning("The blackbox will not survive a crash: %s", error)
+            try:
+                yield store
+            except asyncio.CancelledError:
+                await asyncio.to_thread(self._blackbox.discard)
+                raise
+            await asyncio.to_thread(self._blackbox.discard)
 
     async def _work(self, gateway: Gateway, probe: Listener | None) -> None:
-        health = Health(gateway.member.session)
+        health = Health(gateway.member, has_own_ring=not self._options.daemon)
         health.unopened.update(self._classes)
         async with asyncio.TaskGroup() as tasks, AsyncExitStack() as stack:
-            hosts = [
-                _host(gateway.member, name, cls, health) for name, cls in self._classes.items()
-            ]
+            hosts = [self._host(gateway.member, name, health) for name in self._classes]
             for job in (health.run(), *hosts):
                 stack.callback(tasks.create_task(job).cancel)
             if probe is not None:
@@ -164,25 +195,24 @@ class _Service:
 
     async def _supervise(self, gateway: Gateway, health: Health) -> None:
         """Keep the service manager informed, and raise if the replica fails."""
-        session, notifier = gateway.member.session, self._notifier
+        session, readiness = gateway.member.session, self._running.readiness
         status = "starting"
         # Waiting for a majority would block `systemctl start` on the first node.
-        notifier.ready(status)
+        started: asyncio.Future[str] = asyncio.Future()
+        started.set_result(status)
+        readiness.watch(started)
+        await asyncio.sleep(0)  # let that report precede the updates
         while not session.has_ended:
             if (current := health.explain() or "ready") != status:
-                notifier.status(status := current)
-            if notifier.watchdog_seconds is not None:
-                notifier.alive()
+                readiness.update(status := current)
             await asyncio.sleep(POLL_SECONDS)
         raise UnisonoError(f"the replica has failed: {session.error}")
 
-
-async def _host(member: Member, name: str, cls: type[Replicated], health: Health) -> None:
-    """Host an object until the member stops. Raises UnisonoError if the object fails."""
-    handle = await member.hosts.host(name.encode(), cls)
-    health.unopened.remove(name)
-    await handle.ended.wait()
-    raise UnisonoError(f"the hosted object {name!r} has failed")
+    async def _host(self, member: Member, name: str, health: Health) -> None:
+        """Delay readiness until an object is open or has failed, which affects only that object."""
+        is_verified = name not in (self._options.no_verify_replay or ())
+        await member.hosts.pin(name.encode(), self._classes[name], verify_replay=is_verified)
+        health.unopened.remove(name)
 
 
 def _is_local(address: str) -> bool:
@@ -201,7 +231,7 @@ def _choose_addresses(options: argparse.Namespace) -> tuple[list[str], str]:
     if addresses:
         credentials = "" if _is_local(addresses[0]) else ", credentials=FILE"
         return addresses, f"unisono.connect({format_url(addresses[:1])!r}{credentials})"
-    path = private_socket()
+    path = private_socket(create=True)
     path.parent.mkdir(mode=0o700, exist_ok=True)
     check_instance_directory(path.parent)
     return [f"{UNIX}{path}"], f"unisono.connect({UNIX!r})"
@@ -209,7 +239,7 @@ def _choose_addresses(options: argparse.Namespace) -> tuple[list[str], str]:
 
 @contextmanager
 def _private_directory(directory: Path) -> Iterator[None]:
-    """Provide the directory in which `unisono store` finds a member that has no data directory."""
+    """Provide the directory in which `unisono admin` finds a member that has no data directory."""
     directory.mkdir(mode=0o700, exist_ok=True)
     check_instance_directory(directory)
     try:

@@ -1,5 +1,5 @@
-"""`unisono metrics`: export a daemon's metrics in the Prometheus or OpenMetrics text format.
+"""`unisono metrics`: export metrics in the Prometheus or OpenMetrics text format.
 
 The exporter is an ordinary client in a separate process. It rate-limits its status queries, so
-scrapes cannot overload the daemon, and they never cause ring traffic.
+scrapes cannot overload a daemon or a member.
 """

@@ -5,33 +5,35 @@ import os
 import signal
 import sys
 from collections.abc import Sequence
-from pathlib import Path
+from contextlib import aclosing
 from typing import Final
 
 from unisono._base.errors import UnisonoError
+from unisono._cli.http_server import Server
+from unisono._cli.limits import METRICS_MEMBER_TIMEOUT_SECONDS
+from unisono._cli.metrics.exporter import Exporter, reports_outage
+from unisono._cli.metrics.scrape import MISSING_DEPENDENCY, PATH, serve_scrapes
+from unisono._cli.target import Target, add_target
 from unisono._linux.listen_socket import Listener
 from unisono._linux.notify import Notifier
-from unisono._runtime.cli_arguments import CommandParser, add_instance
+from unisono._runtime.cli_arguments import CommandParser
 
 EXIT_NO_METRICS: Final = 1
-_MISSING_DEPENDENCY: Final = (
-    f"the prometheus-client package is required: {sys.executable} -m pip install prometheus-client"
-    " or, with the Debian package, apt install python3-prometheus-client"
-)
 
 
 def parser() -> CommandParser:
     """Build the argument parser."""
     parser = CommandParser(
         "metrics",
-        "Export the daemon's metrics for Prometheus. Print them once, or serve them over HTTP "
-        "until SIGTERM or Ctrl-C.",
+        "Export the metrics of the daemon, a member or both for Prometheus. Print them once, or "
+        "serve them over HTTP until SIGTERM or Ctrl-C.",
         {
             0: "the metrics were printed, or the server was stopped",
-            EXIT_NO_METRICS: "the daemon did not respond (with --listen, unisono_up is 0 instead)",
+            EXIT_NO_METRICS: "one of them did not respond (with --listen, unisono_up or "
+            "unisono_store_up is 0 instead)",
         },
     )
-    add_instance(parser)
+    add_target(parser)
     parser.add_argument(
         "--fenced",
         action="store_true",
@@ -55,42 +57,41 @@ def run(arguments: Sequence[str]) -> int:
     try:
         import prometheus_client  # noqa: F401  this is the question: is it there?
     except ImportError:
-        _log(_MISSING_DEPENDENCY)
+        _log(MISSING_DEPENDENCY)
         return EXIT_NO_METRICS
-    if options.listen is None:
-        return asyncio.run(_print_once(options.instance, is_fenced=options.fenced))
+    if options.fenced and (options.url or options.shared or options.namespace):
+        parser().error("--fenced takes only --instance, not the location of a member")
     try:
+        target = Target(options)
+        if options.listen is None:
+            return asyncio.run(_print_once(target, is_fenced=options.fenced))
         listener = Listener(options.listen)
     except UnisonoError as error:
         _log(str(error))
         return EXIT_NO_METRICS
+    target.timeout = min(target.timeout, METRICS_MEMBER_TIMEOUT_SECONDS)
     try:
-        asyncio.run(_serve(options.instance, listener, is_fenced=options.fenced))
+        asyncio.run(_serve(target, listener, is_fenced=options.fenced))
     finally:
         listener.close()
     return 0
 
 
-async def _print_once(instance: Path | None, *, is_fenced: bool) -> int:
-    from unisono._cli.metrics.status_cache import measure_daemon, measure_fenced
+async def _print_once(target: Target, *, is_fenced: bool) -> int:
     from unisono._client.metrics.exposition import expose
-    from unisono._client.metrics.metric_table import measure_down
 
-    status = 0
-    try:
-        measured = await (measure_fenced if is_fenced else measure_daemon)(instance)
-    except UnisonoError as error:
-        _log(str(error))
-        status, measured = EXIT_NO_METRICS, measure_down()
+    async with aclosing(target), asyncio.TaskGroup() as tasks:
+        exporter = Exporter(target, tasks, _log, is_fenced=is_fenced)
+        measured = await exporter.get()
     sys.stdout.write(expose(measured)[0].decode())
-    return status
+    return EXIT_NO_METRICS if reports_outage(measured) else 0
 
 
-async def _serve(instance: Path | None, listener: Listener, *, is_fenced: bool) -> None:
+async def _serve(target: Target, listener: Listener, *, is_fenced: bool) -> None:
     """Serve the metrics over HTTP until SIGTERM or SIGINT arrives."""
-    from unisono._cli.http_server import Server
-    from unisono._cli.metrics.scrape import PATH, serve_scrapes
-    from unisono._cli.metrics.status_cache import StatusCache, measure_fenced
+    # An upgrade may replace these modules before the first scrape would load them.
+    import unisono._client.aio.connect
+    import unisono.replicated._client.remote.tls  # noqa: F401  # only loads them
     from unisono._client.metrics.exposition import expose
 
     stop = asyncio.Event()
@@ -98,11 +99,11 @@ async def _serve(instance: Path | None, listener: Listener, *, is_fenced: bool) 
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
     notifier = Notifier(os.environ)
-    async with asyncio.TaskGroup() as tasks:
-        cache = StatusCache(instance, tasks, _log, measure_fenced if is_fenced else None)
+    async with aclosing(target), asyncio.TaskGroup() as tasks:
+        exporter = Exporter(target, tasks, _log, is_fenced=is_fenced)
 
         async def page(accept: str) -> tuple[bytes, str]:
-            return expose(await cache.get(), accept)
+            return expose(await exporter.get(), accept)
 
         server = Server(listener.socket, serve_scrapes(page), tasks)
         _log(f"serving {listener.display_address}{PATH}")
@@ -110,4 +111,4 @@ async def _serve(instance: Path | None, listener: Listener, *, is_fenced: bool) 
         await stop.wait()
         notifier.stopping()
         server.close()
-        cache.close()
+        exporter.close()

@@ -5,16 +5,15 @@ when it starts and once when it ends.
 """
 
 import asyncio
-import json
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TypeAlias
 
-from unisono._base.errors import ClusterError, ConnectionLost, CsError, UnisonoError, WireError
-from unisono._base.limits import STREAM_FRAME_BYTES_MAX
+from unisono._base.errors import ClusterError, CsError, UnisonoError
 from unisono._cli.limits import METRICS_QUERY_INTERVAL_SECONDS, METRICS_TIMEOUT_SECONDS
 from unisono._client.aio import node as aio
-from unisono._client.discovery import connect_stream, fenced_endpoint
+from unisono._client.daemon_status import read_status
+from unisono._client.discovery import fenced_endpoint
 from unisono._client.metrics.metric_table import measure_down, measure_status
 from unisono._client.metrics.metrics import Measured
 
@@ -38,26 +37,8 @@ async def measure_daemon(instance: Path | None) -> list[Measured]:
 
 async def measure_fenced(instance: Path | None) -> list[Measured]:
     """Fetch the metrics of unisono-fenced, which sends its status to every client that connects."""
-    endpoint, loop = fenced_endpoint(instance), asyncio.get_running_loop()
-    data = b""
-    try:
-        stream = connect_stream(endpoint)
-    except ConnectionLost:
-        text = f"Cannot connect to unisono-fenced at {endpoint.path}: is it running?"
-        raise ConnectionLost(text) from None
-    with stream:
-        try:
-            async with asyncio.timeout(METRICS_TIMEOUT_SECONDS):
-                while len(data) < STREAM_FRAME_BYTES_MAX:
-                    if not (chunk := await loop.sock_recv(stream, STREAM_FRAME_BYTES_MAX)):
-                        break
-                    data += chunk
-        except TimeoutError:
-            raise ClusterError(CsError.TIMEOUT) from None
-    try:
-        return measure_status(json.loads(data))
-    except ValueError:
-        raise WireError(f"invalid response from {endpoint.path}: expected a JSON status") from None
+    endpoint = fenced_endpoint(instance)
+    return measure_status(await asyncio.to_thread(read_status, endpoint, METRICS_TIMEOUT_SECONDS))
 
 
 class StatusCache:

@@ -1,1 +1,1 @@
-"""`unisono store`: inspects, backs up and repairs the data of replicated objects and locks."""
+"""`unisono admin`: inspects, backs up and repairs the data of replicated objects and locks."""

@@ -1,9 +1,11 @@
-"""The argument parser of `unisono store`."""
+"""The argument parser of `unisono admin`."""
 
 import argparse
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
+from unisono._cli.client_command import add_location
+from unisono._cli.main import list_commands
 from unisono._linux.command import between
 from unisono._runtime.cli_arguments import EXIT_FAILED, EXIT_USAGE, CommandParser
 
@@ -12,6 +14,7 @@ TIMEOUT_SECONDS: Final = 30.0
 
 _FLAGS: Final = {
     "json": "print the result as JSON",
+    "mergeable": "delete the object that is opened with writes='always'; this needs every member",
     "offline": "read the files even if the member is running; this needs no majority, but may miss "
     "recent writes",
     "salvage": "if the data is damaged, keep its intact part and lose the rest",
@@ -27,18 +30,20 @@ _OPERANDS: Final = {
     "new": ("NEW", "name of the running member that takes its place"),
 }
 _VERBS: Final = {
-    "status": ("show the cluster's state, and why it is blocked", "path", "offline"),
-    "members": ("list the voters and spares", "path", "offline"),
-    "objects": ("list the replicated objects", "path", "offline timeout"),
-    "show": ("print the contents of an object", "path object", "offline timeout"),
-    "quota": ("show or change the memory quota of the objects", "data_dir", "set timeout"),
+    "status": ("show the cluster's state, and why it is blocked", "member", "offline"),
+    "members": ("list the voters and spares", "member", "offline"),
+    "objects": ("list the replicated objects", "member", "offline timeout"),
+    "show": ("print the contents of an object", "member object", "offline timeout"),
+    "delete-object": ("delete an object and its data", "member object", "mergeable yes timeout"),
+    "quota": ("show or change the memory quota of the objects", "member", "set timeout"),
     "verify": ("check all checksums and replay the logs", "path", ""),
-    "backup": ("write a backup, even while the member runs", "data_dir file", "offline timeout"),
-    "restore": ("create a data directory from a backup", "file data_dir", "yes"),
-    "add-member": ("make a running member a voter", "data_dir name", "timeout"),
-    "remove-member": ("take away a member's vote", "data_dir name", "timeout"),
-    "replace-member": ("replace a voter with a running member", "data_dir old new", "timeout"),
-    "raise-level": ("complete an upgrade, which rules out a rollback", "data_dir", "yes timeout"),
+    "backup": ("write a backup, even while the member runs", "member file", "offline timeout"),
+    "restore": ("create a data directory from a backup", "file data_dir", "owner yes"),
+    "end-lock-delay": ("grant locks without waiting for earlier holders", "member", "yes timeout"),
+    "add-member": ("make a running member a voter", "member name", "timeout"),
+    "remove-member": ("take away a member's vote", "member name", "timeout"),
+    "replace-member": ("replace a voter with a running member", "member old new", "timeout"),
+    "raise-level": ("complete an upgrade, which rules out a rollback", "member", "yes timeout"),
     "force-new-cluster": (
         "start over from one member's data, without a majority",
         "data_dir",
@@ -48,33 +53,55 @@ _VERBS: Final = {
 """The summary, operands and options of each verb."""
 
 
+class _VerbParser(argparse.ArgumentParser):
+    """Accepts options between the operands, although the first of those is optional."""
+
+    _is_parsing = False
+
+    def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
+        if self._is_parsing:  # before Python 3.12.8, the call below comes back here
+            return super().parse_known_args(args, namespace)
+        self._is_parsing = True
+        try:
+            return self.parse_known_intermixed_args(args, namespace)
+        finally:
+            self._is_parsing = False
+
+
 def parser() -> CommandParser:
     """Return the argument parser."""
     parser = CommandParser(
-        "store",
+        "admin",
         "Inspect, back up and repair the data of replicated objects and locks, and change which "
-        "members vote on it. If a member is running in the given data directory, the command "
-        "sends it a request, which requires the same user or root. Otherwise it reads the files. "
-        "Only `restore` and `force-new-cluster` write to a data directory, and never to one that "
-        "is in use.",
+        "members vote on it. Without a PATH, the command finds the cluster like any other. If a "
+        "member is running in the given data directory, the command sends it a request, which "
+        "requires the same user or root. Otherwise it reads the files. Only `restore` and "
+        "`force-new-cluster` write to a data directory, and never to one that is in use.",
         {
             0: "the command succeeded",
             EXIT_FAILED: "the command failed or was not confirmed, or `verify` found damage",
             EXIT_USAGE: "the arguments are invalid",
-            EXIT_UNAVAILABLE: "`status` found a running member that cannot commit writes",
+            EXIT_UNAVAILABLE: "`status` found that the member cannot commit, or misses a voter",
         },
     )
     verbs = parser.add_subparsers(
-        dest="verb", required=True, metavar="VERB", parser_class=argparse.ArgumentParser
+        dest="verb", required=True, metavar="VERB", parser_class=_VerbParser
     )
     for name, (summary, operands, options) in _VERBS.items():
         verb = verbs.add_parser(name, help=summary, description=f"{summary.capitalize()}.")
         _add_arguments(verb, operands.split(), ["json", *options.split()])
+    for name, summary in list_commands("admin").items():
+        verbs.add_parser(name, help=summary)  # only listed here: they have their own parsers
     parser.set_defaults(offline=False, timeout=TIMEOUT_SECONDS)
     return parser
 
 
 def _add_arguments(verb: argparse.ArgumentParser, operands: list[str], options: list[str]) -> None:
+    if operands[0] == "member":
+        text = "data directory of a member, or a backup to inspect (default: connect as a client)"
+        verb.add_argument("path", nargs="?", type=Path, metavar="PATH", help=text)
+        add_location(verb.add_argument_group("connection"))
+        operands = operands[1:]
     for name in operands:
         metavar, text = _OPERANDS[name]
         is_path = metavar in {"PATH", "DIR", "FILE"}
@@ -82,6 +109,9 @@ def _add_arguments(verb: argparse.ArgumentParser, operands: list[str], options: 
     for name in options:
         if name in _FLAGS:
             verb.add_argument(f"--{name}", action="store_true", help=_FLAGS[name])
+    if "owner" in options:
+        text = "the user that the member runs as (default: the owner of DIR, or of its parent)"
+        verb.add_argument("--owner", type=_text, metavar="USER", help=text)
     if "set" in options:
         verb.add_argument(
             "--set",

@@ -1,8 +1,9 @@
-"""The verbs of `unisono store`."""
+"""The verbs of `unisono admin`."""
 
 import json
 from argparse import Namespace
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
@@ -10,26 +11,19 @@ from typing import Any, Final, NamedTuple, TypeVar
 from unisono._base.errors import StorageError, UnisonoError, UsageError
 from unisono._base.limits import MIB
 from unisono._cli.store.arguments import EXIT_UNAVAILABLE, parser
+from unisono._cli.store.requests import download, reach_member, request
 from unisono._cli.store.terminal import confirm, progress_bar
 from unisono._cli.store.text import format_members, format_objects, format_status, format_value
+from unisono._client.control import NotRunning
 from unisono._runtime.cli_arguments import EXIT_FAILED, report_error
 from unisono._runtime.printable import printable
 from unisono.replicated._log.status import StoreStatus
+from unisono.replicated._log.storage.backup_file import save_backup
+from unisono.replicated._log.storage.records import storage_errors
 from unisono.replicated._server.admin import offline
 from unisono.replicated._server.admin.json_values import to_json
 from unisono.replicated._server.admin.quota import MemoryQuota
-from unisono.replicated._server.admin.socket_client import NotRunning, send_request
-from unisono.replicated._server.admin.socket_protocol import (
-    ChangeVoters,
-    Flush,
-    GetStatus,
-    ListObjects,
-    Quota,
-    RaiseLevel,
-    Request,
-    ShowObject,
-)
-from unisono.replicated._state.catalog import ObjectInfo
+from unisono.replicated._state.catalog import ObjectInfo, ObjectPage
 
 __all__ = ["parser", "run"]
 
@@ -46,9 +40,12 @@ def run(arguments: Sequence[str]) -> int:
     """Run a store command and return the exit status."""
     options = parser().parse_args(arguments)
     try:
-        outcome = _VERBS[options.verb](options)
+        if options.offline and options.path is None and options.verb != "backup":
+            raise UsageError("--offline needs the PATH of a data directory or a backup")
+        with reach_member(options) if "url" in options else nullcontext():
+            outcome = _VERBS[options.verb](options)
     except UnisonoError as error:
-        return report_error("store", printable(str(error)), as_json=options.json)
+        return report_error("admin", printable(str(error)), as_json=options.json)
     if options.json:
         print(json.dumps(outcome.json, indent=2))
     else:
@@ -56,10 +53,12 @@ def run(arguments: Sequence[str]) -> int:
     return outcome.exit_status
 
 
-def _ask(options: Namespace, path: Path, request: Request, result_type: type[T]) -> T | None:
+def _ask(
+    options: Namespace, method: str, arguments: tuple[object, ...], result: type[T]
+) -> T | None:
     """Return the running member's response, or None if the files are to be read instead."""
     try:
-        return None if options.offline else send_request(path, request, result_type)
+        return None if options.offline else request(options, method, arguments, result)
     except NotRunning:
         return None
 
@@ -69,7 +68,7 @@ def _ask(options: Namespace, path: Path, request: Request, result_type: type[T])
 
 def _get_status(options: Namespace) -> tuple[StoreStatus, bool]:
     """Return the status, and whether it comes from a running member."""
-    if status := _ask(options, options.path, GetStatus(options.timeout), StoreStatus):
+    if status := _ask(options, "status", (), StoreStatus):
         return status, True
     with progress_bar("Reading") as progress:
         return offline.read_status(options.path, progress=progress), False
@@ -77,7 +76,8 @@ def _get_status(options: Namespace) -> tuple[StoreStatus, bool]:
 
 def _status(options: Namespace) -> _Outcome:
     status, is_live = _get_status(options)
-    exit_status = EXIT_UNAVAILABLE if is_live and not status.is_available else 0
+    is_complete = len(status.voters) >= status.size and not status.missing_voters
+    exit_status = EXIT_UNAVAILABLE if is_live and not (status.is_available and is_complete) else 0
     lines = format_status(status, is_live=is_live)
     return _Outcome({"is_live": is_live, **asdict(status)}, lines, exit_status)
 
@@ -87,8 +87,18 @@ def _members(options: Namespace) -> _Outcome:
     return _Outcome([*map(asdict, status.members)], format_members(status))
 
 
+def _read_pages(options: Namespace) -> Sequence[ObjectInfo] | None:
+    if (first := _ask(options, "objects", (b"",), ObjectPage)) is None:
+        return None
+    objects, start = first
+    while start is not None:
+        rows, start = request(options, "objects", (start,), ObjectPage)
+        objects += rows
+    return objects
+
+
 def _objects(options: Namespace) -> _Outcome:
-    objects = _ask(options, options.path, ListObjects(options.timeout), tuple[ObjectInfo, ...])
+    objects = _read_pages(options)
     if objects is None:
         with progress_bar("Reading") as progress:
             report = offline.inspect_store(options.path, progress=progress)
@@ -101,19 +111,31 @@ def _objects(options: Namespace) -> _Outcome:
 
 
 def _show(options: Namespace) -> _Outcome:
-    text = _ask(options, options.path, ShowObject(options.timeout, options.object), str)
-    if text is None:
+    if ticket := _ask(options, "show", (options.object,), bytes):
+        text = b"".join(download(options, ticket)).decode()
+    else:
         with progress_bar("Reading") as progress:
             text = to_json(offline.read_object(options.path, options.object, progress=progress))
     value = json.loads(text)
     return _Outcome(value, [] if options.json else format_value(value))
 
 
+def _delete_object(options: Namespace) -> _Outcome:
+    name, writes = options.object, "always" if options.mergeable else "majority"
+    confirm(f"This deletes the object {name!r} and all its data.", is_confirmed=options.yes)
+    if options.path is None:  # a write takes effect once, even if it has to be sent again
+        existed = options.client.delete(name, writes=writes)
+    else:
+        existed = request(options, "delete_object", (name, options.mergeable), bool)
+    if not existed:
+        hint = "" if options.mergeable else " (if it has writes='always', pass --mergeable)"
+        raise UsageError(f"there is no object named {name!r}{hint}")
+    return _Outcome({"deleted": name}, [f"Deleted {name!r}."])
+
+
 def _quota(options: Namespace) -> _Outcome:
-    request = Quota(options.timeout, options.set and options.set * MIB)
-    quota = _ask(options, options.data_dir, request, MemoryQuota)
-    if quota is None:
-        raise UsageError(f"no member is running in {options.data_dir}: start it first")
+    method, arguments = ("set_quota", (options.set * MIB,)) if options.set else ("quota", ())
+    quota = request(options, method, arguments, MemoryQuota)
     line = f"The objects use {quota.used_bytes / MIB:,.1f} of {quota.bytes_max / MIB:,.1f} MiB."
     return _Outcome(quota._asdict(), [line])
 
@@ -140,9 +162,15 @@ def _verify(options: Namespace) -> _Outcome:
 
 
 def _backup(options: Namespace) -> _Outcome:
-    is_live = bool(_ask(options, options.data_dir, Flush(options.timeout), bool))
+    has_files = _ask(options, "flush", (), bool) if options.path else False
+    is_live = has_files is not None and not options.offline
     with progress_bar("Backing up") as progress:
-        offline.backup_store(options.data_dir, options.file, progress=progress)
+        if has_files is False:
+            parts = download(options, request(options, "begin_backup", (options.offline,), bytes))
+            with storage_errors("write", options.file):
+                save_backup(options.file, parts, progress or (lambda *_: None))
+        else:  # reading its files spares the member the work
+            offline.backup_store(options.path, options.file, progress=progress)
     size = options.file.stat().st_size
     lines = [f"Wrote {options.file} ({size:,} bytes)."]
     if not is_live:
@@ -159,17 +187,37 @@ def _restore(options: Namespace) -> _Outcome:
         status = offline.read_status(options.file, progress=progress)
     confirm(
         f"This starts a new cluster from {options.file}. All writes after {_position(status)} are "
-        "lost. All members of the old cluster must have been stopped.",
+        "lost. Unless this is a drill, all members of the old cluster must have been stopped.",
         is_confirmed=options.yes,
     )
     with progress_bar("Restoring") as progress:
-        offline.restore_backup(options.file, options.data_dir, progress=progress)
-    return _describe_new_cluster(options.data_dir, status)
+        offline.restore_backup(
+            options.file, options.data_dir, owner=options.owner, progress=progress
+        )
+    outcome, hints = _describe_new_cluster(options.data_dir, status), []
+    if (voters := len(status.voters)) > 1:
+        hints.append(
+            f"With fewer than {voters} voters it counts as a drill, which running clients do not "
+            "follow, unless you also run `force-new-cluster` on it."
+        )
+    if not (options.owner or options.data_dir.stat().st_uid):
+        hints.append("It belongs to root. For another user, pass --owner, or run `chown -R` on it.")
+    return outcome._replace(lines=[*outcome.lines, *hints])
+
+
+def _end_lock_delay(options: Namespace) -> _Outcome:
+    confirm(
+        "A lock may get two holders, unless all processes that held locks before have stopped.",
+        is_confirmed=options.yes,
+    )
+    was_delayed = request(options, "end_lock_delay", (), bool)
+    line = "The lock delay has ended." if was_delayed else "There is no lock delay."
+    return _Outcome({"was_delayed": was_delayed}, [line])
 
 
 def _force_new_cluster(options: Namespace) -> _Outcome:
-    data_dir = options.data_dir
-    if _ask(options, data_dir, GetStatus(options.timeout), StoreStatus):
+    data_dir = options.path = options.data_dir
+    if _ask(options, "status", (), StoreStatus):
         raise UsageError(f"the member in {data_dir} is running: stop all members first")
     with progress_bar("Reading") as progress:
         status = offline.read_status(data_dir, progress=progress)
@@ -200,14 +248,8 @@ def _describe_new_cluster(data_dir: Path, source: StoreStatus) -> _Outcome:
 # -- changing the voters ---------------------------------------------------------------------------
 
 
-def _change_voters(options: Namespace, add: tuple[str, ...], remove: tuple[str, ...]) -> _Outcome:
-    request = ChangeVoters(options.timeout, add, remove)
-    status = _ask(options, options.data_dir, request, StoreStatus)
-    if status is None:
-        raise UsageError(
-            f"no member is running in {options.data_dir}: only a running majority can change the "
-            "voters"
-        )
+def _change_voters(options: Namespace, *names: str) -> _Outcome:
+    status = request(options, options.verb.replace("-", "_"), names, StoreStatus)
     return _Outcome([*map(asdict, status.members)], format_members(status))
 
 
@@ -215,19 +257,14 @@ def _change_voters(options: Namespace, add: tuple[str, ...], remove: tuple[str, 
 
 
 def _raise_level(options: Namespace) -> _Outcome:
-    not_running = UsageError(f"no member is running in {options.data_dir}: start it first")
-    before = _ask(options, options.data_dir, GetStatus(options.timeout), StoreStatus)
-    if before is None:
-        raise not_running
+    before = request(options, "status", (), StoreStatus)
     if any(each.levels and each.levels[1] > before.level for each in before.members):
         confirm(
             f"The cluster cannot return to format level {before.level}. Members and clients of "
             "releases that lack the new level will be refused.",
             is_confirmed=options.yes,
         )
-    status = _ask(options, options.data_dir, RaiseLevel(options.timeout), StoreStatus)
-    if status is None:
-        raise not_running
+    status = request(options, "raise_level", (), StoreStatus)
     line = f"The cluster uses format level {status.level}, the highest that this member supports."
     return _Outcome({"previous_level": before.level, "level": status.level}, [line])
 
@@ -237,13 +274,15 @@ _VERBS: Final[dict[str, Callable[[Namespace], _Outcome]]] = {
     "members": _members,
     "objects": _objects,
     "show": _show,
+    "delete-object": _delete_object,
     "quota": _quota,
     "verify": _verify,
     "backup": _backup,
     "restore": _restore,
-    "add-member": lambda options: _change_voters(options, (options.name,), ()),
-    "remove-member": lambda options: _change_voters(options, (), (options.name,)),
-    "replace-member": lambda options: _change_voters(options, (options.new,), (options.old,)),
+    "end-lock-delay": _end_lock_delay,
+    "add-member": lambda options: _change_voters(options, options.name),
+    "remove-member": lambda options: _change_voters(options, options.name),
+    "replace-member": lambda options: _change_voters(options, options.old, options.new),
     "raise-level": _raise_level,
     "force-new-cluster": _force_new_cluster,
 }

@@ -1,9 +1,10 @@
-"""The text output of `unisono store`."""
+"""The text output of `unisono admin`."""
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 from unisono._base.levels import Levels
+from unisono._cli.doctor.store_rules import format_wait
 from unisono.replicated._log.status import StoreStatus
 from unisono.replicated._state.catalog import ObjectInfo
 
@@ -19,6 +20,8 @@ def format_status(status: StoreStatus, *, is_live: bool) -> list[str]:
         ("last index", status.last_index),
         ("voters", f"{len(status.voters)} (intended: {status.size})"),
         ("format level", _format_level(status)),
+        *((each.state, each.name) for each in status.missing_voters),
+        *(("waiting", format_wait(each)) for each in status.waits if each.text != status.reason),
         *(("refused", each) for each in status.mismatches),
     ]
     if status.failover:
@@ -36,7 +39,7 @@ def format_status(status: StoreStatus, *, is_live: bool) -> list[str]:
 def _format_level(status: StoreStatus) -> str:
     available = min((each.levels[1] if each.levels else 0 for each in status.members), default=0)
     if available > status.level > 0:
-        return f"{status.level} (all members support {available}: see `unisono store raise-level`)"
+        return f"{status.level} (all members support {available}: see `unisono admin raise-level`)"
     return str(status.level or "-")
 
 
@@ -46,11 +49,12 @@ def format_members(status: StoreStatus) -> list[str]:
     for each in status.members:
         notes = ["this member"] * (each.id == status.member) + ["in memory"] * (not each.is_durable)
         versions = each.release or "-", Levels(*each.levels) if each.levels else "-"
-        rows.append((each.name, each.role, each.state, *versions, each.id, ", ".join(notes)))
-    return _format_table([("NAME", "ROLE", "STATE", "RELEASE", "LEVELS", "ID", ""), *rows])
+        lag = "-" if each.lag is None else each.lag
+        rows.append((each.name, each.role, each.state, *versions, lag, each.id, ", ".join(notes)))
+    return _format_table([("NAME", "ROLE", "STATE", "RELEASE", "LEVELS", "LAG", "ID", ""), *rows])
 
 
-def format_objects(objects: Iterable[ObjectInfo]) -> list[str]:
+def format_objects(objects: Sequence[ObjectInfo]) -> list[str]:
     """Return a table of the objects."""
     rows = [
         (
@@ -61,7 +65,8 @@ def format_objects(objects: Iterable[ObjectInfo]) -> list[str]:
         )
         for each in objects
     ]
-    return _format_table([("NAME", "CLASS", "VERSION", "BYTES"), *rows])
+    failures = [f"{each.name} has failed: {each.failure}" for each in objects if each.failure]
+    return [*_format_table([("NAME", "CLASS", "VERSION", "BYTES"), *rows]), *failures]
 
 
 def format_value(value: object) -> list[str]:

@@ -16,6 +16,7 @@ from unisono._cli.events import Event, read_events
 from unisono._cli.limits import WATCH_EVENTS_MAX
 from unisono._cli.rates import rates
 from unisono._cli.watch.snapshot import Daemon, Snapshot
+from unisono._cli.watch.store_panel import StorePanel
 from unisono._cli.watch.summary import summarize_status
 
 if TYPE_CHECKING:
@@ -60,9 +61,12 @@ class History:
 
     __slots__ = (
         "_daemon", "_earlier", "_error", "_events", "_last", "_now", "_outage", "_samples",
+        "has_ring", "store",
     )  # fmt: skip
 
     def __init__(self, now: Timestamp) -> None:
+        self.store: StorePanel | None = None
+        self.has_ring = True
         self._now = now
         self._error = NOT_POLLED_YET
         self._daemon: Daemon | None = None
@@ -87,10 +91,10 @@ class History:
         self._daemon, self._events = summarize_status(status), read_events(status)
         self._samples.append(_Sample(now.monotonic, status))
 
-    def record_error(self, reason: str, now: Timestamp) -> None:
-        """Record a failed attempt to query the daemon."""
+    def record_error(self, reason: str, now: Timestamp, source: str = "daemon") -> None:
+        """Record a failed attempt to query the ring's status."""
         if self._outage is None:
-            text = f"no response from the daemon: {reason}"
+            text = f"no response from the {source}: {reason}"
             self._outage = Event("outage", True, None, text, now.wall, now.wall, None, True)
             self._events = list(map(_unconfirmed, self._events))
         self._now, self._error, self._daemon = now, reason, None
@@ -103,7 +107,15 @@ class History:
         events.sort(key=_importance, reverse=True)
         kept = events[:WATCH_EVENTS_MAX]
         recent = tuple(sorted(kept, key=lambda event: event.time, reverse=True))
-        return Snapshot(self._now.wall, self._error, self._daemon, self._rates(), recent)
+        return Snapshot(
+            self._now.wall,
+            self._error,
+            self._daemon,
+            self._rates(),
+            recent,
+            self.store,
+            self.has_ring,
+        )
 
     def _rates(self) -> dict[str, float] | None:
         if len(self._samples) < 2:

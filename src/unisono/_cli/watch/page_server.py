@@ -23,6 +23,7 @@ _FILES: Final = {
     "dom.js": ("_cli/watch/page/dom.js", "text/javascript; charset=utf-8"),
     "matrix.js": ("_cli/watch/page/matrix.js", "text/javascript; charset=utf-8"),
     "charts.js": ("_cli/watch/page/charts.js", "text/javascript; charset=utf-8"),
+    "store.js": ("_cli/watch/page/store.js", "text/javascript; charset=utf-8"),
     "watch.js": ("_cli/watch/page/watch.js", "text/javascript; charset=utf-8"),
 }
 """The resource path and content type of each static file, by URL path below the token."""

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator
+from collections.abc import Callable
+from contextlib import aclosing
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
 from unisono._base.errors import ClusterError, CsError, UnisonoError
 from unisono._cli.limits import WATCH_TIMEOUT_SECONDS
+from unisono._cli.target import Target
 from unisono._cli.watch.history import History, Timestamp
+from unisono._cli.watch.store_panel import summarize_store
 from unisono._client.aio import node as aio
 from unisono._client.daemon_status import check_ring_status, read_status
 from unisono._client.discovery import status_endpoint
@@ -24,24 +27,54 @@ def now() -> Timestamp:
     return Timestamp(time.time(), time.monotonic())
 
 
-async def poll(instance: Path | None, history: History, seconds: float) -> AsyncIterator[None]:
-    """Query the daemon every `seconds` forever, and yield after each update of `history`."""
+async def poll(
+    target: Target, history: History, seconds: float, on_update: Callable[[], object] = lambda: None
+) -> None:
+    """Update `history` every `seconds` forever. Neither daemon nor member delays the other."""
+    try:
+        async with aclosing(target), asyncio.TaskGroup() as tasks:
+            tasks.create_task(_poll_member(target, history, seconds, on_update))
+            while True:
+                if target.has_daemon():
+                    history.has_ring = True
+                    await _follow_daemon(target.instance, history, seconds, on_update)
+                await asyncio.sleep(seconds)
+    except ExceptionGroup as errors:  # such as a closed pipe, which the command handles
+        raise errors.exceptions[0] from None
+
+
+async def _poll_member(
+    target: Target, history: History, seconds: float, on_update: Callable[[], object]
+) -> None:
     while True:
-        try:
-            async with aio.connect(
-                instance, protocol="stream", timeout=WATCH_TIMEOUT_SECONDS
-            ) as node:
-                while True:
-                    history.record_status(await _query_status(node), now())
-                    yield
-                    await asyncio.sleep(seconds)
-        except (UnisonoError, OSError) as error:  # OSError: out of file descriptors
-            if status := await _query_status_socket(instance):
-                history.record_status(status, now())
-            else:
-                history.record_error(str(error), now())
-            yield
+        if reading := await target.read():
+            history.store = summarize_store(reading.store, reading.error)
+            if not target.has_daemon():
+                history.has_ring = reading.ring is not None
+                if reading.ring is None:
+                    history.record_error(reading.error or "no status of the ring", now(), "member")
+                else:
+                    history.record_status(reading.ring, now())
+                on_update()
         await asyncio.sleep(seconds)
+
+
+async def _follow_daemon(
+    instance: Path | None, history: History, seconds: float, on_update: Callable[[], object]
+) -> None:
+    """Query the daemon until the connection fails."""
+    try:
+        async with aio.connect(instance, protocol="stream", timeout=WATCH_TIMEOUT_SECONDS) as node:
+            while True:
+                history.record_status(await _query_status(node), now())
+                on_update()
+                await asyncio.sleep(seconds)
+    except (UnisonoError, OSError) as error:  # OSError: out of file descriptors
+        if status := await _query_status_socket(instance):
+            history.record_status(status, now())
+        else:
+            history.record_error(str(error), now())
+        on_update()
 
 
 async def _query_status(node: aio.Node) -> Status:

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal, TypeAlias
 
 from unisono._cli.events import Event
+from unisono._cli.watch.store_panel import StorePanel
 
 if TYPE_CHECKING:
     from unisono._base.status import TimeSeries
@@ -112,3 +113,7 @@ class Snapshot:
     """Rates per second, or None until there are two responses to compare."""
     events: tuple[Event, ...]
     """Recent events, newest first."""
+    store: StorePanel | None = None
+    """None if there is no member."""
+    has_ring: bool = True
+    """False if only a member is observed, and it has not reported on its ring."""

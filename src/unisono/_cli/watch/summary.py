@@ -32,7 +32,7 @@ def summarize_status(status: Status) -> Daemon:
         version=daemon.get("version", ""),
         uptime_seconds=daemon.get("uptime_seconds", 0.0),
         state=daemon.get("state", ""),
-        ring=daemon.get("ring", ""),
+        ring=daemon.get("ring") or _format_ring(status),
         quorate=bool(status.get("quorate")),
         quorum_reason=_quorum_reason(status),
         votes_needed=status["votes"]["quorum"] if "votes" in status else None,
@@ -45,6 +45,11 @@ def summarize_status(status: Status) -> Daemon:
         series=status["diagnosis"]["series"] if "diagnosis" in status else None,
         ring_level=status.get("ring_level"),
     )
+
+
+def _format_ring(status: Status) -> str:
+    ring = status.get("ring")
+    return f"{ring['rep']}.{ring['seq']:x}" if ring else ""
 
 
 def _quorum_reason(status: Status) -> str:

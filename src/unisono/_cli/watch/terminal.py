@@ -9,7 +9,6 @@ import signal
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
 from rich.console import Console, Group
@@ -18,9 +17,11 @@ from rich.text import Text
 
 from unisono._cli.events import format_event, without_short_pauses
 from unisono._cli.health import format_duration
+from unisono._cli.target import Target
 from unisono._cli.watch.history import History
 from unisono._cli.watch.poll import now, poll
 from unisono._cli.watch.snapshot import Daemon, Link, Node, Snapshot
+from unisono._cli.watch.store_panel import format_panel
 from unisono._linux.command import EXIT_INTERRUPTED
 from unisono._runtime.printable import printable
 
@@ -32,6 +33,9 @@ UNKNOWN: Final = "unknown"
 PLAIN_HEIGHT: Final = 100
 """The number of lines available to an update that is not written to a terminal."""
 PLAIN_EVENT_LINES_MAX: Final = 12
+LINES_PER_LOCK: Final = 8
+"""The height of the screen for each lock and client that is listed."""
+RING_LINES_MIN: Final = 4
 WARNINGS_SHOWN_MAX: Final = 3
 NAME_WIDTH_MAX: Final = 24
 LINK_WIDTH: Final = 19
@@ -39,35 +43,54 @@ _LEVEL_STYLES: Final = {"good": "", "warn": STYLE_WARNING, "bad": STYLE_ERROR}
 _STATE_STYLES: Final = {"member": STYLE_OK, "suspect": STYLE_WARNING}
 
 
-def watch(instance: Path | None, seconds: float) -> int:
+def watch(target: Target, seconds: float) -> int:
     """Show the live view until interrupted, and return the exit status."""
     with suppress(asyncio.CancelledError):
-        asyncio.run(_watch(instance, seconds, Console(highlight=False)))
+        asyncio.run(_watch(target, seconds, Console(highlight=False)))
     return EXIT_INTERRUPTED
 
 
-async def _watch(instance: Path | None, seconds: float, console: Console) -> None:
+async def _watch(target: Target, seconds: float, console: Console) -> None:
     history = History(now())
+
+    def print_plain() -> None:
+        lines = render(history.snapshot, console, is_plain=True)
+        print(*(line.plain.rstrip() for line in lines), "", sep="\n", flush=True)
+
+    def draw() -> None:
+        live.update(Group(*render(history.snapshot, console)), refresh=True)
+
     if not console.is_terminal or console.is_dumb_terminal:
-        async for _ in poll(instance, history, seconds):
-            lines = render(history.snapshot, console, is_plain=True)
-            print(*(line.plain.rstrip() for line in lines), "", sep="\n", flush=True)
+        await poll(target, history, seconds, print_plain)
         return
     task = asyncio.current_task()
     assert task is not None
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         asyncio.get_running_loop().add_signal_handler(number, task.cancel)
     with Live(console=console, screen=True, auto_refresh=False) as live:
-        async for _ in poll(instance, history, seconds):
-            live.update(Group(*render(history.snapshot, console)), refresh=True)
+        await poll(target, history, seconds, draw)
 
 
 def render(snapshot: Snapshot, console: Console, *, is_plain: bool = False) -> list[Text]:
-    """Return the lines of one screen.
-
-    A third of it is reserved for events. The nodes come next, then more events, then the rates.
-    """
+    """Return the lines of one screen. The store comes first, but leaves some room for the ring."""
     height = PLAIN_HEIGHT if is_plain else console.height
+    lines = []
+    for text in format_panel(snapshot.store, height // LINES_PER_LOCK) if snapshot.store else ():
+        is_problem = text.startswith("PROBLEM")
+        lines += (
+            _wrap(Text(text, STYLE_ERROR), console, console.width) if is_problem else [Text(text)]
+        )
+    if snapshot.has_ring:
+        del lines[height - RING_LINES_MIN :]
+        lines += _ring(snapshot, console, height - len(lines), is_plain=is_plain)
+    for line in lines:
+        line.rstrip()
+        line.truncate(console.width, overflow="ellipsis")
+    return lines[:height]
+
+
+def _ring(snapshot: Snapshot, console: Console, height: int, *, is_plain: bool) -> list[Text]:
+    """Reserve a third for events. The nodes come next, then more events, then the rates."""
     daemon = snapshot.daemon
     head = list(_head(snapshot, console))
     events = _events(snapshot, console)[: PLAIN_EVENT_LINES_MAX if is_plain else height]
@@ -77,11 +100,7 @@ def render(snapshot: Snapshot, console: Console, *, is_plain: bool = False) -> l
     nodes = _nodes(daemon, room)
     room = height - len(head) - len(nodes)
     traffic = traffic[: max(brief, room - len(events))]
-    lines = [*head, *nodes, *traffic, *events][:height]
-    for line in lines:
-        line.rstrip()
-        line.truncate(console.width, overflow="ellipsis")
-    return lines
+    return [*head, *nodes, *traffic, *events][:height]
 
 
 def _head(snapshot: Snapshot, console: Console) -> Iterator[Text]:
@@ -91,7 +110,9 @@ def _head(snapshot: Snapshot, console: Console) -> Iterator[Text]:
         yield line.append("cluster state unknown", STYLE_ERROR)
         yield from Text(printable(snapshot.error), STYLE_ERROR).wrap(console, console.width)
         return
-    line.append(printable(daemon.cluster) or "(unnamed cluster)", "bold")
+    line.append(
+        printable(daemon.cluster) or ("ring" if snapshot.store else "(unnamed cluster)"), "bold"
+    )
     quorum_text, style = ("quorate", STYLE_OK) if daemon.quorate else ("NO QUORUM", STYLE_ERROR)
     line.append("  ").append(quorum_text, style)
     line.append(f": {printable(daemon.quorum_reason)}" if daemon.quorum_reason else "")

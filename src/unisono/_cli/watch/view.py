@@ -5,13 +5,12 @@ import secrets
 import signal
 import sys
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import UnisonoError
-from unisono._client.discovery import find_instance
+from unisono._cli.target import Target, add_target
 from unisono._linux.listen_socket import UNIX, Listener
-from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser, add_instance
+from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser
 
 TOKEN_BYTES: Final = 16
 POLL_INTERVAL_SECONDS: Final = 1.0
@@ -21,12 +20,13 @@ def parser() -> CommandParser:
     """Build the argument parser."""
     parser = CommandParser(
         "view",
-        "Serve a web page with the local daemon's view of the cluster: nodes, quorum, the links "
+        "Serve a web page that shows the store's voters, latency, quota, locks and clients, "
+        "and the ring's nodes, quorum, the links "
         "between all nodes, graphs, incidents and groups. The page is available until Ctrl-C or "
         "SIGTERM, only from this host, and only at the secret URL that is printed.",
         {0: "the server was stopped", EXIT_FAILED: "cannot listen on the address"},
     )
-    add_instance(parser)
+    add_target(parser)
     parser.add_argument(
         "--listen",
         metavar="ADDRESS",
@@ -41,19 +41,19 @@ def run(arguments: Sequence[str]) -> int:
     """Serve the page until a signal arrives, and return the exit status."""
     options = parser().parse_args(arguments)
     try:
-        find_instance(options.instance)
+        target = Target(options)
         listener = Listener(options.listen)
     except UnisonoError as error:
         print(f"unisono view: {error}", file=sys.stderr)
         return EXIT_FAILED
     try:
-        asyncio.run(_serve(options.instance, listener))
+        asyncio.run(_serve(target, listener))
     finally:
         listener.close()
     return 0
 
 
-async def _serve(instance: Path | None, listener: Listener) -> None:
+async def _serve(target: Target, listener: Listener) -> None:
     from unisono._cli.http_server import Server
     from unisono._cli.watch.history import History
     from unisono._cli.watch.page_server import serve_page
@@ -66,13 +66,9 @@ async def _serve(instance: Path | None, listener: Listener) -> None:
     history = History(now())
     token = secrets.token_urlsafe(TOKEN_BYTES)
 
-    async def watch() -> None:
-        async for _ in poll(instance, history, POLL_INTERVAL_SECONDS):
-            pass
-
     async with asyncio.TaskGroup() as tasks:
         server = Server(listener.socket, serve_page(token, lambda: history.snapshot), tasks)
-        watcher = tasks.create_task(watch())
+        watcher = tasks.create_task(poll(target, history, POLL_INTERVAL_SECONDS))
         print(_format_address(listener.display_address, token), flush=True)
         await stop.wait()
         server.close()

@@ -8,11 +8,16 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+    Metric,
+)
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
-from unisono._client.metrics.metrics import Kind, Measured
+from unisono._client.metrics.metrics import SUM, Kind, Measured
 
 _VERSIONS: Final = re.compile(r"version=([^;,]*)")
 _NUMBER: Final = re.compile(r"[0-9]{1,4}(\.[0-9]{1,4}){0,2}")
@@ -26,6 +31,11 @@ class _StaticCollector(Collector):
 
     def collect(self) -> Iterable[Metric]:
         for family, samples in self._measured:
+            if family.kind is Kind.HISTOGRAM:
+                counts = {bound: value for (bound,), value in samples}
+                total = counts.pop(SUM)
+                yield HistogramMetricFamily(family.name, family.help, [*counts.items()], total)
+                continue
             metric: CounterMetricFamily | GaugeMetricFamily
             if family.kind is Kind.COUNTER:
                 metric = CounterMetricFamily(family.name, family.help, labels=family.labels)

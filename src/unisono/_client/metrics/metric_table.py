@@ -26,6 +26,7 @@ from unisono._client.metrics.metrics import (
     presence,
     text_label,
 )
+from unisono._client.metrics.store_table import STORE_FAMILIES
 
 RING_STATES: Final = ("starting", "operational", "gather", "commit", "recovery", "left")
 """The values of Totem's `State`, duplicated because clients must not import the engine."""
@@ -49,10 +50,10 @@ def _gauge(
 
 
 UP: Final = Family(
-    "unisono_up", Kind.GAUGE, "1 if the daemon responded, 0 otherwise.", "", (),
+    "unisono_up", Kind.GAUGE, "1 if the daemon or member responded, 0 otherwise.", "", (),
     number,
 )  # fmt: skip
-"""The only metric without a path in the status. It is 1 whenever a status was received."""
+"""It has no path in the status, and is 1 whenever a status was received."""
 
 _DAEMON: Final = (
     _gauge("uptime_seconds", "daemon.uptime_seconds", "Time since the daemon started."),
@@ -356,6 +357,7 @@ _FENCING: Final = (
 )  # fmt: skip
 
 SECTIONS: Final[Mapping[str, tuple[Family, ...]]] = {
+    "Store": STORE_FAMILIES,
     "Daemon": (UP, *_DAEMON),
     "Ring": _RING,
     "Transport": _TRANSPORT,

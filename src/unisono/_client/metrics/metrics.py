@@ -14,6 +14,7 @@ from unisono._base.errors import WireError
 from unisono._client.limits import METRIC_SAMPLES_MAX
 
 Labels: TypeAlias = tuple[str, ...]
+SUM: Final = "sum"
 _UNPRINTABLE: Final = dict.fromkeys((*range(32), *range(127, 160)), "?")
 
 
@@ -23,6 +24,8 @@ class Kind(Enum):
     COUNTER = "counter"
     """A value that only increases until the daemon restarts."""
     GAUGE = "gauge"
+    HISTOGRAM = "histogram"
+    """Its samples are labelled with the upper bound of a bucket, or with `SUM`."""
 
 
 class Sample(NamedTuple):

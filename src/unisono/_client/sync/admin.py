@@ -10,8 +10,17 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from msgspec import msgpack
 
-from unisono._base.errors import ClusterTimeout, CommitUnknown, Unavailable, UsageError
+from unisono._base.errors import (
+    ClusterError,
+    ClusterTimeout,
+    CommitUnknown,
+    CsError,
+    Unavailable,
+    UnisonoError,
+    UsageError,
+)
 from unisono.replicated._client.deadlines import seconds_left
+from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
 from unisono.replicated._client.sync.lock_admin import break_lock, list_locks
 from unisono.replicated._server.serve_options import ServeOptions
 
@@ -24,6 +33,7 @@ if TYPE_CHECKING:
     from unisono.replicated._client.lock_info import LockInfo
     from unisono.replicated._log.status import StoreMember, StoreStatus
     from unisono.replicated._server.admin.live import StoreAdmin
+    from unisono.replicated._server.admin.overview import Overview
     from unisono.replicated._server.admin.quota import MemoryQuota
     from unisono.replicated._state.catalog import ObjectInfo
 
@@ -35,8 +45,9 @@ TIMEOUT_SECONDS: Final = 30.0
 class Admin:
     """Inspects a cluster, backs it up, and changes which members vote. Get it from `Cluster.admin`.
 
-    Changing the voters, the quota or the format level raises `PermissionDenied`, unless the member
-    is embedded, or the client uses a Unix socket as root or as the member's user.
+    Any client may inspect the cluster, and sees the names that it may read. A change raises
+    `PermissionDenied` unless the client has admin permission, as an embedded member has, and as
+    root and the member's user have on a Unix socket. The member logs each change.
 
     Example:
         >>> cluster.ready()
@@ -89,7 +100,10 @@ class Admin:
         return msgpack.decode(reply, type=dict[str, Any])
 
     def metrics(self) -> str:
-        """Return the metrics of the ring in the Prometheus text format.
+        """Return the metrics of the ring and the store in the Prometheus text format.
+
+        This needs no majority, and starts no member. On a daemon, the store is therefore included
+        only if `unisono member --daemon` serves it, or this connection has used it.
 
         Raises:
             UnisonoError: For the same reasons as `status`.
@@ -102,8 +116,35 @@ class Admin:
                 "metrics() requires the prometheus-client package: install it with pip"
             ) from None
         from unisono._client.metrics.metric_table import measure_status
+        from unisono._client.metrics.store_table import measure_store
 
-        return expose(measure_status(self.status()))[0].decode()
+        if not self._has_store():
+            return expose(measure_status(self.status()))[0].decode()
+        try:
+            ring = self.status()
+        except ClusterError as error:
+            if error.code is not CsError.NOT_SUPPORTED:
+                raise
+            ring = {}  # Corosync reports no status
+        store = measure_store(self._read_overview())
+        return expose([*measure_status(ring), *store])[0].decode()
+
+    def _has_store(self) -> bool:
+        to = self._route.destination
+        if to.is_embedded or to.daemon is None or self._route.session.status.namespace:
+            return True
+        from unisono._client.discovery import find_instance, member_socket
+
+        namespace = to.daemon.namespace or DEFAULT_NAMESPACE
+        return os.access(member_socket(find_instance(to.daemon.instance), namespace), os.F_OK)
+
+    def _read_overview(self) -> Overview | None:
+        from unisono.replicated._server.admin.overview import decode_overview
+
+        try:
+            return decode_overview(self._route.session.read("admin", "", "overview"))
+        except UnisonoError:
+            return None  # exported as `unisono_store_up 0`
 
     @property
     def _node(self) -> Node:
@@ -153,6 +194,7 @@ class Admin:
         Raises:
             Unavailable: If no majority could be reached in time.
             CommitUnknown: If the lock may have been broken.
+            PermissionDenied: If the client lacks admin permission on `name`.
         """
         return break_lock(self._route.session, name, force=force)
 
@@ -168,13 +210,14 @@ class Admin:
         """Let an embedded member accept other clients for the duration of an `with` block.
 
         Clients, which `connect` creates, use this member's objects and locks without voting.
-        Each may read and write all data of the namespace.
+        Over TLS, they have the permissions in their credentials.
 
         Args:
             *addresses: Where to listen: `"unix:PATH"`, or `"HOST:PORT"` for TLS.
             users: The names or IDs of the users that a Unix socket admits besides this one and
-                root.
-            groups: The names or IDs of the groups whose members it admits too.
+                root. `"ann"` may read and write everything. `"ann:read=PREFIX"`,
+                `"ann:write=PREFIX"` and `"ann:admin=PREFIX"` grant only that, and add up.
+            groups: The groups whose members it admits too, in the same form.
             key_file: The cluster key from which the TLS certificates are derived. The default is
                 the member's own key.
             revoked_file: A file with one client name per line. Those clients are refused, and
@@ -277,11 +320,32 @@ class Admin:
         """
         return self._change_cluster("replace_member", (old, new), timeout)
 
+    def end_lock_delay(self, *, timeout: float | None = TIMEOUT_SECONDS) -> bool:
+        """Grant locks again after a restore, an upgrade or a loss of data. This is idempotent.
+
+        Call it only if all processes that held locks before have stopped, or a lock may have two
+        holders. If the call is cancelled or times out, the change may still take effect.
+
+        Args:
+            timeout: Maximum time to wait, in seconds. None waits indefinitely.
+
+        Returns:
+            True if a lock delay was in force.
+
+        Raises:
+            CommitUnknown: If there is no majority for that long.
+            PermissionDenied: If the caller is not an administrator.
+        """
+        return self._change("end_lock_delay", (), timeout, bool)
+
     def raise_level(self, *, timeout: float | None = TIMEOUT_SECONDS) -> StoreStatus:
         """Complete an upgrade: use the highest format level of this release. This is idempotent.
 
         Until then, the cluster keeps its level, so members can be rolled back one at a time. The
         level cannot be lowered again, and releases that lack it are refused from then on.
+
+        They are read in pages. Unless they change meanwhile, or the client may not read them all,
+        their sizes add up to the `used_bytes` of `quota`.
 
         Objects with `writes="always"` are included only while they are open on this node. If the
         call is cancelled or times out, the change may still take effect.
@@ -310,9 +374,14 @@ class Admin:
         Raises:
             Unavailable: If there is no majority for that long.
         """
-        from unisono.replicated._state.catalog import ObjectInfo
+        from unisono.replicated._state.catalog import ObjectPage
 
-        return self._call("objects", (), timeout, tuple[ObjectInfo, ...])
+        found: list[ObjectInfo] = []
+        start: bytes | None = b""
+        while start is not None:
+            rows, start = self._call("objects", (start,), timeout, ObjectPage)
+            found += rows
+        return tuple(found)
 
     def quota(self, *, timeout: float | None = TIMEOUT_SECONDS) -> MemoryQuota:
         """Return the memory that the objects occupy, and the cluster's limit for it.
@@ -378,11 +447,13 @@ class Admin:
             Unavailable: If there is no majority for that long.
             StorageError: If this member's data is damaged, or `path` cannot be written or is an
                 existing file that is not a backup.
-            UsageError: Unless the member is embedded. Use `unisono store backup` for others.
+            UsageError: Unless the member is embedded. Use `unisono admin backup` for others.
         """
         seconds = _limit(timeout)
         self._call_locally(
-            lambda admin: admin.backup(path, stale=stale, timeout=seconds, progress=progress)
+            "backup",
+            (os.fspath(path),),
+            lambda admin: admin.backup(path, stale=stale, timeout=seconds, progress=progress),
         )
 
     def _change_cluster(
@@ -405,17 +476,28 @@ class Admin:
     ) -> T:
         seconds = _limit(timeout)
         if self._route.destination.is_embedded:
-            value: T = self._call_locally(lambda admin: admin.call(method, arguments, seconds))
+            value: T = self._call_locally(
+                method, arguments, lambda admin: admin.call(method, arguments, seconds)
+            )
             return value
         session, request = self._route.session, (method, arguments, seconds)
         reply = session.read("admin", "", "store", request, waits=True, timeout=seconds)
         return msgpack.decode(reply, type=result)
 
-    def _call_locally(self, work: Callable[[StoreAdmin], Any]) -> Any:
-        from unisono.replicated._server.admin.live import StoreAdmin
+    def _call_locally(
+        self, method: str, arguments: tuple[object, ...], work: Callable[[StoreAdmin], Any]
+    ) -> Any:
+        from unisono.replicated._server.admin.live import REQUESTS, Request, StoreAdmin
+        from unisono.replicated._server.audit import describe_call
+        from unisono.replicated._server.clients import EMBEDDED_NAME
+
+        def start(member: Any) -> Any:
+            if REQUESTS.get(method, Request()).is_restricted:
+                member.audit.record(EMBEDDED_NAME, describe_call(method, arguments))
+            return work(StoreAdmin(member))
 
         try:
-            return self._route.call_member(lambda member: work(StoreAdmin(member)))
+            return self._route.call_member(start)
         except ClusterTimeout as error:
             raise Unavailable(str(error)) from None
 

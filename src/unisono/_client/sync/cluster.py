@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, Literal, Self, TypeVar, get_args, get_origin, overload
 
-from unisono._base.errors import UsageError
+from unisono._base.errors import CommitUnknown, Unavailable, UsageError
 from unisono._client.sync.admin import Admin
 from unisono.replicated._client import fences
 from unisono.replicated._client.sync.barriers import Barrier
@@ -194,6 +194,38 @@ class Cluster:
             raise UsageError(f"a {type(handle).__name__} cannot be mirrored: use open()")
         return handle.mirror(max_staleness=inf if max_staleness is None else max_staleness)
 
+    def delete(self, name: str, *, writes: Literal["majority", "always"] = "majority") -> bool:
+        """Delete an object of any type with all its data. This also works at the memory quota.
+
+        Handles remain valid. They find the object empty, and create it again when they write to
+        it. Watches raise `Compacted`, reserved jobs `LeaseLost`, and the mirrors of a class
+        `ObjectDeleted`. Revisions and job IDs are never used again.
+
+        Args:
+            name: The name of the object, which can then be used for any type.
+            writes: As in `mirror`. Deleting an object with "always" needs every member, and is not
+                fenced by an enclosing lock.
+
+        Returns:
+            True if the object existed.
+
+        Raises:
+            Unavailable: If no majority could be reached in time, or a needed member is absent.
+            CommitUnknown: If the object may have been deleted.
+            PermissionDenied: If the client may not write to the object.
+            LeaseLost: Inside a lock that has moved.
+            UsageError: If an argument is invalid.
+        """
+        if writes == "majority":
+            return bool(self._session.command("objects", name, "delete", alone=True))
+        if writes != "always":
+            raise UsageError(f"writes must be 'majority' or 'always', got {writes!r}")
+        self._session.read("objects", name, "can_discard")
+        try:
+            return bool(self._session.read("objects", name, "discard"))
+        except Unavailable as error:
+            raise CommitUnknown(f"the deletion may be incomplete, so repeat it: {error}") from None
+
     # -- coordination ------------------------------------------------------------------------------
 
     def lock(
@@ -338,7 +370,7 @@ def _check_subclass(cls: type) -> None:
     if any(hasattr(getattr(cls, name, None), COMMAND_ATTRIBUTE) for name in dir(cls)):
         raise UsageError(
             f"{cls.__name__} cannot add commands to a built-in type: derive it from Replicated, "
-            "and copy any stored data from `unisono store show` to a new name"
+            "and copy any stored data from `unisono admin show` to a new name"
         )
 
 

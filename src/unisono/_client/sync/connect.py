@@ -13,7 +13,7 @@ from unisono._base.errors import UsageError
 from unisono._client.destination import TIMEOUT_SECONDS, Destination
 from unisono._client.sync.cluster import Cluster
 from unisono._client.sync.route import Route
-from unisono._client.url import CREDENTIALS_VARIABLE, Options, parse_url
+from unisono._client.url import CREDENTIALS_VARIABLE, TEST_URL_VARIABLE, Options, parse_url
 from unisono.replicated._client.member_options import (
     DEFAULT_NAMESPACE,
     IDLE_SECONDS,
@@ -48,8 +48,8 @@ def connect(
     Args:
         url: The cluster's URL, or the path of a daemon's instance directory. The default is the
             environment variable `UNISONO_URL`, or else `daemon:`.
-        credentials: For TLS, the file from `unisono credentials`, or an `ssl.SSLContext` for your
-            own PKI. The default is the file that `UNISONO_CREDENTIALS` names.
+        credentials: For TLS, the file from `unisono auth credentials`, or an `ssl.SSLContext` for
+            your own PKI. The default is the file that `UNISONO_CREDENTIALS` names.
         timeout: The deadline of each call, in seconds, except for calls whose purpose is to wait.
             None lets calls on objects wait indefinitely.
         lease: The time within which the locks, ephemeral keys and jobs of this client move on if it
@@ -110,8 +110,8 @@ def shared(
 
     Connecting starts the member as a detached process, unless it is already running. The
     member outlives restarts of the application, is restarted by its clients if it dies, and exits
-    some time after the last of them. With only a name, it is a single node that keeps its data in
-    memory and does not use the network.
+    some time after the last of them. With only a name, it is a single node that does not use the
+    network.
 
     In a cluster of several hosts, the others need the member's vote even while this process makes
     no calls. It is then started immediately, and a background thread keeps it running.
@@ -130,9 +130,11 @@ def shared(
             to the other hosts. A cluster with several members needs this or `key`.
         key: The key itself: 64 hexadecimal digits, or 128 to 4096 bytes. If neither this nor
             `key_file` is given, the environment variable `UNISONO_KEY` is used.
-        data_dir: The directory in which the member stores the data. None keeps it in memory.
-        in_memory: Whether several members may run without `data_dir`. The data is then at risk
-            whenever a majority of them restarts.
+        data_dir: The directory in which the member stores the data. A single node defaults to one
+            in `~/.unisono`. Without a writable home, or with `UNISONO_RUNTIME_DIR`, it logs a
+            warning and uses memory instead. Several members need this or `in_memory`.
+        in_memory: Whether to keep the data in memory only. It is then at risk whenever a majority
+            of the members restarts.
         namespace: Separates applications that share a cluster.
         failover_timeout: How long a member may be silent before the others continue without it, in
             seconds. See `embedded`.
@@ -171,10 +173,13 @@ def shared(
         "size": size,
         "key_file": None if key_file is None else Path(key_file).absolute(),
         "data_dir": directory,
+        "in_memory": in_memory or None,
         "namespace": namespace,
         "failover_timeout": None if failover_timeout is None else float(failover_timeout),
     }
     settings = create_settings(name, given, key, generation, idle_timeout)
+    if url := os.environ.get(TEST_URL_VARIABLE):
+        return connect(url, timeout=timeout, lease=lease)
     to = Destination(timeout, lease, member_uid=os.geteuid(), find=Launcher(settings).find)
     if (size or len(peers)) > 1:
         to = to._replace(on_session=partial(supervise, settings))

@@ -6,6 +6,7 @@ start-up failure produces an error message and an exit status.
 """
 
 import argparse
+import os
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
@@ -27,7 +28,7 @@ from unisono._engine.driver.config_files import (
     with_absolute_paths,
     with_knet_key,
 )
-from unisono._engine.driver.start_checks import find_startup_errors
+from unisono._engine.driver.start_checks import STATE_FILES, find_startup_errors
 from unisono._engine.services.service import EXIT_KILLED
 from unisono._linux.memory import disable_core_dumps
 from unisono._linux.process_name import rename_process
@@ -109,6 +110,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.corosync and not options.test:
         with suppress(OSError):  # without /proc, nothing can look for the name
             rename_process(COROSYNC, [word for word in arguments if word != "--corosync"])
+    if not options.instance:  # `sudo unisonod -t` must trust only what the service will
+        os.environ.pop("SUDO_UID", None)
     daemon = Daemon(
         "unisonod",
         options.instance,
@@ -134,7 +137,7 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
     )
     files = file, reload
     settings = loaded.settings
-    daemon.detach(daemon.instance.state_dir(settings))
+    daemon.detach(daemon.instance.state_dir(settings), files=STATE_FILES)
     serve = partial(_serve, loaded, files, daemon.instance)
     log_name = COROSYNC if options.corosync else None
     return daemon.serve(serve, settings.logging, node_id=settings.node_id, log_name=log_name)
@@ -178,6 +181,7 @@ async def _serve(
     kind = _TRANSPORT_NAMES[settings.transport.kind]
     log.write(Level.NOTICE, "TOTEM", f"Initializing transport ({kind}).")
     log.write(Level.NOTICE, "TOTEM", f"Using transport {_describe(settings.transport)}")
+    running.report_lost_sockets()  # stopping would get the node fenced
     try:
         node = Node(settings, instance, log, config_file=files[0], load=files[1])
     except (RingIdFileError, StorageError) as error:

@@ -45,7 +45,6 @@ from unisono._engine.daemon.relay_driver import start_relay
 from unisono._engine.daemon.ring_id_file import RingSeqWriter
 from unisono._engine.daemon.self_check import SelfCheck
 from unisono._engine.daemon.status_line import StatusLine
-from unisono._engine.daemon.status_socket import StatusSocket
 from unisono._engine.daemon.unresolved_names import retry_unresolved_names
 from unisono._engine.driver.builder import build_node
 from unisono._engine.driver.config_reloader import Load, no_config_file
@@ -56,6 +55,8 @@ from unisono._engine.services.cmap import RingStatistics
 from unisono._engine.services.cmap.link_statistics import LINKS_PREFIX
 from unisono._engine.services.stream.diagnosis_size import limit_size
 from unisono._engine.totem import Reconfigure, Start
+from unisono._linux.control_server import EVERYONE, ControlServer
+from unisono._linux.listen_socket import ListenError
 from unisono._runtime.blackbox.control import BlackboxControl
 from unisono._runtime.daemon import EXIT_FATAL_ERROR
 from unisono._runtime.instance import Instance
@@ -217,9 +218,10 @@ class Node:
             on_result=self._observer.on_self_check,
         )
         self._observer.on_asked = self._self_check.request_for_peer
-        self._status_socket = StatusSocket(
-            instance.status_endpoint, self._status_for_doctor, self._may_read
-        )
+        access = EVERYONE._replace(admits=self._may_read)
+        self._status_socket = ControlServer(
+            instance.status_endpoint, access, status=self._status_for_doctor
+        )  # unlike the stream service, it answers during a membership change
         self._absent_nodes = AbsentNodes(
             lambda: self._settings, lambda: self._totem.members, on_log=self.on_log, loop=self._loop
         )
@@ -244,6 +246,9 @@ class Node:
             self._services.cmap.statistics.sources["knet"] = self._network.make_statistics()
             self._ipc.start()
             self._status_socket.start()
+        except ListenError as error:
+            self.close()
+            raise ConfigError(f"cannot listen for clients: {error}") from error
         except ConfigError:
             self.close()
             raise

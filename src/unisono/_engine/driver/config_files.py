@@ -22,7 +22,7 @@ from unisono._engine.driver.start_checks import (
     find_log_file_errors,
     find_startup_errors,
 )
-from unisono._runtime.host import LocalHost, SystemResolver, read_uidgid_files
+from unisono._runtime.host import LocalHost, SystemResolver, read_uidgid_files, warn_of_untrusted
 from unisono._runtime.instance import Instance
 from unisono._runtime.logs.routes import log_files
 
@@ -64,7 +64,8 @@ def read_configuration(
         environ=os.environ,
         as_corosync=as_corosync,
     )
-    return loaded, file
+    warnings = warn_of_untrusted(file, Path(file).parent / "uidgid.d", *dict(extra))
+    return replace(loaded, warnings=[*loaded.warnings, *warnings]), file
 
 
 def make_config_loader(

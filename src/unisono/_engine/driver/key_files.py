@@ -44,11 +44,11 @@ from unisono._linux.key_file import (
 
 _RETIRED_BYTES_MAX: Final = KEYS_RETIRED_MAX * (2 * KID_BYTES + 1)
 _KEYGEN_ADVICE: Final = (
-    "copy it from another node; if the cluster has none yet, run `unisono keygen` on one node and "
-    "copy the file to all nodes"
+    "copy it from another node; if the cluster has none yet, run `unisono auth keygen` on one node "
+    "and copy the file to all nodes"
 )
 _NODE_KEYGEN_ADVICE: Final = (
-    "run `unisono keygen --node` on this node and add the line it prints to the "
+    "run `unisono auth keygen --node` on this node and add the line it prints to the "
     "configuration of all nodes"
 )
 
@@ -73,8 +73,6 @@ def load_authkeys(
     secure: SecureSettings, cluster: str, config_file: Path, *, single_node: bool
 ) -> Authkeys:
     """Load the same keys as `load_keyring`, but keep the raw secrets that rotation needs."""
-    if secure.secret:
-        return Authkeys(Authkey.from_bytes(secure.secret, cluster))
     if single_node and not secure.key and not Path(secure.key_file).exists():
         return Authkeys(Authkey.from_bytes(os.urandom(AUTHKEY_BYTES_MIN), cluster))
     active = Authkey.from_bytes(active_authkey(secure, config_file), cluster)

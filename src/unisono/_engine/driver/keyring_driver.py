@@ -7,9 +7,10 @@ Corosync has no equivalent; it changes the key by reloading all nodes at once (c
 
 import asyncio
 from collections.abc import Callable, Sequence
+from itertools import count
 from json import dumps
 from pathlib import Path
-from typing import TypeAlias, assert_never
+from typing import Final, Protocol, TypeAlias, assert_never
 
 from unisono._base.config.settings import SecureSettings
 from unisono._base.errors import ConfigError
@@ -38,12 +39,27 @@ from unisono._linux.key_file import (
 from unisono._runtime.disk_writer import DiskWriter
 
 Event: TypeAlias = KeyringView | KeyringDelivered | KeyringRequested
+_OWN_PROCESS: Final = ClientId(-1)
+
+
+class KeyStore(Protocol):
+    """The durable copy of a node's keys."""
+
+    path: Path
+    keys: Authkeys
+    """The keys with which the node starts."""
+
+    def on_change(self, keys: Authkeys) -> None:
+        """Note that the node has begun to use `keys`, which `store` receives next."""
+
+    def store(self, keys: Authkeys) -> None:
+        """Write the keys, in another thread. Raises ConfigError or OSError."""
 
 
 class KeyFiles:
     """The files that hold the active, next and previous keys and the retired fingerprints."""
 
-    __slots__ = ("_inline_key_error", "_stored", "path")
+    __slots__ = ("_inline_key_error", "keys", "path")
 
     def __init__(self, secure: SecureSettings, stored: Authkeys) -> None:
         """Track the files named in `secure`, whose current content is `stored`."""
@@ -53,31 +69,36 @@ class KeyFiles:
             self._inline_key_error = (
                 f"the key is set inline (totem.key): write it to {self.path} and remove that line"
             )
-        self._stored = stored
+        self.keys = stored
+
+    def on_change(self, keys: Authkeys) -> None:
+        """Do nothing: the other users of a daemon's keys read its files."""
 
     def store(self, keys: Authkeys) -> None:
         """Write the keys that have changed. Raises ConfigError or OSError on failure."""
         if self._inline_key_error:
             raise ConfigError(self._inline_key_error)
-        self._write(keys)
-        self._stored = keys
+        write_keys(self.path, keys, self.keys)
+        self.keys = keys
 
-    def _write(self, keys: Authkeys) -> None:
-        # Write the retired list first, so that a retired key left on disk by a crash is not
-        # accepted. Write the previous key before the active one, so that there is always a key on
-        # disk that the peers accept.
-        before, path = self._stored, self.path
-        if keys.retired != before.retired:
-            text = "".join(f"{kid.hex()}\n" for kid in keys.retired)
-            write_key_file(retired_path(path), text.encode(), replace=True)
-        if keys.previous is not None and keys.previous != before.previous:
-            write_key_file(previous_path(path), keys.previous.raw, replace=True)
-        if keys.active != before.active:
-            write_key_file(path, keys.active.raw, replace=True)
-        if keys.next is not None and keys.next != before.next:
-            write_key_file(next_path(path), keys.next.raw, replace=True)
-        _remove_if_none(keys.next, next_path(path))
-        _remove_if_none(keys.previous, previous_path(path))
+
+def write_keys(path: Path, keys: Authkeys, before: Authkeys | None) -> None:
+    """Update the key file `path` and its siblings, which hold `before` if that is known."""
+    # Write the retired list first, so that a retired key left on disk by a crash is not accepted.
+    # Write the previous key before the active one, so that there is always a key on disk that the
+    # peers accept.
+    if before is None or keys.retired != before.retired:
+        text = "".join(f"{kid.hex()}\n" for kid in keys.retired)
+        write_key_file(retired_path(path), text.encode(), replace=True)
+    for file, key, old in (
+        (previous_path(path), keys.previous, before and before.previous),
+        (path, keys.active, before and before.active),
+        (next_path(path), keys.next, before and before.next),
+    ):
+        if key is not None and key != old:
+            write_key_file(file, key.raw, replace=True)
+    _remove_if_none(keys.next, next_path(path))
+    _remove_if_none(keys.previous, previous_path(path))
 
 
 def _remove_if_none(key: Authkey | None, path: Path) -> None:
@@ -89,7 +110,10 @@ class KeyringDriver:
     """The event-loop driver of a node's key rotation state machine."""
 
     __slots__ = (
+        "_calls",
         "_clock",
+        "_files",
+        "_ids",
         "_loop",
         "_multicast",
         "_on_failure",
@@ -104,7 +128,7 @@ class KeyringDriver:
     def __init__(
         self,
         rotation: Rotation,
-        files: KeyFiles,
+        files: KeyStore,
         *,
         node_id: NodeId,
         multicast: Callable[[Multicast], None],
@@ -116,6 +140,9 @@ class KeyringDriver:
     ) -> None:
         """Create the driver. The caller sets `submit_to_transport` once the transport is open."""
         self._rotation = rotation
+        self._files = files
+        self._ids = count()
+        self._calls: dict[int, asyncio.Future[dict[str, object]]] = {}
         self.writer = DiskWriter[Authkeys](
             files.path, files.store, self._on_stored, node_id=node_id, on_log=on_log, retries=False
         )
@@ -139,6 +166,17 @@ class KeyringDriver:
             self._rotation.receive(event, now)
         self._drain(now)
 
+    async def call(
+        self, verb: stream_protocol.Verb, argument: bytes, *, force: bool, seconds: float
+    ) -> dict[str, object]:
+        """Run a command for this process itself, and return the body of the response."""
+        request, timeout_ms = next(self._ids), round(seconds * 1000)
+        self._calls[request] = response = self._loop.create_future()
+        self.on_service_event(
+            KeyringRequested(_OWN_PROCESS, request, verb, force, timeout_ms, argument)
+        )
+        return await asyncio.shield(response)
+
     def on_transport_event(self, event: SessionEstablished | KeyReceived) -> None:
         """Process a session or key event from the secure transport."""
         now = Nanos(self._clock())
@@ -152,6 +190,8 @@ class KeyringDriver:
     def close(self) -> None:
         """Cancel the timer and any queued write."""
         self.writer.close()
+        while self._calls:
+            self._calls.popitem()[1].set_result({"text": "the member has stopped"})
         self._cancel_timer()
 
     def _cancel_timer(self) -> None:
@@ -190,9 +230,13 @@ class KeyringDriver:
             case Multicast():
                 self._multicast(effect)
             case StoreKeys():
+                self._files.on_change(effect.keys)
                 self.writer.submit(effect.keys)
             case SendRecord() | KeysChanged():
                 self.submit_to_transport(effect)
+            case Progress() | CommandResult() if effect.client == _OWN_PROCESS:
+                if isinstance(effect, CommandResult) and effect.request in self._calls:
+                    self._calls.pop(effect.request).set_result(effect.body)
             case Progress():
                 frame = stream_protocol.encode_progress(effect.request, _encode(effect.body))
                 self._reply(effect.client, frame)

@@ -34,5 +34,9 @@ class MemberServices(ServiceManager):
 
     def status(self) -> "Status":
         """Return the JSON-serialisable report that `unisono status` displays."""
-        names = {str(node.node_id): node.name for node in self._get_settings().nodes}
-        return {**super().status(), "names": names, "daemon": self._get_status()}
+        settings, status = self._get_settings(), super().status()
+        names = {str(node.node_id): node.name for node in settings.nodes}
+        if settings.transport.secure and settings.transport.secure.accepts_unlisted:
+            # The services of an embedded member count votes in a list of placeholders.
+            status["nodes"] = sorted(node.node_id for node in settings.nodes)
+        return {**status, "names": names, "daemon": self._get_status()}

@@ -35,6 +35,7 @@ from unisono._engine.services.cmap.statistics import Source
 
 if TYPE_CHECKING:
     from unisono._base.status import DiskWriteStatus, TransportStatus
+    from unisono._engine.driver.keyring_driver import KeyringDriver, KeyStore
     from unisono._engine.driver.knet_network import KnetNetwork
     from unisono._engine.driver.secure_network import SecureNetwork
     from unisono._engine.net.sockets.linked import LinkedTransport
@@ -45,7 +46,7 @@ class Network:
 
     __slots__ = (
         "_clock", "_config_file", "_driver", "_ipc", "_knet", "_linked", "_load", "_loop",
-        "_on_failure", "_on_log", "_resolver", "_secure", "on_control", "transport",
+        "_on_failure", "_on_log", "_resolver", "_secure", "key_store", "on_control", "transport",
     )  # fmt: skip
 
     def __init__(
@@ -87,6 +88,14 @@ class Network:
         self.transport: Transport | None = None
         self.on_control: list[Callable[[ControlReceived], None]] = []
         """The handlers of control messages, which must be added before `open` is called."""
+        self.key_store: KeyStore | None = None
+        """Takes the place of the configured key files, if it is set before `open` is called."""
+
+    @property
+    def keyring(self) -> "KeyringDriver":
+        """The driver of the key rotation. The network must be open, and use ust."""
+        assert self._secure is not None
+        return self._secure.keyring
 
     def open(self, settings: Settings) -> None:
         """Load the keys and open the sockets. Raises ConfigError if either fails."""
@@ -132,6 +141,7 @@ class Network:
             on_failure=self._on_failure,
             clock=self._clock,
             loop=self._loop,
+            store=self.key_store,
         )
         self._linked = self._secure.open(settings)
         return self._linked

@@ -21,7 +21,7 @@ from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log, NodeDown
 from unisono._engine.driver.driver import NodeDriver
 from unisono._engine.driver.key_files import derive_static_keys, load_authkeys, read_private_key
-from unisono._engine.driver.keyring_driver import KeyFiles, KeyringDriver
+from unisono._engine.driver.keyring_driver import KeyFiles, KeyringDriver, KeyStore
 from unisono._engine.driver.local_clients import LocalClients
 from unisono._engine.net.sockets.linked import LinkedTransport
 from unisono._engine.net.sockets.secure_factory import SecureOwner, open_secure_transport
@@ -56,16 +56,20 @@ class SecureNetwork:
         on_failure: Callable[[Exception], None],
         clock: Callable[[], int],
         loop: asyncio.AbstractEventLoop,
+        store: KeyStore | None = None,
     ) -> None:
-        """Load the keys. Raises ConfigError if they are missing or invalid."""
+        """Load the keys, unless `store` has. Raises ConfigError if they are missing or invalid."""
         self._driver = driver
         self._on_log = on_log
         self._on_failure = on_failure
         self._clock = clock
         self._loop = loop
         self._transport: LinkedTransport | None = None
-        single_node = len(settings.nodes) == 1
-        keys = load_authkeys(secure, settings.cluster_name, config_file, single_node=single_node)
+        if store is None:
+            name, is_alone = settings.cluster_name, len(settings.nodes) == 1
+            store = KeyFiles(secure, load_authkeys(secure, name, config_file, single_node=is_alone))
+        keys = store.keys
+        store.on_change(keys)
         X25519PrivateKey.generate()  # imports OpenSSL's bindings now, not in the first handshake
         self._private_key = read_private_key(secure)
         self._context = Context(
@@ -84,7 +88,7 @@ class SecureNetwork:
         )
         self._keyring = KeyringDriver(
             Rotation(self._context, keys, [node.node_id for node in settings.nodes]),
-            KeyFiles(secure, keys),
+            store,
             node_id=settings.node_id,
             multicast=driver.submit,
             reply=ipc.clients.reply,
@@ -96,6 +100,11 @@ class SecureNetwork:
         driver.register_handler(
             self._keyring.on_service_event, KeyringView, KeyringDelivered, KeyringRequested
         )
+
+    @property
+    def keyring(self) -> KeyringDriver:
+        """The driver of the key rotation."""
+        return self._keyring
 
     def open(self, settings: Settings) -> LinkedTransport:
         """Open the sockets and return the transport. Raises ConfigError if that fails."""
@@ -131,8 +140,8 @@ class SecureNetwork:
         if stored.active.keys.fingerprint not in held:
             raise ConfigError(
                 f"the key in {secure.key_file} is not the one in use, and a reload cannot change "
-                "it; restore the file and use `unisono keyring`, or stop unisonod on all nodes, "
-                "then start it again"
+                "it; restore the file and use `unisono auth keyring`, or stop unisonod on all "
+                "nodes, then start it again"
             )
 
     def disk_write(self) -> "DiskWriteStatus":

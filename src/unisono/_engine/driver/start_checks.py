@@ -7,14 +7,18 @@ They never write a file or bind a socket. `corosync -t`, by contrast, only parse
 import os
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Final
 
 from unisono._base.config.diagnostics import ConfigErrors
 from unisono._base.config.settings import UDP, LoggingSettings, Settings
 from unisono._linux.ports import is_port_taken, needs_privileges
 from unisono._linux.process import lock_holder
 from unisono._linux.qb.endpoint import check_instance_directory
+from unisono._os.trusted_path import Role, explain_distrust
 from unisono._runtime.instance import Instance
 from unisono._runtime.logs.routes import log_files
+
+STATE_FILES: Final = ("ringid_*", "ev_tracking")
 
 
 class StartErrors(ConfigErrors):
@@ -34,9 +38,11 @@ def find_startup_errors(
 
         errors += check_keys(settings, config_file)
     directory = Path(instance.state_dir(settings))
-    if reason := _check_directory(directory):
+    if reason := _check_directory(directory) or explain_distrust(
+        directory, Role.DIRECTORY, STATE_FILES
+    ):
         errors.append(f"state directory {directory}: {reason}")
-    if instance.directory is not None and directory.is_dir():
+    elif instance.directory is not None and directory.is_dir():
         try:
             check_instance_directory(directory)
         except OSError as error:

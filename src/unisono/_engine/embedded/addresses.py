@@ -132,12 +132,39 @@ def find_local_address(peers: Sequence[Peer], listen: Peer | None, addresses: Ad
             "to the address and port at which they can reach this member, or `advertise` if that "
             "address is translated"
         )
+    local = [*dict.fromkeys(local)]  # a stale name may lead to the same address
     if len(local) > 1:
         raise UsageError(
             f"several peers are addresses of this host: pass listen='{local[0]}' in one process "
             f"and listen='{local[1]}' in the next"
         )
     return local[0]
+
+
+def find_own_name(peers: Sequence[Peer], listen: Peer | None) -> Peer | None:
+    """Return the peer that `listen` or the host name identifies, whatever DNS says."""
+    if listen in peers:
+        return listen
+    own = listen.host if listen and listen.is_name else socket.gethostname().lower()
+    named = [
+        peer
+        for peer in peers
+        if peer.is_name
+        and (listen is None or peer.port == listen.port)
+        and (f"{peer.host}.".startswith(f"{own}.") or own.startswith(f"{peer.host}."))
+    ]
+    return named[0] if len(named) == 1 else None
+
+
+def check_is_local(peer: Peer, addresses: Addresses) -> None:
+    """Raise NotResolved if this member's name does not lead to this host."""
+    if peer.is_name and not any(map(is_local, addresses[peer])):
+        found = ", ".join(addresses[peer]) or "nothing"
+        raise NotResolved(
+            f"this member's name {peer.host} resolves to {found}, "
+            "expected an address of this host: correct the name, set `listen` to another of the "
+            "peers, or set `advertise` if the address is translated"
+        )
 
 
 def is_local(address: str) -> bool:

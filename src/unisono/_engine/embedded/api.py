@@ -15,7 +15,7 @@ from unisono._client.url import DAEMON, Url, parse_url
 from unisono._engine.embedded.node import EmbeddedNode
 from unisono._engine.embedded.peer_table import PeerTable
 from unisono._engine.embedded.route import EmbeddedRoute, StoreSpec
-from unisono._engine.embedded.running_member import NO_KEY_FILE, MemberSpec
+from unisono._engine.embedded.running_member import MemberSpec
 from unisono._engine.embedded.settings import parse_failover
 from unisono._linux.cluster_key import choose_key
 from unisono.replicated._client.member_options import (
@@ -23,6 +23,7 @@ from unisono.replicated._client.member_options import (
     check_storage,
     parse_member_options,
 )
+from unisono.replicated._server.keyring import Keyring
 from unisono.replicated._server.serve_options import ServeOptions
 from unisono.replicated._state.replicated_object import Replicated
 
@@ -111,6 +112,7 @@ def embedded(
     """
     options = parse_member_options(data_dir, namespace, voters)
     secret, seconds = choose_key(key, key_file), timeout or TIMEOUT_SECONDS
+    keyring = Keyring(secret if key_file is None else Path(key_file).absolute())
     if isinstance(name, str) and not name.startswith((DAEMON, "/")):
         members = PeerTable.parse(peers, listen, advertise, size)
         if key_file is None and not secret and members.count > 1:
@@ -118,11 +120,10 @@ def embedded(
                 f"a cluster with several members requires a key: pass key_file='{name}.key' (the "
                 "file is created if it does not exist)"
             )
-        file = NO_KEY_FILE if key_file is None else Path(key_file)
         failover = parse_failover(failover_timeout, members.count)
         check_storage(members.count, options.data_dir, in_memory=in_memory)
         node: Node = EmbeddedNode(
-            MemberSpec(name, members, file, secret, failover), timeout=seconds
+            MemberSpec(name, members, keyring, options.data_dir, failover), timeout=seconds
         )
     elif listen or advertise or peers or size or failover_timeout is not None:
         raise UsageError(
@@ -131,8 +132,8 @@ def embedded(
     else:
         node = _connect_to_daemon(parse_url(name, {}), seconds, reconnect=reconnect)
     addresses = (serve,) if isinstance(serve, str) else tuple(serve)
-    serving = ServeOptions(addresses, key_file=key_file, key=secret or None)
-    spec = StoreSpec(options, in_memory, _check_classes(classes), serving)
+    serving = ServeOptions(addresses)
+    spec = StoreSpec(options, in_memory, _check_classes(classes), serving, keyring)
     return Cluster(EmbeddedRoute(Destination(timeout, lease), node, spec))
 
 

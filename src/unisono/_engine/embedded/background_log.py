@@ -25,9 +25,10 @@ FLUSH_POLL_SECONDS: Final = 0.002
 class BackgroundLog(logging.Filter):
     """A filter that diverts the records of the registered threads to a thread of its own."""
 
-    def __init__(self, logger: logging.Logger) -> None:
+    def __init__(self, logger: logging.Logger, *others: logging.Logger) -> None:
         super().__init__()
         self._logger = logger
+        self._loggers = {each.name: each for each in (logger, *others)}
         self.reset()
 
     def reset(self) -> None:
@@ -43,8 +44,9 @@ class BackgroundLog(logging.Filter):
         """Divert the calling thread's records until it calls `release`."""
         with self._lock:
             self._members[threading.get_ident()] += 1
-            if self not in self._logger.filters:  # first, so that other filters run only once
-                self._logger.filters.insert(0, self)
+            for logger in self._loggers.values():
+                if self not in logger.filters:  # first, so that other filters run only once
+                    logger.filters.insert(0, self)
 
     def release(self) -> None:
         """Undo one call to `acquire`."""
@@ -76,7 +78,8 @@ class BackgroundLog(logging.Filter):
     def _deliver(self) -> None:
         while item := self._take():
             with suppress(Exception):  # a broken handler must not block later records
-                item[0].run(self._logger.handle, item[1])
+                context, record = item
+                context.run(self._loggers.get(record.name, self._logger).handle, record)
 
     def _take(self) -> tuple[Context, logging.LogRecord] | None:
         with self._lock:
@@ -91,5 +94,5 @@ class BackgroundLog(logging.Filter):
         return Context(), self._logger.makeRecord(name, logging.WARNING, "", 0, text, (), None)
 
 
-BACKGROUND_LOG: Final = BackgroundLog(LOGGER)
+BACKGROUND_LOG: Final = BackgroundLog(LOGGER, LOGGER.getChild("audit"))
 os.register_at_fork(after_in_child=BACKGROUND_LOG.reset)

@@ -6,7 +6,6 @@ The monitor only logs; it is the other members that remove an unresponsive one.
 """
 
 import asyncio
-import logging
 import sys
 import sysconfig
 import threading
@@ -98,14 +97,17 @@ class LoopMonitor:
 
     def _warn(self, stall_seconds: float) -> None:
         frame = sys._current_frames().get(self._thread_id)
-        LOGGER.log(
-            logging.WARNING,
-            "The event loop has been blocked for %.1f s by %s: the other members are waiting for "
-            "this one and will remove it after %.2g s. Move the work to `await "
-            "asyncio.to_thread(...)` or another process",
-            stall_seconds,
-            "a thread that has exited" if frame is None else describe_frame(frame),
-            self._timeout_seconds,
+        culprit = "a thread that has exited" if frame is None else describe_frame(frame)
+        text = (
+            f"The event loop has been blocked for {stall_seconds:.1f} s by {culprit}: the other "
+            f"members are waiting for this one and will remove it after "
+            f"{self._timeout_seconds:.2g} s"
+        )
+        remedy = "Check whether the host is short of CPU or memory, or raise --failover-timeout"
+        LOGGER.warning(
+            "%s. Move the work to `await asyncio.to_thread(...)` or another process",
+            text,
+            extra={"for_operators": f"{text}. {remedy}"},  # `unisono member` logs this instead
         )
 
 

@@ -8,7 +8,7 @@ import asyncio
 import os
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from unisono._base.config.reload_interface import SettingsChanged
 from unisono._base.config.settings import Settings
@@ -26,6 +26,7 @@ from unisono._base.ipc_interface import (
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Leave, Left, Log, NodeDown
 from unisono._base.version import VERSION
+from unisono._base.wire.stream_protocol import Verb
 from unisono._engine.driver.builder import build_node
 from unisono._engine.driver.observer_driver import ObserverDriver
 from unisono._engine.embedded.background_log import BACKGROUND_LOG
@@ -42,6 +43,7 @@ from unisono._runtime.logs.daemon_log import failure_text
 
 if TYPE_CHECKING:
     from unisono._base.status import DaemonStatus
+    from unisono._engine.driver.keyring_driver import KeyStore
 
 _MILLISECOND_NS: Final = 1_000_000
 
@@ -63,6 +65,7 @@ class Member:
         settings: Settings,
         *,
         log: MemberLog,
+        key_store: "KeyStore | None" = None,
         clock: Callable[[], int] = time.monotonic_ns,
     ) -> None:
         self._settings = settings
@@ -98,6 +101,7 @@ class Member:
         self._services = components.services
         self._driver = components.driver
         self._network = components.network
+        self._network.key_store = key_store
         self._reloader = components.reloader
         # Implement `Handler` with the driver's bound methods, which saves a call per message.
         self.submit = self._driver.submit_client_event
@@ -185,6 +189,16 @@ class Member:
         self._settings = settings
         self._log.peers = {node.node_id: node.name for node in settings.nodes}
         self._network.reconfigure(settings)
+
+    async def rotate(
+        self, verb: Verb, argument: bytes, *, force: bool, seconds: float
+    ) -> dict[str, Any]:
+        """Run a step of the key rotation, and return the response with names for node IDs."""
+        body = await self._network.keyring.call(verb, argument, force=force, seconds=seconds)
+        for field, nodes in body.items():
+            if isinstance(nodes, list):
+                body[field] = sorted(self._log.peers.get(node, str(node)) for node in nodes)
+        return body
 
     @property
     def hang_seconds_max(self) -> float:

@@ -68,7 +68,8 @@ TEMPLATES: Final = {
 REASONS: Final = {
     "key-differs": "has a different key: copy one member's key file to all others",
     "cluster-name": "has the same key but a different cluster name: use the same on all members",
-    "retired-key": "uses a retired key: copy this member's key file to it",
+    "retired-key": "uses a retired key: restart it with the active one, whose file `unisono auth "
+    "keyring show` names",
     "wrong-address": "is configured with another address than the one it sends from",
 }
 """Advice for each rejection reason that the transport reports."""

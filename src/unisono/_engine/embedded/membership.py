@@ -114,6 +114,7 @@ class PeerTracker:
             self._send_gossip(self._members.gossip())
             try:
                 addresses = await self._resolver.resolve_all()
+                self._members.check_advertised(addresses)
             except OSError:  # no socket for the route lookup; keep the known addresses for now
                 addresses = None
             self._update_peers(addresses)

@@ -14,6 +14,7 @@ expected_votes in votequorum(5).
 import socket
 from collections.abc import Iterable, Set
 from hashlib import sha256
+from ipaddress import ip_address
 from typing import Final, Self
 
 from unisono._base.config.settings import NodeSettings
@@ -25,9 +26,12 @@ from unisono._engine.embedded.addresses import (
     Addresses,
     NotResolved,
     Peer,
+    check_is_local,
     expand_addresses,
     find_local_address,
+    find_own_name,
     format_peers,
+    is_local,
     parse_peers,
 )
 from unisono._linux.sockets import family_of
@@ -115,6 +119,8 @@ class PeerTable:
         bind = self._bind
         candidates = [peer for peer in self._peers if bind is None or peer.port == bind.port]
         local = self._local = find_local_address(candidates, self._listen, addresses)
+        if bound := bind or self._listen:
+            check_is_local(bound, addresses)
         self.node_id = node_id_of(local)
         if bind is not None and bind.is_wildcard:
             self._bound = Peer(WILDCARDS[family_of(local.host)], bind.port)
@@ -129,13 +135,49 @@ class PeerTable:
                 f"this member's address {local} is not one of the peers "
                 f"({format_peers(self._peers)}): use one of them, or add it to the list"
             )
-        self.local_name = str(listed[0])
+        self.local_name = str(self._choose_name(listed, addresses))
         for peer in self._peers:
             if peer not in listed and (count := len(self._resolve(peer, addresses))) > 1:
                 raise UsageError(
                     f"{peer.host} resolves to {count} addresses: set `size` to the number of "
                     "members, or use a separate name for each member"
                 )
+
+    def _choose_name(self, listed: list[Peer], addresses: Addresses) -> Peer:
+        """Choose among the peers that resolve here. A pod may have a peer's old address."""
+        own = find_own_name(self._peers, self._listen)
+        if own is not None and own in listed:
+            return own
+        if own is not None and listed[0].is_name:
+            check_is_local(own, addresses)
+        if len(listed) > 1 and listed[0].is_name:
+            raise NotResolved(
+                f"{format_peers(listed)} all resolve to {self._local.host}: set `listen` to this "
+                "member's name"
+            )
+        return listed[0]
+
+    @property
+    def may_be_stale(self) -> bool:
+        """Whether this host advertises its own name, which leads to a private address elsewhere.
+
+        That is usual for a new pod, but cannot be told from address translation.
+        """
+        listen, host = self._listen, self._local.host
+        if listen is None or find_own_name([listen], None) is None:
+            return False
+        return ip_address(host).is_private and not is_local(host)
+
+    def check_advertised(self, addresses: Addresses) -> None:
+        """Raise UsageError if the advertised name was stale at start-up, and now leads here."""
+        if self._listen is None or self._bind is None or is_local(self._local.host):
+            return
+        found = [each.host for each in self._resolve(self._listen, addresses)]
+        if self._local.host not in found and any(map(is_local, found)):
+            raise UsageError(
+                f"the advertised name {self._listen.host} has moved from {self._local.host} to "
+                f"{found[0]}: restart the member"
+            )
 
     def _find_unique_name(self, addresses: Addresses) -> Peer | None:
         """Return `listen`, unless it may stand for several members, now or later."""
@@ -158,7 +200,7 @@ class PeerTable:
             found = {each: peer for peer in self._peers for each in self._resolve(peer, addresses)}
             self._seeds = {node_id_of(address): peer for address, peer in found.items()}
             self.learn(found, 0.0)
-        names = self._seeds if self._is_complete_list else {}
+        names = {**self._seeds, self.node_id: self.local_name} if self._is_complete_list else {}
         all_members = {**self._addresses, self.node_id: self._local}
         return tuple(
             NodeSettings(

@@ -20,8 +20,8 @@ MEMBER_MODULES: Final = (
 )
 """The modules that every member may need."""
 STORAGE_MODULES: Final = (
-    "unisono.replicated._server.admin.requests",
-    "unisono.replicated._server.admin.socket_server",
+    "unisono.replicated._server.admin.backup",
+    "unisono.replicated._server.admin.control_socket",
     "unisono.replicated._log.store",
 )
 """The modules that a data directory needs. They load SQLite."""

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import socket
 from collections.abc import AsyncGenerator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, closing
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from unisono._base.errors import (
@@ -36,6 +34,7 @@ from unisono.replicated._server.serve_options import ServeOptions
 if TYPE_CHECKING:
     from unisono.replicated._log.interfaces import MemberHost
     from unisono.replicated._server.gateway.server import Gateway
+    from unisono.replicated._server.keyring import Keyring
     from unisono.replicated._server.member import Member
     from unisono.replicated._state.replicated_object import Replicated
 
@@ -47,7 +46,8 @@ class StoreSpec(NamedTuple):
     in_memory: bool
     classes: tuple[type[Replicated], ...]
     serve: ServeOptions
-    """The addresses to serve from the start, and the cluster's key."""
+    """The addresses to serve from the start."""
+    keyring: Keyring
 
 
 class EmbeddedRoute(Route):
@@ -88,6 +88,7 @@ class EmbeddedRoute(Route):
         size = voters or await self.node._count_nodes()
         check_storage(size, data_dir, in_memory=self._spec.in_memory)
         member = Member(await self._create_host(), data_dir, namespace)
+        member.keyring = self._spec.keyring
         try:
             await member.start(size)
         except ClusterError as error:
@@ -101,15 +102,15 @@ class EmbeddedRoute(Route):
 
     async def _create_host(self) -> MemberHost:
         """Seal the log on a daemon's ring, which other users can join, if there is a key."""
-        key, key_file = self._spec.serve.key, self._spec.serve.key_file
-        if isinstance(self.node, EmbeddedNode) or not (key or key_file):
+        keyring = self._spec.keyring
+        if isinstance(self.node, EmbeddedNode) or not keyring.source:
             return self.node
         from unisono._engine.embedded.sealed import SealedHost
-        from unisono.replicated._server.gateway.access import read_cluster_key
 
-        if key is None:
-            key = await asyncio.to_thread(read_cluster_key, Path(key_file or ""))
-        return SealedHost(self.node, key, self._spec.options.namespace)
+        if self.node.protocol != "qb":  # fingerprints should match the daemon's
+            keyring.cluster = (await self.node.status()).get("daemon", {}).get("cluster_name") or ""
+        await self._stack.enter_async_context(keyring.follow_source())
+        return SealedHost(self.node, keyring, self._spec.options.namespace)
 
     async def _disconnect(self) -> None:
         self.member = None
@@ -171,17 +172,16 @@ class EmbeddedRoute(Route):
 
         if self._is_serving:
             raise UsageError("this member already serves clients: pass all addresses in one call")
-        if options.key_file is None:
-            options = options._replace(key_file=self._spec.serve.key_file, key=self._spec.serve.key)
         self._is_serving = True
         try:
             async with AsyncExitStack() as stack:
                 gateway = stack.enter_context(closing(await self._create_gateway(member)))
                 member.count_clients = gateway.count_clients
+                member.list_clients = gateway.list_clients
                 await stack.enter_async_context(listen(gateway, options))
                 if member.hand_over:
                     member.hand_over.finish()
                 stack.push_async_callback(gateway.drain)
                 yield gateway
         finally:
-            self._is_serving, member.count_clients = False, dict
+            self._is_serving, member.count_clients, member.list_clients = False, dict, list

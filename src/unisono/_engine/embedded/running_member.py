@@ -10,7 +10,7 @@ import logging
 import socket
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final, Protocol, TypeAlias
 
@@ -20,6 +20,7 @@ from unisono._client.aio.backend import Connection
 from unisono._engine.embedded.addresses import Addresses, NotResolved
 from unisono._engine.embedded.background_log import BACKGROUND_LOG
 from unisono._engine.embedded.direct import DirectChannels
+from unisono._engine.embedded.key_store import MemberKeyStore
 from unisono._engine.embedded.member import Member
 from unisono._engine.embedded.member_log import MemberLog
 from unisono._engine.embedded.membership import PeerTracker
@@ -27,9 +28,10 @@ from unisono._engine.embedded.names import NameResolver
 from unisono._engine.embedded.peer_table import PeerTable
 from unisono._engine.embedded.settings import make_settings
 from unisono._linux.cluster_key import ensure_key_file
+from unisono.replicated._server.keyring import Keyring
 
 NO_KEY_FILE: Final = Path("/nonexistent")
-"""Placeholder if the key is passed directly, or if a single member uses an ephemeral one."""
+"""Makes a single member without a key use an ephemeral one."""
 RESOLVE_RETRY_SECONDS: Final = 0.5
 SHARING_ADVICE: Final = (
     "If that is another worker of this application, call unisono.shared() in place of embedded(), "
@@ -43,9 +45,8 @@ class MemberSpec:
 
     name: str
     members: PeerTable
-    key_file: Path
-    key: bytes = field(repr=False)
-    """The key, or b"" if it is in `key_file`."""
+    keyring: Keyring
+    data_dir: Path | None
     failover: Failover
 
 
@@ -108,7 +109,9 @@ class _MemberHandle:
     async def run(self) -> RunningMember:
         """Start the member and its peer tracker, and wait for a ring."""
         settings = self._make_settings(await self._resolve_local_address())
-        member = self._member = Member(settings, log=self._log)
+        member = self._member = Member(settings, log=self._log, key_store=self._load_keys())
+        if self._spec.keyring.source:
+            self._spec.keyring.rotate = member.rotate
         try:
             member.start()
         except AddressUnavailable as error:
@@ -142,10 +145,13 @@ class _MemberHandle:
     async def _resolve_local_address(self) -> Addresses:
         """Resolve all hosts, retrying until the local address is known. May raise UsageError."""
         now, reported = asyncio.get_running_loop().time, ""
+        halfway = (now() + self._deadline) / 2 - RESOLVE_RETRY_SECONDS
         while True:
             addresses = await self._resolver.resolve_all()
             try:
                 self._spec.members.locate(addresses)
+                if self._spec.members.may_be_stale and now() < halfway:
+                    raise NotResolved("the advertised name does not lead to this host")
             except NotResolved as error:  # DNS may take a while to list a new container
                 if not self._resolver.has_names or now() + RESOLVE_RETRY_SECONDS > self._deadline:
                     raise
@@ -158,11 +164,16 @@ class _MemberHandle:
 
     def _make_settings(self, addresses: Addresses) -> Settings:
         spec = self._spec
-        if spec.key_file != NO_KEY_FILE and ensure_key_file(spec.key_file):
-            text = f"created a new key in {spec.key_file}: copy it to the members on other hosts"
-            self._log.write(logging.INFO, text)
-        settings = make_settings(spec.name, str(spec.key_file), spec.members, addresses, spec.key)
+        settings = make_settings(spec.name, str(NO_KEY_FILE), spec.members, addresses)
         return replace(settings, failover=spec.failover)
+
+    def _load_keys(self) -> MemberKeyStore | None:
+        keyring = self._spec.keyring
+        keyring.cluster, source = self._spec.name, keyring.source
+        if isinstance(source, Path) and ensure_key_file(source):
+            text = f"created a new key in {source}: copy it to the members on other hosts"
+            self._log.write(logging.INFO, text)
+        return MemberKeyStore(keyring, self._spec.data_dir) if source else None
 
     async def _await_ring(self, member: Member) -> None:
         waiting = (member.formed, member.stopped)

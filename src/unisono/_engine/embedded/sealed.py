@@ -2,7 +2,7 @@
 
 import os
 from contextlib import AbstractAsyncContextManager
-from typing import Any, Final
+from typing import Any, Final, Self
 
 from unisono._client.aio.group import Group
 from unisono._client.aio.node import Node
@@ -13,6 +13,7 @@ from unisono._runtime.sealed.sealed_members import SealedMembers
 from unisono.replicated._log.driver import LOG
 from unisono.replicated._log.envelope import SEALED_HELLO
 from unisono.replicated._log.interfaces import OrderedGroup
+from unisono.replicated._server.keyring import Keyring
 from unisono.replicated._server.member import log_name
 
 PURPOSE: Final = b"unisono member group "
@@ -22,10 +23,10 @@ PURPOSE: Final = b"unisono member group "
 class SealedHost(SealedNode):
     """A node whose replica accepts only peers that have the cluster's key."""
 
-    def __init__(self, node: Node, key: bytes, namespace: str) -> None:
+    def __init__(self, node: Node, keyring: Keyring, namespace: str) -> None:
         super().__init__(node)
         self._namespace = namespace
-        self._key = key
+        self._keyring = keyring
 
     async def _exclusion_seconds(self) -> float:
         return await self.node._exclusion_seconds()
@@ -39,18 +40,32 @@ class SealedHost(SealedNode):
         group = self.node.group(name, rings=rings)
         if name != log_name(self._namespace):
             return group  # every user of a `writes="always"` object is one of its replicas
-        return _MembersGroup(group, self._key, PURPOSE + os.fsencode(name))
+        return _MembersGroup(group, self._keyring, PURPOSE + os.fsencode(name))
 
 
 class _MembersGroup(SealedGroup):
-    def __init__(self, group: Group, key: bytes, purpose: bytes) -> None:
+    def __init__(self, group: Group, keyring: Keyring, purpose: bytes) -> None:
         super().__init__(group)
-        self._key = key
+        self._keyring = keyring
         self._purpose = purpose
         self._reported: frozenset[Process] = frozenset()
 
+    async def __aenter__(self) -> Self:
+        await super().__aenter__()
+        self._keyring.on_change.append(self._rekey)
+        return self
+
+    async def __aexit__(self, *details: Any) -> None:
+        self._keyring.on_change.remove(self._rekey)
+        await super().__aexit__(*details)
+
     def _create_protocol(self) -> SealedMembers:
-        return SealedMembers([self._key], self._purpose, self.me, random_bytes, hello=SEALED_HELLO)
+        keys = [*self._keyring.keys.values()]
+        return SealedMembers(keys, self._purpose, self.me, random_bytes, hello=SEALED_HELLO)
+
+    def _rekey(self) -> None:
+        self._members.rotate([*self._keyring.keys.values()])
+        self._changed.set()
 
     def _on_excluded(self, processes: frozenset[Process]) -> None:
         if new := processes - self._reported:

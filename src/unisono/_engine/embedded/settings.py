@@ -82,14 +82,12 @@ def parse_failover(seconds: float | None, member_count: int) -> Failover:
     return Failover(round(seconds * 1_000) * MS, "failover_timeout is set", is_explicit=True)
 
 
-def make_settings(
-    name: str, key_file: str, members: PeerTable, addresses: Addresses, secret: bytes = b""
-) -> Settings:
+def make_settings(name: str, key_file: str, members: PeerTable, addresses: Addresses) -> Settings:
     """Build the engine settings for an embedded member."""
     defaults = _load_defaults(min(members.count, NODES_MAX))
     secure = defaults.transport.secure
     assert secure is not None
-    secure = replace(secure, key_file=key_file, secret=secret, accepts_unlisted=True)
+    secure = replace(secure, key_file=key_file, accepts_unlisted=True)
     return replace(
         defaults,
         node_id=members.node_id,

@@ -5,9 +5,12 @@ Unless `--yes` is given, the commands explain the consequences and prompt first.
 
 import sys
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
-from unisono._fencing.cli.control import ControlError, send_command
+from unisono._client.control import ControlError, NotRunning, send_request
+from unisono._client.discovery import fenced_control_path
+from unisono._fencing.limits import FENCING_CONTROL_SECONDS_MAX
+from unisono._linux.qb.endpoint import Endpoint
 from unisono._runtime.printable import printable
 
 QUESTIONS: Final = {
@@ -34,3 +37,12 @@ def vouch(command: str, host: str, directory: Path | None, *, is_sure: bool) -> 
         if sys.stdin.readline().strip() != "yes":
             raise ControlError('not confirmed: the answer was not "yes"')
     return str(send_command(directory, command, host=host, is_sure=True)["text"])
+
+
+def send_command(directory: Path | None, command: str, **arguments: object) -> dict[str, Any]:
+    """Send a command to the daemon and return its response; raise ControlError on failure."""
+    endpoint = Endpoint("unisono-fenced", fenced_control_path(directory))
+    try:
+        return send_request(endpoint, FENCING_CONTROL_SECONDS_MAX + 1, command=command, **arguments)
+    except NotRunning as error:
+        raise NotRunning(f"{error}: it must be running here in cluster mode") from None

@@ -11,8 +11,9 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import Final, NamedTuple
 
+from unisono._client.control import ControlError, NotRunning
 from unisono._client.discovery import fenced_control_path, unused_hook_path
-from unisono._fencing.cli.control import ControlError, NoDaemon, send_command
+from unisono._fencing.cli.confirm import send_command
 from unisono._fencing.core.hook_script import HOOK_PATH, render_hook
 from unisono._linux.atomic_file import write_atomically
 
@@ -119,7 +120,7 @@ def _release(directory: Path | None) -> None:
     """Make sure that no host relies on the hook; raise ControlError if that is not possible."""
     try:
         send_command(directory, "hook release")
-    except NoDaemon:
+    except NotRunning:
         if unused_hook_path(fenced_control_path(directory)).exists():
             return
         if directory is not None:  # its configuration file is unknown

@@ -10,14 +10,14 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple, TypeVar
 
+from unisono._base.config.block import Block
 from unisono._base.config.diagnostics import Diagnostics
-from unisono._base.config.directive import Directive, Status
+from unisono._base.config.directive import Status
 from unisono._base.config.grammar import Entry, Location, ParsedFile, Section, printable
 from unisono._base.config.key_map import read_key_map, suggest_name
 from unisono._base.config.logs import logging_settings
-from unisono._base.config.repeated_keys import describe_repeat
 from unisono._base.config.settings import LoggingSettings
-from unisono._fencing.core.grammar import Node, Value, parse
+from unisono._fencing.core.grammar import Node, parse
 from unisono._fencing.core.schema import (
     BACKENDS,
     DEFAULT_KEY_FILE,
@@ -71,78 +71,23 @@ def load(text: str, file: str, resolve: Resolve = lambda name, _version: name) -
     return Loaded(settings, report.warnings)
 
 
-class _Block:
-    """A section with validated values. If a key is repeated, the last value wins."""
-
-    def __init__(self, path: str, node: Node | None, report: Diagnostics) -> None:
-        self.path = path
-        self.location = node.location if node else None
-        self.label = node.label if node else ""
-        self.report = report
-        self.given: dict[str, int | str] = {}
-        self.all: list[tuple[str, str, Location]] = []
-        """All (key, text, location) entries, for sections whose keys may be repeated."""
-        self._locations: dict[str, Location] = {}
-        for value in node.values if node else ():
-            self._add(value)
-
-    def _add(self, value: Value) -> None:
-        subject = f"{self.path}.{value.name}"
-        row = find_row(self.path, value.name)
-        if row is None:
-            hint = suggest_name(value.name, SECTIONS[self.path].keys)
-            self.report.warning(value.location, subject, f"unknown key is ignored{hint}")
-            return
-        if row.status is Status.OBSOLETE:
-            self.report.warning(value.location, subject, f"has no effect: {row.description}")
-            return
-        found = row.parse(value.text)
-        if found is None:
-            reason = f"found {printable(value.text)}; allowed: {row.allowed}"
+def _read_block(path: str, node: Node | None, report: Diagnostics) -> Block:
+    if node is None:
+        return Block(path, SECTIONS[path].keys, report)
+    block = Block(path, SECTIONS[path].keys, report, node.location, node.label)
+    for value in node.values:
+        name, location, subject = value.name, value.location, f"{path}.{value.name}"
+        if (row := find_row(path, name)) is None:
+            hint = suggest_name(name, block.rows)
+            report.warning(location, subject, f"unknown key is ignored{hint}")
+        elif row.status is Status.OBSOLETE:
+            report.warning(location, subject, f"has no effect: {row.description}")
+        elif why := block.add(row, name, value.text, location, may_repeat=path == _GROUP_SECTION):
             if subject in _LENIENT_KEYS:
-                self.report.warning(value.location, subject, f"is ignored: {reason}")
+                report.warning(location, subject, f"is ignored: {why}")
             else:
-                self.report.error(value.location, subject, reason)
-            return
-        if value.name in self.given and self.path != _GROUP_SECTION:
-            shown = None if row.is_secret else value.text
-            reason = describe_repeat(self._locations[value.name], value.location, shown)
-            self.report.warning(value.location, subject, reason)
-        self.given[value.name] = found
-        self.all.append((value.name, value.text, value.location))
-        self._locations[value.name] = value.location
-
-    def _row(self, name: str) -> Directive:
-        return SECTIONS[self.path].keys[name]
-
-    def text(self, name: str) -> str:
-        """Return a key's value or default as a string, or "" if it has neither."""
-        value = self.given.get(name, self._row(name).default)
-        return "" if value is None else str(value)
-
-    def number(self, name: str) -> int:
-        """Return a numeric key's value or default."""
-        return int(self.given.get(name, self._row(name).default or 0))
-
-    def words(self, name: str) -> list[str]:
-        """Return the items of a comma-separated value."""
-        return [word.strip() for word in self.text(name).split(",") if word.strip()]
-
-    def numbered(self, name: str) -> tuple[str, ...]:
-        """Return the values of `name`, `name1`, `name2` and so on, in numeric order."""
-        found = [key for key in self.given if key.startswith(name)]
-        found.sort(key=lambda key: int(key.removeprefix(name) or -1))
-        return tuple(str(self.given[key]) for key in found)
-
-    def error(self, name: str, reason: str) -> None:
-        """Report an error for a key, or for the whole section if `name` is empty."""
-        location = self._locations.get(name, self.location)
-        self.report.error(location, f"{self.path}.{name}" if name else self.path, reason)
-
-    def warning(self, name: str, reason: str) -> None:
-        """Report a warning for a key, or for the whole section if `name` is empty."""
-        location = self._locations.get(name, self.location)
-        self.report.warning(location, f"{self.path}.{name}" if name else self.path, reason)
+                report.error(location, subject, why)
+    return block
 
 
 class _Reader:
@@ -182,8 +127,8 @@ class _Reader:
             logging=self._logging(),
         )
 
-    def _block(self, path: str, node: Node | None) -> _Block:
-        return _Block(path, node, self._report)
+    def _block(self, path: str, node: Node | None) -> Block:
+        return _read_block(path, node, self._report)
 
     def _warn_about_ignored(self, node: Node, path: str) -> None:
         """Warn about unknown sections and about sections shadowed by a later one."""
@@ -217,7 +162,7 @@ class _Reader:
         key: str,
         location: str,
         kinds: tuple[str, ...],
-        build: Callable[[str, str, _Block], _Settings | None],
+        build: Callable[[str, str, Block], _Settings | None],
     ) -> Iterator[_Settings]:
         """Yield the settings of the sections in fence_virtd.listener or fence_virtd.backend."""
         names = self._daemon.words(key)
@@ -257,7 +202,7 @@ class _Reader:
                     "listener", f"{reason}use one listener, with second_key_file for a second key"
                 )
 
-    def _backend(self, name: str, kind: str, block: _Block) -> BackendSettings | None:
+    def _backend(self, name: str, kind: str, block: Block) -> BackendSettings | None:
         key = {"libvirt": "uri", "cpg": "uri", "qmp": "path"}.get(kind)
         if key is None:
             return BackendSettings(name, kind, (block.text("machines"),))
@@ -267,7 +212,7 @@ class _Reader:
             libvirt = self._block("backends.libvirt", parent.last("libvirt") if parent else None)
             locations = libvirt.numbered(key)
         if not locations:
-            block.error(key, f"not set; allowed: {block._row(key).description.partition(';')[0]}")
+            block.error(key, f"not set; allowed: {block.rows[key].description.partition(';')[0]}")
             return None
         if kind == "cpg":
             self._has_cpg, kind = True, "libvirt"
@@ -310,13 +255,13 @@ class _Reader:
         )
 
     @staticmethod
-    def _is_strict(block: _Block) -> bool:
+    def _is_strict(block: Block) -> bool:
         is_strict, key = block.text("strict") in ("on", "yes"), "confirmation_seconds"
         if not is_strict and key in block.given:
             block.warning(key, 'has no effect without strict = "on": a fencing does not expire')
         return is_strict
 
-    def _checked_virtd_group(self, block: _Block) -> str:
+    def _checked_virtd_group(self, block: Block) -> str:
         """Return `fence_virtd_group`, rejecting it unless `insecure` is set."""
         key = "fence_virtd_group"
         risk = (
@@ -329,7 +274,7 @@ class _Reader:
             block.error(key, f'{risk}; to accept that, set insecure = "yes" in section fence_virtd')
         return block.text(key)
 
-    def _listener(self, name: str, kind: str, block: _Block) -> ListenerSettings | None:
+    def _listener(self, name: str, kind: str, block: Block) -> ListenerSettings | None:
         if kind == "serial":
             if self._root.last("groups") is None:
                 text = "no groups are defined, so any VM with such a device can fence all others"
@@ -361,7 +306,7 @@ class _Reader:
             **signed,  # type: ignore[arg-type]  # mixed dict
         )
 
-    def _checked_hash(self, block: _Block, key: str) -> str:
+    def _checked_hash(self, block: Block, key: str) -> str:
         """Return the `hash` or `auth` setting, rejecting `none` unless `insecure` is set."""
         found = block.text(key)
         if found == "none":
@@ -377,7 +322,7 @@ class _Reader:
 
     # -- Keys and groups ---------------------------------------------------------------------------
 
-    def _shared_key(self, block: _Block) -> KeySettings | None:
+    def _shared_key(self, block: Block) -> KeySettings | None:
         if block.text("hash") == block.text("auth") == "none":
             return None
         files = _key_files(block)
@@ -422,7 +367,7 @@ class _Reader:
             found.append(self._group(self._block("groups.group", node), known_keys))
         return tuple(found)
 
-    def _group(self, block: _Block, known_keys: set[str]) -> GroupSettings:
+    def _group(self, block: Block, known_keys: set[str]) -> GroupSettings:
         given: dict[str, list[str]] = {"ip": [], "key": [], "uuid": [], "name": []}
         for name, text, location in block.all:
             given[name].append(text)
@@ -478,7 +423,7 @@ def normalize_address(text: str) -> str:
         return text
 
 
-def _key_files(block: _Block) -> tuple[str, ...]:
+def _key_files(block: Block) -> tuple[str, ...]:
     files = (block.text("key_file"), block.text("second_key_file"))
     return tuple(file for file in files if file)
 
@@ -490,7 +435,7 @@ def _sections(node: Node, path: str) -> Iterator[Section]:
         yield from _sections(inner, f"{path}.{inner.name}")
 
 
-def _address(block: _Block, default: str, *, is_multicast: bool) -> str:
+def _address(block: Block, default: str, *, is_multicast: bool) -> str:
     text = block.text("address") or default
     default_address = ipaddress.ip_address(default)
     try:
@@ -517,7 +462,7 @@ def _network(text: str) -> Network | None:
         return None
 
 
-def _networks(block: _Block) -> Iterator[Network]:
+def _networks(block: Block) -> Iterator[Network]:
     for word in block.words("callback_networks"):
         network = _network(word)
         if network is None:
@@ -529,7 +474,7 @@ def _networks(block: _Block) -> Iterator[Network]:
             yield network
 
 
-def _ports(block: _Block) -> Iterator[range]:
+def _ports(block: Block) -> Iterator[range]:
     for word in block.words("callback_ports"):
         low, dash, high = word.partition("-")
         numbers = [int(end) for end in (low, high if dash else low) if end.isdecimal()]

@@ -20,10 +20,6 @@ from unisono._base.version import VERSION
 
 GROUP_LEVELS: Final = Levels(3, 3)
 """The levels of the operations and snapshots. Level 2 did not authenticate the daemons."""
-CONTROL_LEVELS: Final = Levels(1, 1)
-"""The levels of the control socket's protocol, which the libvirt hook also speaks."""
-CONTROL_HEADER: Final = {"release": VERSION, "levels": [*CONTROL_LEVELS]}
-"""The keys with which every request on the control socket begins."""
 STATE_LEVELS: Final = Levels(1, 1)
 """The levels of the files in the state directory."""
 

@@ -13,8 +13,8 @@ from unisono._fencing.core.decision import Presence
 from unisono._fencing.core.settings import ClusterSettings
 from unisono._fencing.daemon.acquisition import keep_current
 from unisono._fencing.daemon.cluster import ClusterBackend
+from unisono._fencing.daemon.commands import serve_commands
 from unisono._fencing.daemon.confirmation import Confirmer
-from unisono._fencing.daemon.control_server import ControlServer
 from unisono._fencing.daemon.decommissioning import is_final_stop
 from unisono._fencing.daemon.hook_monitor import HookMonitor
 from unisono._fencing.daemon.hook_service import HookService
@@ -27,6 +27,7 @@ from unisono._fencing.daemon.owners_file import StateDirectory
 from unisono._fencing.daemon.reachability import is_reachable
 from unisono._fencing.daemon.source_check import Peer, SourceCheck
 from unisono._fencing.daemon.virtd_peer import VirtdPeer
+from unisono._linux.control_server import ControlServer
 from unisono._linux.fencing_sources import Source, make_sources
 from unisono._linux.listen_socket import ListenError
 from unisono._runtime.blocking_calls import TooManyCalls
@@ -92,8 +93,7 @@ class ClusterMode:
         try:
             self._socket.parent.mkdir(mode=0o755, exist_ok=True)
             hook_service = HookService(self._group, self.hook)
-            self._server = ControlServer(self._socket, self._confirmer, hook_service)
-            coroutines.append(self._server.run())
+            self._server = serve_commands(self._socket, self._confirmer, hook_service)
         except (OSError, ListenError) as reason:
             self._log_message(
                 "cannot open the control socket; `unisono fence confirm` and the libvirt hook will "
@@ -110,12 +110,12 @@ class ClusterMode:
         await self.backend.close()
         if self._tasks:
             await asyncio.wait(self._tasks[:1], timeout=CLOSE_SECONDS_MAX)
+        if self._server is not None:
+            self._server.close()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         self.hook.close()
-        if self._server is not None:
-            self._server.close()
 
     async def _withdraw_hook(self) -> None:
         try:

@@ -11,6 +11,7 @@ from functools import partial
 from importlib.util import find_spec
 from itertools import chain
 from pathlib import Path
+from shutil import which
 from typing import Final, NamedTuple
 
 from unisono._base.config.diagnostics import ConfigErrors
@@ -26,8 +27,13 @@ from unisono._fencing.core.settings import (
 )
 from unisono._fencing.daemon.host_keys import HostKeys
 from unisono._fencing.wire.protocol import KEY_BYTES_MAX
-from unisono._linux.fencing_sources import read_fence_agents
+from unisono._linux.fencing_sources import Command, read_fence_agents
 from unisono._linux.key_file import MissingKeyFile, read_key_file, restrict_key_file
+from unisono._os.trusted_path import (
+    Role,
+    explain_distrust,
+)
+from unisono._runtime.host import warn_of_untrusted
 from unisono._runtime.sealed.keys import read_group_keys
 
 LIBVIRT_MISSING: Final = (
@@ -63,7 +69,8 @@ def read_configuration(path: Path, directory: Path, *, dry_run: bool = False) ->
         )
         raise ConfigErrors([f"cannot read {path}: {error.strerror}{hint}"]) from error
     settings, warnings = load(text, str(path), _resolve)
-    errors: list[str] = []
+    warnings += warn_of_untrusted(path)
+    errors = _check_confirm_command(settings, path)
     machines = [
         key
         for key_settings in settings.keys
@@ -98,9 +105,17 @@ def _read_host_keys(path: Path, shared_with_agents: set[bytes]) -> tuple[bytes, 
     if shared_with_agents.intersection(secrets):
         raise ConfigError(
             f"{path} holds a key that the fence agents have too: generate one for the hosts alone "
-            "with `unisono keygen -k FILE`"
+            "with `unisono auth keygen -k FILE`"
         )
     return secrets
+
+
+def _check_confirm_command(settings: FencingSettings, config_file: Path) -> list[str]:
+    if not (settings.cluster and settings.cluster.confirm_command):
+        return []
+    name = Command(settings.cluster.confirm_command).name
+    problems = (explain_distrust(each, Role.FILE) for each in (config_file, which(name)) if each)
+    return [f"cluster.confirm_command cannot be trusted: {each}" for each in problems if each]
 
 
 def _check_fence_agents(settings: FencingSettings) -> list[str]:

@@ -20,14 +20,11 @@ from unisono._fencing.core.schema import BACKENDS, LISTENERS
 from unisono._fencing.daemon.config_file import DEFAULT_FILE, Configuration, read_configuration
 from unisono._fencing.daemon.initial_config import add_config_options, write_initial_config
 from unisono._fencing.daemon.service import FencingService
-from unisono._fencing.daemon.state_format import check_state_format
-from unisono._linux.listen_socket import ListenError
+from unisono._fencing.daemon.state_format import STATE_FILES, check_state_format
 from unisono._linux.memory import disable_core_dumps
-from unisono._linux.qb.endpoint import Endpoint
 from unisono._runtime.arguments import DaemonParser, exit_statuses
 from unisono._runtime.daemon import STATUS_TRY_AGAIN, Daemon, RunningDaemon, StartupError
 from unisono._runtime.logs.log_messages import Level
-from unisono._runtime.status_server import StatusServer
 
 NAME: Final = "unisono-fenced"
 EXIT_STATUSES: Final = exit_statuses(
@@ -111,7 +108,7 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
         raise StartupError(f"{path} does not enable cluster mode")
     daemon.foreground = daemon.foreground or settings.foreground
     state_dir = daemon.instance.directory or daemon.start_directory / settings.state_dir
-    daemon.detach(str(state_dir), option="fence_virtd.state_dir")
+    daemon.detach(str(state_dir), option="fence_virtd.state_dir", files=STATE_FILES)
     try:
         check_state_format(state_dir, is_shared=daemon.instance.directory is not None)
     except StorageError as error:
@@ -157,29 +154,12 @@ async def _serve(
     status = None
     try:
         with running.handle_signals(service.stop, service.reload):
+            running.report_lost_sockets(service.stop)
             service.start()
-            status = _open_status(fenced_endpoint(instance), service, running)
+            status = running.serve_status(fenced_endpoint(instance), service.status)
             running.started(service.ready, service.work)
             return await service.stopped
     finally:
         if status is not None:
             status.close()
         await service.close()
-
-
-def _open_status(
-    endpoint: Endpoint, service: FencingService, running: RunningDaemon
-) -> StatusServer | None:
-    """Start the status server, or log a warning and return None if that fails."""
-    path = endpoint.path
-    assert path is not None
-    try:
-        path.parent.mkdir(mode=0o755, exist_ok=True)
-        return StatusServer(path, service.status)
-    except (OSError, ListenError) as error:
-        running.log.write(
-            Level.WARNING,
-            "MAIN",
-            f"Failed to open the status socket; metrics are unavailable: {error}",
-        )
-        return None

@@ -23,6 +23,7 @@ _LEVEL_1_FILES: Final = (
     "last-runs.json",
 )  # fmt: skip
 """What a daemon may have stored after it had failed to write `FILE_NAME`."""
+STATE_FILES: Final = (FILE_NAME, *_LEVEL_1_FILES)
 
 
 class _Format(Struct):

@@ -10,6 +10,7 @@ import errno
 import os
 import socket
 import stat
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from struct import Struct
@@ -17,6 +18,8 @@ from typing import Final
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
 from unisono._linux.credentials import pass_credentials
+from unisono._linux.listen_socket import PathSocket
+from unisono._os.trusted_path import Role, check_path
 
 BACKLOG: Final = 128
 _TIMEVAL: Final = Struct("@ll")
@@ -61,13 +64,13 @@ class Endpoint:
     def __str__(self) -> str:
         return f"@{self.name}" if self.path is None else str(self.path)
 
-    def listen(self, *, credentials: bool = False) -> socket.socket:
+    def listen(self, *, credentials: bool = False) -> PathSocket:
         """Return a non-blocking socket that listens at this endpoint.
 
         If `credentials` is true, accepted sockets receive SCM_CREDENTIALS from their first byte on.
         Raise OSError on failure, with EADDRINUSE if another server is running.
         """
-        listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+        listener = PathSocket()
         try:
             if self.path is not None:
                 self._remove_stale(self.path)
@@ -75,6 +78,7 @@ class Endpoint:
             listener.bind(self.address)
             if self.path is not None:
                 self.path.chmod(SOCKET_MODE)
+                listener.record_path(str(self.path))
             listener.listen(BACKLOG)
         except OSError as error:
             listener.close()
@@ -82,10 +86,10 @@ class Endpoint:
         return listener
 
     def unlink(self) -> None:
-        """Remove the socket file, if there is one."""
+        """Remove the socket file, unless a server is listening on it."""
         if self.path is not None:
             with contextlib.suppress(OSError):
-                self.path.unlink()
+                self._remove_stale(self.path)
 
     def connect(self, timeout_seconds: float) -> socket.socket:
         """Return a connected blocking socket with a timeout, or raise OSError."""
@@ -109,11 +113,26 @@ class Endpoint:
         except FileNotFoundError:
             return
         try:
-            self.connect(1.0).close()
+            with socket.socket(socket.AF_UNIX) as probe, contextlib.suppress(BlockingIOError):
+                probe.setblocking(False)  # a full backlog also means that a server is listening
+                probe.connect(self.address)
         except ConnectionRefusedError:
             path.unlink()
             return
         raise OSError(errno.EADDRINUSE, "another daemon is listening on this socket")
+
+
+@contextlib.contextmanager
+def shorten_path(path: Path) -> Iterator[Path]:
+    """Yield a path to the same file that fits into `sun_path`, even with a temporary suffix."""
+    if len(bytes(path) + b".12345678") < ADDRESS_BYTES:
+        yield path
+        return
+    descriptor = os.open(path.parent, os.O_PATH | os.O_DIRECTORY)
+    try:
+        yield Path(f"/proc/self/fd/{descriptor}/{path.name}")
+    finally:
+        os.close(descriptor)
 
 
 def _timeval(seconds: float) -> bytes:
@@ -168,16 +187,8 @@ def make_instance_directory(directory: Path) -> None:
 
 
 def check_instance_directory(directory: Path) -> None:
-    """Raise OSError unless `directory` is owned by us or root, and only its owner can write."""
+    """Raise OSError unless `directory` is a directory that no other user controls."""
     status = directory.lstat()
     if not stat.S_ISDIR(status.st_mode):
         raise NotADirectoryError(errno.ENOTDIR, f"{directory} is not a directory")
-    if status.st_uid not in (0, os.geteuid()):
-        raise PermissionError(
-            errno.EPERM,
-            f"{directory} is owned by uid {status.st_uid}, expected root or the current user",
-        )
-    if status.st_mode & 0o022:
-        raise PermissionError(
-            errno.EPERM, f"{directory} is writable by other users: run chmod go-w {directory}"
-        )
+    check_path(directory, Role.PRIVATE)

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 DUMPER_RESTART_SECONDS: Final = 10.0
 """Delay before a crash dumper that has exited is restarted."""
-_PRIORITIES: Final = {
+PRIORITIES: Final = {
     Level.TRACE: 8,
     Level.DEBUG: 7,
     Level.INFO: 6,
@@ -135,9 +135,9 @@ class BlackboxControl:
     def listener(self, level: Level, subsystem: str, text: str) -> None:
         """Record a formatted log line."""
         if self._is_enabled:
-            self._recorder.log(_PRIORITIES.get(level, 2), subsystem, text)
+            self._recorder.log(PRIORITIES.get(level, 2), subsystem, text)
         if self._saves and level >= Level.INFO:
-            self._saves.history.log(_PRIORITIES.get(level, 2), subsystem, text)
+            self._saves.history.log(PRIORITIES.get(level, 2), subsystem, text)
 
     def close(self, *, clean: bool) -> None:
         """Stop recording. Unless `clean` is set, the crash dumper writes a dump."""

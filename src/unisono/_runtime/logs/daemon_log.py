@@ -54,9 +54,13 @@ class DaemonLog:
         node_id: int = 0,
         clock: Callable[[], float] = time.monotonic,
         syslog_socket: str = SYSLOG_SOCKET,
+        stderr_format: logging.Formatter | None = None,
+        text_chars_max: int = LOG_TEXT_CHARACTERS_MAX,
     ) -> None:
         """Open the targets. Raises OSError for an unusable log file, but not for absent syslog."""
         self._name = name
+        self._stderr_format = stderr_format
+        self._text_chars_max = text_chars_max
         self._node_id = node_id
         self._syslog_socket = syslog_socket
         self._rate_limit = RateLimit(clock)
@@ -96,7 +100,7 @@ class DaemonLog:
         logger = self._logger(subsystem)
         if level >= logger.level:
             file, line, function, _ = logger.findCaller(stacklevel=stacklevel + 1)
-            truncated = text[:LOG_TEXT_CHARACTERS_MAX]
+            truncated = text[: self._text_chars_max]
             logger.handle(LogRecord(subsystem, level, file, line, truncated, (), None, function))
 
     def log_exception(self, subsystem: str, error: BaseException) -> None:
@@ -271,7 +275,7 @@ class DaemonLog:
             handler.baseFilename = name
             handler.setFormatter(file_formatter(settings, self._node_id, self._name))
         else:
-            handler.setFormatter(stream_formatter(settings, self._node_id))
+            handler.setFormatter(self._stderr_format or stream_formatter(settings, self._node_id))
 
     def _new_logger(self, route: dict[str, Level]) -> Logger:
         min_level = min(route.values(), default=_DISABLED_LEVEL)

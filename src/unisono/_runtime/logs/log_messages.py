@@ -234,7 +234,7 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
         _WARNING,
         "CFG",
         "Totem or quorum settings differ from the rest of the cluster on these nodes: {text}. "
-        "Make corosync.conf identical on all nodes, then run `unisono reload`",
+        "Make corosync.conf identical on all nodes, then run `unisono admin reload`",
     ),
     LogEvent.STOPPING: LogMessage(_NOTICE, "MAIN", "{text}"),
     LogEvent.PRIORITY_REFUSED: LogMessage(_WARNING, "MAIN", "Could not raise the priority: {text}"),

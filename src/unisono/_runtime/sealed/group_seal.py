@@ -12,6 +12,8 @@ in any order, and only if it is newer than the proof that admitted its sender.
 
 A process keeps its own key when the shared key is rotated, so that no message is lost. Its proofs
 then begin with that key, encrypted under the new shared key, for peers that never had the old one.
+Once every peer has proved itself with the new shared key, `renew` derives the process's key from
+that, which shuts out whoever knows only the old one. Receivers find the change by trial.
 """
 
 from collections.abc import Collection, Sequence
@@ -42,6 +44,7 @@ OVERHEAD_BYTES: Final = _HEAD.size + _TAG_BYTES
 _KEY_BYTES: Final = 32
 _REKEYED: Final = bytes([REKEYED_PROOF])
 _WRAPPED_END: Final = 1 + _KEY_BYTES + _TAG_BYTES
+_FORGED: Final = "message authentication failed: wrong key or corrupted data"
 Process = tuple[int, int]
 """A node ID and a PID."""
 
@@ -49,7 +52,7 @@ Process = tuple[int, int]
 class _Sender:
     """The decryption state of an authenticated sender."""
 
-    __slots__ = ("cipher", "datagrams", "last", "salt")
+    __slots__ = ("cipher", "datagrams", "former", "last", "proof", "renewed_at", "salt")
 
     def __init__(self, salt: bytes, cipher: AESGCM, counter: int) -> None:
         self.salt = salt
@@ -57,6 +60,10 @@ class _Sender:
         self.datagrams = ReplayWindow(REORDERING_MAX, counter)
         self.last = 0
         """The counter of the last accepted message."""
+        self.former, self.renewed_at = cipher, 0
+        """The cipher before a renewal, and the counter below which it may still be in use."""
+        self.proof = b"", b""
+        """The ciphertext and associated data that show which shared key the sender uses."""
 
 
 class GroupSeal:
@@ -80,6 +87,22 @@ class GroupSeal:
     def rekey(self, secrets: Sequence[bytes]) -> None:
         """Replace the keys with which this process proves itself and admits new senders."""
         self._roots = [hmac_sha256(self._purpose, secret) for secret in secrets]
+        self._may_renew = True
+
+    def renew(self) -> bool:
+        """Move to the first shared key if all senders use it. Return True if that is a change."""
+        if not self._may_renew:
+            return False
+        self._may_renew, root = False, self._roots[0]
+        if (key := _derive(root, self._me, self._salt)) == self._own_key:
+            return False
+        try:
+            for sender, state in self._senders.items():
+                _decrypt(AESGCM(_derive(root, sender, state.salt)), *state.proof)
+        except WireError:
+            return False
+        self._own_key, self._own = key, AESGCM(key)
+        return True
 
     # -- Sending -----------------------------------------------------------------------------------
 
@@ -121,7 +144,10 @@ class GroupSeal:
             raise WireError(f"message from unauthenticated process {sender[1]} on node {sender[0]}")
         if counter <= state.last:
             raise WireError(f"replayed message: counter {counter}, expected more than {state.last}")
-        data = _decrypt(state.cipher, message, b"")
+        try:
+            data = _decrypt(state.cipher, message, b"")
+        except WireError:
+            data = self._open_renewed(message, sender, b"")
         state.last = counter
         return data
 
@@ -134,10 +160,26 @@ class GroupSeal:
         counter = _read_head(datagram, DATAGRAM)[2]
         if (state := self._senders.get(sender)) is None:
             raise WireError(f"process {sender[1]} on node {sender[0]} has not authenticated")
-        data = _decrypt(state.cipher, datagram, self._salt)
+        try:
+            data = _decrypt(state.cipher, datagram, self._salt)
+        except WireError:
+            data = self._open_renewed(datagram, sender, self._salt)
         if not state.datagrams.accept(counter):
             raise WireError(f"replayed datagram: counter {counter} is too old or has been seen")
         return data
+
+    def _open_renewed(self, message: bytes, sender: Process, covered: bytes) -> bytes:
+        """Decrypt the first message after a renewal, or one that it has overtaken."""
+        state, counter = self._senders[sender], _HEAD.unpack_from(message)[2]
+        if counter < state.renewed_at:
+            return _decrypt(state.former, message, covered)
+        for root in self._roots:
+            cipher = AESGCM(_derive(root, sender, state.salt))
+            with suppress(WireError):
+                data = _decrypt(cipher, message, covered)
+                state.former, state.cipher, state.renewed_at = state.cipher, cipher, counter
+                return data
+        raise WireError(_FORGED)
 
     def admit(self, message: bytes, sender: Process, challenge: bytes) -> bytes:
         """Verify a proof, accept its sender from now on, and return the proof's data.
@@ -148,10 +190,19 @@ class GroupSeal:
         wrapped = b""
         if message[:1] == _REKEYED:
             wrapped, message = message[1:_WRAPPED_END], message[_WRAPPED_END:]
+        data = self._verify(message, wrapped, sender, challenge)
+        outer = message[: _HEAD.size] + wrapped, challenge + _REKEYED
+        self._senders[sender].proof = outer if wrapped else (message, challenge)
+        self._may_renew = True
+        return data
+
+    def _verify(self, message: bytes, wrapped: bytes, sender: Process, challenge: bytes) -> bytes:
         _, salt, counter = _read_head(message, PROOF)
         state = self._senders.get(sender)
         if state is not None and state.salt == salt:
-            return _decrypt(state.cipher, message, challenge)
+            with suppress(WireError):
+                return _decrypt(state.cipher, message, challenge)
+            return self._open_renewed(message, sender, challenge)
         for root in self._roots:
             cipher = AESGCM(_derive(root, sender, salt))
             with suppress(WireError):
@@ -167,6 +218,7 @@ class GroupSeal:
         """Discard all other senders, so that a process that reuses a PID must authenticate."""
         for departed in self._senders.keys() - processes:
             del self._senders[departed]
+            self._may_renew = True
 
 
 def _derive(root: bytes, process: Process, salt: bytes) -> bytes:
@@ -189,4 +241,4 @@ def _decrypt(cipher: AESGCM, message: bytes, covered: bytes) -> bytes:
     try:
         return cipher.decrypt(head[-12:], message[_HEAD.size :], head + covered)
     except InvalidTag:
-        raise WireError("message authentication failed: wrong key or corrupted data") from None
+        raise WireError(_FORGED) from None

@@ -17,7 +17,7 @@ def read_group_keys(path: Path) -> tuple[bytes, ...]:
     try:
         keys = [_read_key(path)]
     except MissingKeyFile as error:
-        hint = f"copy it from another node, or generate it with `unisono keygen -k {path}`"
+        hint = f"copy it from another node, or generate it with `unisono auth keygen -k {path}`"
         raise ConfigError(f"{error}: {hint}") from error
     for other in (next_path(path), previous_path(path)):
         with suppress(MissingKeyFile):

@@ -70,6 +70,7 @@ class SealedMembers:
         self._waits_for_nonces = True
         """Whether to wait for all members' nonces before sending a proof."""
         self._must_close = False
+        self._renews = False
 
     @property
     def is_complete(self) -> bool:
@@ -91,6 +92,16 @@ class SealedMembers:
     def rekey(self, secrets: Sequence[bytes]) -> None:
         """Use other group keys for future proofs. Members that have authenticated stay valid."""
         self._seal.rekey(secrets)
+
+    def rotate(self, secrets: Sequence[bytes]) -> None:
+        """Like `rekey`, but also encrypt with the first key as soon as all members use it.
+
+        Peers of release 0.2.0 cannot follow that.
+        """
+        self.rekey(secrets)
+        self._renews, self._covered = True, None
+        if self.unauthenticated:  # a member may have been excluded for want of its key
+            self._is_nonce_sent = False
 
     def prepare_view(self, members: Collection[Process]) -> None:
         """Prepare a new nonce if the upcoming view has new members. Call this before `view`."""
@@ -143,6 +154,8 @@ class SealedMembers:
         if not self._is_nonce_sent:
             self._is_nonce_sent = True
             return NONCE + self._phase + self._nonce + self._hello
+        if self._renews and self.is_complete and self._seal.renew():
+            self._covered = None  # even in an idle group, peers follow before the keys change again
         challenge = self._group.challenge
         is_ready = self._group.is_challenged or not self._waits_for_nonces
         if self._is_nonce_delivered and is_ready and self._covered != challenge:

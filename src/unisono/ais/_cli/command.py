@@ -141,7 +141,7 @@ def _audit(options: argparse.Namespace) -> int:
     if file is None and (instance := find_instance(options.instance)):
         raise UsageError(
             "the default audit log belongs to the system-wide daemon: specify the log file of "
-            f"the daemon in {instance} (`unisono run` calls it aisd.log)"
+            f"the daemon in {instance} (`unisono dev run` calls it aisd.log)"
         )
     for line in read_audit(file, options.lines, follow=options.follow, only_denied=options.denied):
         print(json.dumps(line) if options.json else _format_record(line), flush=options.follow)

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from unisono._base.config.diagnostics import ConfigErrors
 from unisono._base.errors import ConfigError
 from unisono._base.limits import CONFIG_BYTES_MAX
-from unisono._runtime.host import SystemResolver
+from unisono._runtime.host import SystemResolver, warn_of_untrusted
 from unisono._runtime.sealed.keys import read_group_keys
 from unisono.ais._services.configuration import load
 from unisono.ais._services.settings import DaemonSettings
@@ -39,6 +39,7 @@ def read_configuration(path: Path, directory: Path) -> Configuration:
     except OSError as error:
         raise ConfigErrors([f"cannot read {path}: {error.strerror}"]) from error
     settings, warnings = load(text, str(path), SystemResolver())
+    warnings += warn_of_untrusted(path)
     if settings.state_dir:
         settings = settings._replace(state_dir=str(directory / settings.state_dir))
     try:

@@ -12,7 +12,7 @@ from unisono.ais._wire.versions import CLIENT_LEVELS, GROUP_PROTOCOL
 from unisono.replicated._log import describe_cluster
 
 ONE_OF_TWO: Final = (
-    "If the other node is gone for good, stop this daemon and use `unisono store force-new-cluster`"
+    "If the other node is gone for good, stop this daemon and use `unisono admin force-new-cluster`"
 )
 NEW_STATE_WARNING_NS: Final = 7 * 86_400 * SECOND
 """How long the status warns of a new state, unless `ais.state_id` confirms it."""
@@ -72,6 +72,8 @@ def describe_health(
     warnings = [*mismatches, *_list_warnings(health)]
     if cluster and cluster.warning:
         warnings.append(cluster.warning)
+    if shared and driver and (delay := shared.leases.describe_delay()):
+        warnings.append(delay)
     if shared and origin.time and shared.required_state_id != health["state_id"]:
         if shared.state.context.timestamp - origin.time < NEW_STATE_WARNING_NS:
             warnings.append(_warn_of_new_state(origin))

@@ -10,7 +10,7 @@ from contextlib import suppress
 from math import ceil, inf
 from typing import Final
 
-from unisono._base.errors import ClusterError
+from unisono._base.errors import UnisonoError
 from unisono._base.holds import RENEWALS_PER_LEASE
 from unisono._base.ids import SECOND
 from unisono._base.lease_timing import (
@@ -73,7 +73,8 @@ class Leases:
     async def follow_ring(self, read_exclusion_seconds: Callable[[], Awaitable[float]]) -> None:
         """Keep the default up to date, until cancelled."""
         while True:
-            with suppress(ClusterError):
+            # Over libqb, the query needs a new connection and may need a new thread (RuntimeError).
+            with suppress(UnisonoError, OSError, RuntimeError):
                 self._exclusion_seconds = await read_exclusion_seconds() or self._exclusion_seconds
             await asyncio.sleep(READING_SECONDS)
 
@@ -146,6 +147,14 @@ class Leases:
             }
             if overdue and self._state.may_expire(self._node):
                 self._write(OperationType.EXPIRE, encode(dict[ConnectionId, int], overdue))
+
+    def describe_delay(self) -> str:
+        """Return for how long no lock is granted because data may be lost, or an empty string."""
+        lease = self._state.locks.leases.get(FORGOTTEN)
+        if lease is None or (FORGOTTEN, lease) not in self._seen or self.serving_since == inf:
+            return ""
+        seconds = max(self._find_end(FORGOTTEN, lease) - asyncio.get_running_loop().time(), 0)
+        return f"no lock is granted for {seconds:.0f} s, until earlier holders must have stopped"
 
     def _has_exited(self, connection: ConnectionId) -> bool:
         """Return True if a local holder has exited since its connection was lost."""

@@ -16,10 +16,10 @@ from typing import Final
 
 from unisono._base.errors import ConfigError, StorageError, UnisonoError
 from unisono._base.version import VERSION
-from unisono._client.discovery import AIS_STATUS_SOCKET, ais_endpoint
+from unisono._client.discovery import ais_endpoint, ais_status_endpoint
 from unisono._linux.atomic_file import create_directory
-from unisono._linux.listen_socket import ListenError
 from unisono._linux.memory import disable_core_dumps
+from unisono._os.trusted_path import Role, explain_distrust
 from unisono._runtime.arguments import DaemonParser, exit_statuses
 from unisono._runtime.blocking_calls import BlockingCalls
 from unisono._runtime.daemon import (
@@ -33,7 +33,6 @@ from unisono._runtime.daemon import (
 )
 from unisono._runtime.file_reload import reload_file
 from unisono._runtime.logs.log_messages import Level
-from unisono._runtime.status_server import StatusServer
 from unisono.ais._daemon.config_file import DEFAULT_FILE, Configuration, read_configuration
 from unisono.ais._daemon.service import AisService, LogFunction
 from unisono.ais._daemon.storage import STATE_DIR, find_state_dir
@@ -100,6 +99,10 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
     state_dir = daemon.instance.directory or find_state_dir(settings, socket.parent) or STATE_DIR
     with suppress(OSError):  # the service reports this if it needs the directory
         create_directory(state_dir)
+    if problem := explain_distrust(state_dir, Role.DIRECTORY):
+        if settings.is_durable:
+            raise StartupError(f"state directory {state_dir}: {problem}", STATUS_NO_STATE_DIR)
+        state_dir = socket.parent  # it is needed only for dumps
     return daemon.serve(serve, settings.logging, state_dir=state_dir)
 
 
@@ -123,14 +126,8 @@ async def _serve(
     status = None
     try:
         with running.handle_signals(process.stop, process.hang_up):
-            try:
-                status = StatusServer(socket.with_name(AIS_STATUS_SOCKET), service.status)
-            except (OSError, ListenError) as error:
-                log.write(
-                    Level.WARNING,
-                    "MAIN",
-                    f"Failed to open the status socket; metrics are unavailable: {error}",
-                )
+            running.report_lost_sockets(process.stop)
+            status = running.serve_status(ais_status_endpoint(socket.parent), service.status)
             running.started(service.ready, service.work)
             return await process.run()
     finally:

@@ -31,6 +31,7 @@ from unisono.ais._daemon.members import CLM_REQUESTS, Members
 from unisono.ais._daemon.sealed_group import AisNode
 from unisono.ais._daemon.shared_state import SharedState
 from unisono.ais._daemon.storage import MEMORY_ONLY, check_directory, find_state_dir
+from unisono.ais._daemon.supervision import supervise
 from unisono.ais._daemon.user_names import UserNames
 from unisono.ais._limits import AIS_QUEUED_BYTES_PER_USER_MAX, AIS_REQUESTS_PER_CONNECTION_MAX
 from unisono.ais._services.audit import AuditLog
@@ -169,7 +170,7 @@ class AisService:
         if len(nodes) < 2:
             return
         if not await self._calls.run(self._host.has_quorum_provider, self._instance):
-            text = "The ring has no quorum provider, so two partitions could grant the same lock"
+            text = "The ring has no quorum provider, so clients may learn of a partition late"
             self._log(Level.WARNING, f"{text}; set quorum.provider")
         if self._settings.allow_insecure_ring:
             return
@@ -201,14 +202,17 @@ class AisService:
         on_admitted = self._names.on_admitted if has_names else self._on_admitted
         self._admission = self._host.admission(self._path, ident, on_admitted, self._on_rejected)
         self._configure_admission(settings)
-        flush_task = asyncio.create_task(self._flush_audit())
         try:
             self._problem = "the daemon is loading its state"
-            await self._state.run(
-                sealed, settings.group, settings.nodes or None, self._state_dir, self._on_started
-            )
+            with supervise(self._flush_audit()):
+                await self._state.run(
+                    sealed,
+                    settings.group,
+                    settings.nodes or None,
+                    self._state_dir,
+                    self._on_started,
+                )
         finally:
-            flush_task.cancel()
             self._admission.close()
             for client in tuple(self._clients.values()):
                 client.end(CsError.LIBRARY, "the AIS daemon is shutting down")

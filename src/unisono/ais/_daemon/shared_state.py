@@ -36,6 +36,7 @@ from unisono.ais._daemon.reasons import (
 from unisono.ais._daemon.ring_probe import RingProbe
 from unisono.ais._daemon.sealed_group import AisNode
 from unisono.ais._daemon.storage import describe_daemons
+from unisono.ais._daemon.supervision import supervise
 from unisono.ais._limits import AIS_BATCH_BYTES_MAX, AIS_DEFERRED_OUTPUTS_MAX
 from unisono.ais._services.cost import is_costly, weigh
 from unisono.ais._services.nodes import find_rule
@@ -324,26 +325,25 @@ class SharedState:
         )
         driver.on_status, self._node = self._on_status, node
         stall_timeout = self.leases.stall_timeout = await node.read_stall_timeout()
-        tasks = [
-            asyncio.create_task(self.divergence.run(self._is_leader)),
-            asyncio.create_task(self._probe.run(stall_timeout)),
-            asyncio.create_task(self.leases.follow_ring(node.node._exclusion_seconds)),
-            asyncio.create_task(self.leases.expire()),
-        ]
+        jobs = supervise(
+            self.divergence.run(self._is_leader),
+            self._probe.run(stall_timeout),
+            self.leases.follow_ring(node.node._exclusion_seconds),
+            self.leases.expire(),
+        )
         try:
-            async with driver.run(node, group), serve_admin_socket(state_dir, driver):
-                on_started()
-                # After a normal exit from the block, the driver writes a final snapshot.
-                with suppress(asyncio.CancelledError):
-                    await self._keep_sending()
+            with jobs:
+                async with driver.run(node, group), serve_admin_socket(state_dir, driver):
+                    on_started()
+                    # After a normal exit from the block, the driver writes a final snapshot.
+                    with suppress(asyncio.CancelledError):
+                        await self._keep_sending()
             raise asyncio.CancelledError
         except UnsupportedLevel as error:
             raise UnsupportedLevel(error.level, error.supported, driver.stored_release) from None
         finally:
             self.driver = None
             self.has_quorum = False
-            for task in tasks:
-                task.cancel()
             self._timer.cancel()
             if self._renewal_timer is not None:
                 self._renewal_timer.cancel()

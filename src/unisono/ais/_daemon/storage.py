@@ -1,7 +1,6 @@
 """The daemon's state directory, and the replica that uses it."""
 
 import os
-import stat
 from pathlib import Path
 from typing import Final
 
@@ -9,6 +8,7 @@ from unisono._base.errors import StorageError
 from unisono._base.inline_calls import run_inline
 from unisono._client.discovery import AIS_RUN_DIR
 from unisono._linux.atomic_file import create_directory
+from unisono._os.trusted_path import Role, explain_distrust
 from unisono.ais._services.daemons import DaemonProcess, Daemons
 from unisono.ais._services.settings import DaemonSettings
 from unisono.replicated._log import (
@@ -39,24 +39,14 @@ def check_directory(directory: Path) -> None:
         problem = f"cannot be created ({error.strerror})"
     else:
         if directory.is_dir() and os.access(directory, os.R_OK | os.W_OK | os.X_OK):
-            _check_permissions(directory)
+            if problem := explain_distrust(directory, Role.PRIVATE):
+                raise StorageError(f"cannot trust the state directory {directory}: {problem}")
             return
         problem = "is not a writable directory"
     raise StorageError(
         f"the state directory {directory} {problem}: create it for uid {os.geteuid()}, set "
         "ais.state_dir, or set ais.storage to memory if the data may be lost"
     )
-
-
-def _check_permissions(directory: Path) -> None:
-    """Refuse a directory in which another user could replace the state, including its policies."""
-    status = directory.stat()
-    if status.st_mode & stat.S_IWOTH or status.st_uid not in (0, os.geteuid()):
-        raise StorageError(
-            f"the state directory {directory} can be modified by other users (owner uid "
-            f"{status.st_uid}, mode {stat.S_IMODE(status.st_mode):o}): give it to uid "
-            f"{os.geteuid()} with mode 700"
-        )
 
 
 def describe_daemons(view: ViewRecord) -> Daemons:

@@ -3,11 +3,11 @@
 from collections.abc import Callable
 from typing import Final
 
+from unisono._base.config.block import Block
 from unisono._base.config.diagnostics import Diagnostics
 from unisono._base.config.grammar import Location, ParsedFile, Section, parse, printable
 from unisono._base.config.key_map import read_key_map, suggest_name
 from unisono._base.config.logs import logging_settings
-from unisono._base.config.repeated_keys import describe_repeat
 from unisono._base.config.settings import LoggingSettings
 from unisono.ais._limits import AIS_NAME_BYTES_MAX, AIS_POLICY_ENTRIES_MAX
 from unisono.ais._services.context import RequestError
@@ -50,59 +50,17 @@ def _read_admitted(text: str, accounts: Accounts) -> Entry:
     return entry
 
 
-class _Block:
-    """The values of one section. For a key that is not repeatable, the last value wins."""
-
-    def __init__(self, path: str, report: Diagnostics) -> None:
-        self._rows = SECTIONS[path].keys
-        self._path = path
-        self._report = report
-        self._values: dict[str, int | str] = {}
-        self._occurrences: dict[str, list[tuple[str, Location]]] = {}
-
-    def add(self, section: Section) -> None:
-        """Merge another occurrence of this section."""
-        for entry in section.entries:
-            key_path = f"{self._path}.{printable(entry.key)}"
-            row = self._rows.get(entry.key)
-            if row is None:
-                hint = suggest_name(entry.key, self._rows)
-                self._report.error(entry.location, key_path, f"unknown key{hint}")
-            elif (value := row.parse(entry.value)) is None:
-                reason = f"found {printable(entry.value)}; allowed: {row.allowed}"
-                self._report.error(entry.location, key_path, reason)
-            else:
-                if entry.key in self._values and entry.key not in _REPEATABLE:
-                    first = self._occurrences[entry.key][-1][1]
-                    reason = describe_repeat(first, entry.location, entry.value)
-                    self._report.warning(entry.location, key_path, reason)
-                self._values[entry.key] = value
-                self._occurrences.setdefault(entry.key, []).append((entry.value, entry.location))
-
-    def text(self, name: str) -> str:
-        """Return the key's value or default as a string."""
-        value = self._values.get(name, self._rows[name].default)
-        return "" if value is None else str(value)
-
-    def number(self, name: str) -> int:
-        """Return the key's value or default as an integer."""
-        return int(self._values.get(name, self._rows[name].default or 0))
-
-    def entries(self, name: str, read: Callable[[str, Accounts], Entry], accounts: Accounts,
-        default: tuple[Entry, ...]) -> tuple[Entry, ...]:  # fmt: skip
-        """Parse all values of a repeatable key as policy entries."""
-        entries_read = []
-        for text, location in self._occurrences.get(name, ()):
-            try:
-                entries_read.append(read(text, accounts))
-            except ValueError as error:
-                self._report.error(
-                    location, f"{self._path}.{name}", f"found {printable(text)}: {error}"
-                )
-        if len(entries_read) > AIS_POLICY_ENTRIES_MAX:
-            reason = f"too many entries: {len(entries_read)} (maximum {AIS_POLICY_ENTRIES_MAX})"
-            self._report.error(self._occurrences[name][-1][1], f"{self._path}.{name}", reason)
-        return tuple(entries_read) or default
+def _fill(block: Block, section: Section) -> Block:
+    """Merge an occurrence of a section into its block."""
+    for entry in section.entries:
+        key, location = entry.key, entry.location
+        if (row := block.rows.get(key)) is None:
+            reason = f"unknown key{suggest_name(key, block.rows)}"
+        else:
+            reason = block.add(row, key, entry.value, location, may_repeat=key in _REPEATABLE)
+        if reason:
+            block.report.error(location, f"{block.path}.{printable(key)}", reason)
+    return block
 
 
 class _Reader:
@@ -110,13 +68,32 @@ class _Reader:
         self._report = report
         self._accounts = accounts
         self._logging = ParsedFile(Section("", parsed.sections[0].location, []))
-        self._blocks = {path: _Block(path, report) for path in ("ais", "quota")}
+        self._blocks = {path: self._block(path) for path in ("ais", "quota")}
         self._namespaces: dict[bytes, Namespace] = {}
         self._locations: dict[bytes, Location] = {}
         self._rules: dict[int, NodeRule] = {}
         for section in parsed.sections:
             self._add_section(section)
         self._check_policies()
+
+    def _block(self, path: str) -> Block:
+        return Block(path, SECTIONS[path].keys, self._report)
+
+    def _entries(
+        self, block: Block, name: str, read: Callable[[str, Accounts], Entry]
+    ) -> tuple[Entry, ...]:
+        """Parse all values of a repeatable key as policy entries."""
+        entries = []
+        for _, text, location in (each for each in block.all if each[0] == name):
+            try:
+                entries.append(read(text, self._accounts))
+            except ValueError as error:
+                reason = f"found {printable(text)}: {error}"
+                self._report.error(location, f"{block.path}.{name}", reason)
+        if len(entries) > AIS_POLICY_ENTRIES_MAX:
+            reason = f"too many entries: {len(entries)} (maximum {AIS_POLICY_ENTRIES_MAX})"
+            block.error(name, reason)
+        return tuple(entries)
 
     def _check_policies(self) -> None:
         """Report policy entries that can never apply, which depends on all `node` sections."""
@@ -130,7 +107,7 @@ class _Reader:
         if section.path.partition(".")[0] == LOGGING:
             self._logging.sections.append(section)
         elif section.path in self._blocks:
-            self._blocks[section.path].add(section)
+            _fill(self._blocks[section.path], section)
         elif section.path == "namespace":
             self._add_namespace(section)
         elif section.path == "node":
@@ -142,8 +119,7 @@ class _Reader:
             self._report.error(entry.location, printable(entry.key), "key outside of any section")
 
     def _add_namespace(self, section: Section) -> None:
-        block = _Block(section.path, self._report)
-        block.add(section)
+        block = _fill(self._block(section.path), section)
         prefix = block.text("prefix").encode(errors="surrogateescape")
         if not 0 < len(prefix) <= AIS_NAME_BYTES_MAX:
             reason = f"found {len(prefix)} bytes; allowed: 1..{AIS_NAME_BYTES_MAX}"
@@ -157,14 +133,13 @@ class _Reader:
         self._locations[prefix] = section.location
         self._namespaces[prefix] = Namespace(
             prefix,
-            block.entries("create", read_conditions, self._accounts, _EVERYBODY),
-            block.entries("policy", read_entry, self._accounts, ()),
+            self._entries(block, "create", read_conditions) or _EVERYBODY,
+            self._entries(block, "policy", read_entry),
             block.text("hidden") == "yes",
         )
 
     def _add_node(self, section: Section) -> None:
-        block = _Block(section.path, self._report)
-        block.add(section)
+        block = _fill(self._block(section.path), section)
         node = block.number("nodeid")
         if node in self._rules:
             self._report.error(
@@ -191,7 +166,7 @@ class _Reader:
         )
         return DaemonSettings(
             common,
-            ais.entries("admit", _read_admitted, self._accounts, ROOT_ONLY),
+            self._entries(ais, "admit", _read_admitted) or ROOT_ONLY,
             ais.text("key_file"),
             ais.text("allow_insecure_ring") == "yes",
             ais.text("instance"),

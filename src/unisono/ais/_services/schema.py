@@ -62,7 +62,7 @@ SECTIONS: Final[dict[str, SectionSchema]] = {
             ),
             text(
                 "key_file",
-                "Key shared by the daemons of all nodes. Generate it with `unisono keygen -k "
+                "Key shared by the daemons of all nodes. Generate it with `unisono auth keygen -k "
                 "FILE`.",
                 default="/etc/unisono-aisd.key",
             ),

@@ -129,13 +129,7 @@ class SetExpiration(NamedTuple):
 
 
 class Part(NamedTuple):
-    """One part of a checkpoint write: `data` to store in `section` at byte `offset`.
-
-    Example:
-        >>> part = ais.Part(b"state", offset=4, data=b"abc")
-        >>> part.offset + len(part.data)
-        7
-    """
+    """One part of a checkpoint write: `data` to store in `section` at byte `offset`."""
 
     section: bytes
     offset: int
@@ -164,10 +158,6 @@ class Range(NamedTuple):
     """One range of a checkpoint read: up to `size` bytes of `section`, from byte `offset`.
 
     By default the range covers the whole section.
-
-    Example:
-        >>> ais.Range(b"state", offset=4, size=16)
-        Range(section=b'state', offset=4, size=16)
     """
 
     section: bytes

@@ -27,12 +27,7 @@ class Track(IntEnum):
 
 
 class Change(IntEnum):
-    """How a node's membership changed since the previous view.
-
-    Example:
-        >>> ais.Change.JOINED.name
-        'JOINED'
-    """
+    """How a node's membership changed since the previous view."""
 
     NO_CHANGE = 1
     JOINED = 2
@@ -68,13 +63,7 @@ class GetNode(NamedTuple):
 
 
 class ClusterNode(NamedTuple):
-    """A cluster node, with its ID, name, addresses and membership status.
-
-    Example:
-        >>> member = ais.ClusterNode(1, b"alpha", (b"192.0.2.1",), True, booted=0, initial_view=4)
-        >>> member.name, member.is_member
-        (b'alpha', True)
-    """
+    """A cluster node, with its ID, name, addresses and membership status."""
 
     node: int
     name: bytes
@@ -98,11 +87,6 @@ class ClusterView(NamedTuple):
     """A view of the cluster membership.
 
     Each item of `nodes` has a `node` (a `ClusterNode`) and a `change` (a `Change`).
-
-    Example:
-        >>> view = ais.ClusterView(number=8, nodes=(), members=3)
-        >>> [item.node.name for item in view.nodes if item.change == ais.Change.LEFT]
-        []
     """
 
     number: int

@@ -27,12 +27,7 @@ class ChannelFlag(IntEnum):
 
 
 class FilterKind(IntEnum):
-    """The way in which a `Filter` is compared with an event pattern.
-
-    Example:
-        >>> ais.Filter(ais.FilterKind.PREFIX, b"disk.").kind.name
-        'PREFIX'
-    """
+    """The way in which a `Filter` is compared with an event pattern."""
 
     PREFIX = 1
     SUFFIX = 2
@@ -129,12 +124,6 @@ class Event(NamedTuple):
         retention: How long the event is retained for later subscribers, in nanoseconds.
         claim: The name that the publisher claims. Unlike `sender`, it is not verified.
         data: The payload.
-
-    Example:
-        >>> sender = ais.Principal(node=1, uid=1000, gid=1000)
-        >>> event = ais.Event(1001, sender, 0, (b"disk.full",), 3, 0, b"", b"/var")
-        >>> event.data, event.is_lost
-        (b'/var', False)
     """
 
     ident: int

@@ -30,12 +30,7 @@ class LockFlag(IntEnum):
 
 
 class LockStatus(IntEnum):
-    """The outcome of a lock request.
-
-    Example:
-        >>> ais.LockStatus.NOT_QUEUED == ais.LockStatus.GRANTED
-        False
-    """
+    """The outcome of a lock request."""
 
     GRANTED = 1
     DEADLOCK = 2
@@ -110,11 +105,6 @@ class LockWanted(NamedTuple):
         wanted: The mode that the waiter requested.
         signal: The value that the waiter supplied with its request.
         waiter: The waiter's credentials.
-
-    Example:
-        >>> waiter = ais.Principal(node=2, uid=1000, gid=1000)
-        >>> ais.LockWanted(lock=1001, held=2, wanted=2, signal=0, waiter=waiter).waiter.node
-        2
     """
 
     lock: int

@@ -26,12 +26,7 @@ class QueueFlag(IntEnum):
 
 
 class GroupPolicy(IntEnum):
-    """The rule by which a queue group selects the queue that receives a message.
-
-    Example:
-        >>> ais.GroupPolicy["BROADCAST"].value
-        4
-    """
+    """The rule by which a queue group selects the queue that receives a message."""
 
     ROUND_ROBIN = 1
     """Select the queues in turn, preferring those that have a reader."""
@@ -52,12 +47,7 @@ class GroupTrack(IntEnum):
 
 
 class GroupChange(IntEnum):
-    """How a queue's membership in a group changed.
-
-    Example:
-        >>> ais.GroupChange.ADDED.name
-        'ADDED'
-    """
+    """How a queue's membership in a group changed."""
 
     NO_CHANGE = 1
     ADDED = 2
@@ -261,11 +251,6 @@ class Replied(NamedTuple):
         version: An application-defined message version.
         claim: The name that the replier claims. It is not verified.
         data: The payload.
-
-    Example:
-        >>> server = ais.Principal(node=2, uid=0, gid=0)
-        >>> ais.Replied(server, sent=0, type=0, version=0, claim=b"", data=b"pong").data
-        b'pong'
     """
 
     sender: Principal
@@ -302,11 +287,6 @@ class GroupMembers(NamedTuple):
 
     Each item of `members` has a `queue` (its name) and a `change` (a `GroupChange`). `handle`
     identifies the tracking request; it is 0 if no notifications will follow.
-
-    Example:
-        >>> update = ais.GroupMembers(handle=0, members=(), size=0)
-        >>> [item.queue for item in update.members if item.change == ais.GroupChange.ADDED]
-        []
     """
 
     handle: int

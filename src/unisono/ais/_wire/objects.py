@@ -49,10 +49,6 @@ class Kind(IntEnum):
     """The kind of a named AIS object.
 
     Each kind has its own namespace, except that queues and groups share one.
-
-    Example:
-        >>> ais.Kind.CHECKPOINT.name
-        'CHECKPOINT'
     """
 
     CHECKPOINT = 1

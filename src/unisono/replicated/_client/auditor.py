@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, Final
 
-from unisono._base.errors import CommitUnknown, UnisonoError
+from unisono._base.errors import CommitUnknown, UnisonoError, UsageError
 from unisono.replicated._client.session import Session
 from unisono.replicated._limits import HISTORY_BYTES_MIN, STEPS_PER_VOTE_MAX
 from unisono.replicated._state.catalog_object import CatalogObject
@@ -25,6 +25,8 @@ BALLOT_INTERVALS_MAX: Final = 10
 """How long a ballot waits for a holder that does not vote."""
 PUBLISH_DELAY_SECONDS: Final = 1.0
 """How long a holder waits for each older holder to publish an image."""
+IDLE_SECONDS: Final = 10.0
+"""The time without commands after which an image replaces a long history."""
 
 
 class Auditor:
@@ -47,6 +49,9 @@ class Auditor:
         """The highest position whose verdict a reader has asked for."""
         self._ballot_start = self._ballot_age = 0
         self._publisher: asyncio.Task[None] | None = None
+        self._idle_timer: asyncio.TimerHandle | None = None
+        self._idle_at = -1
+        """The position of a batch that has been followed by none for a while."""
 
     def poll(self) -> None:
         """Vote or start publishing, if either is due."""
@@ -59,6 +64,12 @@ class Auditor:
                 self._vote()
         if self._publisher is None and self._should_publish and self._session.is_synced:
             self._publisher = self._loop.create_task(self._publish_when_due())
+        if self._idle_timer is None and self._idle_at != state.written and state.has_long_history:
+            self._idle_timer = self._loop.call_later(IDLE_SECONDS, self._on_idle, state.written)
+
+    def _on_idle(self, written: int) -> None:
+        self._idle_timer, self._idle_at = None, written
+        self.poll()
 
     @property
     def _is_regular_voter(self) -> bool:
@@ -74,12 +85,13 @@ class Auditor:
     def _should_publish(self) -> bool:
         state, machine = self._target.state, self._target.machine
         has_shrunk = machine is not None and machine.shrunk_at > state.published
-        return (state.needs_image or has_shrunk) and self._may_publish
+        is_idle = self._idle_at == state.written and state.has_long_history
+        return (state.needs_image or has_shrunk or is_idle) and self._may_publish
 
     def stop(self) -> None:
         """Cancel all background work."""
         self._is_stopped = True
-        for pending in (self._timer, self._publisher):
+        for pending in (self._timer, self._idle_timer, self._publisher):
             if pending is not None:
                 pending.cancel()
 
@@ -147,7 +159,11 @@ class Auditor:
         """Send an image of the local replica through the log, once its state is verified."""
         target = self._target
         assert target.machine is not None
-        position, records = target.machine.position, target.machine.snapshot()
+        try:
+            position, records = target.machine.position, target.machine.snapshot()
+        except Exception as error:  # noqa: BLE001  # without images, its history would only grow
+            target.fail(UsageError(f"its state cannot be saved: {error}"))
+            return
         replacements = target.replacements
         await self.verify()
         if replacements == target.replacements:  # otherwise the verdict was not about this image

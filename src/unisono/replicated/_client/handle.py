@@ -8,7 +8,15 @@ from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar
 from weakref import WeakSet
 
-from unisono._base.errors import CommitUnknown, Diverged, QuotaExceeded, UnisonoError, UsageError
+from unisono._base.errors import (
+    CommitUnknown,
+    Diverged,
+    ObjectDeleted,
+    PermissionDenied,
+    QuotaExceeded,
+    UnisonoError,
+    UsageError,
+)
 from unisono._base.values import Gap, Ring, View
 from unisono.replicated._client.auditor import Auditor
 from unisono.replicated._client.batcher import Batcher, fail_all, raise_in
@@ -19,7 +27,7 @@ from unisono.replicated._log.pacing import run_in_slices
 from unisono.replicated._state.builtin_types import list_commands
 from unisono.replicated._state.calls import Call
 from unisono.replicated._state.catalog import is_builtin
-from unisono.replicated._state.catalog_object import CatalogObject
+from unisono.replicated._state.catalog_object import CatalogObject, describe_deletion
 from unisono.replicated._state.class_tickets import Ticket
 from unisono.replicated._state.command_machine import CommandMachine
 from unisono.replicated._state.operations import (
@@ -54,6 +62,8 @@ class Handle(Generic[S]):
         self.on_end: Callable[[], object] = lambda: None
         self.error: BaseException | None = None
         """The reason why calls are rejected, if they are."""
+        self.failure: Exception | None = None
+        """Why the replica has ended, if its class or its state is at fault."""
         self.submit: Callable[[str, tuple[Any, ...]], Call[Any]]
         self.session = session
         self._name = name
@@ -91,6 +101,10 @@ class Handle(Generic[S]):
         """
         self._raise_if_refused()
         target = self.session.catalog.objects.get(self._name)
+        if target is None and self._name in self.session.joining:
+            raise describe_deletion(self._name)
+        if self.session.is_read_only:
+            return await self._prepare_reader(target)
         if target is not None and target.observer is not self and self._may_replay(target):
             await self._attach(target, verify_replay=verify_replay)
         elif target is None or not self._is_holder:
@@ -102,6 +116,15 @@ class Handle(Generic[S]):
             target.detach(self.session.client)  # their state prevails
         else:
             await self._commit_step(encode_operation(Override(self._name)))
+        return None
+
+    async def _prepare_reader(self, target: CatalogObject | None) -> CatalogObject | None:
+        if target is None:
+            problem = "it does not exist, and creating it needs write permission"
+            raise PermissionDenied(f"cannot open {self._label}: {problem}")
+        if target.observer is self:
+            return target
+        await self._replay(target, None)
         return None
 
     async def _commit_step(self, operation: bytes) -> None:
@@ -135,7 +158,7 @@ class Handle(Generic[S]):
         if level and is_builtin(self._cls) and not list_commands(name, level):
             raise UsageError(
                 f"cannot open {self._label}: the cluster's format level {level} has no {name}: "
-                "upgrade all members, and run `unisono store raise-level`"
+                "upgrade all members, and run `unisono admin raise-level`"
             )
         target = self.session.catalog.objects.get(self._name)
         if target is None:
@@ -199,7 +222,7 @@ class Handle(Generic[S]):
         self._machine = machine = target.machine
         self._batcher = Batcher(self.session, self._name, machine)
         self.submit = self._batcher.submit
-        if target.history is not None:
+        if target.history is not None and not self.session.is_read_only:
             self._auditor = Auditor(self.session, target, self.wait_until)
         machine.object._link.driver = self
         self.on_status()
@@ -229,7 +252,8 @@ class Handle(Generic[S]):
             self._auditor.stop()
         if self._target is not None and self._target.observer is self:
             self._target.detach(session.client)
-        if (self._has_registered or self._batcher is not None) and not session.is_stopping:
+        may_hold = self._has_registered or self._batcher is not None
+        if may_hold and not (session.is_stopping or session.is_read_only):
             session.submit((encode_operation(Close(self._name)),), lambda _: None)
         self._reject(failure or UsageError(CLOSED))
         self.on_end()
@@ -259,9 +283,10 @@ class Handle(Generic[S]):
     def on_failed(self, error: Exception) -> None:
         """Close the handle because the object's machine has failed, unless it is still opening."""
         if self._batcher is not None:
-            self._fail(error)
+            (self.end if isinstance(error, ObjectDeleted) else self._fail)(error)
 
     def _fail(self, error: Exception) -> None:
+        self.failure = error
         LOG.error("Object %s has failed in this process: %s", self._label, error)
         self.end(error)
 
@@ -299,7 +324,7 @@ class Handle(Generic[S]):
             self._submit_registration(self._encode_open())
 
     def _submit_registration(self, operation: bytes) -> None:
-        if not self.session.is_stopping:
+        if not (self.session.is_stopping or self.session.is_read_only):
             self._is_registering = True
             self.session.submit((operation,), self._on_registered)
 

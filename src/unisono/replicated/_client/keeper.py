@@ -9,7 +9,7 @@ from unisono._base.holds import Hold, LeaseKeeper, LeaseState
 from unisono.replicated._client.remote import wire
 from unisono.replicated._client.remote.channel import Channel, Roster
 from unisono.replicated._client.remote.requests import CLOSED
-from unisono.replicated._state.outcomes import decode_value
+from unisono.replicated._state.outcomes import decode_error, decode_value
 
 
 class Keeper(LeaseKeeper):
@@ -48,6 +48,8 @@ class Keeper(LeaseKeeper):
             else:
                 self._confirm(state, sent_at, notices)
                 state.answered = answer.id
+        elif isinstance(error := decode_error(answer.error), PermissionDenied):
+            self.lose_holds(state, str(error))
         state.pending = 0
         del self._renewals[answer.id]
 

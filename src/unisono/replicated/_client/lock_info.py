@@ -23,9 +23,13 @@ class LockHolder(NamedTuple):
     node_id: int
     """The node of the member through which it has asked for the lock."""
     pid: int
-    """Its process ID, which may be that of another host."""
+    """Its process ID on `host`. Over TCP, this is what the client has reported."""
     is_broken: bool
     """Whether `break_lock` has asked the holder to stop."""
+    client: str
+    """The name in its credentials, ``unix:USER``, or `(embedded)` in a member's own process."""
+    host: str
+    """The IP address from which it has connected, or else the name of its member's host."""
 
 
 class LockInfo(NamedTuple):

@@ -14,7 +14,7 @@ from unisono._base.errors import Unavailable, UnisonoError, UsageError
 from unisono.replicated._client import deadlines, fences
 from unisono.replicated._client.class_calls import KIND
 from unisono.replicated._client.objects import OpenObject
-from unisono.replicated._client.remote.mirror import MirrorSession
+from unisono.replicated._client.remote.mirror import RETRY_SECONDS, MirrorSession
 from unisono.replicated._client.session import CLOSED
 from unisono.replicated._state.plain_values import copy_plain
 from unisono.replicated._state.replicated_object import (
@@ -155,7 +155,13 @@ class Freshness:
             expires_at = now() + self._max_staleness
             lineage, changes = await self.session.read(KIND, self._name, "mark", waits=True)
             if isinstance(source, MirrorSession):
-                await source.reach(lineage, max(changes, 1))  # a lost object is created again
+                if (
+                    not changes
+                ):  # the source creates a lost object again, and fails if it is deleted
+                    self.check_open()
+                    await asyncio.sleep(RETRY_SECONDS)
+                    continue
+                await source.reach(lineage, changes)
             self._expires_at = max(self._expires_at, expires_at)
             if now() < self._expires_at:
                 self.handle.on_applied()

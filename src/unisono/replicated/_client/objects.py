@@ -64,6 +64,15 @@ class OpenObject:
                     self._handle.end()
         await asyncio.wait([self.task])
 
+    async def abort(self, error: Exception) -> None:
+        """Close the object immediately, and make its users raise `error`."""
+        self.is_closing = True
+        self._opening.cancel()
+        if self._handle is not None:
+            self._handle.end(error)
+        fail_all([self.ready], error)
+        await asyncio.wait([self.task])
+
     def disown(self) -> None:
         """Leave the object to the parent in a forked child."""
         self._is_inherited = True
@@ -84,7 +93,7 @@ class OpenObject:
         try:
             await asyncio.wait([opening])
             error = None if opening.cancelled() else opening.exception()
-            if not (opening.cancelled() or error):
+            if not (opening.cancelled() or error or self.ready.done()):
                 self.ready.set_result(opening.result())
                 await opening.result().ended.wait()
         finally:

@@ -8,17 +8,18 @@ from __future__ import annotations
 import asyncio
 import logging
 from abc import ABC, abstractmethod
-from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import chain, count
 from typing import Final, Protocol, TypeAlias
+from weakref import WeakValueDictionary
 
 from unisono._base.errors import CommitUnknown, UsageError
 from unisono._base.limits import KIB
 from unisono._base.values import Gap, Ring, View
 from unisono.replicated._log.events import Synced, Waiting
+from unisono.replicated._log.pacing import call_in_slices
 from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._log.protocol.snapshot import cut_into_chunks
 from unisono.replicated._state.catalog import Catalog
@@ -53,19 +54,23 @@ class Session(ABC):
         self.submit = submit
         """Submits operations, and calls back right after the last one has been executed here."""
         self.is_mergeable = False
+        self.is_read_only = False
+        """Whether objects are only followed, without joining their holders."""
         self.on_synced: list[Callable[[], object]] = []
         """Called whenever the session has caught up, even if there are no subscribers."""
         self.on_ended: list[Callable[[], object]] = []
         self.batch_numbers = count(1)
         self.refused: set[bytes] = set()
         """The objects that the quota has kept this process from opening."""
+        self.joining: set[bytes] = set()
+        """The objects that are being opened only because they exist, and must not be created."""
         catalog.on_open_refused = self._on_open_refused
         self._closed = UsageError(CLOSED)
         self._end_reason: Exception | None = None
         self._subscribers: dict[Subscriber, None] = {}
         self._view: View | None = None
         self._progress: Synced | Waiting | None = None
-        self._publishing: defaultdict[bytes, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._publishing: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
         self._label = ""
         """What the session is waiting for while it is out of sync, for the log."""
         self._warning_timer: asyncio.TimerHandle | None = None
@@ -141,7 +146,8 @@ class Session(ABC):
     async def publish(self, name: bytes, position: int, records: Iterator[bytes]) -> None:
         """Send an object's image through the log, one chunk at a time."""
         chunks = chain(cut_into_chunks(records, IMAGE_CHUNK_BYTES), [b""])
-        async with self._publishing[name]:  # receivers collect one image per client at a time
+        lock = self._publishing.setdefault(name, asyncio.Lock())
+        async with lock:  # receivers collect one image per client at a time
             for number, data in enumerate(chunks):
                 await self.commit(encode_operation(ImageChunk(name, position, number, data)))
 
@@ -176,17 +182,19 @@ class Session(ABC):
             self._progress = event
         elif isinstance(event, View | Gap):
             self._view, self._progress = event if isinstance(event, View) else None, None
-        for subscriber in [*self._subscribers]:
-            subscriber.on_event(event)
+        self._notify(lambda subscriber: subscriber.on_event(event))
         if isinstance(event, Synced):
             for callback in self.on_synced:
                 callback()
         self._schedule_warning()
 
     def _on_status(self) -> None:
-        for subscriber in [*self._subscribers]:
-            subscriber.on_status()
+        self._notify(lambda subscriber: subscriber.on_status())
         self._schedule_warning()
+
+    def _notify(self, call: Callable[[Subscriber], object]) -> None:
+        """Visit the subscribers, of which a member has one for each object that it hosts."""
+        call_in_slices(lambda each: each in self._subscribers and call(each), self._subscribers)
 
     def _schedule_warning(self) -> None:
         if self.is_synced or self.is_stopping or self.error is not None:

@@ -8,6 +8,7 @@ from typing import Final
 from unisono._base.errors import StorageError
 from unisono._base.limits import MIB
 from unisono.replicated._log.interfaces import Store
+from unisono.replicated._log.latency import LatencyMeter
 from unisono.replicated._log.pacing import run_in_slices
 from unisono.replicated._log.protocol.replica import ReplicaCore
 from unisono.replicated._log.protocol.storage import Transaction
@@ -40,6 +41,7 @@ class DiskWriter:
         """
         self.error: StorageError | None = None
         """The error of the last write, while the store is refusing writes."""
+        self.latency = LatencyMeter()
         self._core = core
         self._store = store
         self._on_stored = on_stored
@@ -95,6 +97,7 @@ class DiskWriter:
     def _write(self, transaction: Transaction | None) -> None:
         if transaction is not None:
             self._transaction, self._started_at = transaction, self._loop.time()
+            self.latency.started_at = self._started_at
             if self._timer is None:
                 self._watch_write()
             self._store.begin_write(transaction, self._on_written)
@@ -102,6 +105,7 @@ class DiskWriter:
     def _on_written(self, failure: BaseException | None) -> None:
         if not self._is_running:
             return
+        self.latency.stop(self._loop.time())
         if self._timer is None:
             seconds = self._loop.time() - self._started_at
             LOG.warning("Slow disk: writing %s took %.1f s", self._store.location, seconds)

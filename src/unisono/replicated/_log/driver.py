@@ -18,7 +18,9 @@ from unisono.replicated._log.disk_writer import DiskWriter
 from unisono.replicated._log.envelope import SEALED_HELLO, unwrap, wrap
 from unisono.replicated._log.events import Synced, Waiting, Watch
 from unisono.replicated._log.interfaces import GroupProvider, OrderedGroup, Store
+from unisono.replicated._log.latency import LatencyMeter
 from unisono.replicated._log.links import MARKER, Links
+from unisono.replicated._log.notices import NOTICE, Notices
 from unisono.replicated._log.pacing import run_in_slices
 from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._log.protocol.configuration import ProcessId
@@ -28,6 +30,7 @@ from unisono.replicated._log.protocol.negotiation import check_level
 from unisono.replicated._log.protocol.replica import Established, Mismatch, ReplicaCore
 from unisono.replicated._log.protocol.settings import TICK_SECONDS, ReplicaSettings
 from unisono.replicated._log.protocol.storage import Contents
+from unisono.replicated._log.survey import SURVEY, Survey
 
 LOG: Final = logging.getLogger("unisono")
 CLOSE_SECONDS_MAX: Final = 30.0
@@ -72,7 +75,9 @@ class ReplicaDriver:
         self._store = store
         self._watch: Watch = watch or (lambda event: None)
         self._needs_ring_quorum = needs_ring_quorum
-        self._loop = asyncio.get_running_loop()
+        self._loop = loop = asyncio.get_running_loop()
+        epoch_ns = wall_time() - int(loop.time() * 1e9)
+        self.core.steady_time_ns = lambda: epoch_ns + int(loop.time() * 1e9)
         self._members: tuple[ProcessId, ...] = ()
         """The members of the group, or none while this replica is paused."""
         self._group_members: tuple[ProcessId, ...] = ()
@@ -94,9 +99,15 @@ class ReplicaDriver:
             on_multicasts=self._may_multicast.set,
             counters=self.core.counters,
         )
+        self.notices = Notices(self._may_multicast.set)
+        self.survey = Survey(lambda: self._group_members, self._may_multicast.set)
         self._disk = store and DiskWriter(
             self.core, store, on_stored=self.poll, on_status=self._on_disk_status
         )
+        self.disk_latency = self._disk.latency if self._disk else None
+        self.commit_latency = LatencyMeter()
+        self._should_time = True
+        """Whether to time the next submission. One per tick keeps this off the write path."""
         self._failure: Exception | None = None
         """An error from a callback, which a task of `run` raises again."""
         self._is_running = False
@@ -140,7 +151,7 @@ class ReplicaDriver:
 
     @property
     def mismatches(self) -> tuple[str, ...]:
-        """Why each running replica with an incompatible version is left out."""
+        """Why each running replica with another version or cluster is left out."""
         return tuple(self.core.mismatches.values())
 
     def explain_unavailability(self) -> str:
@@ -187,6 +198,9 @@ class ReplicaDriver:
         if self.stopped.is_set():
             raise UsageError("cannot submit operations: the replica has stopped")
         self.core.client.submit(operations, callback)
+        if self._should_time and self.commit_latency.started_at is None:
+            self._should_time, self.commit_latency.started_at = False, self._loop.time()
+            self.core.client.after_pending(lambda _: self.commit_latency.stop(self._loop.time()))
         self.poll()
 
     def commit(self, *operations: bytes) -> asyncio.Future[None]:
@@ -281,7 +295,7 @@ class ReplicaDriver:
             if core.events or core.view is None or state.is_damaged:
                 self._report_status()
         except Exception as error:  # noqa: BLE001  # raised again by `run`
-            self._fail(error)
+            self.abort(error)
         if self._has_space is not None and not self.is_full:
             self._has_space.set()
             self._has_space = None
@@ -295,16 +309,17 @@ class ReplicaDriver:
             try:
                 self.core.receive(message, sender, is_safe)
             except Exception as error:  # noqa: BLE001  # it must not stop the ring
-                self._fail(error)
+                self.abort(error)
 
     def _on_timer(self) -> None:
         self._timer = None
+        self._should_time = True
         if self._is_running:
             needs_tick = self.core.needs_tick
             try:
                 self.core.tick()
             except Exception as error:  # noqa: BLE001  # raised again by `run`
-                self._fail(error)
+                self.abort(error)
             if needs_tick:
                 self.poll()
             if not self._has_sent_last:
@@ -320,7 +335,8 @@ class ReplicaDriver:
             self._has_sent_last = True
             self._links.attract_token()
 
-    def _fail(self, error: Exception) -> None:
+    def abort(self, error: Exception) -> None:
+        """Stop the replica, and make `run` raise `error`."""
         self._failure, self._is_running = error, False
         self._may_multicast.set()
 
@@ -413,6 +429,8 @@ class ReplicaDriver:
                             tasks.create_task(self._watch_pair(node)),
                             tasks.create_task(self._multicast(group)),
                         ]
+                        if self._store is not None:
+                            running.append(tasks.create_task(self._store.watch()))
                         self._is_running = True
                         try:
                             yield
@@ -483,7 +501,7 @@ class ReplicaDriver:
             if settings.size == 1 < voters:
                 raise StorageError(
                     f"{location} belongs to a cluster with {voters} voters and cannot be opened by "
-                    "one member alone: use `unisono store` to inspect it or to force a new cluster"
+                    "one member alone: use `unisono admin` to inspect it or to force a new cluster"
                 )
 
     # -- tasks -------------------------------------------------------------------------------------
@@ -504,6 +522,10 @@ class ReplicaDriver:
                         self._on_unreadable(data)
                     elif message and message[0] == MARKER:
                         self._links.receive_multicast(message, event.sender)
+                    elif bytes(message[: len(SURVEY)]) == SURVEY:
+                        self.survey.receive(bytes(message), event.sender)
+                    elif bytes(message[: len(NOTICE)]) == NOTICE:
+                        self.notices.received[event.sender] = bytes(message[len(NOTICE) :])
                     else:
                         self._deliver(message, event.sender, is_safe)
                 self._report_status()
@@ -544,6 +566,7 @@ class ReplicaDriver:
                 self.core.on_members(self.me, ())
             case _:
                 return
+        self.notices.on_members(self._group_members)
         self._watch(event)
         self._report_status()
         self.poll()
@@ -569,7 +592,12 @@ class ReplicaDriver:
             if self._failure is not None:
                 raise self._failure
             is_safe = self.core.needs_safe_delivery
-            if messages := self._links.take_multicasts() + self.core.take_messages():
+            messages = self._links.take_multicasts() + self.core.take_messages()
+            if self.notices.output:
+                messages.append(self.notices.output.pop())
+            while self.survey.output:
+                messages.append(self.survey.output.popitem()[1])
+            if messages:
                 await group.send_many([wrap(each, self.me) for each in messages], safe=is_safe)
             await self._may_multicast.wait()
 

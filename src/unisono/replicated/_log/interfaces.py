@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
 
+from unisono._base.errors import StorageError
 from unisono._base.values import BatchEvent, Member
 from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._log.protocol.configuration import ProcessId
@@ -153,6 +154,10 @@ class MemberHost(GroupProvider, Protocol):
 Loader: TypeAlias = Callable[[Contents], Awaitable[None]]
 
 
+class FilesLost(StorageError):
+    """The files of an open store have been deleted, moved or replaced."""
+
+
 class Store(Protocol):
     """A replica's durable storage. `protocol.storage` defines the contents."""
 
@@ -166,6 +171,10 @@ class Store(Protocol):
 
         `load` receives the contents before any file is changed, and may raise to refuse them.
         """
+        ...
+
+    async def watch(self) -> None:
+        """Raise FilesLost once that happens, even if nothing is being written."""
         ...
 
     def begin_write(

@@ -42,6 +42,28 @@ class StoreMember:
     """The member's release of Unisono, or an empty string if it is not running."""
     levels: tuple[int, int] | None = None
     """The lowest and the highest format level that it supports, or None if it is not running."""
+    lag: int | None = field(default=None, compare=False)
+    """How many committed log entries it has not confirmed as stored, or None if that is unknown."""
+
+
+@dataclass(frozen=True, slots=True)
+class StoreWait:
+    """Something that requests are waiting for.
+
+    Example:
+        >>> await cluster.ready()
+        >>> (await cluster.admin.store_status()).waits
+        ()
+    """
+
+    kind: Literal["majority", "disk", "sync", "lock-delay", "hand-over"]
+    """All requests wait for a "majority", for the member's "disk", or for it to get in "sync".
+    Only locks wait during a "lock-delay", and only new clients during the "hand-over" of leases to
+    a new cluster in memory."""
+    text: str
+    """The cause, and what an operator can do about it."""
+    seconds_left: float | None = None
+    """The time until it ends by itself, or None if that is unknown."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +105,7 @@ class StoreStatus:
     """The format level in use, or 0 until the cluster has been created. Any release that supports
     it can join. See `Admin.raise_level`."""
     mismatches: tuple[str, ...] = ()
-    """Why each running process with an incompatible version is left out."""
+    """Why each running process with an incompatible version, or of another cluster, is left out."""
     failover: str = ""
     """What lets one of two voters continue without the other's node.
 
@@ -91,11 +113,19 @@ class StoreStatus:
     """
     warning: str = ""
     """Why two voters would not survive a failure at the moment, or an empty string."""
+    waits: tuple[StoreWait, ...] = ()
+    """Everything that requests to this member have to wait for."""
 
     @property
     def voters(self) -> tuple[str, ...]:
         """The names of the voters."""
         return tuple(each.name for each in self.members if each.role == "voter")
+
+    @property
+    def missing_voters(self) -> tuple[StoreMember, ...]:
+        """The voters that are absent or lagging."""
+        missing = "absent", "lagging"
+        return tuple(x for x in self.members if x.role == "voter" and x.state in missing)
 
 
 def describe_cluster(driver: ReplicaDriver, expected_index: int = 0) -> StoreStatus:
@@ -119,7 +149,17 @@ def describe_cluster(driver: ReplicaDriver, expected_index: int = 0) -> StoreSta
         mismatches=tuple(core.mismatches.values()),
         failover=authority.name.lower() if authority else "",
         warning=core.pair.find_weakness(configuration) if configuration else "",
+        waits=list_waits(driver),
     )
+
+
+def list_waits(driver: ReplicaDriver) -> tuple[StoreWait, ...]:
+    """Return what keeps a replica from committing."""
+    if not (reason := driver.explain_unavailability()):
+        return ()
+    if driver.storage_error or driver.core.is_suspended:
+        return (StoreWait("disk", reason),)
+    return (StoreWait("majority" if driver.is_blocked else "sync", reason),)
 
 
 def _list_members(
@@ -130,6 +170,7 @@ def _list_members(
     versions = {each.member: (each.release, each.levels) for each in core.peers.values()}
     versions[core.state.member] = core.settings.release, core.settings.levels
     present = _find_present(core) - find_slow_disks(core, expected_index)
+    lags = _measure_lags(core, expected_index) if expected_index else {}
     voters = {} if configuration is None else dict(configuration.voters)
     removed = () if configuration is None else configuration.removed
     is_durable = configuration is not None and configuration.is_durable
@@ -143,22 +184,40 @@ def _list_members(
         release, levels = versions.get(member, ("", None))
         bounds = levels and (levels.low, levels.high)
         return StoreMember(
-            member.hex(), name, role, state, has_store, clean_release(release), bounds
+            member.hex(),
+            name,
+            role,
+            state,
+            has_store,
+            clean_release(release),
+            bounds,
+            lags.get(member),
         )
 
     members = map(describe, voters.keys() | running.keys())
     return tuple(sorted(members, key=lambda each: (each.role != "voter", each.name, each.id)))
 
 
+def _measure_lags(core: ReplicaCore, index: int) -> dict[bytes, int]:
+    """Return how far the running members are behind `index`, by their latest word."""
+    stored = {each.member: each.commit for each in core.peers.values()}
+    if view := core.view:
+        for process, each in view.participants.items():
+            reported = stored.get(each.member, 0)
+            known = max(view.stored.get(process, 0), view.surveyed.get(process, 0), reported)
+            stored[each.member] = index if view.has_stored(process, index) else known
+    else:
+        stored[core.state.member] = core.state.commit
+        index = max(stored.values())
+    return {member: max(0, index - known) for member, known in stored.items()}
+
+
 def find_slow_disks(core: ReplicaCore, index: int) -> set[bytes]:
     """Return the IDs of the members that have not stored `index`. A view tolerates a minority."""
     if (view := core.view) is None:
         return set()
-    durable = {each.member for each in core.peers.values() if each.is_durable}
     return {
-        each.member
-        for each in view.record.participants
-        if each.member in durable and not view.has_stored(each.process, index)
+        each.member for each in view.record.participants if not view.has_stored(each.process, index)
     }
 
 

@@ -15,10 +15,10 @@ from typing import Final, TypeAlias, TypeVar
 from unisono._base.errors import StorageError
 from unisono._base.inline_calls import run_inline
 from unisono._os import forks
-from unisono.replicated._log.interfaces import Loader, Store
+from unisono.replicated._log.interfaces import FilesLost, Loader, Store
 from unisono.replicated._log.protocol.storage import Contents, Transaction
 from unisono.replicated._log.storage.layout import LogFiles
-from unisono.replicated._log.storage.log_store import LogStore
+from unisono.replicated._log.storage.log_store import FILE_CHECK_SECONDS, LogStore
 from unisono.replicated._log.storage.records import storage_errors
 
 _T = TypeVar("_T")
@@ -82,6 +82,16 @@ class ThreadedStore:
         return contents._replace(
             chunks=_drain(deque(contents.chunks)), entries=_drain(deque(contents.entries))
         )
+
+    async def watch(self) -> None:
+        """Raise FilesLost once the files have gone. A simulation's files are not watched."""
+        while self._thread is not None:
+            if await self._thread.call(self._log.has_lost_files):
+                raise FilesLost(
+                    f"the data in {self.location} has been deleted, moved or replaced: put it "
+                    "back, or restart with an empty directory if the others have the data"
+                )
+            await asyncio.sleep(FILE_CHECK_SECONDS)
 
     def begin_write(self, transaction: Transaction, done: _Done) -> None:
         """Start a `write`, and have the loop call `done` with its error or None."""

@@ -13,6 +13,7 @@ from typing import Final
 from unisono._base.errors import CommitUnknown
 from unisono.replicated._limits import REMOTE_SESSIONS_MAX
 from unisono.replicated._log.protocol.client import CommitCallback
+from unisono.replicated._log.status import StoreWait
 from unisono.replicated._server.member_session import MemberSession
 from unisono.replicated._state.operations import Connect, Inherit, encode_operation
 
@@ -52,6 +53,11 @@ class HandOver:
         else:
             self._held.append((operation, callback))
             self._release()
+
+    def describe_wait(self) -> StoreWait | None:
+        """Return the wait, if any client is being held back."""
+        text = "new clients wait until the members have reported the leases of an earlier cluster"
+        return StoreWait("hand-over", text) if self._held else None
 
     def _announce(self) -> None:
         """Do so in every view, because a new participant may have skipped the earlier entries."""

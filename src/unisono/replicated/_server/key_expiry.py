@@ -9,6 +9,7 @@ each time. The members wait in the order of the view, and so the same one usuall
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from itertools import islice
 from math import inf
 from typing import Any, Final
@@ -17,6 +18,7 @@ from unisono._os.lease_host import lease_host
 from unisono._os.wall_clock import wall_time
 from unisono.replicated._client.session import Session
 from unisono.replicated._limits import CLOCK_CHECKPOINT_SECONDS
+from unisono.replicated._log.pacing import call_in_slices
 from unisono.replicated._state.catalog_object import CatalogObject
 from unisono.replicated._state.keys.clock import Clocked
 from unisono.replicated._state.keys.timers import Schedule
@@ -35,20 +37,21 @@ FIRST_CHECKPOINT_SECONDS: Final = 5.0
 
 
 class KeyExpiry:
-    """Keeps a `_Clock` for each object that has had timers."""
+    """Keeps a `_Clock` for each object that has timers."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
         self._clocks: dict[bytes, _Clock] = {}
         self._is_closed = False
         session.catalog.on_dict_changed = self._on_changed
+        session.catalog.on_deleted.append(self._stop_clock)
         session.on_synced.append(self._on_synced)
 
     def close(self) -> None:
         """Leave the timers to the other members."""
         self._is_closed = True
         for clock in self._clocks.values():
-            clock.cancel()
+            clock.stop()
 
     def estimate_ms(self, name: bytes) -> float:
         """Return the current logical time of an object that has timers."""
@@ -62,33 +65,41 @@ class KeyExpiry:
 
     def _on_changed(self, target: CatalogObject) -> None:
         assert target.machine is not None
-        clock = self._clocks.get(target.state.name)
-        if clock is not None and (clock.target, clock.machine) != (target, target.machine):
-            self._clocks.pop(target.state.name).cancel()
+        name, timers = target.state.name, target.machine.object._key_timers
+        clock = self._clocks.get(name)
+        if clock is not None and clock.machine is not target.machine:
+            self._stop_clock(name)
             clock = None
-        if clock is None and target.machine.object._key_timers:
-            clock = self._clocks[target.state.name] = _Clock(self._session, target)
+        if clock is None and timers:
+            clock = self._clocks[name] = _Clock(self._session, target, self._stop_clock)
         if clock is not None and not self._is_closed:
             clock.poll()
 
+    def _stop_clock(self, name: bytes) -> None:
+        if (clock := self._clocks.pop(name, None)) is not None:
+            clock.stop()
+
     def _on_synced(self) -> None:
-        objects = self._session.catalog.objects
-        for name in self._clocks.keys() - objects.keys():
-            self._clocks.pop(name).cancel()
-        for clock in self._clocks.values():
-            clock.on_view()
-        for target in objects.values():
-            if target.machine is not None and issubclass(target.machine.cls, Clocked):
-                self._on_changed(target)
+        call_in_slices(self._on_view, self._session.catalog.objects.running)
+
+    def _on_view(self, name: bytes) -> None:
+        target = self._session.catalog.objects.running.get(name)
+        if target and target.machine and issubclass(target.machine.cls, Clocked):
+            if clock := self._clocks.get(name):
+                clock.on_view()
+            self._on_changed(target)
 
 
 class _Clock:
     """One member's continuation of one object's logical clock."""
 
-    def __init__(self, session: Session, target: CatalogObject) -> None:
+    def __init__(
+        self, session: Session, target: CatalogObject, on_idle: Callable[[bytes], object]
+    ) -> None:
         assert target.machine is not None
         self.target, self.machine = target, target.machine
         self._session = session
+        self._on_idle, self._is_stopped = on_idle, False
         self._now = lease_host.get().now
         self._object = target.machine.object
         self._state: dict[str, Any] = vars(self._object)
@@ -115,14 +126,16 @@ class _Clock:
     async def advance(self, seconds: float) -> None:
         """Start the timers that have been set, skip time, and wait until none is overdue."""
         schedule, serial = self._object._link.indexes.schedule, self._state["_serial"]
-        while any(
+        while not self._is_stopped and any(
             x.serial <= serial for x, *_ in islice(schedule.list_timers(is_started=False), 1)
         ):
             await asyncio.sleep(TICK_SECONDS_MIN / 10)
         self._origin -= seconds
         self.poll()
         now_ms = self.estimate_ms()
-        while any(x.due_ms <= now_ms for x, *_ in islice(schedule.list_timers(is_started=True), 1)):
+        while not self._is_stopped and any(
+            x.due_ms <= now_ms for x, *_ in islice(schedule.list_timers(is_started=True), 1)
+        ):
             await asyncio.sleep(TICK_SECONDS_MIN / 10)
 
     def on_view(self) -> None:
@@ -134,7 +147,12 @@ class _Clock:
     def poll(self) -> None:
         """Follow the object, and schedule the next tick."""
         self._follow_ticks()
-        if self._sent is not None or not self._session.is_synced:
+        if self._sent is not None or self._is_stopped:
+            return
+        if self._timer is None and not self._state["_key_timers"]:
+            self._on_idle(self.target.state.name)  # it would keep a packed object's machine alive
+            return
+        if not self._session.is_synced:
             return
         now = self._now()
         if self._is_new:
@@ -145,6 +163,11 @@ class _Clock:
             self.cancel()
             self._timer_due = due
             self._timer = asyncio.get_running_loop().call_later(max(due - now, 0), self._on_timer)
+
+    def stop(self) -> None:
+        """Send no more ticks."""
+        self._is_stopped = True
+        self.cancel()
 
     def cancel(self) -> None:
         """Cancel the next tick."""

@@ -46,7 +46,7 @@ def read_changes(state: Revisioned, prefix: str, after: int, skip: int) -> Page:
         selected = group.select(prefix, after)[skip:]
         if group.first == group.last and (count := _count_fitting(selected)) < len(selected):
             if not events:
-                events, skip = selected[:count], skip + count
+                events, after, skip = selected[:count], group.first - 1, skip + count
             break
         events += selected
         after, skip, size = group.last, 0, size + group.size
@@ -98,10 +98,12 @@ class Watches:
     async def _follow(self) -> None:
         with suppress(UsageError):  # the name has been given to an object of another type
             while self._waiting and not (state := self._find())._is_compacted(self._revision):
-                if self._revision == state._revision:
-                    await self._changed()
-                else:
+                if self._revision != state._revision:
                     await self._compare_group(state)
+                elif self._unreported_bytes and not state._history_bytes:
+                    self._wake_all()  # the clients' positions have just left the history
+                else:
+                    await self._changed()
         self._revision = 0
         self._wake_all()
 

@@ -30,6 +30,8 @@ from unisono._base.lease_timing import CLOCK_RATE_RATIO_MAX
 from unisono._linux.process_table import process_table
 from unisono._os.lease_host import ProcessIdentity, lease_host
 from unisono.replicated._limits import LEASES_PER_ENTRY_MAX
+from unisono.replicated._log.driver import LOG
+from unisono.replicated._log.status import StoreWait
 from unisono.replicated._server.lease_horizon import LeaseHorizon
 from unisono.replicated._server.member_session import MemberSession
 from unisono.replicated._state.leases import LeaseRecord, Observer
@@ -50,6 +52,10 @@ EXIT_POLL_SECONDS: Final = 0.1
 CLIENT_EXIT_POLLS_SECONDS: Final = (0.01, 0.05, 0.25, 1.0, 4.0)
 """The pauses between such checks of a client. Its socket closes just before it has exited."""
 STALE_COUNTDOWNS_MAX: Final = 1_024
+LOCK_DELAY: Final = (
+    "no lock is granted until the holders from before a restore, an upgrade or a loss of data "
+    "must have stopped. If they all have, run `unisono admin end-lock-delay`"
+)
 
 
 class _Countdown(Struct, frozen=True, gc=False):
@@ -88,6 +94,7 @@ class LeaseExpiry(Observer):
         self._timers: dict[Hashable, asyncio.TimerHandle] = {}
         self._delay = 0, 0.0
         """The log index of the last lock delay, and when this member first saw it."""
+        self._has_logged_delay = False
         self._horizon: LeaseHorizon | None = None
         self._is_closed = False
         self._table.observer = self
@@ -110,6 +117,16 @@ class LeaseExpiry(Observer):
                 yield
             finally:
                 self._horizon = None
+
+    @property
+    def is_horizon_lost(self) -> bool:
+        """Whether the file of `record_horizon` has gone."""
+        return self._horizon is not None and self._horizon.is_lost
+
+    def restore_horizon(self) -> None:
+        """Create the file of `record_horizon` again if it has gone."""
+        if self._horizon is not None and self._horizon.is_lost:
+            self._horizon.restore()
 
     def _set_timer(self, key: Hashable, seconds: float, callback: Callable[[], object]) -> None:
         if timer := self._timers.pop(key, None):
@@ -265,7 +282,8 @@ class LeaseExpiry(Observer):
 
     def _expire(self) -> None:
         """Keep only one step's work in flight, since many clients may fall silent at once."""
-        if not self._is_expiring and (self._overdue or self._table.ending):
+        has_work = self._overdue or self._table.ending or self._catalog.unswept is not None
+        if has_work and not self._is_expiring:
             self._is_expiring = True
             first = islice(self._overdue.items(), LEASES_PER_ENTRY_MAX)
             leases = tuple((number, each.renewed_at) for number, each in first)
@@ -290,19 +308,33 @@ class LeaseExpiry(Observer):
     def _check_delay_soon(self, _unknown: CommitUnknown | None) -> None:
         self._set_timer("delay", 0, self._check_delay)
 
-    def _check_delay(self) -> None:
-        """End the lock delay once it outlasts the leases that lost entries may have granted."""
-        counters, (began_at, seen_at) = self._catalog.locks.counters, self._delay
+    def describe_delay(self) -> StoreWait | None:
+        """Return the lock delay, if one is in force."""
+        counters, (_, seen_at) = self._catalog.locks.counters, self._delay
         if not counters.delayed_at:
-            return
+            return None
         seconds = max(counters.seconds_max, self.default_seconds) * CLOCK_RATE_RATIO_MAX
         remaining = seen_at + (counters.delay_seconds or seconds) - self._now()
-        if remaining > 0:
-            self._set_timer("delay", remaining, self._check_delay)
+        return StoreWait("lock-delay", LOCK_DELAY, max(remaining, 0.0))
+
+    def _check_delay(self) -> None:
+        """End the lock delay once it outlasts the leases that lost entries may have granted."""
+        delay = self.describe_delay()
+        if delay is None:
+            if self._has_logged_delay:
+                LOG.info("The lock delay has ended")
+            self._has_logged_delay = False
         elif not self._session.is_synced:
             self._set_timer("delay", TICK_SECONDS, self._check_delay)
+        elif delay.seconds_left:
+            if not self._has_logged_delay:
+                LOG.warning("Lock delay of %.0f s: %s", delay.seconds_left, delay.text)
+            self._has_logged_delay = True
+            self._set_timer("delay", min(delay.seconds_left, TICK_SECONDS), self._check_delay)
         else:
-            self._submit(EndDelay(began_at, counters.seconds_max), self._check_delay_soon)
+            counters = self._catalog.locks.counters
+            end = EndDelay(counters.delayed_at, counters.seconds_max)
+            self._submit(end, self._check_delay_soon)
 
     # -- processes on this host --------------------------------------------------------------------
 

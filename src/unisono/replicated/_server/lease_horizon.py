@@ -22,6 +22,7 @@ from msgspec import DecodeError
 
 from unisono._base.errors import ConfigError
 from unisono._base.lease_timing import CLOCK_RATE_RATIO_MAX
+from unisono._linux.open_files import is_open_at
 from unisono._os.exhaustion import EXHAUSTED
 from unisono._os.lease_host import lease_host
 from unisono._os.process_identity import boot_id
@@ -57,7 +58,7 @@ class _Record(NamedTuple):
     token: int = 0
 
 
-def _may_outlive_table(lease: LeaseRecord) -> bool:
+def may_outlive_table(lease: LeaseRecord) -> bool:
     """Return True if a lease has tickets, and its holder is not in a member's process."""
     return LOCK_TABLE in lease.holdings and lease.origin is None
 
@@ -108,7 +109,7 @@ class LeaseHorizon:
 
     def cover(self, lease: LeaseRecord) -> None:
         """Make sure that the record covers a lease that has just been renewed."""
-        if _may_outlive_table(lease):
+        if may_outlive_table(lease):
             self._seconds = max(self._seconds, lease.seconds)
             self._extend()
 
@@ -155,12 +156,6 @@ class LeaseHorizon:
             seconds = max(ends_at - self._now(), 0.0)
             operation = encode_operation(Inherit(cluster, seconds, token))
             self._session.submit((operation,), lambda unknown: self._hand_over(unknown is None))
-        elif self._is_delaying and self._table.counters.delayed_at:
-            LOG.warning(
-                "The cluster has restarted without its data while clients were using locks: "
-                "granting none for %.0f s",
-                self._inherited.ends_at - self._now(),
-            )
 
     @property
     def _is_delaying(self) -> bool:
@@ -175,7 +170,7 @@ class LeaseHorizon:
         table = self._table  # during a lock delay, it does not know all holders
         if self._timer is None or self._is_handing_over or self._is_unexecuted(self._locked_at):
             return
-        leases = filter(_may_outlive_table, self._session.catalog.leases.sessions.values())
+        leases = filter(may_outlive_table, self._session.catalog.leases.sessions.values())
         self._seconds = max((each.seconds for each in leases), default=0.0)
         if not (table.counters.delayed_at or self._seconds):
             self._timer.cancel()
@@ -183,6 +178,17 @@ class LeaseHorizon:
             self._write(0.0, self._table.next_token)
 
     # -- the file ----------------------------------------------------------------------------------
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the file has gone, so that a successor would not find the record."""
+        return self._descriptor >= 0 and not is_open_at(self._descriptor, self._path)
+
+    def restore(self) -> None:
+        """Write the record to a new file."""
+        descriptor, self._descriptor = self._descriptor, -1
+        os.close(descriptor)
+        self._write(self._record.ends_at, self._record.token)
 
     def _open(self, flags: int) -> None:
         """Open the file, unless another user may have planted it in a shared directory."""

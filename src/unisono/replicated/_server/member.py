@@ -23,16 +23,25 @@ from unisono.replicated._levels import FIRST_LEVEL, LEVELS, NO_LEVEL
 from unisono.replicated._limits import REMOTE_LEASE_SECONDS_MAX
 from unisono.replicated._log.driver import LOG, ReplicaDriver
 from unisono.replicated._log.interfaces import MemberHost
+from unisono.replicated._log.protocol.rivals import find_home
 from unisono.replicated._log.protocol.settings import ReplicaSettings
+from unisono.replicated._log.status import StoreWait, list_waits
+from unisono.replicated._server.admin.downloads import Downloads
+from unisono.replicated._server.audit import Audit
 from unisono.replicated._server.changes import Changes
+from unisono.replicated._server.clients import ClientInfo
+from unisono.replicated._server.discards import Discards
+from unisono.replicated._server.failure_notices import post_failures
 from unisono.replicated._server.hand_over import HandOver
 from unisono.replicated._server.hosts import Hosts
 from unisono.replicated._server.key_expiry import KeyExpiry
 from unisono.replicated._server.key_watches import Watches
+from unisono.replicated._server.keyring import Keyring
 from unisono.replicated._server.lease_expiry import LeaseExpiry
 from unisono.replicated._server.member_session import MemberSession, Service
 from unisono.replicated._server.submitter import Submitter
 from unisono.replicated._state.catalog import Catalog
+from unisono.replicated._state.catalog_object import describe_deletion
 from unisono.replicated._state.replicated_object import Replicated
 
 LEASE_SECONDS: Final = 10.0
@@ -59,12 +68,20 @@ class Member:
 
     def __init__(self, node: MemberHost, data_dir: Path | None, namespace: str) -> None:
         self.data_dir = data_dir
+        self.admin_directory: Path | None = None
+        """Where the control socket is, if there is no data directory."""
         self.namespace = namespace
         self.session: MemberSession
         self.submitter: Submitter
         self.hand_over: HandOver | None = None
+        self.audit = Audit()
         self.changes = Changes()
+        self.keyring = Keyring()
         self.hosts = Hosts()
+        self.discards = Discards(self._erase_mergeable)
+        self.failed_objects = self.hosts.failures
+        self.downloads = Downloads()
+        self.read_blackbox: Callable[[bool], bytes] | None = None
         self.expiry: LeaseExpiry
         self.lease_seconds = LEASE_SECONDS
         """The default for a client's `lease`."""
@@ -73,6 +90,7 @@ class Member:
         """The replicas of the open `writes="always"` objects, by log name."""
         self.count_clients: Callable[[], dict[str, int]] = dict
         """Returns the counters of the remote clients that this member serves."""
+        self.list_clients: Callable[[], list[ClientInfo]] = list
         self.key_expiry: KeyExpiry
         self._node = node
         self._name = ""
@@ -112,6 +130,11 @@ class Member:
         mergeable = self.mergeable_sessions.values()
         return [self.catalog, *(each.catalog for each in mergeable if not each.has_ended)]
 
+    def list_waits(self) -> tuple[StoreWait, ...]:
+        """Return everything that requests to this member have to wait for."""
+        hand_over = self.hand_over.describe_wait() if self.hand_over else None
+        return *list_waits(self.driver), *filter(None, (self.expiry.describe_delay(), hand_over))
+
     async def start(self, voters: int | None) -> None:
         """Load the store and join the group, without waiting for the other members."""
         self._name = await self._node._member_name()
@@ -119,6 +142,7 @@ class Member:
         self.lease_seconds = await self._choose_lease()
         log = log_name(self.namespace)
         self.session = self._create_session(log, size, None)
+        self.driver.survey.report = partial(self.keyring.report, self._name)
         self.catalog.on_wake = self.changes.wake
         self.session.on_synced.append(self._on_synced)
         self.submitter = Submitter(self.session)
@@ -126,12 +150,16 @@ class Member:
             self.hand_over = HandOver(self.session, self.submitter.submit)
         self.expiry = LeaseExpiry(self.session, self.lease_seconds * _SESSION_SHARE)
         self.key_expiry = KeyExpiry(self.session)
+        self.audit.start(self.session)
+        self.hosts.on_failures_changed = partial(post_failures, self.driver, self.hosts.failures)
         self.hosts.start(self.session)
+        self.discards.start(self.session)
         await self.session.start(self._node, log, self._create_admin_socket())
         self._searches_until = asyncio.get_running_loop().time() + self.lease_seconds
 
     def _on_synced(self) -> None:
         self._has_synced = True
+        self.driver.notices.repeat()
         configuration = self.driver.core.state.executor.configuration
         if configuration and configuration.authority:  # holders must outlast its decision
             needed = float(ceil(PAIR_DECISION_SECONDS / _HOLDER_SHARE))
@@ -151,10 +179,9 @@ class Member:
     def _create_admin_socket(self) -> Service | None:
         if self.data_dir is None or run_inline.get():  # simulations have no real sockets
             return None
-        from unisono.replicated._server.admin.requests import execute_request
-        from unisono.replicated._server.admin.socket_server import AdminServer
+        from unisono.replicated._server.admin.control_socket import serve_admin
 
-        return AdminServer(self.data_dir, partial(execute_request, self)).run()
+        return serve_admin(self.data_dir, self, self.audit.record)
 
     async def open_mergeable(
         self, name: bytes, cls: type[Replicated], *, verify_replay: bool
@@ -163,15 +190,32 @@ class Member:
 
         This also works on a member that has not been started.
         """
+        await self.discards.wait_until_free(name)
         self._name = self._name or await self._node._member_name()
         log = log_name(self.namespace, name)
         session = self._create_session(log, 1, cls)
+        session.driver.core.find_home = self._find_home
         if not verify_replay:
             session.catalog.on_merge_mismatch = partial(LOG.warning, "Merging %r although %s", name)
         await session.start(self._node, log)
         running = {key: each for key, each in self.mergeable_sessions.items() if not each.has_ended}
         self.mergeable_sessions = running | {log: session}
         return session
+
+    def _find_home(self) -> bytes:
+        return find_home(self.driver.core.state.configurations) if hasattr(self, "session") else b""
+
+    async def _erase_mergeable(self, name: bytes) -> bool:
+        if opened := self.hosts.mergeable.by_name.get(name):
+            await opened.abort(describe_deletion(name))
+        log = log_name(self.namespace, name)
+        self.mergeable_sessions.pop(log, None)
+        if self.data_dir is None:
+            return opened is not None
+        from unisono.replicated._log.storage.layout import LogFiles
+
+        erase = LogFiles.of_object(self.data_dir, log).erase
+        return erase() if run_inline.get() else await asyncio.to_thread(erase)
 
     def _create_session(
         self, log: bytes, size: int, mergeable_class: type[Replicated] | None
@@ -194,6 +238,7 @@ class Member:
     async def close(self) -> None:
         """Leave all groups and close the store."""
         await self.hosts.close()
+        await self.discards.close()
         self.key_expiry.close()
         for session in (*self.mergeable_sessions.values(), self.session):
             await session.close()

@@ -19,5 +19,3 @@ class ServeOptions(NamedTuple):
     key_file: str | os.PathLike[str] | None = None
     revoked_file: str | os.PathLike[str] | None = None
     tls: SSLContext | None = None
-    key: bytes | None = None
-    """The cluster key of an embedded member that has no key file."""

@@ -4,7 +4,8 @@ Every member executes these types. A new command therefore cannot be enabled as 
 have it, as it is for an application's class.
 """
 
-from typing import Final
+from functools import cache
+from typing import Any, Final, cast
 
 from unisono.replicated._levels import FIRST_LEVEL
 from unisono.replicated._state.collection_types import CounterState, SetState
@@ -61,8 +62,15 @@ def describe_commands(type_name: str, level: int) -> dict[str, tuple[Parameter, 
     """Return the signatures of a type's commands at `level`."""
     cls = find_type(type_name, level)
     assert cls is not None
+    return _describe_commands(cast("Any", cls), list_commands(type_name, level))
+
+
+@cache
+def _describe_commands(
+    cls: type[Replicated], names: tuple[str, ...]
+) -> dict[str, tuple[Parameter, ...]]:
     signatures = decode_program(describe_program(cls)).commands
-    return {name: signatures[name] for name in list_commands(type_name, level)}
+    return {name: signatures[name] for name in names}
 
 
 def describe_builtin(type_name: str, *, is_merged: bool = False) -> Program:

@@ -1,7 +1,7 @@
 """The catalog: the state machine that holds all objects of a log."""
 
 from collections.abc import Callable, Iterator
-from itertools import chain, islice
+from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from msgspec import DecodeError, msgpack
@@ -14,10 +14,9 @@ from unisono.replicated._limits import (
     PLAIN_DEPTH_MAX,
     QUOTA_BYTES,
 )
-from unisono.replicated._log.protocol.configuration import ProcessId
 from unisono.replicated._log.protocol.log import Entry, ViewRecord
 from unisono.replicated._state.builtin_types import BUILTIN_TYPES
-from unisono.replicated._state.catalog_object import CatalogObject
+from unisono.replicated._state.catalog_object import CatalogObject, describe_deletion
 from unisono.replicated._state.catalog_snapshot import (
     FORMAT,
     HEADER_TAG,
@@ -25,7 +24,6 @@ from unisono.replicated._state.catalog_snapshot import (
     LOCKS_TAG,
     CatalogReceiver,
     Header,
-    snapshot_object,
 )
 from unisono.replicated._state.command_batch import split_runs
 from unisono.replicated._state.command_machine import (
@@ -38,6 +36,9 @@ from unisono.replicated._state.level1 import subclasses
 from unisono.replicated._state.level1.clients import Detach, Level1Clients
 from unisono.replicated._state.level1.objects import convert_object
 from unisono.replicated._state.operations import (
+    Delete,
+    Discard,
+    Discarded,
     Evict,
     Expire,
     Inherit,
@@ -48,14 +49,13 @@ from unisono.replicated._state.operations import (
     Tick,
     decode_entry,
 )
-from unisono.replicated._state.plain_values import copy_plain, decode
+from unisono.replicated._state.plain_values import copy_plain
 from unisono.replicated._state.replicated_object import Replicated
 from unisono.replicated._state.requests import Requests
 from unisono.replicated._state.tables import Tables
 
 PENDING_KEY: Final = "<pending commands>"
 """The key under which `export` lists the commands that it cannot execute."""
-SAMPLED_RECORDS: Final = 8
 
 
 class ObjectInfo(NamedTuple):
@@ -75,11 +75,20 @@ class ObjectInfo(NamedTuple):
     version: int | None
     """The version that its class declares, if any."""
     size: int
-    """The approximate size of its snapshot, in bytes."""
+    """What it counts against the memory quota, in bytes. With `writes="always"`, that is 0."""
     is_builtin: bool
     """Whether its class is one of Unisono's, which every member executes."""
     holders: int
     """The number of processes that have it open."""
+    failure: str = ""
+    """Why the member that has answered cannot run it with its class, or else an empty string."""
+
+
+class ObjectPage(NamedTuple):
+    """Some objects, and the name with which the next page starts if there is one."""
+
+    rows: list[ObjectInfo]
+    following: bytes | None
 
 
 class Catalog(Tables):
@@ -95,8 +104,7 @@ class Catalog(Tables):
         """What this replica has yet to report about the locks of level 1. It is not replicated."""
         self.on_merge_mismatch: Callable[[Diverged], object] | None = None
         """If set, it is called instead of raising Diverged when a merge replays a history."""
-        self._clients: dict[bytes, ProcessId] = {}
-        """The participants, and the former ones whose processes are still in the group."""
+        self.on_discard: Callable[[bytes, Discard | Discarded], object] = lambda client, _: None
         self._level1 = Level1Clients({})
         self._mergeable_class = mergeable_class
 
@@ -132,6 +140,10 @@ class Catalog(Tables):
             self.execute(entry, operation)
         elif isinstance(operation, SetQuota):
             self.quota_bytes = operation.bytes_max
+        elif isinstance(operation, Delete):
+            self.delete_object(operation.name)
+        elif isinstance(operation, Discard | Discarded):
+            self.on_discard(entry.client, operation)
         elif isinstance(operation, Detach):
             for name in self.objects:
                 self.close_object(name, operation.client)
@@ -140,6 +152,7 @@ class Catalog(Tables):
     def start_view(self, index: int, view: ViewRecord) -> None:
         """Execute a view record."""
         self.view_index = self.leases.index = index
+        level, token_base = self.level, self.token_base
         self.leases.token_base = view.configuration.token_base
         if self.level == FIRST_LEVEL < view.configuration.level:
             self._leave_first_level()
@@ -149,20 +162,27 @@ class Catalog(Tables):
         self._clients = lagging | {each.client: each.process for each in view.participants}
         if self.level != FIRST_LEVEL:
             self.locks.start_view(index, view)
+        if level != self.level or level == FIRST_LEVEL or self._mergeable_class is not None:
+            self._visit_all(index, view)
+        else:
+            for name in self.objects.running if token_base != self.token_base else ():
+                self.objects.follow_token_base(self.objects[name])
+            self.unswept = b""
+            self.sweep_objects()
+        if view.is_forced:
+            self.requests.end_sessions()
+        self._notify_all()
+
+    def _visit_all(self, index: int, view: ViewRecord) -> None:
+        """Pass a view to every object. Only an upgrade does that with more than one."""
         for target in self.objects.values():
             if target.state.level != self.level:
                 target.state.level = self.level
                 target.execute(target.state.update_enabled())
             if target.history is None and target.machine is not None:
                 target.machine.start_view(index, view)
-            users = chain(target.state.holders, target.state.writers)
-            absent = {each for each in users if each not in self._clients and not is_remote(each)}
-            target.count_change()
-            target.remove(absent, index, self.token_base)
-            target.execute(target.state.decide(self.participants))
-        if view.is_forced:
-            self.requests.end_sessions()
-        self._notify_all()
+            self.objects.lend_leases(target)
+            self._remove_absent(target)
 
     def _leave_first_level(self) -> None:
         """Convert the objects, and delay grants until the old release's clients have stopped."""
@@ -176,13 +196,6 @@ class Catalog(Tables):
             target.remove({*filter(is_remote, users)}, index, self.token_base)
 
     def _notify_all(self) -> None:
-        for target in self.objects.values():
-            self._lend_leases(target)
-            target.charged_bytes = target.measure()
-        self.used_bytes = sum(each.charged_bytes for each in self.objects.values())
-        for target in self.objects.values():
-            if target.observer is not None:
-                target.observer.on_applied()
         self.leases.observer.on_reset()
         self.on_wake(None)
 
@@ -200,41 +213,67 @@ class Catalog(Tables):
             self.level,
             self.view_index,
             self.leases.last_id,
+            self.floor,
+            self.objects.history_growth,
+            self.unswept,
         )
         locks = self.locks.snapshot()
         if self.level == FIRST_LEVEL:
             locks = self._level1.snapshot_locks(self.token_base + self.leases.index)
         return chain(
             [HEADER_TAG + msgpack.encode(header)],
-            *map(snapshot_object, self.objects.values()),
+            self.objects.snapshot(),
             (LEASE_TAG + record for record in self.leases.snapshot()),
             (LOCKS_TAG + record for record in locks),
         )
 
     def begin_restore(self) -> CatalogReceiver:
         """Return a receiver for a snapshot."""
-        classes = {name: each.machine.cls for name, each in self.objects.items() if each.machine}
-        return CatalogReceiver(self._restore, classes)
+        return CatalogReceiver(self._restore, self.leases, self.objects.running)
 
     def _restore(self, snapshot: CatalogReceiver) -> None:
         header, objects, self._level1 = snapshot.header, snapshot.objects, snapshot.level1
+        is_same_log = self.token_base == header.token_base
         self.leases.token_base, self._clients = header.token_base, header.clients
         self.participants, self.quota_bytes = header.participants, header.quota_bytes
         self.level, self.view_index = header.level, header.view_index
         self.leases.load(header.last_lease, snapshot.leases)
         self.locks.load(snapshot.locks)
-        previous, self.objects = self.objects, objects
-        for name, target in previous.items():
-            if name in objects and _can_become(target, objects[name]):
-                replacement, objects[name] = objects[name], target
-                target.become(replacement)
-            else:
-                target.fail(StorageError("the object does not exist in the cluster's data"))
+        self.floor, self.unswept, self.used_bytes = (
+            header.floor,
+            header.unswept,
+            snapshot.used_bytes,
+        )
+        previous, self.objects, objects.history_growth = (
+            self.objects,
+            objects,
+            header.history_growth,
+        )
+        for name, target in previous.running.items():
+            if not target.is_passive:
+                self._carry_over(previous[name], is_same_log=is_same_log)
         self._notify_all()
+
+    def _carry_over(self, target: CatalogObject, *, is_same_log: bool) -> None:
+        """Keep an object that a handle or a clock refers to, with its state from a snapshot."""
+        name = target.state.name
+        successor = self.objects.get(name)
+        is_new = successor is None or (
+            is_same_log and successor.state.origin != target.state.origin
+        )
+        if successor is not None and not is_new and _can_become(target, successor):
+            target.become(successor)
+            self.objects[name] = target
+            if target.observer is not None:
+                target.observer.on_applied()
+        elif is_same_log and self.floor:
+            self._retire(target, describe_deletion(name))
+        else:
+            self._retire(target, StorageError("the object does not exist in the cluster's data"))
 
     def merge(self, records: Iterator[bytes]) -> None:
         """Absorb another partition's snapshot. Raises UsageError if the classes differ."""
-        receiver = CatalogReceiver(self._merge, {})
+        receiver = CatalogReceiver(self._merge, self.leases, {})
         for record in records:
             receiver.add(record)
         receiver.finish()
@@ -253,23 +292,31 @@ class Catalog(Tables):
                 )
             if target is not other:
                 target.merge(other, self._mergeable_class, self.on_merge_mismatch)
+            else:
+                self.used_bytes += other.charged_bytes
+            self.settle(target)
+            if target.observer is not None:
+                target.observer.on_applied()
         self._notify_all()
 
     # -- inspection --------------------------------------------------------------------------------
 
     def describe(self) -> list[ObjectInfo]:
-        """Return a summary of each object, sorted by name."""
-        return [
-            ObjectInfo(
-                name.decode(errors="backslashreplace"),
-                target.state.program.name,
-                target.state.program.version,
-                _estimate_size(target),
-                target.state.is_builtin,
-                len(target.state.holders),
-            )
-            for name, target in sorted(self.objects.items())
-        ]
+        """Return a summary of each object, sorted by name. A running member lists them in pages."""
+        return [*map(self.summarize, self.objects)]
+
+    def summarize(self, name: bytes, failure: str = "") -> ObjectInfo:
+        """Return the summary of an object that exists."""
+        state, charge = self.objects.peek(name)
+        return ObjectInfo(
+            name.decode(errors="backslashreplace"),
+            state.program.name,
+            state.program.version,
+            0 if state.program.is_merged else charge,
+            state.is_builtin,
+            len(state.holders),
+            failure,
+        )
 
     def export(self, name: str | bytes) -> Any:
         """Return the contents of an object as plain values.
@@ -311,19 +358,3 @@ def _can_become(target: CatalogObject, other: CatalogObject) -> bool:
     if target.history is None and target.machine and other.machine:
         return target.machine.cls is other.machine.cls
     return target.has_class_of(other)
-
-
-def _estimate_size(target: CatalogObject) -> int:
-    """Measure a small object, and extrapolate from the first records of a large one."""
-    if target.history is not None:
-        return sum(map(len, snapshot_object(target)))
-    assert target.machine is not None
-    if target.state.program.name == "Dict":
-        return int(vars(target.machine.object)["_item_bytes"])
-    head, *sample = islice(target.machine.snapshot(), SAMPLED_RECORDS + 1)
-    size = sum(map(len, sample))
-    if len(sample) == SAMPLED_RECORDS:
-        attributes = vars(target.machine.object).values()
-        items = sum(len(value) for value in attributes if isinstance(value, dict))
-        size = size * items // sum(len(decode(record)[1]) for record in sample)
-    return len(head) + size

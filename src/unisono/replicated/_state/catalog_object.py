@@ -6,14 +6,15 @@ the machine, so a replica that has diverged remains a valid voter and donor.
 """
 
 from collections.abc import Callable, Iterator, Set
+from contextlib import suppress
 from typing import Any, Final, Protocol
 
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from unisono._base.errors import Diverged, UsageError, WireError
+from unisono._base.errors import Diverged, ObjectDeleted, UsageError, WireError
 from unisono.replicated._levels import FIRST_LEVEL
-from unisono.replicated._limits import OBJECT_BYTES
+from unisono.replicated._limits import OBJECT_BYTES, PACKED_BYTES_MAX
 from unisono.replicated._log.protocol.log import Entry
 from unisono.replicated._log.protocol.snapshot import RecordAssembler
 from unisono.replicated._state.command_machine import CommandMachine
@@ -26,6 +27,8 @@ from unisono.replicated._state.replicated_object import Replicated
 
 STEP_OVERHEAD_BYTES: Final = 400
 """The approximate memory that a step occupies besides its commands."""
+LEVEL_1_OBJECT_BYTES: Final = 65_536
+"""The charge that decided which writes of level 1 were refused, and so does in their replay."""
 
 
 class Observer(Protocol):
@@ -60,16 +63,35 @@ class CatalogObject:
         """A machine that has replayed `history` while it was arriving in a state transfer."""
         self.charged_bytes = 0
         """The size with which the catalog has last counted this object."""
+        self.is_held = False
+        """Whether its name is in `ObjectTable.held`."""
         self._uploads: dict[bytes, _Upload] = {}
         """Incomplete images. Snapshots omit them, since missing one only keeps a history longer."""
 
     def measure(self) -> int:
         """Return the approximate memory of the object, which is the same on every member."""
-        footprint, size = self.state.footprint, OBJECT_BYTES + self.state.program_bytes
+        state = self.state
+        footprint, size = state.footprint, state.program_bytes
+        is_old = state.level == FIRST_LEVEL
+        size += LEVEL_1_OBJECT_BYTES if is_old else OBJECT_BYTES + 2 * len(state.name)
         if self.history is not None:
             return size + footprint.image_bytes + footprint.step_bytes + footprint.upload_bytes
         assert self.machine is not None
         return size + self.machine.measure()
+
+    @property
+    def is_passive(self) -> bool:
+        """Whether this is a built-in object whose machine no handle or clock refers to."""
+        state, machine = self.state, self.machine
+        if machine is None or self.history is not None or state.level == FIRST_LEVEL:
+            return False
+        has_timers = vars(machine.object).get("_key_timers")
+        return not (has_timers or state.program.is_merged or state.holders or state.writers)
+
+    @property
+    def is_packable(self) -> bool:
+        """Whether the object may be kept in encoded form. All members agree on that."""
+        return self.is_passive and self.charged_bytes + self.state.history_bytes <= PACKED_BYTES_MAX
 
     def count_change(self) -> None:
         """Record an operation or a view, of which mirrors have to learn."""
@@ -142,6 +164,8 @@ class CatalogObject:
         state = self.state
         if self.history is None or chunk.position > state.position:
             return
+        if state.origin and chunk.position < state.origin:  # it is of a deleted predecessor
+            return
         if not chunk.data:
             state.is_image_requested, state.step_bytes = False, 0
             state.published = chunk.position
@@ -204,13 +228,20 @@ class CatalogObject:
             self.machine = None
             is_alone = [*state.holders] == [client] and not state.votes
             if (is_alone or state.position == state.verified) and not machine.forked_by:
-                self.history = History(machine.position, machine.snapshot)
+                with suppress(Exception):  # an image that fails would stop the next checkpoint
+                    machine.snapshot()
+                    self.history = History(machine.position, machine.snapshot)
 
     def fail(self, error: Exception) -> None:
         """Discard the machine and tell the observer why."""
         observer, self.observer, self.machine = self.observer, None, None
         if observer is not None:
             observer.on_failed(error)
+
+    def retire(self, error: Exception) -> None:
+        """Fail an object that has left the catalog, and release a handle that awaits an image."""
+        self.state.holders, self.state.is_image_requested = {}, False
+        self.fail(error)
 
     def _rebuild(
         self, cls: type[Replicated], on_mismatch: Callable[[Diverged], object] | None = None
@@ -231,6 +262,7 @@ class CatalogObject:
     def become(self, other: "CatalogObject") -> None:
         """Take over another replica's state, but keep the object that the application holds."""
         self.state, self.history, self._uploads = other.state, other.history, {}
+        self.charged_bytes = other.charged_bytes
         self.replacements += 1
         if self.machine is not None:
             try:
@@ -258,6 +290,11 @@ class CatalogObject:
         if self.history is not None:
             self.history = History.from_records(state.position, [*machine.snapshot()])
         self.execute(state.update_enabled())
+
+
+def describe_deletion(name: bytes) -> ObjectDeleted:
+    """Return the error with which the replicas of a deleted object end."""
+    return ObjectDeleted(f"object {name.decode(errors='backslashreplace')!r} has been deleted")
 
 
 def _replay(

@@ -1,9 +1,8 @@
 """The snapshot format of a catalog, and the loading of objects from it."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
-from itertools import chain
-from typing import Any, Final
+from typing import Final
 
 from msgspec import DecodeError, Struct, msgpack
 
@@ -11,26 +10,30 @@ from unisono._base.errors import StorageError, WireError
 from unisono._base.levels import Levels, describe_mismatch
 from unisono.replicated._levels import FIRST_LEVEL
 from unisono.replicated._log.protocol.configuration import ProcessId
-from unisono.replicated._state.builtin_types import find_type
 from unisono.replicated._state.catalog_object import CatalogObject
 from unisono.replicated._state.command_machine import (
     CommandMachine,
     Loader,
 )
 from unisono.replicated._state.history import History, Step, decode_step
-from unisono.replicated._state.leases import LeaseRecord, decode_lease
+from unisono.replicated._state.leases import LeaseRecord, LeaseTable, decode_lease
 from unisono.replicated._state.level1.clients import ClientRow, Level1Clients
 from unisono.replicated._state.lock_table import Row, decode_rows
-from unisono.replicated._state.object_state import ObjectState
+from unisono.replicated._state.object_table import (
+    IMAGE_TAG,
+    OBJECT_TAG,
+    STEP_TAG,
+    ObjectRecord,
+    ObjectTable,
+    create_builtin,
+    decode_object,
+)
 from unisono.replicated._state.replicated_object import Replicated
 
 FORMAT: Final = 2
 
-# The first byte of each snapshot record.
+# The first byte of the snapshot records that are not an object's.
 HEADER_TAG: Final = b"H"
-OBJECT_TAG: Final = b"O"
-IMAGE_TAG: Final = b"I"
-STEP_TAG: Final = b"S"
 LOCKS_TAG: Final = b"L"
 LEASE_TAG: Final = b"E"
 
@@ -48,25 +51,32 @@ class Header(_Format, frozen=True):
     level: int = FIRST_LEVEL
     view_index: int = 0
     last_lease: int = 0
+    floor: int = 0
+    history_growth: int = 0
+    unswept: bytes | None = None
 
 
 class CatalogReceiver:
     """Builds a separate set of objects from a snapshot.
 
-    The objects in `classes` are open here. Their histories are replayed as the records arrive,
-    because doing it all at the end could block the event loop for seconds.
+    The histories of the objects that have a machine in `running` are replayed as the records
+    arrive, because doing it all at the end could block the event loop for seconds.
     """
 
     def __init__(
         self,
         install: Callable[["CatalogReceiver"], None],
-        classes: dict[bytes, type[Replicated]],
+        leases: LeaseTable,
+        running: dict[bytes, CatalogObject],
     ) -> None:
         self._install = install
-        self._classes = classes
+        self._running = running
         self._replay: Replay | None = None
         self.header = Header(FORMAT, 0, {}, ())
-        self.objects: dict[bytes, CatalogObject] = {}
+        self.objects = ObjectTable(leases)
+        self.used_bytes = 0
+        self._current: ObjectRecord | None = None
+        self._packed: list[bytes] = []
         self.locks: list[Row] = []
         self.leases: list[LeaseRecord] = []
         self.level1 = Level1Clients({})
@@ -77,7 +87,9 @@ class CatalogReceiver:
         """Add the next record. Raises WireError if it is malformed."""
         tag, body = record[:1], record[1:]
         try:
-            if tag == IMAGE_TAG and isinstance(self._image, Loader):
+            if tag == IMAGE_TAG and self._packed:
+                self._packed.append(record)
+            elif tag == IMAGE_TAG and isinstance(self._image, Loader):
                 self._image.add(body)
             elif tag == IMAGE_TAG and isinstance(self._image, list):
                 self._image.append(body)
@@ -88,7 +100,7 @@ class CatalogReceiver:
                 if self._replay is not None:
                     self._replay.feed(step)
             elif tag == OBJECT_TAG:
-                self._begin_object(*msgpack.decode(body, type=tuple[ObjectState, int]))
+                self._begin_object(record)
             else:
                 self._add_table(tag, body)
         except (DecodeError, UnicodeDecodeError) as error:
@@ -108,19 +120,36 @@ class CatalogReceiver:
         else:
             raise WireError(f"unexpected snapshot record of type {tag!r}")
 
-    def _begin_object(self, state: ObjectState, image_position: int) -> None:
-        machine = create_builtin(state)
+    def _begin_object(self, record: bytes) -> None:
+        self._end_object()
+        self._current = current = decode_object(record[1:])
+        if current.packed_charge:
+            self._packed, self._history = [record], None
+            return
+        machine = create_builtin(state := current.state)
         if machine is None:
             self._image = []
-            self._history = History.from_records(image_position, self._image)
+            self._history = History.from_records(current.image_position, self._image)
         else:
             self._image, self._history = machine.load(), None
         target = self.objects[state.name] = CatalogObject(state, machine, self._history)
-        cls = None if machine else self._classes.get(state.name)
+        local = None if machine else self._running.get(state.name)
+        cls = local.machine.cls if local and local.machine else None
         self._replay = Replay(target, cls) if cls and cls.__name__ == state.program.name else None
+
+    def _end_object(self) -> None:
+        current, packed, self._current, self._packed = self._current, self._packed, None, []
+        if current is not None and packed:
+            self.objects.add_packed(current.state, packed)
+            self.used_bytes += current.packed_charge
+        elif current is not None:
+            target = self.objects[current.state.name]
+            target.charged_bytes = target.measure()
+            self.used_bytes += target.charged_bytes
 
     def finish(self) -> None:
         """Install the objects."""
+        self._end_object()
         self._install(self)
 
 
@@ -157,22 +186,3 @@ def _check_format(found: int) -> None:
         raise StorageError(
             describe_mismatch("layout", "the snapshot", theirs=theirs, ours=ours, remedy=remedy)
         )
-
-
-def create_builtin(state: ObjectState) -> CommandMachine[Any] | None:
-    cls = find_type(state.program.name, state.level) if state.is_builtin else None
-    if cls is None:
-        return None
-    return CommandMachine(cls, is_verified=False, is_mergeable=state.program.is_merged)
-
-
-def snapshot_object(target: CatalogObject) -> Iterator[bytes]:
-    history = target.history
-    if history is None:
-        assert target.machine is not None
-        history = History(target.machine.position, target.machine.snapshot)
-    return chain(
-        [OBJECT_TAG + msgpack.encode((target.state, history.position))],
-        (IMAGE_TAG + record for record in history.read_image()),
-        (STEP_TAG + msgpack.encode(step) for step in history.steps.copy()),
-    )

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
 SECRET_BYTES: Final = 16
 MIRRORS_MAX: Final = 4_096
 """Maximum number of objects that one session mirrors."""
+_MISSING: Final = "the object has been deleted or lost, and has not been created again"
 _CONTROL: Final = msgpack.Decoder(Open | Close | Vote | RequestImage | ImageChunk | Override)
 _RAW_RUNS: Final = msgpack.Decoder(list[tuple[str, int, Raw]])
 
@@ -90,7 +91,7 @@ def run_class_request(
             _control(catalog, session, derive_holder(secret), operation)
             return [read_mark(catalog, request.name)]
         case _ if state is None:
-            raise Unavailable("the cluster has lost the object, and it has not been created again")
+            raise Unavailable(_MISSING)
         case _:
             return _run_calls(catalog, session, request, runs)
 
@@ -166,6 +167,8 @@ def _control(catalog: Tables, session: LeaseRecord, holder: bytes, operation: Op
 def _check_opened(state: ObjectState | None, holder: bytes, operation: Open) -> None:
     if state is not None and state.holders.get(holder) == operation.program:
         return
+    if state is None and not operation.image:
+        raise Unavailable(_MISSING)
     label = f"cannot open {operation.name.decode(errors='backslashreplace')!a}"
     if state and (reason := state.find_refusal(operation.program, is_builtin=False, client=holder)):
         raise UsageError(f"{label}: {reason}")

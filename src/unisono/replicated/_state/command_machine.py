@@ -6,8 +6,8 @@ step's effects until the holders have agreed on them.
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from functools import partial
-from typing import Any, Final, Generic, NoReturn, TypeVar
+from functools import lru_cache, partial
+from typing import Any, Final, Generic, NoReturn, TypeAlias, TypeVar, cast
 
 from unisono._base.errors import Diverged, UsageError, WireError
 from unisono.replicated._limits import CLIENT_COMMANDS_PER_BATCH_MAX, COMMANDS_PER_BATCH_MAX
@@ -37,7 +37,12 @@ from unisono.replicated._state.plain_values import (
     encode,
     pack,
 )
-from unisono.replicated._state.program import decode_program, describe_program, find_commands
+from unisono.replicated._state.program import (
+    Parameter,
+    decode_program,
+    describe_program,
+    find_commands,
+)
 from unisono.replicated._state.replicated_object import (
     TOGETHER_ATTRIBUTE,
     Change,
@@ -46,8 +51,10 @@ from unisono.replicated._state.replicated_object import (
 )
 from unisono.replicated._state.results import Results
 from unisono.replicated._state.tracked_values import CLOSED_UNDO_LOG, DictImage, TrackedDict
+from unisono.replicated._state.user_errors import contain
 
 S = TypeVar("S", bound=Replicated)
+_Functions: TypeAlias = dict[str, Callable[..., Any]]
 
 DESCRIPTION_CHARS_MAX: Final = 200
 BATCH_GROWTH_BYTES_MAX: Final = 32 * 2**20
@@ -60,7 +67,10 @@ class CommandMachine(Generic[S]):
     def __init__(self, cls: type[S], *, is_verified: bool, is_mergeable: bool = False) -> None:
         """Create the object. If `is_verified`, its effects are compared with each `Verdict`."""
         self.cls = cls
-        self.object = cls()
+        try:
+            self.object = cls()
+        except BaseException as error:  # noqa: BLE001  # only this object fails
+            raise contain(error) from error.__cause__
         if is_mergeable:
             self.object._enable_merging()
         self.position = 0
@@ -106,7 +116,7 @@ class CommandMachine(Generic[S]):
             names = frozenset(client.hex() for client in step.remaining)
             self.run_hook(step.index, step.token_base, trace, lambda obj: obj._on_members(names))
         elif type(step) is Enable:
-            self._enable({name: _format(each) for name, each in step.commands.items()})
+            self.enable(step.commands)
         self.position = step.position
         if self._is_verified:
             digest = digest_trace(trace).to_bytes(DIGEST_BYTES)
@@ -142,16 +152,15 @@ class CommandMachine(Generic[S]):
         """Return the approximate memory of a built-in object."""
         return self.cls._measure(vars(self.object)) + self.results.size
 
+    def enable(self, commands: dict[str, tuple[Parameter, ...]]) -> None:
+        """Allow only these commands to run."""
+        self._enable({name: _format(each) for name, each in commands.items()})
+
     def _enable(self, signatures: dict[str, str]) -> None:
-        own = decode_program(describe_program(self.cls)).commands
-        self._enabled = signatures
-        self._commands = {
-            name: function
-            for name, function in find_commands(self.cls).items()
-            if signatures.get(name) == _format(own[name])
-        }
-        bulk = {name: getattr(getattr(self.cls, name), TOGETHER_ATTRIBUTE, None) for name in own}
-        self._bulk_commands = {name: each for name in self._commands if (each := bulk[name])}
+        methods = tuple(getattr(self.cls, name, None) for name in signatures)
+        bind = _bind_commands.__wrapped__ if self._is_verified else _bind_commands
+        bound = bind(cast("Any", self.cls), tuple(signatures.items()), methods)
+        self._enabled, self._commands, self._bulk_commands = bound
 
     def run_hook(
         self, index: int, token_base: int, trace: list[Any], hook: Callable[[S], object]
@@ -160,6 +169,8 @@ class CommandMachine(Generic[S]):
         self._begin(CommandContext((0, 0), "", 0, 0, index, token_base), trace)
         try:
             hook(self.object)
+        except BaseException as error:  # noqa: BLE001  # only this object fails
+            raise contain(error) from error.__cause__
         finally:
             self._end()
 
@@ -272,7 +283,8 @@ class CommandMachine(Generic[S]):
                 if must_not_grow:
                     self._check_growth()
                 trace.append(result)
-            except Exception as error:  # noqa: BLE001  # re-raised in the caller
+            except BaseException as raised:  # noqa: BLE001  # re-raised in the caller
+                error = contain(raised)
                 journal.take_back()
                 del trace[start:]
                 trace.append(type(error).__name__)
@@ -317,18 +329,19 @@ class CommandMachine(Generic[S]):
 
     # -- images ------------------------------------------------------------------------------------
 
-    def snapshot(self) -> Iterator[bytes]:
+    def snapshot(self, *, has_signatures: bool = True) -> Iterator[bytes]:
         """Return an image of the object as of this call, even if it changes afterwards."""
         attributes = vars(self.object)
         dicts = {
             name: DictImage(value)
             for name, value in attributes.items()
-            if type(value) is TrackedDict
+            if type(value) is TrackedDict and value
         }
         values = {name: {} if name in dicts else pack(each) for name, each in attributes.items()}
         deleted = sorted(self._initial_attributes - attributes.keys())
         digests = [[position, digest] for position, digest, _ in self._unverified]
-        head = encode([self.position, values, deleted, self._enabled, self.results.pack(), digests])
+        enabled = self._enabled if has_signatures else {}
+        head = encode([self.position, values, deleted, enabled, self.results.pack(), digests])
         return _stream_image(head, dicts)
 
     def load(self) -> "Loader":
@@ -397,7 +410,8 @@ class Loader:
         machine.position = position
         machine._unverified += ((int(step), bytes(digest), None) for step, digest in digests)
         machine.results.load(results, machine.cls.__module__)
-        machine._enable(enabled)
+        if enabled:
+            machine._enable(enabled)
 
     def _add_items(self, name: str, keys: list[Any], values: list[Any]) -> None:
         self._attributes[name].load(keys, values)
@@ -433,14 +447,34 @@ def _stream_image(head: bytes, dicts: dict[str, DictImage]) -> Iterator[bytes]:
         yield from dicts.pop(name).records(name)
 
 
-def _format(parameters: Iterable[object]) -> str:
+@lru_cache(maxsize=64)
+def _bind_commands(
+    cls: type[Replicated], signatures: tuple[tuple[str, str], ...], methods: tuple[object, ...]
+) -> tuple[dict[str, str], _Functions, _Functions]:
+    """Return the tables of a machine's commands, which all objects of a built-in type share."""
+    own, enabled = decode_program(describe_program(cls)).commands, dict(signatures)
+    commands = {
+        name: function
+        for name, function in find_commands(cls).items()
+        if enabled.get(name) == _format(own[name])
+    }
+    bulk = {
+        name: function
+        for name, method in zip(enabled, methods, strict=True)
+        if name in commands and (function := getattr(method, TOGETHER_ATTRIBUTE, None))
+    }
+    return enabled, commands, bulk
+
+
+@lru_cache(maxsize=64)
+def _format(parameters: tuple[Parameter, ...]) -> str:
     return ", ".join(map(str, parameters))
 
 
 def _refuse(name: str, *_arguments: object) -> NoReturn:
     raise UsageError(
         f"command {name} is not available in all replicas yet: start the new release everywhere "
-        "first, and for a built-in type run `unisono store raise-level`"
+        "first, and for a built-in type run `unisono admin raise-level`"
     )
 
 

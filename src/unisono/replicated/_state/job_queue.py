@@ -168,7 +168,13 @@ class QueueState(Clocked, stored_name="Queue", version=4):
     def _measure(attributes: Mapping[str, Any]) -> int:
         overhead = JOB_OVERHEAD_BYTES * len(attributes["_items"])
         timers = TIMER_BYTES * len(attributes["_key_timers"])
-        return int(attributes["_item_bytes"]) + overhead + timers
+        return int(attributes["_item_bytes"]) + overhead + (timers and timers + limits.CLOCK_BYTES)
+
+    def _start_after(self, number: int) -> None:
+        self._last_id = self._serial = number
+
+    def _find_last_number(self) -> int:
+        return max(self._last_id, self._serial)
 
     @property
     def indexes(self) -> JobIndexes:
@@ -365,6 +371,9 @@ class QueueState(Clocked, stored_name="Queue", version=4):
             else:
                 self._move(job, row, row.ready())
         return []
+
+    def _list_leases(self) -> list[int]:
+        return [*self.indexes.tickets]
 
     def _has_lease(self, lease: int) -> bool:
         return lease in self.indexes.tickets

@@ -10,14 +10,15 @@ its row until the catalog has removed its holdings, which may take several entri
 """
 
 from collections import Counter, OrderedDict
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b
 from typing import Final, TypeAlias
 
 from msgspec import Struct, msgpack
 
-from unisono._base.errors import LeaseLost
+from unisono._base.errors import LeaseLost, PermissionDenied
 from unisono._base.limits import KIB
+from unisono._base.permissions import WRITES_ALL, WRITES_NOTHING
 from unisono.replicated import _limits as limits
 
 LOCK_TABLE: Final = b""
@@ -58,7 +59,7 @@ class LeaseRecord(Struct, array_like=True, gc=False):
     notices: dict[tuple[str, int], None] = {}
     """The holdings that have been broken or taken away, which each renewal reports."""
     client: bytes = b""
-    """The verifier of a session. This and the remaining fields are unused in other leases."""
+    """The verifier of a session. Of the rest, other leases use only `identity` and `scope`."""
     identity: str = ""
     """The name under which the client has authenticated."""
     gateway: bytes = b""
@@ -74,6 +75,19 @@ class LeaseRecord(Struct, array_like=True, gc=False):
     outcome_bytes: int = 0
     opened: dict[bytes, bytes] = {}
     """The holder ID of each of the session's mirrors, by object."""
+    host: str = ""
+    """Where the client has connected from."""
+    scope: bytes = WRITES_ALL
+    """The client's `Permissions.write_scope`."""
+
+    def admits(self, identity: str, scope: bytes) -> bool:
+        """Return True if a client may attach keys and, unless this is a session, renew or revoke.
+
+        That is the owner, or a client that could change everything that the owner has attached,
+        such as the owner itself after its credentials have been replaced under a new name.
+        """
+        is_peer = identity == self.identity or scope in (WRITES_ALL, self.scope)
+        return is_peer and scope != WRITES_NOTHING
 
 
 decode_lease: Final = msgpack.Decoder(LeaseRecord).decode
@@ -100,6 +114,7 @@ class LeaseTable:
 
     def __init__(self) -> None:
         self.observer = Observer()
+        self.on_denied: Callable[[LeaseRecord, str], object] = lambda session, problem: None
         self.index = self.token_base = 0
         """The entry that is being executed, and the offset from its index to IDs."""
         self.last_id = 0
@@ -115,6 +130,17 @@ class LeaseTable:
             is_plausible = type(lease) is int and 0 <= lease < 2**63
             raise LeaseLost(f"lease {lease if is_plausible else '?'} has expired or been revoked")
         return self.live[lease]
+
+    def deny(self, session: LeaseRecord, problem: str) -> PermissionDenied:
+        """Report that a session's command is not allowed, and return the error."""
+        self.on_denied(session, problem)
+        return PermissionDenied(f"client {session.identity} {problem}")
+
+    def check_use(self, session: int, lease: int) -> None:
+        """Raise PermissionDenied if a lease exists and does not admit a session's client."""
+        user, record = self.live.get(session), self.live.get(lease)
+        if user and record and user is not record and not record.admits(user.identity, user.scope):
+            raise self.deny(user, f"may not use lease {lease}, which belongs to another client")
 
     # -- lifetime ----------------------------------------------------------------------------------
 
@@ -135,6 +161,17 @@ class LeaseTable:
         lease = LeaseRecord(number, seconds, 0, client=client, identity=identity)
         self._add(lease)
         return lease
+
+    def rename(self, session: LeaseRecord, identity: str) -> None:
+        """Record that a session has been resumed, perhaps with other credentials."""
+        self._discount(session.identity)
+        self._identities[identity] += 1
+        session.identity = identity
+
+    def _discount(self, identity: str) -> None:
+        self._identities[identity] -= 1
+        if not self._identities[identity]:
+            del self._identities[identity]
 
     def _take_id(self) -> int:
         self.last_id = max(self.last_id + 1, self.token_base + self.index)
@@ -160,9 +197,7 @@ class LeaseTable:
         """End a live lease, and queue it for the removal of its holdings."""
         del self.live[lease.id]
         if self.sessions.pop(lease.client, None):
-            self._identities[lease.identity] -= 1
-            if not self._identities[lease.identity]:
-                del self._identities[lease.identity]
+            self._discount(lease.identity)
         while lease.outcomes:
             self._discard_oldest(lease)
         self._notices -= len(lease.notices)

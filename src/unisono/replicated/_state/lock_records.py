@@ -46,7 +46,7 @@ class Counters(Struct, array_like=True, gc=False, tag=3):
     delayed_at: int = 0
     """The log index at which the lock delay began, for as long as it lasts."""
     seconds_max: float = 0.0
-    """The longest lease known to be in use for locks."""
+    """The longest lease that has been used for locks. A delay counts only those still in use."""
     delay_seconds: float = 0.0
     """The length of the delay if it is known, because it was inherited from another cluster."""
 

@@ -168,9 +168,14 @@ class LockTable:
 
     def start_view(self, index: int, view: ViewRecord) -> None:
         """Delay grants if entries may have been lost, since those may name other holders."""
-        self.counters.cluster = view.configuration.cluster
+        counters = self.counters
+        counters.cluster = view.configuration.cluster
         if view.is_forced and index > 1:  # the view that starts an empty log has nothing to lose
-            self.counters.delayed_at, self.counters.delay_seconds = index, 0.0
+            if not counters.delayed_at:
+                # A session without a ticket counts too, since it may have taken a lock since.
+                in_use = (each.seconds for each in self._leases.sessions.values())
+                counters.seconds_max = max(in_use, default=0.0)
+            counters.delayed_at, counters.delay_seconds = index, 0.0
 
     def inherit(self, cluster: bytes, seconds: float, token: int) -> None:
         """Respect the tokens of another cluster, and its holders for another `seconds`."""

@@ -11,7 +11,11 @@ from msgspec.structs import replace
 
 from unisono._base.errors import UsageError
 from unisono.replicated._levels import FIRST_LEVEL
-from unisono.replicated._limits import HISTORY_BYTES_MIN, RELEASES_BYTES_MAX
+from unisono.replicated._limits import (
+    HISTORY_BYTES_MIN,
+    IDLE_HISTORY_BYTES,
+    RELEASES_BYTES_MAX,
+)
 from unisono.replicated._state.builtin_types import describe_commands, list_commands
 from unisono.replicated._state.history import DIGEST_BYTES, Enable, Verdict
 from unisono.replicated._state.leases import is_remote
@@ -59,6 +63,17 @@ class ObjectState(Struct, array_like=True):
     """The format level, which determines the commands of a built-in type."""
     changes: int = 0
     """The number of operations and views that a user class has seen since level 2."""
+    origin: int = 0
+    """The position at which a user class began. It tells apart successive objects of one name."""
+    history_bytes: int = 0
+    """The size with which the catalog has last counted the watch history of a `Dict`."""
+    history_epoch: int = 0
+    """When that size last changed, as `ObjectTable` measures time."""
+
+    def start_at(self, origin: int) -> None:
+        """Make the steps and changes of a new object count from `origin`."""
+        self.origin = self.position = self.verified = self.written = self.published = origin
+        self.changes = self.footprint.image_position = origin
 
     def advance(self) -> int:
         """Return the position of a new step."""
@@ -202,6 +217,11 @@ class ObjectState(Struct, array_like=True):
     def needs_image(self) -> bool:
         """Whether a holder should publish an image."""
         return self.is_image_requested or self.step_bytes > max(HISTORY_BYTES_MIN, self.image_bytes)
+
+    @property
+    def has_long_history(self) -> bool:
+        """Whether an image would probably free a good part of the object's memory."""
+        return self.step_bytes > max(IDLE_HISTORY_BYTES, self.image_bytes)
 
 
 def _rank(program: Program) -> tuple[bool, int]:

@@ -53,7 +53,8 @@ TOGETHER_ATTRIBUTE: Final = "_unisono_together"
 """The attribute of a command wrapper that holds its bulk implementation."""
 ITEMS_SHOWN_MAX: Final = 10
 QUOTA_MESSAGE: Final = (
-    "the cluster's memory quota is used up: delete data, or raise it with `unisono store quota`"
+    "the cluster's memory quota is used up: delete data or objects, or raise it with "
+    "`unisono admin quota`"
 )
 _NOT_OPEN: Final = "the object is not open: use `await cluster.open(name, {})`"
 
@@ -406,6 +407,17 @@ class Replicated:
 
     def _on_view(self, index: int, view: ViewRecord) -> None:
         """Handle a view record, before `_on_members`. Only built-in types receive this call."""
+
+    def _start_after(self, number: int) -> None:
+        """Make a new built-in object hand out only revisions and IDs above `number`."""
+
+    def _find_last_number(self) -> int:  # for overrides
+        """Return the highest revision or ID that a built-in object has handed out."""
+        return 0
+
+    def _list_leases(self) -> list[int]:  # for overrides
+        """Return the leases for which `_has_lease` is true."""
+        return []
 
     def _has_lease(self, lease: int) -> bool:  # for overrides
         """Return True if anything in a built-in object is attached to `lease`."""

@@ -8,12 +8,12 @@ from typing import Any, Final
 
 from unisono._base.errors import (
     LeaseLost,
-    PermissionDenied,
     QuotaExceeded,
     UnisonoError,
     UsageError,
     WireError,
 )
+from unisono._base.permissions import WRITES_NOTHING
 from unisono.replicated import _limits as limits
 from unisono.replicated._log.protocol.log import Entry
 from unisono.replicated._state import operations
@@ -26,8 +26,8 @@ from unisono.replicated._state.outcomes import Failure, encode_error, encode_res
 from unisono.replicated._state.replicated_object import CommandContext
 from unisono.replicated._state.tables import Tables
 
-_OBJECT_COST: Final = 4
-"""The number of holdings that take as long to remove as an object takes to visit."""
+_OBJECT_COST: Final = 16
+"""The number of holdings that take as long to remove as an object takes to unpack and visit."""
 
 
 def check_seconds(seconds: object, *, is_session: bool) -> float:
@@ -44,6 +44,8 @@ class Requests:
     def __init__(self, catalog: Tables) -> None:
         self.on_inherit: Callable[[bytes], object] = bool
         """Called with the client ID of each member whose `Inherit` has been executed."""
+        self.on_abandoned: Callable[[LeaseRecord, bool], object] = lambda session, has_exited: None
+        """Called before the members end a session that its client has not closed."""
         self._catalog = catalog
         self._leases = catalog.leases
 
@@ -91,14 +93,21 @@ class Requests:
             return results
         if request.kind in {"class", "hosted"}:
             return run_class_request(self._catalog, session, request, runs)
+        if request.kind == "objects":
+            return _run_each(partial(self._run_object_command, request.name), runs)
         return self._run_builtin(entry, session, request, runs)
+
+    def _run_object_command(self, name: bytes, command: str, arguments: Sequence[Any]) -> bool:
+        if command != "delete" or arguments:
+            raise UsageError(f"malformed object command {command[:40]!a}")
+        return self._catalog.delete_object(name)
 
     def _run_builtin(
         self, entry: Entry, session: LeaseRecord, request: Request, runs: list[Run]
     ) -> list[Any]:
         catalog = self._catalog
-        is_new = request.name not in catalog.objects
         target = catalog.find_builtin(request.kind, request.name)
+        is_new = target is None
         target = target or catalog.create_builtin(request.kind, request.name)
         assert target.machine is not None
         room = None if catalog.quota_bytes is None else catalog.quota_bytes - catalog.used_bytes
@@ -130,9 +139,7 @@ class Requests:
         table = self._leases
         match [command, *arguments]:
             case ["grant", seconds]:
-                if len(table.live) - len(table.sessions) >= limits.GRANTED_LEASES_MAX:
-                    raise QuotaExceeded(f"too many leases (maximum {limits.GRANTED_LEASES_MAX})")
-                return table.grant(check_seconds(seconds, is_session=False)).id
+                return self._grant(session, seconds)
             case ["renew", int(number)]:
                 if lease := self._find_own(session, number):
                     table.renew(lease)
@@ -147,10 +154,22 @@ class Requests:
             case _:
                 raise UsageError(f"malformed lease command {command[:40]!a}")
 
+    def _grant(self, session: LeaseRecord, seconds: object) -> int:
+        table = self._leases
+        if session.scope == WRITES_NOTHING:
+            raise table.deny(session, "may not create a lease: it has no write permission")
+        if len(table.live) - len(table.sessions) >= limits.GRANTED_LEASES_MAX:
+            raise QuotaExceeded(f"too many leases (maximum {limits.GRANTED_LEASES_MAX})")
+        lease = table.grant(check_seconds(seconds, is_session=False))
+        lease.identity, lease.scope = session.identity, session.scope
+        return lease.id
+
     def _find_own(self, session: LeaseRecord, number: int) -> LeaseRecord | None:
         lease = self._leases.find(number)
         if lease is not None and lease.client and lease is not session:
-            raise PermissionDenied(f"lease {number} is the session of another client")
+            problem = f"may not use lease {number}, which is the session of another client"
+            raise self._leases.deny(session, problem)
+        self._leases.check_use(session.id, number)
         return lease
 
     # -- the members' operations -------------------------------------------------------------------
@@ -166,8 +185,11 @@ class Requests:
                 self._connect(entry, operation)
             case operations.Expire():
                 self._expire(operation)
+                self._catalog.sweep_objects()
             case operations.Evict(session):
-                table.end_session(session)
+                if gone := table.find(session):
+                    self.on_abandoned(gone, True)
+                    table.end(gone)
                 self._sweep()
             case operations.EndDelay(began_at, seconds):
                 locks.end_delay(began_at, seconds)
@@ -186,12 +208,16 @@ class Requests:
             row.attempt, row.gateway, row.origin = operation.attempt, entry.client, operation.origin
             row.process = entry.sender[0], operation.pid
             row.level_max, row.release = operation.level_max, operation.release
+            row.host, row.scope = operation.host, operation.scope
+            table.rename(row, operation.identity)
             table.renew(row)
 
     def _expire(self, operation: operations.Expire) -> None:
         if operation.view_index == self._catalog.view_index:
             for number, renewed_at in operation.leases:
                 if (lease := self._leases.find(number)) and lease.renewed_at == renewed_at:
+                    if lease.client:
+                        self.on_abandoned(lease, False)
                     self._leases.end(lease)
         self._sweep()
 

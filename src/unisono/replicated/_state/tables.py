@@ -1,26 +1,26 @@
 """The tables of a catalog, and the operations on a single object."""
 
 from collections.abc import Callable, Hashable
-from itertools import chain, takewhile
-from typing import Any
+from itertools import chain, islice, takewhile
+from typing import Any, Final
 
 from unisono._base.errors import QuotaExceeded, UsageError
-from unisono.replicated._levels import NO_LEVEL
+from unisono.replicated import _limits as limits
+from unisono.replicated._levels import FIRST_LEVEL, NO_LEVEL
+from unisono.replicated._log.protocol.configuration import ProcessId
 from unisono.replicated._log.protocol.log import Entry
 from unisono.replicated._state.builtin_types import describe_builtin, list_commands
-from unisono.replicated._state.catalog_object import CatalogObject
-from unisono.replicated._state.catalog_snapshot import (
-    create_builtin,
-)
+from unisono.replicated._state.catalog_object import CatalogObject, describe_deletion
 from unisono.replicated._state.command_machine import (
     CommandMachine,
 )
 from unisono.replicated._state.history import Fork, History
 from unisono.replicated._state.keys.clock import Clocked
-from unisono.replicated._state.leases import LOCK_TABLE, LeaseTable, ObjectLeases, is_remote
+from unisono.replicated._state.leases import LOCK_TABLE, LeaseTable, is_remote
 from unisono.replicated._state.lock_table import LockTable
 from unisono.replicated._state.memory import RECORD_OVERHEAD_BYTES
 from unisono.replicated._state.object_state import ObjectState
+from unisono.replicated._state.object_table import ObjectTable, create_builtin
 from unisono.replicated._state.operations import (
     Batch,
     Close,
@@ -35,12 +35,17 @@ from unisono.replicated._state.operations import (
 from unisono.replicated._state.program import decode_program
 from unisono.replicated._state.replicated_object import QUOTA_MESSAGE
 
+_HISTORY_SHARE: Final = 8
+_HISTORIES_DROPPED_MAX: Final = 8
+"""The number of idle watch histories that one change may discard."""
+_ROOM_SHARE: Final = 16
+"""The history of a user class may take this fraction of what is left of the quota."""
+
 
 class Tables:
     """The objects, the leases and the locks. `Catalog` connects them to a log."""
 
     def __init__(self, quota_bytes: int | None) -> None:
-        self.objects: dict[bytes, CatalogObject] = {}
         self.participants: tuple[bytes, ...] = ()
         """The clients that take part in the current view."""
         self.level = NO_LEVEL
@@ -48,11 +53,23 @@ class Tables:
         self.view_index = 0
         self.on_wake: Callable[[Hashable], object] = lambda topic: None
         self.leases = LeaseTable()
+        self.objects = ObjectTable(self.leases)
+        self.floor = 0
+        """A number above every revision, ID and position that a deleted object has used.
+
+        New objects start from it, so nothing has to be kept about the names of deleted ones.
+        """
+        self.unswept: bytes | None = None
+        """The first open object that has not seen the current view yet."""
+        self._clients: dict[bytes, ProcessId] = {}
+        """The participants, and the former ones whose processes are still in the group."""
         self.locks = LockTable(self.leases, self.wake)
         self.malformed_operations = 0
         self.on_image_request: Callable[[bytes, History], object] = lambda name, history: None
         """Called if another member needs the stored image of an object that has no holder."""
         self.on_dict_changed: Callable[[CatalogObject], object] = lambda target: None
+        self.on_deleted: list[Callable[[bytes], object]] = []
+        """Called with the name of each running object that leaves the catalog."""
         self.on_class_opened: Callable[[bytes], object] = lambda name: None
         self.on_open_refused: Callable[[bytes, bytes], object] = lambda client, name: None
         """Called if the quota keeps a client from opening an object."""
@@ -114,12 +131,21 @@ class Tables:
         try:
             if type(operation) is Batch:
                 target.run_batch(entry, operation, self.token_base, is_full=is_full)
+                if target.state.step_bytes > limits.IDLE_HISTORY_BYTES:
+                    self._limit_steps(target.state)
             else:
                 self._control(target, entry, operation, is_full=is_full)
         finally:
             self.settle(target)
         if target.observer is not None:
             target.observer.on_applied()
+
+    def _limit_steps(self, state: ObjectState) -> None:
+        """Ask for images more often as the quota fills, so that histories do not use it up."""
+        if self.quota_bytes is None or self.level == FIRST_LEVEL:
+            return
+        if state.step_bytes > (self.quota_bytes - self.used_bytes) // _ROOM_SHARE:
+            state.is_image_requested |= state.has_long_history
 
     def _takes_memory(self, client: bytes, operation: Open) -> bool:
         """Return True if the quota applies. Members' objects have to keep working."""
@@ -137,9 +163,73 @@ class Tables:
                 is_held = machine.object._has_lease(lease)
                 (self.leases.attach if is_held else self.leases.detach)(lease, name)
             marked.clear()
+        history_bytes = 0
         if machine and target.history is None and issubclass(machine.cls, Clocked):
             self.on_dict_changed(target)
+            if self.level != FIRST_LEVEL:
+                history_bytes = machine.object.__dict__.get("_history_bytes", 0)
+        self.objects.on_changed(target, history_bytes)
         self.on_wake(name)
+        if history_bytes and self.objects.history_bytes > limits.WATCH_HISTORIES_BYTES_MIN:
+            self._reclaim_histories(name)
+
+    def _reclaim_histories(self, written: bytes) -> None:
+        """Keep the watch histories within their budget, at the expense of the idlest ones."""
+        budget = max(limits.WATCH_HISTORIES_BYTES_MIN, (self.quota_bytes or 0) // _HISTORY_SHARE)
+        for _ in range(_HISTORIES_DROPPED_MAX):
+            if self.objects.history_bytes <= budget:
+                return
+            self._drop_history(self.objects.find_oldest_history())
+        if self.objects.history_bytes > 2 * budget:  # the idle ones are too small to keep up
+            self._drop_history(written)
+
+    def _drop_history(self, name: bytes) -> None:
+        target = self.objects[name]
+        assert target.machine is not None
+        target.machine.run_hook(0, 0, [], lambda state: state._forget_history(state._revision))
+        self.settle(target)
+
+    def delete_object(self, name: bytes) -> bool:
+        """Remove an object of any type. Return False if there is none."""
+        target = self.objects.pop(name, None)
+        if target is None:
+            return False
+        self.used_bytes -= target.charged_bytes
+        last = max(target.state.position, target.state.changes)
+        if target.history is None and target.machine is not None:
+            last = target.machine.object._find_last_number()
+            for lease in target.machine.object._list_leases():
+                if record := self.leases.find(lease) or self.leases.ending.get(lease):
+                    record.holdings.pop(name, None)
+        self.floor = max(self.floor, last) + 1
+        self._retire(target, describe_deletion(name))
+        self.on_wake(name)
+        return True
+
+    def _retire(self, target: CatalogObject, error: Exception) -> None:
+        target.retire(error)
+        for callback in self.on_deleted:
+            callback(target.state.name)
+
+    def sweep_objects(self) -> None:
+        """Let the next few open objects see the current view."""
+        if self.unswept is None:
+            return
+        remaining = self.objects.held.starting_at(self.unswept)
+        names = [*islice(remaining, limits.OBJECTS_PER_STEP_MAX)]
+        self.unswept = next(remaining, None)
+        for name in names:
+            self._remove_absent(self.objects[name])
+
+    def _remove_absent(self, target: CatalogObject) -> None:
+        users = chain(target.state.holders, target.state.writers)
+        absent = {each for each in users if each not in self._clients and not is_remote(each)}
+        target.count_change()
+        target.remove(absent, self.leases.index, self.token_base)
+        target.execute(target.state.decide(self.participants))
+        self.settle(target)
+        if target.observer is not None:
+            target.observer.on_applied()
 
     def close_object(self, name: bytes, client: bytes) -> None:
         """Remove a client that has gone from an object's holders and writers."""
@@ -154,12 +244,14 @@ class Tables:
             program = decode_program(operation.program)
             if operation.is_builtin and not list_commands(program.name, self.level):
                 return  # a type of a later level, which some members may be unable to execute
+            if self.floor and not (operation.is_builtin or operation.image):
+                return  # the client meant to join an object that has been deleted since
             state = ObjectState(operation.name, operation.is_builtin, program, level=self.level)
             machine = create_builtin(state)
-            history = None if machine else History.from_records(0, operation.image)
+            history = None if machine else History.from_records(self.floor, operation.image)
             target = self.objects[operation.name] = CatalogObject(state, machine, history)
-            self._lend_leases(target)
             if history is not None:
+                state.start_at(self.floor)
                 sizes = (RECORD_OVERHEAD_BYTES + len(record) for record in operation.image)
                 state.footprint.image_bytes = sum(sizes)
         if not target.state.find_refusal(
@@ -190,6 +282,8 @@ class Tables:
                 is_held = self.has_older_holders(target, entry.client)
                 if history is not None and history.position > operation.position and not is_held:
                     self.on_image_request(state.name, history)
+            case Override() if state.origin and entry.client not in state.holders:
+                pass  # it was meant for a deleted predecessor
             case Override() if is_full and is_remote(entry.client):
                 self.on_open_refused(entry.client, state.name)
             case Override() if target.history is not None and self.may_decide(target, entry.client):
@@ -212,7 +306,7 @@ class Tables:
             found = f"{origin} {target.state.program.name}"
             remedy = "choose another name"
             if target.history is not None:  # perhaps a subclass of `kind` from level 1
-                remedy += ", and copy the data from `unisono store show` if it is needed"
+                remedy += ", and copy the data from `unisono admin show` if it is needed"
             raise UsageError(f"this name is used for {found}, not a {kind}: {remedy}")
         return target
 
@@ -233,7 +327,9 @@ class Tables:
         state = ObjectState(name, True, describe_builtin(kind), level=self.level)
         target = CatalogObject(state, create_builtin(state), None)
         target.execute(state.update_enabled())
-        self._lend_leases(target)
+        self.objects.lend_leases(target)
+        assert target.machine is not None
+        target.machine.run_hook(0, 0, [], lambda new: new._start_after(self.floor))
         return target
 
     def add_object(self, target: CatalogObject) -> None:
@@ -241,10 +337,6 @@ class Tables:
         if self.is_full:
             raise QuotaExceeded(QUOTA_MESSAGE)
         self.objects[target.state.name] = target
-
-    def _lend_leases(self, target: CatalogObject) -> None:
-        if target.history is None and target.machine is not None:
-            target.machine.leases = ObjectLeases(self.leases)
 
 
 def _find_clocked(target: CatalogObject) -> CommandMachine[Any] | None:

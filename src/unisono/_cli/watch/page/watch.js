@@ -3,6 +3,7 @@
 import { graphs, severity, timeline } from "./charts.js";
 import { $, clock, duration, html, note, update } from "./dom.js";
 import { METRICS, countPoorLinks, isLarge, matrix, matrixLegend } from "./matrix.js";
+import { drawStore } from "./store.js";
 
 const POLL_INTERVAL_MS = 1000;
 const TIMEOUT_MS = 5000;
@@ -61,7 +62,7 @@ function drawHead({ daemon, error, time, now }) {
     daemon.votes_needed && `quorum is ${daemon.votes_needed}`, `seen from ${daemon.name}`,
     `ring ${daemon.ring} ${daemon.state}`, daemon.ring_level != null && `ring level ${daemon.ring_level}`,
     `transport ${daemon.transport}`,
-    `daemon ${daemon.version} up ${duration(daemon.uptime_seconds)}`];
+    `release ${daemon.version} up ${duration(daemon.uptime_seconds)}`];
   if (now - time > 2) facts.push(`last response ${duration(now - time)} ago`);
   update($("facts"), facts.filter(Boolean).map((fact) => html("span", {}, fact)));
   update($("warnings"), (daemon?.warnings ?? []).map((text) => html("li", {}, text)));
@@ -82,10 +83,12 @@ function draw(snapshot) {
   last = snapshot;
   const { daemon, rates, events, time } = snapshot;
   if (daemon) {
-    clusterName = daemon.cluster || "(unnamed cluster)";
+    clusterName = daemon.cluster || (snapshot.store ? "Ring" : "(unnamed cluster)");
     nodeNames = new Map(daemon.nodes.map(({ node_id, name }) => [node_id, name]));
   }
   drawHead(snapshot);
+  drawStore(snapshot.store);
+  $("ring").hidden = snapshot.has_ring === false;
   $("nodes").className = daemon && isLarge(daemon) ? "compact" : "";
   update($("nodes"), daemon ? daemon.nodes.map(node) : [note("unknown", "li")]);
   drawLinks(snapshot);
@@ -105,7 +108,9 @@ async function fetchSnapshot() {
     return await response.json();
   } catch {
     const events = last.events.map((data) => (data.is_ongoing ? { ...data, is_ongoing: false, extent: "end unknown" } : data));
-    return { ...last, daemon: null, rates: null, events, error: "`unisono view` has exited or is not responding" };
+    const error = "`unisono view` has exited or is not responding";
+    const store = last.store && { verdict: "unknown", problems: [error] };
+    return { ...last, daemon: null, rates: null, events, error, store };
   }
 }
 

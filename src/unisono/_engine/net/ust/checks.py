@@ -80,7 +80,7 @@ class CommandValidator:
         if keys.previous is not None and not command.is_forced:
             text = (
                 f"the previous key {keys.previous.kid.hex()} is still accepted: run `unisono "
-                "keyring remove` first, or use --force"
+                "auth keyring remove` first, or use --force"
             )
             raise CommandRejected(CsError.BAD_OPERATION, text)
         return key.kid, key
@@ -90,7 +90,7 @@ class CommandValidator:
         reports = member_keys.reports.values()
         kid = _parse_fingerprint(command) or member_keys.wanted
         if kid is None:
-            text = "there is no next key: run `unisono keyring install` first"
+            text = "there is no next key: run `unisono auth keyring install` first"
             raise CommandRejected(CsError.NOT_EXIST, text)
         if kid != member_keys.wanted:
             problem = (
@@ -99,11 +99,11 @@ class CommandValidator:
             raise CommandRejected(CsError.NOT_EXIST, f"key {kid.hex()} {problem}")
         missing_key = member_keys.missing_key(kid)
         if len(missing_key) == len(member_keys.members):
-            text = f"no member has key {kid.hex()} yet: run `unisono keyring install` first"
+            text = f"no member has key {kid.hex()} yet: run `unisono auth keyring install` first"
             raise CommandRejected(CsError.NOT_EXIST, text)
         if missing_key and not command.is_forced:
             text = (
-                "these nodes do not have the key yet: run `unisono keyring install` without a "
+                "these nodes do not have the key yet: run `unisono auth keyring install` without a "
                 "file to resume the transfer, or use --force to let them receive it later"
             )
             raise CommandRejected(CsError.BAD_OPERATION, text, missing_key)
@@ -121,7 +121,7 @@ class CommandValidator:
             kid = known[0]
         if member_keys.is_active(kid):
             active_on = sorted(node for node, held in reports.items() if held.active == kid)
-            text = "the key is still active on these nodes: run `unisono keyring use` first"
+            text = "the key is still active on these nodes: run `unisono auth keyring use` first"
             raise CommandRejected(CsError.BAD_OPERATION, text, active_on)
         if kid != member_keys.wanted and not any(kid in held.accepted for held in reports.values()):
             raise CommandRejected(CsError.NOT_EXIST, f"no member has key {kid.hex()}")
@@ -132,11 +132,11 @@ def install_problem(member_keys: MemberKeys, kid: bytes) -> str:
     """Return why `kid` cannot become the next key, or "" if it can; all members agree on this."""
     fingerprint = kid.hex()
     if role := member_keys.conflicting_role(kid):
-        return f"key {fingerprint} {role}: create a new one with `unisono keygen` or --generate"
+        return f"key {fingerprint} {role}: create another with `unisono auth keygen` or --generate"
     if member_keys.wanted not in (None, kid):
         return (
             f"key {member_keys.wanted.hex() if member_keys.wanted else ''} is already being "
-            "installed: activate it with `unisono keyring use`, or `remove` it by its fingerprint"
+            "installed: run `unisono auth keyring use`, or `remove` it by its fingerprint"
         )
     return ""
 

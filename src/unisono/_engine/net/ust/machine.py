@@ -151,7 +151,7 @@ class SecureTransport:
                 for message in self._health.submit(request, now):
                     self._send_control(message.node, message.topic, message.payload, now)
             case KeysChanged():
-                pass
+                self._renew_retired_sessions(now)
         self._invalidate_caches()
 
     def receive(
@@ -421,6 +421,13 @@ class SecureTransport:
             channel.announce_shutdown()
             self._effects += channel.take_effects()
         self._is_started = False
+
+    def _renew_retired_sessions(self, now: Nanos) -> None:
+        """Replace the sessions that were established with a key that has been removed."""
+        for channel in self._channels.values():
+            if (session := channel.peer.current) and session.kid in self._context.keyring.retired:
+                channel.peer.renew(now)
+                channel.is_stale = True
 
     def _renew_keys(self, now: Nanos) -> None:
         if self._keys.renew(now):

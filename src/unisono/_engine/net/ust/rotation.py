@@ -200,6 +200,7 @@ class Rotation:
         self._effects.append(StoreKeys(keys))
         if keys.active != previous.active:
             self._log(LogEvent.KEY_USED, 0, keys.active.kid.hex())
+        if (keys.active, keys.retired) != (previous.active, previous.retired):
             self._effects.append(KeysChanged())
         if keys.next is not None and keys.next != previous.next:
             self._log(LogEvent.KEY_INSTALLED, 0, keys.next.kid.hex())

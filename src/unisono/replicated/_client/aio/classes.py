@@ -213,8 +213,11 @@ async def _follow(
     session: Session, name: bytes, cls: type[Replicated], *, verify_replay: bool
 ) -> OpenObject:
     async def start() -> MirrorSession:
-        return MirrorSession(session, name.decode())
+        mirror = MirrorSession(session, name.decode())
+        mirror.is_read_only = not is_writable
+        return mirror
 
+    is_writable = await session.read(KIND, name, "writable", waits=True)
     objects = _mirrored.setdefault(session, OpenObjects())
     opened = await objects.acquire(name, cls, start, verify_replay=verify_replay)
     source = opened.ready.result().session

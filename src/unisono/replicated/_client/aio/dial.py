@@ -27,6 +27,8 @@ class Dialer(BaseDialer):
             while True:
                 await _wait(next(steps))
         except StopIteration as stop:
+            for refused in opened[:-1]:
+                refused.close()
             return WatchedSocket(stop.value)
         except BaseException:
             for stream in opened:

@@ -8,7 +8,6 @@ from typing import Final, NamedTuple, Protocol
 
 from unisono._base.errors import (
     ClusterError,
-    ConfigError,
     CsError,
     PermissionDenied,
     WireError,
@@ -101,6 +100,8 @@ class Roster:
         self.connect = connect
         self.cluster_id = b""
         self.on_replaced: Callable[[Channel], object] = lambda channel: None
+        self.poll_credentials: Callable[[], int] = int
+        """Returns a number that changes when the client has been given other credentials."""
         self.versions = LEVELS, VERSION
         self._count = count
 
@@ -108,17 +109,17 @@ class Roster:
         """Return the members in the order in which they are tried."""
         return [Target(each, turn) for each in self.addresses for turn in range(self._count(each))]
 
-    def admit(self, channel: Channel, status: wire.Status) -> str:
+    def admit(self, channel: Channel, status: wire.Status) -> Exception | None:
         """Return why a member is the wrong one, or else record its cluster."""
-        address = channel.target.address
-        reason = self.pin.check_names(status.cluster_name, status.namespace)
-        if reason or status.problem or (reason := self.pin.check_id(address, status.cluster)):
-            return reason
-        self.pin.adopt(address, status.cluster)
+        is_last_resort = {*channel.problems, channel.target}.issuperset(self.list_targets())
+        address, now = channel.target.address, self.host.clock()
+        error = self.pin.admit(address, status, now, is_last_resort=is_last_resort)
+        if error or status.problem:
+            return error
         if self.cluster_id not in {b"", status.cluster}:
             self.on_replaced(channel)
         self.cluster_id = status.cluster
-        return ""
+        return None
 
 
 class _Watch:
@@ -128,7 +129,9 @@ class _Watch:
         self.silent = self.unavailable = self.stalled = self.age = 0
         self.is_throttled = self.is_pinging = False
         self.answered_at = -inf
-        self.resume_id = 0
+        self.resume_id = self.credentials = 0
+        self.is_outdated = False
+        """Whether the credentials have changed, so that only the answers due are waited for."""
 
     def judge(
         self, problem: str, factor: int, slowness: int, *, has_alternative: bool
@@ -154,7 +157,7 @@ class _NoMajority(OSError):
     """A member answers, but cannot commit."""
 
 
-class _Rejected(PermissionError):
+class Rejected(PermissionError):
     """An authenticated member has turned this client away."""
 
 
@@ -270,6 +273,8 @@ class Channel:
             self.on_failure(OSError(f"the member violated the protocol: {error}"))
         if self.is_greeted and self.status.is_stopping and not self._user.is_owed:
             self.on_failure(OSError(_STOPPING))
+        elif self._watch.is_outdated and self.is_greeted and not self._user.is_owed:
+            self._redial()
 
     def on_failure(self, error: Exception) -> None:
         """Give up on the current member."""
@@ -294,6 +299,11 @@ class Channel:
             self._dial()
             return
         watch, is_owed = self._watch, self._user.is_owed
+        if self.is_greeted and watch.credentials != self._roster.poll_credentials():
+            if watch.is_outdated or not is_owed:
+                self._redial()
+                return
+            watch.is_outdated, self.is_ready = True, False
         if self._is_connected or is_tcp(self.target.address):  # starting a member takes longer
             watch.silent, watch.age = watch.silent + 1, watch.age + 1
         watch.unavailable = watch.unavailable + 1 if self.is_greeted and not self.is_ready else 0
@@ -328,8 +338,8 @@ class Channel:
                 self._slowness = 1
 
     def _on_status(self, status: wire.Status) -> None:
-        if reason := self._roster.admit(self, status):
-            self.on_failure(ConfigError(reason))
+        if error := self._roster.admit(self, status):
+            self.on_failure(error)
             return
         if not self.is_greeted:
             self._watch.answered_at = self._now()
@@ -347,7 +357,7 @@ class Channel:
             problem = f"{self.target.address} has refused a request: {refusal.reason}"
             self._user.on_refused(ClusterError(refusal.code, problem))
         if refusal.code in {CsError.ACCESS, CsError.SECURITY}:
-            self.on_failure(_Rejected(refusal.reason))
+            self.on_failure(Rejected(refusal.reason))
         elif refusal.code is CsError.VERSION:
             self.on_failure(ClusterError(refusal.code, refusal.reason))
         else:
@@ -357,7 +367,13 @@ class Channel:
 
     def _dial(self) -> None:
         self._watch, self.due = _Watch(), self._now() + TICK_SECONDS
+        self._watch.credentials = self._roster.poll_credentials()
         self.transport = self._roster.connect(self)
+
+    def _redial(self) -> None:
+        self._failures = []
+        self._disconnect()
+        self._dial()
 
     def _disconnect(self) -> None:
         self.is_ready = self.is_greeted = self._is_connected = self._was_useful = False
@@ -379,9 +395,10 @@ class Channel:
         if TimeoutError in kinds:
             self._factor = min(2 * self._factor, TIMEOUT_FACTOR_MAX)
         lasting = [each for each in failures if not isinstance(each, OSError)]
-        if _Rejected in kinds:
+        is_hopeless = len(lasting) == len(failures) or self._now() >= self._roster.pin.gives_up_at
+        if Rejected in kinds:
             self._user.on_refused(PermissionDenied(self.explain()))
-        elif lasting and (self.status is NO_STATUS or len(lasting) == len(failures)):
+        elif lasting and (self.status is NO_STATUS or is_hopeless):
             lasting[-1].args = (self.explain(),)
             self._user.on_refused(lasting[-1])
 

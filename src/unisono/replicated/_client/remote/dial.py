@@ -21,6 +21,11 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from unisono._base.errors import ConfigError, PermissionDenied, UsageError
 from unisono._os import native
+from unisono._os.trusted_path import (
+    Role,
+    UntrustedPath,
+    check_path,
+)
 from unisono.replicated._client.remote.addresses import TcpAddress, parse_address
 
 if TYPE_CHECKING:
@@ -39,6 +44,7 @@ REFRESH_SECONDS: Final = 0.05
 """How long to wait for the resolver if a name's earlier addresses are known."""
 POLL_SECONDS_MIN: Final = 0.0005
 POLL_SECONDS_MAX: Final = 0.02
+CREDENTIALS_POLL_SECONDS: Final = 1.0
 _UCRED: Final = Struct("=iII")
 
 
@@ -96,6 +102,35 @@ class PlainStream:
         return self._stream.send(pieces[0], flags)
 
 
+class _CredentialsFile:
+    """A file that may be replaced while the client runs. Its methods block."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.version = 0
+        """The number of changes that have been noticed."""
+        self.accepted: tuple[int, ssl.SSLContext] | None = None
+        """The version and the contents with which a handshake last succeeded."""
+        self._stamp: object = None
+
+    def check(self) -> None:
+        try:
+            status = self.path.stat()
+        except OSError as error:
+            if error.errno is None:  # from a signal handler
+                raise
+            return
+        stamp = status.st_ino, status.st_mtime_ns, status.st_size
+        self.version += self._stamp not in {None, stamp}
+        self._stamp = stamp
+
+    def load(self) -> tuple[int, ssl.SSLContext]:
+        from unisono.replicated._client.remote.tls import load_credentials
+
+        self.check()
+        return self.version, load_credentials(self.path)
+
+
 class BaseDialer:
     """The credentials of a client, and the addresses to which its members' names have resolved."""
 
@@ -103,8 +138,10 @@ class BaseDialer:
     """Whether the calling thread may wait for the disk."""
 
     def __init__(self, credentials: Credentials | None, member_uid: int | None) -> None:
+        self._file: _CredentialsFile | None = None
+        self._poll_due = -inf
         if isinstance(credentials, str | os.PathLike):
-            credentials = Path(credentials).absolute()
+            self._file = _CredentialsFile(Path(credentials).absolute())
         elif credentials is not None:
             from unisono.replicated._client.remote.tls import check_context
 
@@ -113,34 +150,68 @@ class BaseDialer:
         self._member_uid = member_uid
         self._resolved: dict[str, Sequence[Any]] = {}
         self._jobs: dict[str, Job] = {}
+        self._names: dict[str, TcpAddress] = {}
         self._offset = int.from_bytes(os.urandom(2))
 
     def check(self, address: str) -> None:
         """Raise UsageError if `address` is malformed or cannot be used."""
-        if isinstance(parse_address(address), str):
+        if isinstance(target := parse_address(address), str):
             if not hasattr(socket, "AF_UNIX"):
                 raise UsageError(f"cannot use {address}: this platform has no Unix sockets")
         elif self._credentials is None and dialer.get() is None:
             raise UsageError(
                 f"connecting to {address} requires credentials: create a file with `unisono "
-                "credentials NAME`, and pass it as `credentials`"
+                "auth credentials NAME`, and pass it as `credentials`"
             )
+        elif _find_family(target.host) is None:
+            self._names[address] = target
 
     def count(self, address: str) -> int:
         """Return the number of members that are known to be behind an address."""
         return len(self._resolved.get(address, ())) or 1
+
+    def poll_credentials(self) -> int:
+        """Return a number that changes soon after the credentials file has been replaced."""
+        if (file := self._file) is None:
+            return 0
+        if file.accepted and (now := time.monotonic()) >= self._poll_due:
+            self._poll_due = now + CREDENTIALS_POLL_SECONDS
+            if self._may_read_files:
+                file.check()
+            else:
+                with suppress(RuntimeError):  # no thread can start
+                    self._share_job("", file.check)
+        return file.version
 
     def connect(self, address: str, turn: int, opened: list[socket.socket]) -> Steps[RawSocket]:
         """Connect to a member, and authenticate it. The caller closes the `opened` sockets."""
         target = parse_address(address)
         if isinstance(target, str):
             return self._connect_unix(target, _create_socket(socket.AF_UNIX, opened))
+        connect = partial(self._connect_tls, address, target, turn, opened)
+        if (file := self._file) is None:
+            return (yield from connect(self._credentials))
+        try:
+            loaded = file.load() if self._may_read_files else (yield from Job(file.load).wait())
+            stream = yield from connect(loaded[1])
+        except (ConfigError, PermissionDenied, PermissionError) as error:
+            if file.accepted is None or file.accepted[0] == file.version:
+                raise
+            import logging
+
+            # A mistake in the replacement must not cost the client its locks.
+            stream = yield from connect(file.accepted[1])
+            text = "Keeping the previous credentials, because the new %s is unusable: %s"
+            logging.getLogger("unisono").warning(text, file.path, error)
+        else:
+            file.accepted = loaded
+        return stream
+
+    def _connect_tls(
+        self, address: str, target: TcpAddress, turn: int, opened: list[socket.socket], context: Any
+    ) -> Steps[RawSocket]:
         from unisono.replicated._client.remote import tls
 
-        context: Any = self._credentials
-        if isinstance(context, Path):  # the file may have been replaced
-            load = partial(tls.load_credentials, context)
-            context = load() if self._may_read_files else (yield from Job(load).wait())
         candidates = yield from self._resolve(address, target)
         family, *_, peer = candidates[(self._offset + os.getpid() + turn) % len(candidates)]
         stream = _create_socket(family, opened)
@@ -157,13 +228,13 @@ class BaseDialer:
         return self._jobs[address]
 
     def _resolve(self, address: str, target: TcpAddress) -> Steps[Sequence[Any]]:
-        family = socket.AF_INET6 if ":" in target.host else socket.AF_INET
-        try:
-            socket.inet_pton(family, target.host)
-        except OSError:
-            job = self._share_job(address, partial(self._look_up, address, target))
-        else:
+        # The name server may be down by the time that the other members are needed.
+        for other in self._names.keys() - {address, *self._resolved}:
+            with suppress(RuntimeError):  # no thread can start
+                self._share_job(other, partial(self._look_up, other, self._names[other]))
+        if (family := _find_family(target.host)) is not None:
             return [(family, tuple(target))]
+        job = self._share_job(address, partial(self._look_up, address, target))
         try:
             yield from job.wait(REFRESH_SECONDS if address in self._resolved else inf)
         except OSError:
@@ -194,10 +265,29 @@ class BaseDialer:
         if self._member_uid is not None:
             is_trusted = uid == self._member_uid
         else:
-            is_trusted = uid in {0, os.geteuid()} or not directory.stat().st_mode & stat.S_IWOTH
+            is_trusted = uid in {0, os.geteuid()} or _is_reserved_for(uid, directory)
         if not is_trusted:
             remedy = f"pass member_uid={uid} if that is the member's user"
             raise PermissionDenied(f"the socket belongs to user {uid}: {remedy}")
+
+
+def _find_family(host: str) -> int | None:
+    """Return the family of a numeric address, or None for a name."""
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    try:
+        socket.inet_pton(family, host)
+    except OSError:
+        return None
+    return family
+
+
+def _is_reserved_for(uid: int, directory: Path) -> bool:
+    """Return True if no user but `uid` and the trusted ones can put a socket in the directory."""
+    try:
+        check_path(directory, Role.DIRECTORY, owner=uid)
+    except UntrustedPath:
+        return False
+    return not directory.stat().st_mode & stat.S_IWOTH  # not even in a volume
 
 
 def _find_owner(stream: socket.socket, path: Path) -> int:

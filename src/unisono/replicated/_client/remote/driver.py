@@ -53,6 +53,8 @@ class BaseDriver(ABC):
         """Create the state that belongs to one process."""
         count = self._dial.count if isinstance(self._dial, BaseDialer) else lambda _: 1
         roster = Roster(self.addresses, self._namespace, count, self._connect)
+        if isinstance(self._dial, BaseDialer):
+            roster.poll_credentials = self._dial.poll_credentials
         self.core = ClientCore(self, roster, self.step, self._lease or 0)
         self._is_calling_back = False
 

@@ -17,7 +17,7 @@ from unisono.replicated._client.session import LOG, Session
 from unisono.replicated._log.pacing import run_in_slices
 from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.catalog_object import CatalogObject
+from unisono.replicated._state.catalog_object import CatalogObject, describe_deletion
 from unisono.replicated._state.catalog_snapshot import Replay
 from unisono.replicated._state.class_feed import Cursor, ImageCursor, Page
 from unisono.replicated._state.class_requests import SECRET_BYTES, derive_holder
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from unisono.replicated._client.aio.session import Session as ClientSession
 
 RETRY_SECONDS: Final = 0.1
+RECHECK_SECONDS: Final = 1.0
 _decode_page: Final = msgpack.Decoder(Page).decode
 _REPLACED: Final = "the cluster's data has been replaced"
 
@@ -118,12 +119,23 @@ class MirrorSession(Session):
     async def _commit(self, operation: bytes, callback: CommitCallback) -> None:
         try:
             mark = await (self._control(operation) if operation else self._ask("mark"))
+            while not await self._sees_object(*mark):
+                mark = await self._ask("mark")
             await self.reach(*mark)
         except (CommitUnknown, LeaseLost, Unavailable) as error:
             await asyncio.sleep(RETRY_SECONDS)
             callback(CommitUnknown(str(error)))
         else:
             callback(None)
+
+    async def _sees_object(self, lineage: int, changes: int) -> bool:
+        """Return False if the object of a mark may have been deleted before any page showed it."""
+        if changes and self._key not in self.catalog.objects and lineage != self._former_lineage:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(RECHECK_SECONDS):
+                    await self._advanced.wait()
+            return self.has_ended or self._key in self.catalog.objects
+        return True
 
     async def _control(self, operation: bytes) -> Any:
         async with self._holding:
@@ -216,6 +228,9 @@ class MirrorSession(Session):
 
     async def _finish(self, page: Page) -> None:
         state, incoming, self._incoming = page.state, self._incoming, None
+        known = self.catalog.objects.get(self._key) if page.lineage == self._mark[0] else None
+        if known is not None and (state is None or state.origin != known.state.origin):
+            raise describe_deletion(self._key)
         if state is None:
             self._set_aside()
             self._cursor = Cursor(page.lineage, 0)

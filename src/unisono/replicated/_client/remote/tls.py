@@ -7,14 +7,24 @@ sent records without data, such as key updates, and so could hold the event loop
 from __future__ import annotations
 
 import os
+import re
 import socket
 import ssl
+import stat
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from functools import lru_cache
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from unisono._base.errors import ConfigError, PermissionDenied, UsageError
 from unisono._base.limits import KIB
+from unisono._os.trusted_path import (
+    Role,
+    check_path,
+    explain_distrust,
+)
+from unisono.replicated._client.remote.channel import Rejected
 
 if TYPE_CHECKING:
     from unisono._base.ring_interface import Buffer
@@ -35,7 +45,8 @@ class TlsStream:
         self._stream = stream
         self.fileno, self.close = stream.fileno, stream.close
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        name = host if context.check_hostname else None
+        self.context = context
+        name = host if context.check_hostname or host is None else name_authority(context) or None
         self._tls = context.wrap_bio(self._incoming, self._outgoing, host is None, name)
         self._read: Callable[..., Any] = self._tls.read
         """Given a buffer, it returns the size of one record. The stubs do not say so."""
@@ -57,10 +68,21 @@ class TlsStream:
         return str(fields.get("commonName") or certificate.get("serialNumber"))
 
     @property
+    def peer_serial(self) -> int:
+        """The serial number of the peer's certificate."""
+        return int(str((self._tls.getpeercert() or {})["serialNumber"]), 16)
+
+    @property
     def peer_expiry_ns(self) -> int:
         """When the peer's certificate expires, in nanoseconds since the Unix epoch."""
         certificate: dict[str, object] = dict(self._tls.getpeercert() or {})
         return ssl.cert_time_to_seconds(str(certificate["notAfter"])) * 10**9
+
+    @property
+    def peer_uris(self) -> list[str]:
+        """The URIs among the subject alternative names in the peer's certificate."""
+        certificate: dict[str, Any] = dict(self._tls.getpeercert() or {})
+        return [value for kind, value in certificate.get("subjectAltName", ()) if kind == "URI"]
 
     def handshake(self) -> None:
         """Continue the handshake, and return if it is complete."""
@@ -82,15 +104,19 @@ class TlsStream:
     def authenticate(self) -> Iterator[bool]:
         """Do a client's handshake, and yield `is_write_blocked` whenever it has to wait."""
         greeting = memoryview(bytearray(len(ACCEPTED)))
+        is_verified = False
         try:
             yield from self._complete(self.handshake)
+            is_verified = True
             yield from self._complete(lambda: self.recv_into(greeting))
         except ssl.SSLCertVerificationError as error:
             problem = f"cannot verify the member ({error.verify_message})"
-            remedy = "the credentials may be those of another cluster"
+            remedy = "the credentials may be those of another cluster, or of a removed key"
             raise PermissionDenied(f"{problem}: {remedy}") from error
         except ssl.SSLError as error:
             reason = (error.reason or str(error)).lower().replace("_", " ")
+            if is_verified and reason.endswith(("certificate expired", "certificate revoked")):
+                raise Rejected(f"the member refuses the credentials: {reason}") from error
             raise PermissionDenied(f"the TLS handshake failed: {reason}") from error
         if bytes(greeting) != ACCEPTED:
             raise ConnectionError("the connection was not accepted")
@@ -159,6 +185,12 @@ def create_context(*, is_server: bool) -> ssl.SSLContext:
     return context
 
 
+def name_authority(context: ssl.SSLContext) -> str:
+    """Return the server name that stands for the cluster's authority in `context`, if any."""
+    match = re.search(r"Unisono cluster ([0-9a-f]{16})", str(context.get_ca_certs()))
+    return f"{match[1]}.unisono.invalid" if match else ""
+
+
 def check_context(context: ssl.SSLContext) -> None:
     """Raise UsageError unless an application's own context authenticates the peer."""
     if not isinstance(context, ssl.SSLContext):
@@ -173,12 +205,27 @@ def load_credentials(path: str | os.PathLike[str]) -> ssl.SSLContext:
     """Return the context of a client. Raises ConfigError. This function blocks."""
     context = create_context(is_server=False)
     try:
+        _check_credentials(Path(path))
         context.load_verify_locations(path)
         context.load_cert_chain(path, password="")  # never prompt
     except ssl.SSLError as error:
-        remedy = "create it with `unisono credentials NAME`"
+        remedy = "create it with `unisono auth credentials NAME`"
         raise ConfigError(f"{os.fspath(path)} is not a credentials file: {remedy}") from error
     except OSError as error:
         message = f"cannot read the credentials file {os.fspath(path)}: {error.strerror}"
         raise ConfigError(message) from error
     return context
+
+
+def _check_credentials(path: Path) -> None:
+    check_path(path, Role.FILE, on_behalf=True)
+    # Docker and Kubernetes mount secrets like this by default, so it is not an error.
+    if path.stat().st_mode & stat.S_IROTH and (problem := explain_distrust(path, Role.SECRET)):
+        _warn_once(problem)
+
+
+@lru_cache(maxsize=16)
+def _warn_once(problem: str) -> None:
+    import logging
+
+    logging.getLogger("unisono").warning("The credentials are not private: %s", problem)

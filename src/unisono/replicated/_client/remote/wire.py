@@ -177,6 +177,11 @@ class Status(_Message, frozen=True, tag=12):
     """The default for `connect(lease=)`."""
     is_stopping: bool = False
     """Whether the member is finishing its requests in order to stop. Send new ones elsewhere."""
+    voters: int = 0
+    predecessor: bytes = b""
+    """The ID of the cluster from whose data this one was created, if any."""
+    is_restored: bool = False
+    """Whether that data was a backup."""
 
 
 class Reply(_Message, frozen=True, tag=13):

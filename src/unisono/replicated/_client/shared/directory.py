@@ -5,13 +5,19 @@ import os
 import pwd
 import re
 import socket
-import stat
 from contextlib import suppress
-from itertools import count
 from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import ConfigError
+from unisono._os.trusted_path import (
+    Role,
+    UntrustedPath,
+    check_path,
+    explain_distrust,
+    find_own_directory,
+    is_own_directory,
+)
 
 VARIABLE: Final = "UNISONO_RUNTIME_DIR"
 TEMPORARY: Final = Path("/tmp")  # noqa: S108  # see `_claim_temporary`
@@ -35,7 +41,8 @@ def member_directory(name: str, instance: Path | None = None) -> Path:
         if instance is not None and _is_suitable(instance := instance.resolve(), name):
             directory = instance / _file_name(name, "", _PREFIX_CHARS)
         elif chosen := os.environ.get(VARIABLE):
-            # Whoever owns a symbolic link could redirect it after the checks below.
+            with suppress(FileNotFoundError):
+                check_path(chosen, Role.PARENT)
             directory = Path(os.path.realpath(chosen)) / _file_name(name, "")
         else:  # hosts may share a home directory
             directory = (_claim_home() or _claim_temporary()) / _file_name(
@@ -43,18 +50,44 @@ def member_directory(name: str, instance: Path | None = None) -> Path:
             )
         if len(bytes(directory)) > PATH_BYTES_MAX:
             raise ConfigError(f"{directory} is longer than {PATH_BYTES_MAX} bytes: {_REMEDY}")
-        for each in (directory.parent, directory):
+        for each, role in ((directory.parent, Role.PARENT), (directory, Role.PRIVATE)):
             each.mkdir(mode=0o700, exist_ok=True)
-        if not (_is_private(directory) and _protects_entries(directory.parent)):
-            raise ConfigError(f"other users can access or replace {directory}: {_REMEDY}")
+            check_path(each, role)
+    except UntrustedPath as error:
+        raise ConfigError(f"other users can replace the member: {error}; or {_REMEDY}") from error
     except OSError as error:
         raise ConfigError(f"cannot use {error.filename}: {error.strerror}; {_REMEDY}") from error
     return directory
 
 
+def is_permanent(directory: Path) -> bool:
+    """Return True if a member's directory is in the user's home, where nothing cleans it up."""
+    home = None if os.environ.get(VARIABLE) else _claim_home()
+    return home is not None and home.samefile(directory.parent)
+
+
+def list_member_directories(*, of_daemons: bool = False) -> list[Path]:
+    """Return the directories of this user's members for `shared`, or for daemons. Create none."""
+    if chosen := os.environ.get(VARIABLE):
+        parents = [Path(os.path.realpath(chosen))]
+    else:
+        parents = [*TEMPORARY.glob(f"unisono-shared-{os.geteuid()}-*")]
+        with suppress(KeyError):
+            parents.append(Path(pwd.getpwuid(os.geteuid()).pw_dir, ".unisono"))
+    found: list[Path] = []
+    for parent in parents:
+        with suppress(OSError):
+            found += filter(is_own_directory, parent.iterdir())
+    return sorted(each for each in found if each.name.startswith("daemon__") == of_daemons)
+
+
 def _is_suitable(instance: Path, name: str) -> bool:
     fits = len(bytes(instance / _file_name(name, "", _PREFIX_CHARS))) <= PATH_BYTES_MAX
-    return instance.stat().st_uid == os.geteuid() and _protects_entries(instance) and fits
+    return (
+        instance.stat().st_uid == os.geteuid()
+        and fits
+        and not explain_distrust(instance, Role.PARENT)
+    )
 
 
 def _file_name(name: str, host: str, chars: int = 16) -> str:
@@ -73,30 +106,4 @@ def _claim_home() -> Path | None:
 
 
 def _claim_temporary() -> Path:
-    """Return the user's directory in /tmp, skipping the names that other users have taken."""
-    prefix = f"unisono-shared-{os.geteuid()}-"
-    for existing in sorted(TEMPORARY.glob(f"{prefix}*")):
-        if _is_private(existing):
-            return existing
-    for number in count():
-        candidate = TEMPORARY / f"{prefix}{number}"
-        with suppress(FileExistsError):
-            candidate.mkdir(mode=0o700)
-        if _is_private(candidate):
-            return candidate
-    raise AssertionError("count() has ended")
-
-
-def _is_private(path: Path) -> bool:
-    try:
-        status = path.lstat()
-    except FileNotFoundError:
-        return False
-    is_own = stat.S_ISDIR(status.st_mode) and status.st_uid == os.geteuid()
-    return is_own and not status.st_mode & 0o077
-
-
-def _protects_entries(path: Path) -> bool:
-    status = path.stat()
-    is_open = status.st_mode & 0o022 and not status.st_mode & stat.S_ISVTX
-    return status.st_uid in (0, os.geteuid()) and not is_open
+    return find_own_directory(TEMPORARY / f"unisono-shared-{os.geteuid()}", "-0", create=True)

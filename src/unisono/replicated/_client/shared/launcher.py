@@ -22,9 +22,11 @@ from unisono._base.errors import ConfigError, UsageError
 from unisono._base.inline_calls import run_inline
 from unisono._base.limits import KIB, MIB
 from unisono._linux.credentials import peer_credentials
+from unisono._linux.socket_claim import is_claimed
 from unisono._os import forks
 from unisono._os.native import original, start_thread
-from unisono.replicated._client.shared.directory import member_directory
+from unisono._os.trusted_path import Role, explain_distrust
+from unisono.replicated._client.shared.directory import is_permanent, member_directory
 from unisono.replicated._client.shared.settings import Settings
 
 LOG: Final = logging.getLogger("unisono.replicated")
@@ -124,6 +126,8 @@ class Launcher:
 
     def is_listening(self) -> bool:
         """Return True if the member accepts connections."""
+        if explain_distrust(self._directory, Role.PRIVATE):  # it has been deleted and taken
+            return False
         try:
             self._ask_for_pid()
         except (FileNotFoundError, ConnectionRefusedError):
@@ -188,6 +192,9 @@ class Launcher:
             return None
 
     def _start(self) -> None:
+        if is_claimed(self._directory / "member.sock"):  # it will restore its socket, or exit
+            return
+        self._directory = member_directory(self._settings.name, self._instance)  # it may have gone
         with closing(_LockFile(self._lock_path)) as lock:
             has_seen_start, self._has_seen_start = self._has_seen_start, True
             if not lock.try_lock():
@@ -208,12 +215,25 @@ class Launcher:
             log.seek(max(0, log.seek(0, os.SEEK_END) - 4 * KIB))
             line = log.read().decode(errors="replace").rstrip().rpartition("\n")[2]
             if "error: " in line or "Error" in line or "No module named" in line:
-                return line.split("error: ", 1)[-1]
+                return line.split("error: ", 1)[-1].lstrip()
         return ""
+
+    def _choose_storage(self) -> str:
+        if is_permanent(self._directory):
+            return f"--data-dir={self._directory}/data"
+        LOG.warning(
+            "The shared member %r will lose its data when it exits, because %s is temporary: "
+            "pass `data_dir` to keep the data, or `in_memory=True` to accept that",
+            self._settings.name,
+            self._directory,
+        )
+        return "--in-memory"
 
     def _spawn(self, lock: int) -> int:
         settings = self._settings
         command = settings.command(self.address)
+        if settings.has_default_storage:
+            command.append(self._choose_storage())
         self._wanted_path.write_text(str(settings.generation))
         os.ftruncate(lock, 0)
         os.write(lock, json.dumps([settings.generation, settings.describe()]).encode() + b"\n")
@@ -221,6 +241,7 @@ class Launcher:
             if self.log.stat().st_size > LOG_BYTES_MAX:
                 self.log.replace(self.log.with_suffix(".log.1"))
         LOG.info("Starting the shared member %r, which logs to %s", settings.name, self.log)
+        self.log.touch(0o600)  # other users may be able to read the directory
         with self.log.open("a") as log:
             print(f"Started by process {os.getpid()}", file=log, flush=True)
             copies = enumerate((lock, log.fileno(), log.fileno()))

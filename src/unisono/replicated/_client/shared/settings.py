@@ -27,11 +27,14 @@ class Settings(NamedTuple):
     idle_timeout: float
     flags: tuple[str, ...] = ()
     """Further arguments, which are not compared."""
+    has_default_storage: bool = False
+    """Whether the caller has chosen neither `data_dir` nor `in_memory`."""
 
     def describe(self) -> dict[str, str]:
         """Return the settings that must agree, with a digest in place of the key."""
         digest = hashlib.sha256(b"unisono shared member " + self.key).hexdigest()[:8]
-        return {**self.options, **({"key": f"with digest {digest}"} if self.key else {})}
+        storage = {"storage": "the default"} if self.has_default_storage else {}
+        return {**self.options, **storage, **({"key": f"with digest {digest}"} if self.key else {})}
 
     def command(self, address: str) -> list[str]:
         """Return the command line of the member, which contains no secrets."""
@@ -63,8 +66,10 @@ def create_settings(
         raise UsageError(f"generation must be an integer, got {generation!r}")
     if key is None and "key_file" not in options:
         key = os.environ.get(KEY_VARIABLE)
-    flags = (f"--name={name}", *(() if "data_dir" in options else ("--in-memory",)))
-    return Settings(name, options, os.fsencode(key or b""), generation, idle, flags)
+    in_memory = options.pop("in_memory", None)
+    flags = (f"--name={name}", *(("--in-memory",) if in_memory else ()))
+    is_default = not in_memory and "data_dir" not in options
+    return Settings(name, options, os.fsencode(key or b""), generation, idle, flags, is_default)
 
 
 def _find_interpreter() -> str:

@@ -51,11 +51,11 @@ def plan_bootstrap(
     donor = find_donor(restored or reports)
     if donor is None:
         return NO_INTACT_LOG
-    token_base, predecessor = proposal.wall_time_us, b""
+    token_base, predecessor, is_restored = proposal.wall_time_us, b"", False
     if restored:
         source = reports[donor].configurations[-1]
         token_base = source.next_token_base(reports[donor].head.index, proposal.wall_time_us)
-        predecessor = source.predecessor
+        predecessor, is_restored = source.predecessor, source.is_restored
     configuration = Configuration(
         proposal.cluster,
         tuple(candidates[name] for name in sorted(candidates)[:size]),
@@ -65,6 +65,7 @@ def plan_bootstrap(
         token_base,
         predecessor,
         level=level,
+        is_restored=is_restored,
     )
     if len({voter.id for voter in configuration.voters}) < size or any(
         is_foreign(report, configuration) for report in reports.values()

@@ -63,6 +63,8 @@ class Configuration(Struct, frozen=True, array_like=True):
     """Unless this is NONE, there are two voters, and either may take over (see `pair`)."""
     sole: bytes = b""
     """The ID of the voter that has taken over, if any. The other is stale, and does not count."""
+    is_restored: bool = False
+    """Whether it comes from a backup of `predecessor`, rather than having been forced from it."""
 
     @property
     def current_ids(self) -> tuple[bytes, ...]:

@@ -118,6 +118,8 @@ class StartViewChange(_Message, tag=_TAG + 2, frozen=True):
 
 PROBE: Final = StartViewChange(b"", 0)
 """A proposal that no replica accepts. Sending it tests whether the group delivers messages."""
+RECOUNT: Final = StartViewChange(b"recount", 0)
+"""A request that all clusters in the group meet again, because reports were late the last time."""
 
 
 class DoViewChange(_Message, tag=_TAG + 3, frozen=True):
@@ -157,6 +159,12 @@ class DoViewChange(_Message, tag=_TAG + 3, frozen=True):
     """Why it may continue without the other of two voters, if it may."""
     is_current: bool = False
     """Whether it knows that the other of two voters has not continued alone."""
+    serving_since_us: Number = 0
+    """The wall time since which it, or the running majority that it joined, has served, or 0."""
+    clock_us: Number = 0
+    """Its clock at the time of this report, by which the others correct `serving_since_us`."""
+    home: bytes = b""
+    """In a mergeable log, what `rivals.find_home` says of its member's main log."""
 
 
 class StartView(_Message, tag=_TAG + 4, frozen=True):
@@ -175,6 +183,8 @@ class StartView(_Message, tag=_TAG + 4, frozen=True):
     """A message for the operator if the view may lack committed entries, or else empty."""
     commit: Number = 0
     """The donor's commit index, which tells the participants which configurations are in force."""
+    bystanders: tuple[ProcessId, ...] = ()
+    """The members of other clusters, which continue among themselves (see `rivals`)."""
 
 
 class GetState(_Message, tag=_TAG + 5, frozen=True):

@@ -23,7 +23,7 @@ def check_level(level: int, supported: Levels, source: object, release: str = ""
     if level != NO_LEVEL and not supported.supports(level):
         remedy = "Run a release that supports that level, or restore a backup from before the raise"
         if level < supported.low:
-            remedy = "Run the previous release, and then `unisono store raise-level`"
+            remedy = "Run the previous release, and then `unisono admin raise-level`"
         theirs = Levels(level, level)
         text = describe_mismatch(
             "format",
@@ -85,7 +85,7 @@ def find_incompatible(reports: Reports, level: int) -> dict[ProcessId, str]:
                 if report.levels.high < level
                 else "Stop and upgrade the other members"
                 if level == FIRST_LEVEL
-                else "Upgrade the other members first, and run `unisono store raise-level`"
+                else "Upgrade the other members first, and run `unisono admin raise-level`"
             )
         )
         for process, report in refused.items()

@@ -57,7 +57,7 @@ class Pair:
         self.evidence = ""
         """Why the peer cannot continue, once that is certain."""
         self.lacks_source = False
-        """Whether `unisono pair watch` would fail to report the peer's fencing."""
+        """Whether `unisono admin pair watch` would fail to report the peer's fencing."""
         self._pending: Right | None = None
         """The right that the current view grants once both voters have stored its record."""
         self._view = 0
@@ -190,7 +190,7 @@ class Pair:
         if self.awaits(Authority.FENCING):
             return (
                 f"waiting for {peer} to return or to be fenced: if its power is off, run "
-                "`unisono pair confirm` on this node"
+                "`unisono admin pair confirm` on this node"
             )
         if self.may_win_vote:
             return f"waiting for {peer} to return, or for the vote of the quorum device"
@@ -205,7 +205,7 @@ class Pair:
             cause = "has not met it since the ring changed"
         return (
             f"this replica may be stale: {peer} may have continued alone, and this one {cause}. "
-            f"Start {peer}, or use `unisono store force-new-cluster` if its data is lost"
+            f"Start {peer}, or use `unisono admin force-new-cluster` if its data is lost"
         )
 
     def find_weakness(self, configuration: Configuration) -> str:
@@ -226,8 +226,8 @@ class Pair:
             )
         if configuration.authority is Authority.FENCING and self.lacks_source:
             return (
-                "if the other node fails, service may wait for `unisono pair confirm`, because "
-                "unisono-pair is not running or cannot query Pacemaker or a fence agent"
+                "if the other node fails, service may wait for `unisono admin pair confirm`, "
+                "because unisono-pair is not running or cannot query Pacemaker or a fence agent"
             )
         return ""
 

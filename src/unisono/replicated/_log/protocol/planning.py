@@ -1,6 +1,7 @@
 """The inputs and outcomes of planning a view, and the comparisons that every plan relies on."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+from math import inf
 from typing import Final, NamedTuple, TypeAlias
 
 from unisono.replicated._log.protocol.configuration import Configuration, ProcessId, Reconfiguration
@@ -28,6 +29,8 @@ class Plan(NamedTuple):
     is_forced: bool
     warning: str = ""
     outgoing: tuple[Configuration, ...] = ()
+    offshoots: tuple[ProcessId, ...] = ()
+    """The replicas that have continued from copies of this cluster's data directories."""
 
 
 class Blocked(NamedTuple):
@@ -64,21 +67,28 @@ def is_provisional(report: DoViewChange) -> bool:
     return any(each.is_unanimous for each in report.configurations)
 
 
-def find_rejected(reports: Reports, configuration: Configuration) -> dict[ProcessId, str]:
-    """Return the replicas that must not join a cluster, each with the reason."""
+def find_rejected(
+    reports: Reports, configuration: Configuration, chosen: Collection[ProcessId] = ()
+) -> dict[ProcessId, str]:
+    """Return the replicas that must not join a cluster, each with the reason.
+
+    Of two replicas with the same ID, keep one that is already `chosen`, or else the one that is
+    where the voter was last seen. The clone of an only voter has views of its own, so there the one
+    that has served for longer stays.
+    """
+
+    def credibility(process: ProcessId) -> tuple[bool, float, bool, tuple[int, int]]:
+        report = reports[process]
+        since_us = report.serving_since_us if len(configuration.current_ids) == 1 else 0
+        is_in_place = (report.member, report.name) in configuration.voters
+        return process in chosen, -(since_us or inf), is_in_place, rank(report)
+
     rejected: dict[ProcessId, str] = {}
     seen: set[bytes] = set()
-    # Of two replicas with the same ID, keep the one that is where the voter was last seen.
-    ordered = sorted(
-        reports.items(), key=lambda item: (item[1].member, item[1].name) not in configuration.voters
-    )
-    for process, report in ordered:
+    for process in sorted(reports, key=credibility, reverse=True):
+        report = reports[process]
         if is_foreign(report, configuration):
-            rejected[process] = (
-                f"the stored data belongs to cluster {report.cluster.hex() or '(restored)'}, but "
-                f"the other members form cluster {configuration.cluster.hex()}: use the right data "
-                "directory, or an empty one to join as a new member"
-            )
+            rejected[process] = _explain_foreign_data(report, configuration)
         elif report.member in seen:
             rejected[process] = (
                 f"another running member has ID {report.member.hex()}, so this data directory is "
@@ -92,6 +102,30 @@ def find_rejected(reports: Reports, configuration: Configuration) -> dict[Proces
         else:
             seen.add(report.member)
     return rejected
+
+
+def _explain_foreign_data(report: DoViewChange, configuration: Configuration) -> str:
+    remedy = ": use the right data directory, or an empty one to join as a new member"
+    if any(each.predecessor == configuration.cluster for each in report.configurations):
+        remedy = (
+            ", from which it was restored or forced, and which still has a majority. The data is "
+            "unchanged. To try a backup out, use another key; to replace the cluster, stop all of "
+            "its members first; to join it, use an empty data directory"
+        )
+    elif report.cluster and report.cluster == configuration.predecessor:
+        remedy = (
+            ", which was restored or forced to replace it. The data is unchanged. Move it away to "
+            "join as a new member or, if the replacement was a mistake, stop those members first"
+        )
+    return (
+        f"the stored data belongs to cluster {report.cluster.hex() or '(restored)'}, but the other "
+        f"members form cluster {configuration.cluster.hex()}{remedy}"
+    )
+
+
+def select_kin(reports: Reports, configuration: Configuration) -> Reports:
+    """Return the reports of the replicas that hold no other cluster's data."""
+    return {key: each for key, each in reports.items() if not is_foreign(each, configuration)}
 
 
 def is_foreign(report: DoViewChange, configuration: Configuration) -> bool:

@@ -15,7 +15,12 @@ from unisono.replicated._log.protocol.active_view import ActiveView
 from unisono.replicated._log.protocol.backup import Backup
 from unisono.replicated._log.protocol.catch_up import CatchUp, is_busy
 from unisono.replicated._log.protocol.client import Client
-from unisono.replicated._log.protocol.configuration import Authority, ProcessId, Reconfiguration
+from unisono.replicated._log.protocol.configuration import (
+    Authority,
+    Configuration,
+    ProcessId,
+    Reconfiguration,
+)
 from unisono.replicated._log.protocol.executor import StateMachine
 from unisono.replicated._log.protocol.local_state import LocalState
 from unisono.replicated._log.protocol.log import ViewRecord
@@ -24,6 +29,7 @@ from unisono.replicated._log.protocol.messages import (
     MEMBER_ID_BYTES,
     PROBE,
     PROTOCOL_VERSION,
+    RECOUNT,
     Addressed,
     CheckView,
     DoViewChange,
@@ -48,9 +54,10 @@ from unisono.replicated._log.protocol.messages import (
 from unisono.replicated._log.protocol.negotiation import find_incompatible
 from unisono.replicated._log.protocol.pair import Pair, is_sole
 from unisono.replicated._log.protocol.peer_timer import PeerTimer
-from unisono.replicated._log.protocol.planning import Blocked, Proposal
+from unisono.replicated._log.protocol.planning import Blocked, Proposal, is_foreign, select_kin
 from unisono.replicated._log.protocol.primary import Primary
 from unisono.replicated._log.protocol.read_index import ReadIndex
+from unisono.replicated._log.protocol.rivals import Rival, describe_stranger
 from unisono.replicated._log.protocol.settings import ReplicaSettings
 from unisono.replicated._log.protocol.storage import Transaction
 from unisono.replicated._log.protocol.transfer import Donations, Fetch, Trailer
@@ -74,7 +81,7 @@ class Established(NamedTuple):
 
 
 class Mismatch(NamedTuple):
-    """An event: another replica is left out because of its version."""
+    """An event: another replica is left out because of its version or its cluster."""
 
     reason: str
 
@@ -112,12 +119,22 @@ class ReplicaCore:
         self.peers: dict[ProcessId, DoViewChange] = {}
         """The latest report of each process in the group. It is kept only to inform operators."""
         self.mismatches: dict[ProcessId, str] = {}
-        """Why each process in the group that has an incompatible version is left out."""
+        """Why each process in the group that has another version or cluster is left out."""
+        self.find_home: Callable[[], bytes] = bytes
+        """Returns `DoViewChange.home`. Replicas with different homes do not merge."""
+        self.steady_time_ns = wall_time_ns
+        """The clock for `serving_since_us`. The driver supplies one that is never stepped."""
         self._tuning = settings.tuning
         self._random_bytes = random_bytes
         self._wall_time_ns = wall_time_ns
         self._me: ProcessId = (0, 0)
         self._members: frozenset[ProcessId] = frozenset()
+        """The processes in the group, apart from those that belong to other clusters."""
+        self._group = self._members
+        self._unheard: set[ProcessId] = set()
+        """The processes that were late when another cluster's view left this replica out."""
+        self._has_recounted = False
+        self._serving_since_us = 0
         self._unresponsive: set[ProcessId] = set()
         """The members for which a view change does not wait."""
         self._outbox: list[Message] = []
@@ -168,6 +185,7 @@ class ReplicaCore:
     def on_members(self, me: ProcessId, members: Iterable[ProcessId]) -> None:
         """Handle a change of the group or its ring. With no members, the replica waits."""
         self._me, self._members = me, frozenset(members)
+        self._group, self._unheard, self._has_recounted = self._members, set(), False
         self._unresponsive &= self._members
         self.peers = {key: each for key, each in self.peers.items() if key in self._members}
         self.mismatches = {key: why for key, why in self.mismatches.items() if key in self._members}
@@ -218,7 +236,7 @@ class ReplicaCore:
                 if view.commit_index > self.state.commit:
                     self._commit(view.commit_index)
         elif type(message) is StartViewChange and message.number == PROBE.number:
-            self._on_probe(sender)
+            self._on_probe(message, sender)
         elif type(message) is Takeover:  # even a paused replica must give up its right
             self._on_takeover(message, sender, is_safe=is_safe)
         elif sender in self._members:
@@ -281,6 +299,7 @@ class ReplicaCore:
         view_change = self._view_change
         if view_change and not view_change.has_reported and state.can_report:
             view_change.has_reported = True
+            self.pair.reported, self._reported_evidence = self.pair.setup, self.pair.evidence
             messages.append(self._report(view_change.id))
         if view := self.view:
             stored = state.stored_index if view.is_durable else state.log.head.index
@@ -343,7 +362,8 @@ class ReplicaCore:
 
     def _on_check_view(self, message: CheckView, sender: ProcessId, view: ActiveView) -> None:
         index = self._role.choose_read_index(sender) if isinstance(self._role, Primary) else 0
-        reply = ViewOk(view.id, message.round, index, self.state.stored_index)
+        stored = self.state.stored_index if self.settings.is_durable else self.state.log.head.index
+        reply = ViewOk(view.id, message.round, index, stored)
         self._direct.append(((sender,), encode_message(reply), False))
 
     def _on_view_ok(self, message: ViewOk, sender: ProcessId, view: ActiveView) -> None:
@@ -365,7 +385,8 @@ class ReplicaCore:
     def survey(self) -> None:
         """Ask the other participants how far they have stored the log, to inform an operator."""
         if (view := self.view) and view.is_established:
-            view.surveyed[self._me] = self.state.stored_index
+            state, is_durable = self.state, self.settings.is_durable
+            view.surveyed[self._me] = state.stored_index if is_durable else state.log.head.index
             if others := tuple(each for each in view.participants if each != self._me):
                 self._direct.append((others, encode_message(CheckView(view.id, 0)), False))
 
@@ -404,6 +425,7 @@ class ReplicaCore:
 
     def _establish(self, view: ActiveView) -> None:
         view.is_established = True
+        self._note_service()
         self._reset_timeouts()
         self._retries = 0
         record = view.record
@@ -423,6 +445,15 @@ class ReplicaCore:
         self.on_pair_changed()
         if evidence and len(record.participants) > 1:
             self.propose_view()  # a spare may be able to take the lost voter's place
+        if not (self._has_recounted or self._unheard.isdisjoint(view.participants)):
+            self._outbox.append(RECOUNT)
+
+    def _note_service(self) -> None:
+        """Record since when the cluster has been serving. A rolling restart passes that on."""
+        if not self._serving_since_us:
+            now_us = max(self.steady_time_ns() // 1_000, 1)
+            inherited_us = Rival(self.state.cluster, self.peers.values(), now_us).quorum_since_us
+            self._serving_since_us = max(int(min(now_us, inherited_us)), 1)
 
     # -- view changes ------------------------------------------------------------------------------
 
@@ -448,7 +479,6 @@ class ReplicaCore:
 
     def _report(self, view_id: bytes) -> DoViewChange:
         state, settings, pair = self.state, self.settings, self.pair
-        pair.reported, self._reported_evidence = pair.setup, pair.evidence
         return DoViewChange(
             view_id=view_id,
             client=self.client.id,
@@ -473,6 +503,9 @@ class ReplicaCore:
             authority=pair.setup.authority,
             evidence=pair.evidence,
             is_current=pair.relies_on(Authority.FENCING),
+            serving_since_us=self._serving_since_us,
+            clock_us=max(self.steady_time_ns() // 1_000, 0),
+            home=self.find_home(),
         )
 
     def _try_to_start_view(self) -> None:
@@ -491,7 +524,7 @@ class ReplicaCore:
             if self._has_waited(view_change):
                 self._on_blocked(decision, view_change)
             return
-        self._refuse_incompatible(view_change, decision.record.configuration.level)
+        self._refuse_incompatible(view_change, decision.record.configuration)
         view_change.has_decided, self.blocked, self._stalled_ticks = True, None, 0
         if view_change.coordinator == self._me:
             self._outbox.append(decision)
@@ -514,9 +547,11 @@ class ReplicaCore:
         late = view_change.silent - self.mismatches.keys()
         return not late or view_change.was_blocked or self._peer_timer.has_expired
 
-    def _refuse_incompatible(self, view_change: ViewChange, level: int) -> None:
-        """Stop if this replica lacks `level`, since it could garble the view record."""
-        for process, reason in find_incompatible(view_change.reports, level).items():
+    def _refuse_incompatible(self, view_change: ViewChange, configuration: Configuration) -> None:
+        """Stop if this replica lacks its cluster's level, since it could garble the view record."""
+        reports = view_change.reports
+        kin = reports if self.settings.is_mergeable else select_kin(reports, configuration)
+        for process, reason in find_incompatible(kin, configuration.level).items():
             if process == self._me:
                 raise StorageError(reason)
             self._report_mismatch(process, reason)
@@ -537,6 +572,9 @@ class ReplicaCore:
         for process, reason in start.rejected:
             if process == self._me:
                 raise StorageError(reason)
+        part = self._part_from_visitors if self.settings.is_mergeable else self._part_from_strangers
+        if part(start, view_change):
+            return
         if start.record.configuration.sole not in (b"", self.state.member):
             self.pair.forfeit()
         self._unresponsive = {*self._members} - view_change.reports.keys()
@@ -549,6 +587,41 @@ class ReplicaCore:
         if (fetch := self._catch_up.fetch) and not fetch.has_started and self._takes_part(start):
             self._catch_up.end_fetch()  # its donor may await a commit, which now needs this replica
         self._synchronize()
+
+    def _part_from_strangers(self, start: StartView, view_change: ViewChange) -> bool:
+        """Ignore other clusters until the group changes. Return True if `start` is one's view."""
+        reports, configuration = view_change.reports, start.record.configuration
+        own = reports.get(self._me) or self._report(start.view_id)
+        kin = select_kin(reports, configuration)
+        if not is_foreign(own, configuration):
+            self._ignore({*start.bystanders}, reports.keys() - kin.keys())
+            return False
+        self._leave_view()
+        if self._me in start.bystanders:
+            self._unheard.update(start.record.lagging)
+            others = {*kin, *dict(start.rejected)}
+            self._ignore(others, {key for key, each in kin.items() if each.cluster})
+        else:  # its report was late, so the others have yet to learn of it
+            self.state.reserve_views()
+        self._ask_to_join()
+        return True
+
+    def _part_from_visitors(self, start: StartView, view_change: ViewChange) -> bool:
+        """Do the same in a mergeable log, whose replicas are told apart by their homes."""
+        if self._me not in start.bystanders:
+            if self._takes_part(start):
+                self._ignore({*start.bystanders}, set())
+            return False
+        self._leave_view()
+        self._ignore(view_change.reports.keys() - {*start.bystanders, *start.record.lagging}, set())
+        self._ask_to_join()
+        return True
+
+    def _ignore(self, processes: set[ProcessId], strangers: set[ProcessId]) -> None:
+        self._members -= processes
+        for process in sorted(processes | strangers):
+            if (report := self.peers.pop(process, None)) and process in strangers:
+                self._report_mismatch(process, describe_stranger(report))
 
     def _enter_view(self, start: StartView) -> None:
         state, window_bytes = self.state, self._tuning.window_bytes
@@ -843,8 +916,12 @@ class ReplicaCore:
         if self._peer_timer.tick():
             self._outbox.append(PROBE)
 
-    def _on_probe(self, sender: ProcessId) -> None:
-        if sender == self._me:
+    def _on_probe(self, message: StartViewChange, sender: ProcessId) -> None:
+        if message == RECOUNT:
+            if sender in self._group and not self._has_recounted:
+                self.on_members(self._me, self._group)
+                self._has_recounted = True  # only once, or a slow disk could cause it forever
+        elif sender == self._me:
             self._peer_timer.on_probe()
             self._stalled_ticks = 0  # on a slow ring, retries must not keep restarting the wait
 

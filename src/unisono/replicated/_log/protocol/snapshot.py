@@ -10,12 +10,13 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from unisono._base.errors import WireError
-from unisono._base.limits import MIB
+from unisono._base.limits import KIB, MIB
 from unisono.replicated._log.protocol.configuration import Configuration
 from unisono.replicated._log.protocol.log import Position
 
 RECORD_BYTES_MAX: Final = 2_048 * MIB
 _LENGTH_BYTES: Final = 4
+_VIEWED_BYTES_MIN: Final = 16 * KIB
 
 
 class Session(NamedTuple):
@@ -37,18 +38,29 @@ class SnapshotHeader(Struct, frozen=True, array_like=True):
     sessions: dict[bytes, Session]
 
 
+class LastInChunk(bytes):
+    """A record that ends its chunk early, since the records so far were slow for their size."""
+
+    __slots__ = ()
+
+
 def cut_into_chunks(records: Iterable[bytes], chunk_bytes: int) -> Iterator[bytes]:
     """Frame `records` and yield them in chunks of at most `chunk_bytes`."""
     parts: list[bytes | memoryview] = []
     size = 0
     for record in records:
-        for part in (len(record).to_bytes(_LENGTH_BYTES, "little"), memoryview(record)):
+        # The garbage collector tracks views, so one for each small record would set it off.
+        body = record if len(record) < _VIEWED_BYTES_MIN else memoryview(record)
+        for part in (len(record).to_bytes(_LENGTH_BYTES, "little"), body):
             start = 0
             while (end := start + chunk_bytes - size) <= len(part):
                 yield b"".join((*parts, part[start:end]))
                 parts, size, start = [], 0, end
             parts.append(part[start:])
             size += len(part) - start
+        if size and type(record) is LastInChunk:
+            yield b"".join(parts)
+            parts, size = [], 0
     if size:
         yield b"".join(parts)
 

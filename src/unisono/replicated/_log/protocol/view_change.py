@@ -6,6 +6,8 @@ A view starts in one of four ways:
 * One of two voters has evidence that the other cannot continue, and takes over (`pair`).
 * If voters have lost their data and no majority is left, their places are refilled (`refill`).
 * If no replica has a history, a new cluster is created (`bootstrap`).
+
+If the members of several clusters report, the view is that of one of them (`rivals`).
 """
 
 from collections.abc import Collection
@@ -40,6 +42,7 @@ from unisono.replicated._log.protocol.planning import (
     has_history,
     is_provisional,
     rank,
+    select_kin,
 )
 from unisono.replicated._log.protocol.reconfiguration import (
     can_vote,
@@ -47,9 +50,21 @@ from unisono.replicated._log.protocol.reconfiguration import (
     plan_configuration,
 )
 from unisono.replicated._log.protocol.refill import plan_refill
+from unisono.replicated._log.protocol.rivals import (
+    Rival,
+    choose_cluster,
+    describe_stranger,
+    find_bystanders,
+    find_offshoots,
+    find_visitors,
+)
 
 MERGEABLE_CLUSTER: Final = bytes(MEMBER_ID_BYTES)
 """The ID shared by all clusters that merge, since any two of them may meet."""
+OFFSHOOT: Final = (
+    "this member has continued from a copy of a data directory, but the original members still "
+    "have a majority. The data is unchanged. Stop them, or use an empty directory to join them"
+)
 
 
 @dataclass(slots=True)
@@ -82,25 +97,38 @@ class ViewChange:
             for process, report in self.reports.items()
             if report.is_mergeable != is_mergeable
         }
-        reports = {key: self.reports[key] for key in sorted(self.reports.keys() - rejected.keys())}
+        visitors = find_visitors(self.reports)
+        reports = {
+            key: self.reports[key] for key in sorted({*self.reports} - {*rejected, *visitors})
+        }
         is_complete = not self.silent
         level = choose_level(reports, is_mergeable=is_mergeable)
         if is_mergeable:
             plan = _plan_merge(reports, level)
         else:
+            if len({each.cluster for each in reports.values() if has_history(each)} - {b""}) > 1:
+                proposal = proposal._replace(request=None)  # it may be meant for another cluster
             plan = _plan(reports, proposal, join_entries_max, level, is_complete=is_complete)
         if isinstance(plan, Blocked):
             reasons = plan.reason, *find_incompatible(reports, level).values()
             return plan._replace(reason="; ".join(reasons))
-        level = carry_over(plan.configuration.level, reports)
-        rejected |= find_incompatible(reports, level)
+        kin = reports if is_mergeable else select_kin(reports, plan.configuration)
+        level = carry_over(plan.configuration.level, kin)
+        rejected |= find_incompatible(kin, level) | dict.fromkeys(plan.offshoots, OFFSHOOT)
         if not is_mergeable:
-            rejected |= find_rejected(reports, plan.configuration)
+            rejected |= find_rejected(reports, plan.configuration, plan.participants)
         authority = choose_authority(plan.configuration, plan.participants.values())
         configuration = structs.replace(plan.configuration, level=level, authority=authority)
         if is_complete:
             admitted = [report for process, report in reports.items() if process not in rejected]
             configuration = raise_level(configuration, admitted, proposal.request)
+        bystanders = visitors if is_mergeable else find_bystanders(reports, configuration)
+        return self._announce(plan._replace(configuration=configuration), rejected, bystanders)
+
+    def _announce(
+        self, plan: Plan, rejected: dict[ProcessId, str], bystanders: tuple[ProcessId, ...]
+    ) -> StartView:
+        reports, configuration = self.reports, plan.configuration
         position, commit = reports[plan.donor].head, reports[plan.donor].commit
         participants = tuple(
             Participant(
@@ -122,9 +150,10 @@ class ViewChange:
             position,
             plan.donor,
             _choose_primary(record, reports),
-            tuple(rejected.items()),
+            tuple(each for each in rejected.items() if each[0] not in bystanders),
             plan.warning,
             commit,
+            bystanders,
         )
 
 
@@ -142,17 +171,45 @@ def _plan(
 ) -> Plan | Blocked:
     """Continue a cluster that is present, or bootstrap one at `level` if none has a history."""
     blocked = None
+    plans: dict[bytes, Plan] = {}
     for cluster in _list_clusters(reports):
         plan = _plan_cluster(reports, cluster, proposal, join_entries_max, is_complete=is_complete)
+        plan = _prefer_originals(plan, reports, cluster, proposal, join_entries_max)
         if isinstance(plan, Plan):
-            if plan.warning:
-                return _plan_older_log(reports, cluster, proposal, join_entries_max) or plan
-            return plan
-        if any(each.cluster == cluster and has_history(each) for each in reports.values()):
-            blocked = blocked or plan
+            older = plan.warning and _plan_older_log(reports, cluster, proposal, join_entries_max)
+            plans[cluster] = older or plan
+        elif any(each.cluster == cluster and has_history(each) for each in reports.values()):
+            blocked = blocked or _name_strangers(plan, reports, cluster)
+    if plans:
+        return plans[choose_cluster([*plans], reports)]
     return blocked or plan_bootstrap(
         _select_compatible(reports, level), proposal, level, is_complete=is_complete
     )
+
+
+def _name_strangers(blocked: Blocked, reports: Reports, cluster: bytes) -> Blocked:
+    kin = select_kin(reports, Rival(cluster, reports.values()).configuration)
+    strangers = [describe_stranger(each) for key, each in reports.items() if key not in kin]
+    return blocked._replace(reason="; ".join((blocked.reason, *strangers)))
+
+
+def _prefer_originals(
+    plan: Plan | Blocked,
+    reports: Reports,
+    cluster: bytes,
+    proposal: Proposal,
+    join_entries_max: int,
+) -> Plan | Blocked:
+    """Leave out copies that have continued by themselves, if they would displace a majority."""
+    if not (offshoots := find_offshoots(reports, cluster)):
+        return plan
+    originals = {key: each for key, each in reports.items() if key not in offshoots}
+    now_us = max(each.clock_us for each in reports.values())
+    is_move = Rival(cluster, originals.values(), now_us).since_us > min(offshoots.values())
+    if is_move and isinstance(plan, Plan):
+        return plan
+    other = _plan_cluster(originals, cluster, proposal, join_entries_max, is_complete=False)
+    return other._replace(offshoots=(*offshoots,)) if isinstance(other, Plan) else plan
 
 
 def _select_compatible(reports: Reports, level: int) -> Reports:
@@ -161,15 +218,9 @@ def _select_compatible(reports: Reports, level: int) -> Reports:
 
 
 def _list_clusters(reports: Reports) -> list[bytes]:
-    """Return the IDs of the clusters that are present and not superseded, largest first."""
+    """Return the IDs of the clusters that are present, largest first."""
     clusters = [report.cluster for report in reports.values() if report.cluster]
-    superseded = {
-        configuration.predecessor
-        for report in reports.values()
-        for configuration in report.configurations
-        if configuration.cluster
-    }
-    return sorted({*clusters} - superseded, key=lambda each: (-clusters.count(each), each))
+    return sorted({*clusters}, key=lambda each: (-clusters.count(each), each))
 
 
 def _plan_cluster(
@@ -185,7 +236,7 @@ def _plan_cluster(
     if not known:
         return NO_INTACT_LOG
     latest = max(known, key=rank).configurations[-1]
-    level = carry_over(latest.level, reports)
+    level = carry_over(latest.level, select_kin(reports, latest))
     rejected = find_rejected(reports, latest) | find_incompatible(reports, level)
     members = {process: report for process, report in reports.items() if process not in rejected}
     donor = find_donor({process: each for process, each in members.items() if each in known})
@@ -284,7 +335,7 @@ def _explain_missing_quorum(
         if len(restarted) < len(absent):
             reason += "; start the other voters"
         elif lacking.is_durable:
-            reason += "; if it is lost, restore a backup or use `unisono store force-new-cluster`"
+            reason += "; if it is lost, restore a backup or use `unisono admin force-new-cluster`"
     return Blocked(reason, max(needed - present, 0))
 
 

@@ -44,17 +44,18 @@ class _Kind(IntEnum):
 
 def write_backup_file(path: Path, logs: Mapping[bytes, Contents], progress: Progress) -> None:
     """Atomically create or replace a backup. `progress` counts bytes, with a total of 0."""
+    save_backup(path, encode_backup(logs), progress)
+
+
+def save_backup(path: Path, parts: Iterable[bytes], progress: Progress) -> None:
+    """Write the output of `encode_backup` like `write_backup_file`."""
     if path.exists() and not (path.is_file() and read_start(path, len(MAGIC)) in {MAGIC, b""}):
         raise StorageError(f"{path} exists and is not a backup: choose another name")
     descriptor, temporary = mkstemp(prefix=f".{path.name}.", dir=path.parent)
     try:
         with os.fdopen(descriptor, "wb") as file:
-            file.write(MAGIC + _UINT32.pack(FORMAT_VERSION))
-            checksum = 0
-            for kind, payload in _encode(logs):
-                header = _FRAME.pack(kind, len(payload))
-                checksum = crc32(payload, crc32(header, checksum))
-                file.writelines((header, payload, _UINT32.pack(checksum)))
+            for part in parts:
+                file.write(part)
                 progress(file.tell(), 0)
             file.flush()
             os.fsync(descriptor)
@@ -62,6 +63,16 @@ def write_backup_file(path: Path, logs: Mapping[bytes, Contents], progress: Prog
     finally:
         Path(temporary).unlink(missing_ok=True)
     sync_directory(path.parent)
+
+
+def encode_backup(logs: Mapping[bytes, Contents]) -> Iterator[bytes]:
+    """Yield the contents of a backup file."""
+    yield MAGIC + _UINT32.pack(FORMAT_VERSION)
+    checksum = 0
+    for kind, payload in _encode(logs):
+        header = _FRAME.pack(kind, len(payload))
+        checksum = crc32(payload, crc32(header, checksum))
+        yield b"".join((header, payload, _UINT32.pack(checksum)))
 
 
 def _encode(logs: Mapping[bytes, Contents]) -> Iterator[tuple[_Kind, bytes]]:
@@ -101,10 +112,10 @@ def _check_preamble(file: BinaryIO, path: Path) -> None:
     if magic == SQLITE_MAGIC:
         raise StorageError(
             f"{path} is a database, not a backup, and on its own it may lack recent writes: pass "
-            "its whole data directory, or make a backup with `unisono store backup`"
+            "its whole data directory, or make a backup with `unisono admin backup`"
         )
     if magic != MAGIC or len(version) != _UINT32.size:
-        raise StorageError(f"{path} is not a backup: make one with `unisono store backup`")
+        raise StorageError(f"{path} is not a backup: make one with `unisono admin backup`")
     check_version(_UINT32.unpack(version)[0], path)
 
 

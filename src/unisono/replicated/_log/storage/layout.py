@@ -5,19 +5,25 @@ import os
 import shutil
 import stat
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from hashlib import blake2b
+from itertools import chain
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from unisono._base.errors import StorageError
-from unisono._linux.atomic_file import sync_directory
+from unisono._linux.atomic_file import create_directory, sync_directory
+from unisono._linux.open_files import is_open_at, protect_from_cleaning
 from unisono._linux.unknown_files import refuse_unknown_files
 from unisono._os import forks
+from unisono._os.trusted_path import Role, UntrustedPath, check_path
 
 MAIN_STEM: Final = "main"
 RESTORE_MARKER: Final = "restore-incomplete"
+LOCK_NAME: Final = ".lock"
+_OWN_FILES: Final = (f"{MAIN_STEM}.*", "object-*", LOCK_NAME)
 _LEFTOVERS: Final = (
+    "keys",  # the ring may rotate them before the store is open
     "object-*.db*",
     "object-*.witness",
     "object-*.journal",
@@ -74,6 +80,17 @@ class LogFiles(NamedTuple):
     def damaged(self, number: int) -> "LogFiles":
         """Return the files of a database that has been set aside."""
         return LogFiles(self.directory / f"{self.stem}.damaged-{number}", self.stem)
+
+    def erase(self) -> bool:
+        """Delete the files of a log that is closed. Return False if there were none."""
+        found = sorted(self.directory.glob(f"{self.stem}.*"))
+        for path in found:
+            if path.is_dir():
+                shutil.rmtree(path)
+            else:
+                path.unlink()
+        sync_directory(self.directory)
+        return bool(found)
 
     def set_aside(self) -> int:
         """Move whatever is left of the database into a new subdirectory, and return its number."""
@@ -134,11 +151,11 @@ def check_layout(directory: Path) -> None:
 
 
 class ExclusiveLock:
-    """An advisory lock on a file or directory, which a forked child does not keep."""
+    """An advisory lock on a file, which a forked child does not keep."""
 
-    def __init__(self, path: Path, flags: int = os.O_RDONLY | os.O_DIRECTORY) -> None:
+    def __init__(self, path: Path, flags: int) -> None:
         """Open and lock `path`. Raises StorageError if it is already locked."""
-        self.descriptor = os.open(path, flags | os.O_CLOEXEC)
+        self.descriptor = os.open(path, flags | os.O_CLOEXEC, 0o600)
         forks.watch(self)
         try:
             fcntl.flock(self.descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -146,10 +163,7 @@ class ExclusiveLock:
             self.disown()
             if not isinstance(error, BlockingIOError):
                 raise
-            raise StorageError(
-                f"{path} is in use by a running member: stop it first, or give each member a data "
-                "directory of its own"
-            ) from None
+            raise _in_use(path.parent) from None
 
     def close(self) -> None:
         """Release the lock, even if a forked child still has the descriptor open."""
@@ -164,23 +178,92 @@ class ExclusiveLock:
             os.close(descriptor)
 
 
+def _in_use(directory: Path) -> StorageError:
+    return StorageError(
+        f"{directory} is in use by a running member: stop it first, or give each member a data "
+        "directory of its own"
+    )
+
+
+def check_directory(directory: Path, *, owner: int = 0, on_behalf: bool = False) -> None:
+    """Raise StorageError if another user controls the directory, a parent or one of our files."""
+    try:
+        with suppress(FileNotFoundError):
+            check_path(
+                directory, Role.DIRECTORY, entries=_OWN_FILES, owner=owner, on_behalf=on_behalf
+            )
+    except UntrustedPath as error:  # no cause, because a restart does not cure this
+        raise StorageError(f"cannot trust the data directory {directory}: {error}") from None
+
+
+def prepare_directory(directory: Path) -> None:
+    """Create and check a member's directory, and make its files private, as a copy may not be."""
+    if not directory.is_dir():
+        check_directory(directory)
+        create_directory(directory)
+    check_directory(directory)
+    for path in chain.from_iterable(map(directory.glob, _OWN_FILES)):
+        with suppress(PermissionError, FileNotFoundError):
+            if (mode := path.lstat().st_mode) & 0o077 and not stat.S_ISLNK(mode):
+                path.chmod(mode & 0o700)
+
+
 @contextmanager
-def lock_for_maintenance(directory: Path) -> Iterator[None]:
-    """Lock a data directory. If root creates files in it, leave them to the member's user.
+def lock_directory(directory: Path) -> Iterator[int]:
+    """Lock a data directory, and yield its descriptor. Raises StorageError if it is in use.
+
+    The lock is on a private file, because any user that can read the directory could lock that.
+    The file is removed unless it was there before, so that a refused directory stays unchanged.
+    """
+    path = directory / LOCK_NAME
+    with ExitStack() as stack:
+        descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+        stack.callback(os.close, descriptor)
+        existed = exists(path)
+        lock = ExclusiveLock(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW)
+        stack.callback(lock.close)
+        if not is_open_at(lock.descriptor, path):  # its holder has just removed it
+            raise _in_use(directory)
+        stack.enter_context(protect_from_cleaning(directory))
+        try:
+            yield descriptor
+        finally:
+            if not existed and is_open_at(lock.descriptor, path):
+                with suppress(OSError):
+                    path.unlink()
+
+
+@contextmanager
+def lock_for_maintenance(directory: Path, *, is_new: bool = False) -> Iterator[None]:
+    """Check and lock a data directory. Leave the files that root creates to the member's user.
 
     That is the owner of the directory or, if that is root, of the main database.
     """
-    with closing(ExclusiveLock(directory)) as lock:
-        owner, database = os.fstat(lock.descriptor), LogFiles(directory).database
-        if not owner.st_uid and exists(database):
-            owner = database.lstat()
+    owner, database = directory.stat(), LogFiles(directory).database
+    if not owner.st_uid and exists(database):
+        owner = database.lstat()
+    is_for_user = bool(owner.st_uid) and os.geteuid() == 0
+    # Any user can prepare an empty directory in /tmp, and wait for a backup to be restored into it.
+    check_directory(
+        directory, owner=owner.st_uid if is_for_user and not is_new else 0, on_behalf=True
+    )
+    with lock_directory(directory) as descriptor:
+        if is_for_user:
+            _give_away(LOCK_NAME, descriptor, owner)
+            _refuse_links(directory)
         try:
             yield
         finally:
-            if owner.st_uid and os.geteuid() == 0:
-                for name in os.listdir(lock.descriptor):  # noqa: PTH208  # takes a descriptor
-                    if name.startswith((f"{MAIN_STEM}.", "object-", RESTORE_MARKER)):
-                        _give_away(name, lock.descriptor, owner)
+            for name in os.listdir(descriptor) if is_for_user else ():  # noqa: PTH208  # a descriptor
+                if name.startswith((f"{MAIN_STEM}.", "object-", RESTORE_MARKER)):
+                    _give_away(name, descriptor, owner)
+
+
+def _refuse_links(directory: Path) -> None:
+    """SQLite would follow a link, and let root change a store that is not the user's."""
+    for path in chain.from_iterable(map(directory.glob, _OWN_FILES)):
+        if path.is_symlink():
+            raise StorageError(f"{path} is a symbolic link: run this as the member's user")
 
 
 def _give_away(name: str, directory: int, owner: os.stat_result) -> None:

@@ -24,9 +24,11 @@ from unisono.replicated._log.storage.database import (
 )
 from unisono.replicated._log.storage.journal import JournalWriter
 from unisono.replicated._log.storage.layout import (
-    ExclusiveLock,
     LogFiles,
     check_layout,
+    exists,
+    lock_directory,
+    prepare_directory,
 )
 from unisono.replicated._log.storage.records import (
     STORE_ID_BYTES,
@@ -96,8 +98,8 @@ class LogStore:
 
     def _lock_directory(self, resources: ExitStack) -> None:
         directory = self._files.directory
-        create_directory(directory)
-        resources.enter_context(closing(ExclusiveLock(directory)))
+        prepare_directory(directory)
+        resources.enter_context(lock_directory(directory))
         check_layout(directory)
 
     def _read(self, resources: ExitStack) -> StoredLog:
@@ -171,9 +173,16 @@ class LogStore:
             )
         self._next_check = monotonic() + FILE_CHECK_SECONDS
 
+    def has_lost_files(self) -> bool:
+        """Return True if a file of the open log has been deleted, moved or replaced."""
+        try:
+            return self._writer is not None and self._identify_files() != self._inodes
+        except OSError:  # writes report the errors of the disk, which may recover
+            return False
+
     def _identify_files(self) -> list[int]:
-        paths = self._files.database, self._files.journal, self._files.witness
-        return [path.stat().st_ino for path in paths if path.exists()]
+        paths = self._files.database, self._files.wal, self._files.journal, self._files.witness
+        return [path.stat().st_ino for path in paths if exists(path)]
 
     def disable_fsync(self) -> None:
         """Stop flushing commits to the disk. Only for simulations, which the kernel outlives."""
@@ -205,7 +214,7 @@ class LogStore:
 
     def disown(self) -> None:
         """Abandon the connection after a fork, since closing it could delete the parent's WAL."""
-        leak_reference(self._database)
+        leak_reference((self._database, self._resources))
         self._writer, self._resources = None, ExitStack()
 
 

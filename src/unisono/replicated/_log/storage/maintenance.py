@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from unisono._base.errors import StorageError
 from unisono._base.version import VERSION
-from unisono._linux.atomic_file import create_directory, sync_directory, write_atomically
+from unisono._linux.atomic_file import sync_directory, write_atomically
 from unisono._os.entropy import random_bytes
 from unisono.replicated._levels import NO_LEVEL, READABLE_LEVELS
 from unisono.replicated._log.protocol.configuration import Configuration
@@ -39,8 +39,14 @@ from unisono.replicated._log.protocol.storage import (
 )
 from unisono.replicated._log.protocol.view_change import MERGEABLE_CLUSTER
 from unisono.replicated._log.storage.backup_file import read_backup_file, write_backup_file
-from unisono.replicated._log.storage.layout import RESTORE_MARKER, LogFiles, lock_for_maintenance
+from unisono.replicated._log.storage.layout import (
+    LOCK_NAME,
+    RESTORE_MARKER,
+    LogFiles,
+    lock_for_maintenance,
+)
 from unisono.replicated._log.storage.log_store import LogStore
+from unisono.replicated._log.storage.ownership import create_for
 from unisono.replicated._log.storage.reader import read_directory, read_verified_prefix
 from unisono.replicated._log.storage.records import Progress, cut_into_batches, storage_errors
 from unisono.replicated._log.storage.verification import StoredLog
@@ -143,36 +149,51 @@ def backup(data_dir: Path, file: Path, progress: Progress | None = None) -> None
     """
     if file.parent.resolve() == data_dir.resolve():
         raise StorageError(f"cannot write {file}: keep backups outside the data directory")
+    _write_logs(file, collect_files(data_dir, progress), progress)
+
+
+def collect_files(data_dir: Path, progress: Progress | None = None) -> dict[bytes, Contents]:
+    """Return the logs of a data directory as a backup has them."""
     logs = read_logs(data_dir, progress)
     if problems := list_problems(logs):
         raise StorageError(f"cannot back up {data_dir}: {problems[0]}; use another member")
-    _write_logs(file, logs, progress)
+    return _anonymize(logs)
 
 
 def write_backup(
     file: Path, snapshots: Mapping[bytes, Snapshot], progress: Progress | None = None
 ) -> None:
     """Write a backup from snapshots of running replicas, given by log name."""
+    _write_logs(file, collect_snapshots(snapshots), progress)
+
+
+def collect_snapshots(snapshots: Mapping[bytes, Snapshot]) -> dict[bytes, Contents]:
+    """Return snapshots as the logs of a backup, without consuming their records."""
     logs = {
         name: _as_new_member(Contents(None, header, cut_into_chunks(records, Tuning().chunk_bytes)))
         for name, (header, records) in snapshots.items()
     }
-    _write_logs(file, logs, progress)
+    return _anonymize(logs)
 
 
-def _write_logs(file: Path, logs: Mapping[bytes, Contents], progress: Progress | None) -> None:
+def _anonymize(logs: Mapping[bytes, Contents]) -> dict[bytes, Contents]:
     if not any(map(_is_main, logs.values())):
         raise StorageError("there is nothing to back up: this member has not joined a cluster yet")
-    logs = {
+    return {
         name: _as_new_member(logs[name], member=b"")
         for name in sorted(logs, key=lambda name: not _is_main(logs[name]))
         if find_last_view(logs[name])[1] is not None
     }
+
+
+def _write_logs(file: Path, logs: Mapping[bytes, Contents], progress: Progress | None) -> None:
     with storage_errors("write", file):
         write_backup_file(file, logs, progress or _ignore_progress)
 
 
-def restore(file: Path, data_dir: Path, progress: Progress | None = None) -> None:
+def restore(
+    file: Path, data_dir: Path, progress: Progress | None = None, *, owner: str | None = None
+) -> None:
     """Create a data directory from a backup. It must be empty or not exist.
 
     The member starts a new cluster, with members that are empty or restored from the same backup.
@@ -182,16 +203,16 @@ def restore(file: Path, data_dir: Path, progress: Progress | None = None) -> Non
         logs = read_backup_file(file, progress)
     for contents in filter(_is_main, logs.values()):
         _check_level(contents, file)
-    with storage_errors("restore into", data_dir):
-        create_directory(data_dir)
-        with lock_for_maintenance(data_dir):
-            if any(path.name != "lost+found" for path in data_dir.iterdir()):
+    with storage_errors("restore into", data_dir), create_for(data_dir, owner):
+        with lock_for_maintenance(data_dir, is_new=True):
+            if any(path.name not in {"lost+found", LOCK_NAME} for path in data_dir.iterdir()):
                 raise StorageError(f"{data_dir} is not empty: restore into a new directory")
             marker = data_dir / RESTORE_MARKER
             write_atomically(marker, b"", mode=0o600)
             for name, contents in logs.items():
                 if _is_main(contents):
-                    _restore_log(LogFiles(data_dir), name, _force(contents), progress)
+                    detached = _force(contents, is_restored=True)
+                    _restore_log(LogFiles(data_dir), name, detached, progress)
                 else:
                     files = LogFiles.of_object(data_dir, name)
                     _restore_log(files, name, _as_new_member(contents), progress)
@@ -232,7 +253,7 @@ def force_new_cluster(
             if stored.best_manifest and list_problems({b"": stored.to_contents()}):
                 salvaged = _as_new_member(_salvage(stored))
                 _rewrite(stored, salvaged, _list_changes(salvaged))
-        forced = _force(kept)
+        forced = _force(kept, is_restored=False)
         if contents.damage:
             _rewrite(main, forced, _list_changes(forced))
         else:
@@ -248,7 +269,7 @@ def _salvage(stored: StoredLog) -> Contents:
     return Contents(contents.metadata, prefix.snapshot, prefix.chunks, prefix.entries)
 
 
-def _force(contents: Contents) -> Contents:
+def _force(contents: Contents, *, is_restored: bool) -> Contents:
     """Append the record that detaches a log from its cluster. It depends only on the log."""
     number, old = find_last_view(contents)
     assert old is not None
@@ -258,6 +279,7 @@ def _force(contents: Contents) -> Contents:
         voters=(),
         is_durable=True,
         predecessor=old.cluster or old.predecessor,
+        is_restored=is_restored,
     )
     record = ViewRecord(number + 1, configuration, (), (), is_forced=True)
     entry = record.to_entry(_describe(contents, b"").head)

@@ -62,7 +62,7 @@ class WitnessWriter(ExclusiveLock):
     """An open witness file, whose lock also keeps other writers away from the log."""
 
     def __init__(self, path: Path) -> None:
-        super().__init__(path, os.O_RDWR)
+        super().__init__(path, os.O_RDWR | os.O_NOFOLLOW)  # root may be working for another user
         self.file_id = _identify(self.descriptor)
         self._updates = 0
 

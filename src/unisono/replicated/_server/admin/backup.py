@@ -11,7 +11,9 @@ from unisono._base.inline_calls import run_inline
 from unisono._base.limits import KIB
 from unisono.replicated._log.driver import ReplicaDriver
 from unisono.replicated._log.storage import maintenance
-from unisono.replicated._log.storage.records import Progress
+from unisono.replicated._log.storage.backup_file import encode_backup
+from unisono.replicated._log.storage.layout import list_logs
+from unisono.replicated._log.storage.records import Progress, storage_errors
 from unisono.replicated._server.admin.waiting import catch_up, wait_until
 
 BATCH_BYTES: Final = 256 * KIB
@@ -45,13 +47,27 @@ async def back_up_memory(
 ) -> None:
     """Back up the current state of running replicas, which go on executing writes meanwhile."""
     with _Worker(progress) as worker:
-        snapshots = {}
-        for name, driver in drivers.items():
-            if driver.core.state.is_damaged:
-                raise StorageError("cannot back up this member: its data is being repaired")
-            header, records = driver.core.state.executor.snapshot()
-            snapshots[name] = header, worker.fetch(records)
+        taken = _take_snapshots(drivers).items()
+        snapshots = {name: (header, worker.fetch(iter(each))) for name, (header, each) in taken}
         await asyncio.to_thread(maintenance.write_backup, file, snapshots, worker.report)
+
+
+async def stream_backup(
+    drivers: Mapping[bytes, ReplicaDriver], data_dir: Path | None
+) -> Iterator[bytes]:
+    """Return the contents of a backup file, which are encoded as they are consumed."""
+    if data_dir is not None:
+        with storage_errors("read", data_dir):
+            has_closed_logs = len(await asyncio.to_thread(list_logs, data_dir)) > len(drivers)
+        if has_closed_logs:
+            return encode_backup(await asyncio.to_thread(maintenance.collect_files, data_dir))
+    return encode_backup(maintenance.collect_snapshots(_take_snapshots(drivers)))
+
+
+def _take_snapshots(drivers: Mapping[bytes, ReplicaDriver]) -> dict[bytes, maintenance.Snapshot]:
+    if any(driver.core.state.is_damaged for driver in drivers.values()):
+        raise StorageError("cannot back up this member: its data is being repaired")
+    return {name: driver.core.state.executor.snapshot() for name, driver in drivers.items()}
 
 
 class _Worker:

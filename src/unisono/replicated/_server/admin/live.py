@@ -5,30 +5,84 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from types import ModuleType
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, cast
 
+from msgspec import ValidationError, convert
+
+from unisono._base.errors import CommitUnknown, UsageError
 from unisono._base.inline_calls import run_inline
 from unisono.replicated._log.protocol.configuration import Reconfiguration
-from unisono.replicated._log.status import StoreStatus
+from unisono.replicated._log.status import StoreStatus, StoreWait
+from unisono.replicated._server.admin.downloads import Downloads
 from unisono.replicated._server.admin.format_level import raise_level
+from unisono.replicated._server.admin.json_values import to_json
+from unisono.replicated._server.admin.key_rotation import KeyCensus, rotate, take_census
+from unisono.replicated._server.admin.objects import delete_object, read_page
 from unisono.replicated._server.admin.quota import MemoryQuota, change_quota
 from unisono.replicated._server.admin.voters import change_voters
 from unisono.replicated._server.admin.waiting import observe, time_limit, wait_until
+from unisono.replicated._server.failure_notices import read_peer_failures
+from unisono.replicated._state.operations import EndDelay, encode_operation
 
 if TYPE_CHECKING:
     from unisono.replicated._log.driver import ReplicaDriver
-    from unisono.replicated._state.catalog import Catalog, ObjectInfo
+    from unisono.replicated._server.keyring import Keyring
+    from unisono.replicated._state.catalog import Catalog, ObjectPage
 
 TIMEOUT_SECONDS: Final = 30.0
+
+
+class Request(NamedTuple):
+    """The types of a request's arguments, and whether it is only for administrators."""
+
+    arguments: object = tuple[()]
+    is_restricted: bool = True
+
+
+REQUESTS: Final = {
+    "status": Request(is_restricted=False),
+    "objects": Request(tuple[bytes], is_restricted=False),
+    "delete_object": Request(tuple[str, bool]),
+    "quota": Request(is_restricted=False),
+    "download": Request(tuple[bytes, int], is_restricted=False),  # it needs a ticket instead
+    "show": Request(tuple[str]),
+    "flush": Request(),
+    "begin_backup": Request(tuple[bool]),
+    "blackbox": Request(tuple[bool]),
+    "add_member": Request(tuple[str]),
+    "remove_member": Request(tuple[str]),
+    "replace_member": Request(tuple[str, str]),
+    "raise_level": Request(),
+    "end_lock_delay": Request(),
+    "keys": Request(),
+    "rotate_key": Request(tuple[str, bytes, bool]),
+    "set_quota": Request(tuple[int]),
+}
+"""The methods of `StoreAdmin` that clients and the control socket may call."""
+
+
+def parse_request(request: object) -> tuple[str, tuple[Any, ...], float | None]:
+    """Return the method, the arguments and the timeout of a request. Raises UsageError."""
+    try:
+        method, arguments, timeout = convert(request, tuple[str, object, float | None])
+        return method, convert(arguments, REQUESTS[method].arguments), timeout
+    except (KeyError, ValidationError) as error:
+        raise UsageError(f"invalid administrative request: {error}") from None
 
 
 class Member(Protocol):
     """The part of `unisono.replicated._server.member.Member` that administration needs."""
 
     data_dir: Path | None
+    downloads: Downloads
+    failed_objects: dict[bytes, str]
+    keyring: Keyring
+    read_blackbox: Callable[[bool], bytes] | None
 
     @property
     def driver(self) -> ReplicaDriver:
@@ -50,6 +104,10 @@ class Member(Protocol):
         """The catalogs of all running logs."""
         ...
 
+    def list_waits(self) -> tuple[StoreWait, ...]:
+        """Return everything that requests have to wait for."""
+        ...
+
 
 class StoreAdmin:
     """The member's side of `Cluster.admin`, whose methods document these."""
@@ -59,14 +117,20 @@ class StoreAdmin:
 
     async def call(self, method: str, arguments: Any, timeout: float | None) -> Any:
         """Call a method by its name."""
-        if method == "status":
-            return await self.status()
+        if method in ("status", "download", "blackbox"):  # these never wait for a majority
+            return await getattr(self, method)(*arguments)
         return await getattr(self, method)(*arguments, timeout=timeout)
 
     async def status(self) -> StoreStatus:
         """Return the state of the cluster as this member sees it, even without a majority."""
         member = self._member
-        return replace(await observe(member.driver), clients=member.count_clients())
+        status = await observe(member.driver)
+        counts = [("this member", len(member.failed_objects))]  # the names may be confidential
+        counts += [(each.member, each.count) for each in read_peer_failures(member.driver)]
+        if places := ", ".join(f"on {name}: {count}" for name, count in counts if count):
+            text = f"failed objects {places} (see `unisono status`)"
+            status = replace(status, warning="; ".join(filter(None, [status.warning, text])))
+        return replace(status, clients=member.count_clients(), waits=member.list_waits())
 
     async def add_member(
         self, name: str, *, timeout: float | None = TIMEOUT_SECONDS
@@ -89,6 +153,18 @@ class StoreAdmin:
         driver = self._member.driver
         return await change_voters(driver, Reconfiguration(add=(new,), remove=(old,)), timeout)
 
+    async def end_lock_delay(self, *, timeout: float | None = TIMEOUT_SECONDS) -> bool:
+        """Grant locks again, and return True if they were being delayed."""
+        driver = self._member.driver
+        async with time_limit(driver, timeout, "end the lock delay"):
+            catalog, *_ = await read_catalogs(self._member, None)
+            was_delayed = bool(catalog.locks.counters.delayed_at)
+            while (counters := catalog.locks.counters).delayed_at:
+                end = EndDelay(counters.delayed_at, counters.seconds_max)
+                with suppress(CommitUnknown):
+                    await driver.commit(encode_operation(end))
+        return was_delayed
+
     async def raise_level(self, *, timeout: float | None = TIMEOUT_SECONDS) -> StoreStatus:
         """Complete an upgrade: use the highest format level of this release."""
         member = self._member
@@ -98,11 +174,23 @@ class StoreAdmin:
                 await raise_level(driver, shared)
         return await self.status()
 
-    async def objects(self, *, timeout: float | None = TIMEOUT_SECONDS) -> tuple[ObjectInfo, ...]:
-        """Return a summary of each object in the cluster, sorted by name."""
-        catalogs = await read_catalogs(self._member, timeout)
-        objects = [each for catalog in catalogs for each in catalog.describe()]
-        return tuple(sorted(objects, key=lambda each: each.name))
+    async def objects(
+        self,
+        start: bytes = b"",
+        prefixes: tuple[bytes, ...] = (b"",),
+        *,
+        timeout: float | None = TIMEOUT_SECONDS,
+    ) -> ObjectPage:
+        """Return a page of the objects whose names have one of `prefixes`, sorted by name."""
+        await read_catalogs(self._member, timeout)
+        return read_page(cast("Any", self._member), start, prefixes)
+
+    async def delete_object(self, name: str, is_mergeable: bool, *, timeout: float | None) -> bool:
+        """Delete an object, and return True if it existed."""
+        member: Any = self._member
+        async with time_limit(member.driver, timeout, "confirm the deletion"):
+            await read_catalogs(member, None)
+            return await delete_object(member, name.encode(), is_mergeable=is_mergeable)
 
     async def quota(self, *, timeout: float | None = TIMEOUT_SECONDS) -> MemoryQuota:
         """Return the memory that the objects occupy, and the cluster's limit for it."""
@@ -114,10 +202,51 @@ class StoreAdmin:
         self, bytes_max: int, *, timeout: float | None = TIMEOUT_SECONDS
     ) -> MemoryQuota:
         """Change the cluster's memory quota, which is stored with the objects."""
-        driver = self._member.driver
+        driver, _ = self._member.driver, self._member.catalogs  # other logs have no quota
         async with time_limit(driver, timeout, "change the quota"):
             await change_quota(driver, bytes_max)
         return await self.quota(timeout=timeout)
+
+    async def keys(self, *, timeout: float | None) -> KeyCensus:
+        """Return the key fingerprints of all members, and of their clients."""
+        async with time_limit(self._member.driver, timeout, "list the keys"):
+            return await take_census(self._member)
+
+    async def rotate_key(self, *request: Any, timeout: float | None) -> dict[str, Any]:
+        """Run one step of a key rotation."""
+        step, argument, force = request
+        return await rotate(self._member, step, argument, force=force, seconds=timeout)
+
+    async def show(self, name: str, *, timeout: float | None) -> bytes:
+        """Return a ticket for the contents of an object, as JSON."""
+        for catalog in await read_catalogs(self._member, timeout):
+            if name.encode() in catalog.objects:
+                return self._member.downloads.open([to_json(catalog.export(name)).encode()])
+        raise UsageError(f"there is no object named {name!r}")
+
+    async def download(self, ticket: bytes, number: int) -> bytes:
+        """Return a part of the result for which another request has returned a ticket."""
+        return self._member.downloads.read(ticket, number)
+
+    async def blackbox(self, is_current: bool) -> bytes:
+        """Return a dump of the last run that has failed, or else of the current one."""
+        if self._member.read_blackbox is None:
+            raise UsageError("this member has no blackbox, because it is part of another program")
+        return await asyncio.to_thread(self._member.read_blackbox, is_current)
+
+    async def flush(self, *, timeout: float | None) -> bool:
+        """Wait until the member has all committed writes. Return whether they are in files."""
+        member, backup = self._member, await _import_backup()
+        async with time_limit(member.driver, timeout, "start a backup"):
+            await backup.flush(member.drivers.values())
+        return member.data_dir is not None
+
+    async def begin_backup(self, is_stale: bool, *, timeout: float | None) -> bytes:
+        """Return a ticket for a backup."""
+        member, backup = self._member, await _import_backup()
+        if not is_stale:
+            await self.flush(timeout=timeout)
+        return member.downloads.open(await backup.stream_backup(member.drivers, member.data_dir))
 
     async def backup(
         self,
@@ -128,18 +257,19 @@ class StoreAdmin:
         progress: Callable[[int, int], None] | None = None,
     ) -> None:
         """Write all objects and the lock table to a file, while the cluster goes on serving."""
-        if not run_inline.get():  # an embedded member's ring must not wait for the import
-            await asyncio.to_thread(import_module, "unisono.replicated._server.admin.backup")
-        from unisono.replicated._server.admin import backup  # lazy: avoids loading SQLite
-
-        member = self._member
+        member, backup = self._member, await _import_backup()
         if not stale:
-            async with time_limit(member.driver, timeout, "start a backup"):
-                await backup.flush(member.drivers.values())
+            await self.flush(timeout=timeout)
         if member.data_dir is not None:
             await backup.back_up_files(member.data_dir, Path(path), progress)
         else:
             await backup.back_up_memory(member.drivers, Path(path), progress)
+
+
+async def _import_backup() -> ModuleType:
+    """Import the module that loads SQLite, without making an embedded member's ring wait."""
+    name = "unisono.replicated._server.admin.backup"
+    return import_module(name) if run_inline.get() else await asyncio.to_thread(import_module, name)
 
 
 async def read_catalogs(member: Member, timeout: float | None) -> list[Catalog]:

@@ -130,7 +130,9 @@ def backup_store(data_dir: StrPath, file: StrPath, *, progress: Progress | None 
     maintenance.backup(Path(data_dir), Path(file), progress)
 
 
-def restore_backup(file: StrPath, data_dir: StrPath, *, progress: Progress | None = None) -> None:
+def restore_backup(
+    file: StrPath, data_dir: StrPath, *, owner: str | None = None, progress: Progress | None = None
+) -> None:
     """Create a data directory from a backup, as the origin of a new cluster.
 
     Stop all members of the old cluster first. The other members of the new one must start with
@@ -139,13 +141,16 @@ def restore_backup(file: StrPath, data_dir: StrPath, *, progress: Progress | Non
     Args:
         file: The backup file.
         data_dir: The directory to create. If it exists, it must be empty.
+        owner: The name or ID of the user that the member runs as. By default, root leaves the files
+            to the owner of `data_dir` or, if that is new, to the owner of its parent.
         progress: As in `inspect_store`.
 
     Raises:
         StorageError: If the backup is damaged or has a format that this release does not support,
             or `data_dir` is not empty or not writable.
+        UsageError: If `owner` is unknown, or the directory cannot be given to that user.
     """
-    maintenance.restore(Path(file), Path(data_dir), progress)
+    maintenance.restore(Path(file), Path(data_dir), progress, owner=owner)
 
 
 def force_new_cluster(

@@ -12,6 +12,7 @@ from unisono._base.levels import Levels, clean_release, describe_mismatch
 from unisono._base.version import VERSION
 from unisono._os.watched_socket import Socket
 from unisono.replicated._client.remote import wire
+from unisono.replicated._server.clients import Principal
 from unisono.replicated._server.gateway import limits
 from unisono.replicated._server.gateway.budget import Budget
 from unisono.replicated._server.gateway.host import Host
@@ -31,22 +32,21 @@ class Connection:
         host: Host[Connection],
         stream: Socket,
         identity: Identity[Connection],
-        pid: int | None,
-        expiry_ns: int | None,
+        client: Principal,
     ) -> None:
-        """Start serving an authenticated client. `pid` is given if the kernel has reported it."""
+        """Start serving an authenticated client."""
         self.host = host
         self.identity = identity
         self.hello: wire.Hello | None = None
         """The client's first message. It has a scope only if the kernel confirms its `pid`."""
-        self.expiry_ns = expiry_ns
-        """When the client's certificate expires, which TLS only checks during the handshake."""
+        self.client = client
         self.stream = Stream(stream, self._on_readable, self.serve)
         self.writes = Writes(self)
         self.reads = Reads(self, self.writes)
         self._driver = host.member.driver
-        self._now = asyncio.get_running_loop().time
-        self._pid = pid
+        self._loop = asyncio.get_running_loop()
+        self._now = self._loop.time
+        self._pid = client.pid
         self._budget = Budget(limits.CONNECTION_SHARE, host.connection_demand)
         self._shared = identity.renewal_budget
         """The identity's budget that applies. It changes with the first request for data."""
@@ -73,9 +73,11 @@ class Connection:
 
     def create_query(self, kind: str, name: bytes) -> Query:
         """Return the context for a request."""
-        who = self.identity
-        query = Query(self.host.member, kind, name, who.name, is_privileged=who.is_privileged)
-        query.charge, query.release = self.charge, self.reads.release
+        is_privileged = self.identity.is_privileged
+        query = Query(self.host.member, kind, name, self.client, is_privileged=is_privileged)
+        query.charge = self.charge
+        if self.stream.is_open:
+            query.release = self.reads.release
         return query
 
     def charge(self, seconds: float) -> None:
@@ -106,7 +108,7 @@ class Connection:
 
         This is called while the log is being executed, so further requests are left for later.
         """
-        if self._is_serving:
+        if self._is_serving or not self.stream.is_open:
             return
         if self.writes.count or self.writes.renewals or self._has_input:
             self.host.expedite(self)
@@ -115,9 +117,9 @@ class Connection:
 
     def serve(self, *, is_readable: bool = False, has_turn: bool = False) -> None:
         """Do a bounded part of the client's work, and write what the socket will take."""
-        stream, reads, stopwatch = self.stream, self.reads, self.host.stopwatch
-        if not stream.is_open:
+        if not self.stream.is_open:
             return
+        stream, reads, stopwatch = self.stream, self.reads, self.host.stopwatch
         started_at, self._is_serving = stopwatch.start(), True
         try:
             if is_readable:
@@ -173,7 +175,14 @@ class Connection:
     def _receive(self) -> None:
         self._has_input, self.reads.batch = self.stream.receive(self.host.read_buffer), None
         if not self._has_input:
-            self.close("the client has disconnected")
+            self._on_disconnected()
+
+    def _on_disconnected(self) -> None:
+        member = self.host.member
+        session = member.catalog.leases.find(self.writes.lease)
+        if session and session.holdings and not self.host.is_stopping:  # else it was told to move
+            member.audit.report_loss(session, "has disconnected without closing its session")
+        self.close("the client has disconnected")
 
     def _handle_frames(self) -> None:
         try:
@@ -314,7 +323,7 @@ class Connection:
         """Close the connection if the client has been silent too long. Call it every `seconds`."""
         stream, (version, silence) = self.stream, self._heard
         if stream.is_broken:
-            self.close("the client has disconnected")
+            self._on_disconnected()
             return
         is_kept_waiting = self._has_input and not stream.unsent_bytes
         if is_kept_waiting and not self._has_written:
@@ -347,3 +356,11 @@ class Connection:
         self.reads.close()
         self.writes.leave_session()
         self.host.on_closed(self)
+        self._loop.call_soon(self._dismantle)
+
+    def _dismantle(self) -> None:
+        """Break the reference cycles, once the turn that has closed the connection is over.
+
+        The garbage collector does not know the size of a TLS session, and would leave thousands.
+        """
+        del self.reads, self.writes

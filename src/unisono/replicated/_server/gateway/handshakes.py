@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from collections import Counter
 from collections.abc import Callable
 from time import thread_time
 from typing import Any
@@ -19,6 +18,7 @@ from unisono._os.watched_socket import Socket, WatchedSocket
 from unisono.replicated._client.remote.tls import ACCEPTED, TlsStream
 from unisono.replicated._server.gateway import limits
 from unisono.replicated._server.gateway.budget import Budget, Demand
+from unisono.replicated._server.gateway.host import Host
 
 _IPV6_PREFIX_BYTES = 8
 
@@ -28,15 +28,15 @@ class Handshakes:
 
     def __init__(
         self,
-        context: ssl.SSLContext,
-        on_authenticated: Callable[[Socket, str, int], object],
-        counters: Counter[str],
+        choose_context: Callable[[socket.socket], ssl.SSLContext],
+        on_authenticated: Callable[[Socket, TlsStream, str], object],
+        host: Host[Any],
         count_max: int,
     ) -> None:
-        """`on_authenticated` receives each stream, and the name and expiry of its certificate."""
-        self.context = context
+        """`on_authenticated` receives each stream, its TLS session and the peer's address."""
+        self.choose_context = choose_context
         self.on_authenticated = on_authenticated
-        self.counters = counters
+        self.counters, self.audit = host.counters, host.member.audit
         self.budget = Budget(limits.HANDSHAKE_SHARE, Demand())
         self._count_max = count_max
         self._count = 0
@@ -47,8 +47,8 @@ class Handshakes:
         if self._count >= self._count_max:
             busiest = max(self._by_source.values(), key=len)
             next(iter(busiest)).fail("dropped_handshakes")
-        source = _source_of(address[0])
-        self._by_source.setdefault(source, {})[_Handshake(self, stream, source)] = None
+        handshake = _Handshake(self, stream, address[0])
+        self._by_source.setdefault(handshake.source, {})[handshake] = None
         self._count += 1
 
     def remove(self, handshake: _Handshake) -> None:
@@ -66,8 +66,9 @@ class Handshakes:
 
 
 class _Handshake:
-    def __init__(self, owner: Handshakes, stream: socket.socket, source: object) -> None:
-        self.source = source
+    def __init__(self, owner: Handshakes, stream: socket.socket, host: str) -> None:
+        self.source = _source_of(host)
+        self._host = host
         self._owner = owner
         self._stream = stream
         self._watched = WatchedSocket(stream)
@@ -106,7 +107,7 @@ class _Handshake:
         try:
             if self._tls is None:
                 self._stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                self._tls = TlsStream(self._stream, owner.context, None)
+                self._tls = TlsStream(self._stream, owner.choose_context(self._stream), None)
             self._tls.handshake()
             self._tls.sendmsg([ACCEPTED], (), 0)
         except BlockingIOError:
@@ -114,12 +115,15 @@ class _Handshake:
                 self._watched.watch_writable(self._on_ready)
             else:
                 self._watched.watch_readable(self._on_ready)
-        except OSError:
+        except OSError as error:
+            if isinstance(error, ssl.SSLCertVerificationError):
+                text = f"Rejected the credentials of a client on {self._host}: "
+                owner.audit.report("rejections", "unverified clients", text + error.verify_message)
             self.fail("failed_handshakes")
         else:
             self._end()
             tls = self._tls
-            owner.on_authenticated(WatchedSocket(tls), tls.peer_name, tls.peer_expiry_ns)
+            owner.on_authenticated(WatchedSocket(tls), tls, self._host)
         owner.budget.charge(thread_time() - started_at)
 
 

@@ -6,6 +6,7 @@ from typing import Any, Protocol, TypeVar
 from unisono._base.errors import CsError
 from unisono._os.lease_host import ProcessIdentity
 from unisono.replicated._client.remote import wire
+from unisono.replicated._server.clients import Principal
 from unisono.replicated._server.gateway.budget import Budget, Demand
 from unisono.replicated._server.gateway.identity import Identity
 from unisono.replicated._server.gateway.stream import Stream
@@ -27,6 +28,7 @@ class Host(Protocol[C_contra]):
     read_buffer: memoryview
     origin: ProcessIdentity
     status_frame: bytes
+    is_stopping: bool
 
     def expedite(self, connection: C_contra) -> None:
         """Arrange for `connection.serve` to be called."""
@@ -40,6 +42,7 @@ class Peer(Protocol):
 
     host: Host[Any]
     identity: Identity[Any]
+    client: Principal
     hello: wire.Hello | None
     stream: Stream
 

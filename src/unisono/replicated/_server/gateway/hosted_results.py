@@ -70,9 +70,13 @@ class HostedResults:
     async def _wait_for_host(self, write: wire.Write, ticket: Ticket) -> None:
         query = self._peer.create_query(write.kind, write.name)
         query.release = release_all  # the wait also ends if the client has disconnected
+        if write.name not in query.catalog.objects:  # a host would create it again
+            self._fail(write, Unavailable("the object has been deleted"))
+            return
         try:
             state = find_class_state(query.catalog, write.name)
-            handle = await find_host(query, state.program.name if state else "", Unavailable)
+            class_name = state.program.name if state else ""
+            handle = await find_host(query, class_name, Unavailable, creates=False)
         except Exception as error:  # noqa: BLE001  # the class's constructor may have raised it
             self._fail(write, error)
         else:

@@ -6,25 +6,28 @@ import asyncio
 import os
 import resource
 import socket
-import ssl
 from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, closing
 from contextvars import ContextVar
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from unisono._base.errors import ConfigError, UsageError
+from unisono._base.permissions import Permissions
 from unisono._linux.acceptor import Acceptor
 from unisono._linux.credentials import peer_credentials, peer_groups
-from unisono._linux.listen_socket import Listener, ListenError
+from unisono._linux.listen_socket import Listener, ListenError, PathSocket
+from unisono._linux.socket_claim import claim, is_claimed
 from unisono._os import forks
-from unisono._os.watched_socket import Socket, WatchedSocket
+from unisono._os.watched_socket import WatchedSocket
 from unisono.replicated._client.remote.addresses import TcpAddress, parse_address
-from unisono.replicated._client.remote.tls import check_context
-from unisono.replicated._log.driver import LOG
+from unisono.replicated._server.clients import Principal
 from unisono.replicated._server.gateway import access, limits
 from unisono.replicated._server.gateway.handshakes import Handshakes
+from unisono.replicated._server.gateway.local_socket import SocketKeeper, outlast_holders
 from unisono.replicated._server.gateway.server import Gateway
+from unisono.replicated._server.gateway.tls_door import TlsDoor
 from unisono.replicated._server.serve_options import ServeOptions
 
 Listen: TypeAlias = Callable[[Gateway, ServeOptions], AbstractAsyncContextManager[None]]
@@ -48,9 +51,9 @@ async def _listen(gateway: Gateway, options: ServeOptions) -> AsyncGenerator[Non
     async with AsyncExitStack() as stack:
         await _listen_locally(gateway, options, targets, stack)
         if remote := [each for each in targets.values() if isinstance(each, TcpAddress)]:
-            door = _TlsDoor(gateway)
-            context = await stack.enter_async_context(door.open(options))
-            handshakes = Handshakes(context, door.admit, gateway.counters, handshakes_max)
+            door = TlsDoor(gateway)
+            await door.open(options, stack)
+            handshakes = Handshakes(door.choose_context, door.admit, gateway, handshakes_max)
             stack.callback(handshakes.close)
             for target in remote:
                 for stream in await _bind_tcp(target, stack):
@@ -67,13 +70,33 @@ async def _listen_locally(
     door = await asyncio.to_thread(_UnixDoor, gateway, options)
     paths = {address: each for address, each in targets.items() if isinstance(each, str)}
     for number, (address, path) in enumerate(paths.items()):
+        await _claim(Path(path), stack)
         try:
             bound = await asyncio.to_thread(Listener, address, mode=door.mode)
         except ListenError as error:
             raise ConfigError(f"cannot listen on {error}") from error
-        stack.enter_context(closing(_Accepting(bound.socket, door.admit, bound.close)))
+        accepting = _Accepting(bound.socket, door.admit, bound.close)
+        stack.callback(accepting.close)
         if not number and gateway.member.data_dir is None:  # no client has been accepted yet
             stack.enter_context(gateway.member.expiry.record_horizon(Path(f"{path}.leases")))
+        assert isinstance(bound.socket, PathSocket)
+        keeper = await asyncio.to_thread(SocketKeeper, gateway, bound.socket)
+        stack.callback(keeper.close)
+        task = asyncio.create_task(keeper.run(accepting.acceptor.adopt))
+        stack.push_async_callback(asyncio.wait, [task])
+        stack.callback(task.cancel)
+    stack.push_async_callback(outlast_holders, gateway)
+
+
+async def _claim(path: Path, stack: AsyncExitStack) -> None:
+    if (held := await asyncio.to_thread(claim, path)) is not None:
+        stack.enter_context(held)
+        release = partial(held.shutdown, socket.SHUT_RDWR)  # even if a new child has a copy
+        stack.enter_context(closing(_Accepting(held, lambda probe, _: probe.close(), release)))
+    elif await asyncio.to_thread(is_claimed, path):
+        raise ConfigError(
+            f"cannot listen on unix:{path}: another server is listening on this socket"
+        )
 
 
 class _Accepting:
@@ -87,13 +110,13 @@ class _Accepting:
     ) -> None:
         self._stream, self._release = stream, release
         stream.listen(socket.SOMAXCONN)
-        self._acceptor = Acceptor(stream, on_accept)
-        self._acceptor.start()
+        self.acceptor = Acceptor(stream, on_accept, watches_path=False)
+        self.acceptor.start()
         forks.watch(self)
 
     def close(self) -> None:
         if self._stream.fileno() >= 0:
-            self._acceptor.stop()
+            self.acceptor.stop()
             self._release()
 
     def disown(self) -> None:
@@ -117,76 +140,16 @@ class _UnixDoor:
 
     def __init__(self, gateway: Gateway, options: ServeOptions) -> None:
         self._gateway = gateway
-        users = access.resolve_users(options.users)
-        self._groups = access.resolve_groups(options.groups)
-        self._users = users | {0, os.geteuid()}
-        self.mode = 0o666 if users or self._groups else 0o600
+        self._accounts = access.UnixAccounts(options.users, options.groups)
+        self.mode = 0o600 if self._accounts.is_private else 0o666
 
     def admit(self, stream: socket.socket, _address: object) -> None:
-        peer, watched = peer_credentials(stream), WatchedSocket(stream)
-        if peer.uid in self._users or self._groups & {peer.gid, *peer_groups(stream)}:
-            self._gateway.accept(watched, f"uid {peer.uid}", peer.pid)
+        gateway, peer, watched = self._gateway, peer_credentials(stream), WatchedSocket(stream)
+        granted = self._accounts.find_permissions(peer.uid, {peer.gid, *peer_groups(stream)})
+        name = self._accounts.name(peer.uid)
+        client = Principal(name, granted or Permissions(), gateway.host_name, peer.pid)
+        client = client._replace(is_owner=peer.uid in {0, os.geteuid()})
+        if granted is None:
+            gateway.reject(watched, client, f"user {peer.uid} may not use this member")
         else:
-            self._gateway.reject(watched, f"user {peer.uid} may not use this member")
-
-
-class _TlsDoor:
-    """Admits the holders of certificates whose names have not been revoked."""
-
-    def __init__(self, gateway: Gateway) -> None:
-        self._gateway = gateway
-        self._revoked: frozenset[str] = frozenset()
-
-    @asynccontextmanager
-    async def open(self, options: ServeOptions) -> AsyncGenerator[ssl.SSLContext, None]:
-        """Yield the TLS context, and follow the list of revoked names."""
-        context = await asyncio.to_thread(_create_context, options)
-        file = options.revoked_file or (
-            options.key_file and access.revoked_path(Path(options.key_file))
-        )
-        if not file:
-            yield context
-            return
-        path = Path(await asyncio.to_thread(os.path.abspath, file))
-        self._revoked = await asyncio.to_thread(access.read_revoked, path)
-        task = asyncio.create_task(self._follow(path))
-        try:
-            yield context
-        finally:
-            task.cancel()
-            await asyncio.wait([task])
-
-    def admit(self, stream: Socket, name: str, expiry_ns: int) -> None:
-        if name in self._revoked:
-            self._gateway.reject(stream, _explain_revocation(name))
-        else:
-            self._gateway.accept(stream, f"certificate {name}", expiry_ns=expiry_ns)
-
-    async def _follow(self, path: Path) -> None:
-        problem = ""
-        while True:
-            await asyncio.sleep(limits.REVOCATION_POLL_SECONDS)
-            try:
-                revoked = await asyncio.to_thread(access.read_revoked, path)
-            except (ConfigError, RuntimeError) as error:  # RuntimeError: no thread can start
-                if problem != (problem := str(error)):
-                    LOG.warning("Keeping the previous list of revoked clients: %s", error)
-                continue
-            for name in revoked - self._revoked:
-                self._gateway.expel(f"certificate {name}", _explain_revocation(name))
-            self._revoked, problem = revoked, ""
-
-
-def _explain_revocation(name: str) -> str:
-    return f"the credentials of {name!r} have been revoked"
-
-
-def _create_context(options: ServeOptions) -> ssl.SSLContext:
-    if options.tls is not None:
-        check_context(options.tls)
-        return options.tls
-    if options.key_file is not None:
-        return access.create_member_context(access.read_cluster_key(Path(options.key_file)))
-    if options.key is not None:
-        return access.create_member_context(options.key)
-    raise UsageError("serving clients over TCP requires a key: pass `key_file` or `tls`")
+            gateway.accept(watched, client)

@@ -6,22 +6,31 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from functools import partial
 from types import CoroutineType
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
-from unisono._base.errors import ClusterError, CommitUnknown, CsError, UsageError, WireError
+from unisono._base.errors import (
+    ClusterError,
+    CommitUnknown,
+    CsError,
+    PermissionDenied,
+    UsageError,
+    WireError,
+)
 from unisono.replicated._client.remote import wire
 from unisono.replicated._limits import RESULT_BYTES_MAX
+from unisono.replicated._server.audit import describe_call
 from unisono.replicated._server.changes import Waiters, complete
 from unisono.replicated._server.gateway import limits
 from unisono.replicated._server.gateway.host import Peer
 from unisono.replicated._server.gateway.writes import Writes
-from unisono.replicated._server.queries import find_handler
+from unisono.replicated._server.queries import Need, find_handler
 from unisono.replicated._state.decoding_cost import check_client_batch
 from unisono.replicated._state.outcomes import encode_error, encode_value
 from unisono.replicated._state.plain_values import decode_unchecked
 
 Accepted: TypeAlias = tuple[wire.Read, Callable[..., Any], int]
 """A read, its handler, and the value of `Writes.finished` from which it may run."""
+_READ: Final = Need.READ
 
 
 class Reads:
@@ -37,6 +46,7 @@ class Reads:
         self.ready: deque[Accepted] = deque()
         self._writes = writes
         self._peer = peer
+        self._readable = peer.client.permissions.read
         self._host = peer.host
         self._loop = asyncio.get_running_loop()
         self._open: dict[int, wire.Read | asyncio.Task[Any]] = {}
@@ -49,7 +59,9 @@ class Reads:
             raise WireError(f"request ID {read.id} is already in use")
         try:
             handler = find_handler(read.kind, read.method)
-        except UsageError as error:
+            if handler.needs is not _READ or not read.name.startswith(self._readable):
+                self._authorize(read, handler.needs)
+        except (PermissionDenied, UsageError) as error:
             self._fail(read.id, error)
             return
         self._open[read.id] = read
@@ -66,6 +78,14 @@ class Reads:
             self._host.member.submitter.read(partial(self._on_confirmed, self.batch))
         else:
             self.batch.append(accepted)
+
+    def _authorize(self, read: wire.Read, need: Need) -> None:
+        query = self._peer.create_query(read.kind, read.name)
+        action = f"call {read.kind}.{read.method}"
+        query.require(need, action)
+        if need in (Need.ADMIN, Need.CLUSTER):
+            action = describe_call(action, self._decode_arguments(read.arguments))
+            query.administer(action, read.name if need is Need.ADMIN else None)
 
     def _on_confirmed(self, batch: list[Accepted], unknown: CommitUnknown | None) -> None:
         size, self.batch = limits.READ_OVERHEAD_BYTES * len(batch), None

@@ -9,15 +9,20 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import socket
 from collections import Counter
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
 from unisono._base.errors import ClusterError, CsError
+from unisono._base.inline_calls import run_inline
+from unisono._base.permissions import UNRESTRICTED
 from unisono._os.lease_host import lease_host
 from unisono._os.wall_clock import wall_time
 from unisono._os.watched_socket import Socket
 from unisono.replicated._client.remote import wire
+from unisono.replicated._server.clients import EMBEDDED_NAME, ClientInfo, Principal
 from unisono.replicated._server.gateway import limits
 from unisono.replicated._server.gateway.budget import Budget, Demand
 from unisono.replicated._server.gateway.connection import Connection
@@ -44,6 +49,8 @@ class Gateway:
         """Serves all connections, since each read is copied out immediately."""
         self.origin = lease_host.get().identify()
         """The member's own process."""
+        is_simulated = run_inline.get()
+        self.host_name = f"node{member.session.node_id}" if is_simulated else socket.gethostname()
         self.counters: Counter[str] = Counter()
         """How many clients were turned away, throttled or disconnected, by reason."""
         self.connections: dict[Connection, None] = {}
@@ -58,10 +65,10 @@ class Gateway:
         self._last_closed_at = self._loop.time()
         self._identities: dict[str, Identity[Connection]] = {}
         self._own_identity: Identity[Connection] = Identity(
-            "this process", Demand(), is_privileged=True
+            EMBEDDED_NAME, Demand(), is_privileged=True
         )
         self._urgent: dict[Connection, None] = {}
-        self._is_stopping = False
+        self.is_stopping = False
         self._level = member.level
         self.status_frame = self._encode_status()
         self._liveness = self._loop.call_later(LIVENESS_INTERVAL_SECONDS, self._check_liveness)
@@ -69,7 +76,7 @@ class Gateway:
 
     async def drain(self) -> None:
         """Tell the clients to move, and finish their requests for as long as that is possible."""
-        self._is_stopping = True
+        self.is_stopping = True
         self.on_status()
         self._serve_urgent()
         deadline = self._loop.time() + limits.DRAIN_SECONDS_MAX
@@ -80,7 +87,7 @@ class Gateway:
 
     def close(self) -> None:
         """Disconnect all clients, which then move to other members."""
-        self._is_stopping = True
+        self.is_stopping = True
         self._session.unsubscribe(self)
         self._liveness.cancel()
         for connection in [*self.connections]:
@@ -110,6 +117,11 @@ class Gateway:
         configuration = self.member.driver.core.state.executor.configuration
         return configuration.is_durable if configuration else self.member.data_dir is not None
 
+    def _describe_lineage(self) -> tuple[int, bytes, bool]:
+        if configuration := self.member.driver.core.state.executor.configuration:
+            return len(configuration.voters), configuration.predecessor, configuration.is_restored
+        return 0, b"", False
+
     def _encode_status(self) -> bytes:
         session = self._session
         problem = session.explain_unavailability() or str(session.error or "")
@@ -124,26 +136,32 @@ class Gateway:
             self._is_durable,
             self.cluster_id,
             self.member.lease_seconds,
-            self._is_stopping,
+            self.is_stopping,
+            *self._describe_lineage(),
         )
         return wire.encode_frame(status)
 
     def count_clients(self) -> dict[str, int]:
         """Return the number of connections, and the `counters`."""
-        return {"connected": len(self.connections), **dict(sorted(self.counters.items()))}
+        counters = self.counters + Counter(denied_requests=self.member.audit.denied_requests)
+        return {"connected": len(self.connections), **dict(sorted(counters.items()))}
+
+    def list_clients(self) -> list[ClientInfo]:
+        """Return the connected clients, sorted by name and host."""
+        counts = Counter(each.client._replace(pid=None) for each in self.connections)
+        return [
+            ClientInfo(who.name, who.host, count, who.permissions.describe(), who.expiry_ns)
+            for who, count in sorted(counts.items(), key=lambda item: (item[0].name, item[0].host))
+        ]
 
     # -- connections -------------------------------------------------------------------------------
 
-    def accept(
-        self, stream: Socket, name: str, pid: int | None = None, expiry_ns: int | None = None
-    ) -> None:
-        """Serve a client that has authenticated as `name`.
-
-        `pid` is given if the client is local, and `expiry_ns` if it has shown a certificate.
-        """
+    def accept(self, stream: Socket, client: Principal) -> None:
+        """Serve a client that has authenticated."""
+        name = client.name
         if (identity := self._identities.get(name)) is None:
             identity = self._identities[name] = Identity(name, self._identity_demand)
-        if self._is_stopping:
+        if self.is_stopping:
             _turn_away(stream, *self._explain_closing())
             return
         if len(self.connections) >= self.connections_max:
@@ -156,12 +174,12 @@ class Gateway:
                 _turn_away(stream, CsError.NO_RESOURCES, reason)
                 return
             next(reversed(largest.connections)).refuse(CsError.NO_RESOURCES, reason)
-        connection = Connection(self, stream, identity, pid, expiry_ns)
+        connection = Connection(self, stream, identity, client)
         self.connections[connection] = identity.connections[connection] = None
 
     def dial(self) -> Socket:
         """Return a connection for a client on the member's own event loop. Raises OSError."""
-        if self._is_stopping:
+        if self.is_stopping:
             raise ConnectionRefusedError(errno.ECONNREFUSED, _STOPPING)
         ours, theirs = open_pipe(self._loop)
         self.accept_own(ours)
@@ -169,20 +187,25 @@ class Gateway:
 
     def accept_own(self, stream: Socket) -> None:
         """Serve a client in the member's own process."""
-        connection = Connection(self, stream, self._own_identity, self.origin.pid, None)
+        client = Principal(EMBEDDED_NAME, UNRESTRICTED, self.host_name, self.origin.pid)
+        connection = Connection(self, stream, self._own_identity, client)
         self.connections[connection] = self._own_identity.connections[connection] = None
 
-    def reject(self, stream: Socket, reason: str) -> None:
+    def reject(self, stream: Socket, client: Principal, reason: str) -> None:
         """Turn away a peer that may not use this member."""
-        self.counters["rejected_clients"] += 1
+        self._note_rejection(client, reason)
         _turn_away(stream, CsError.ACCESS, reason)
 
-    def expel(self, name: str, reason: str) -> None:
-        """Disconnect the clients that have authenticated as `name`."""
-        identity = self._identities.get(name)
-        for connection in [*identity.connections] if identity else ():
-            self.counters["rejected_clients"] += 1
-            connection.refuse(CsError.ACCESS, reason)
+    def expel(self, explain: Callable[[Principal], str]) -> None:
+        """Disconnect each client for which `explain` has a reason. It may have new credentials."""
+        for connection in [*self.connections]:
+            if reason := explain(connection.client):
+                self._note_rejection(connection.client, reason)
+                connection.refuse(CsError.TRY_AGAIN, reason)
+
+    def _note_rejection(self, client: Principal, reason: str) -> None:
+        self.counters["rejected_clients"] += 1
+        self.member.audit.report("rejections", client.name, f"Rejected client {client}: {reason}")
 
     def on_closed(self, connection: Connection) -> None:
         """Discard a connection."""
@@ -195,8 +218,8 @@ class Gateway:
             self.on_status()  # a new member's time for finding the others may be up
         now_ns = wall_time()
         for connection in [*self.connections]:
-            if connection.expiry_ns is not None and connection.expiry_ns < now_ns:
-                self.counters["rejected_clients"] += 1
+            if (expiry_ns := connection.client.expiry_ns) is not None and expiry_ns < now_ns:
+                self._note_rejection(connection.client, "its credentials have expired")
                 # It may have renewed them. If not, its next handshake fails.
                 connection.refuse(CsError.TRY_AGAIN, "the client's credentials have expired")
             else:

@@ -87,6 +87,7 @@ class Stream:
         self.is_open = self.is_write_blocked = False
         self._discard_output()
         self._socket.close()
+        self._on_readable = self._on_writable = bool  # they would form a cycle with the owner
 
     def disown(self) -> None:
         """Release the socket in a forked child."""

@@ -20,6 +20,7 @@ from unisono.replicated._limits import REMOTE_SESSIONS_MAX
 from unisono.replicated._server.gateway import limits
 from unisono.replicated._server.gateway.host import Peer
 from unisono.replicated._server.gateway.hosted_results import HostedResults
+from unisono.replicated._server.gateway.write_permissions import DATA_KINDS, authorize
 from unisono.replicated._server.queries import VETTERS, WrongMember
 from unisono.replicated._server.submitter import Execution
 from unisono.replicated._state.decoding_cost import check_client_batch
@@ -48,6 +49,8 @@ class Writes:
         """The numbers of the last write that has been executed, and that has been logged."""
         self._is_connecting = False
         self._peer = peer
+        self._writable = peer.client.permissions.write
+        self._scope = peer.client.permissions.write_scope
         self._hosted = HostedResults(peer)
         self._member = peer.host.member
         self._table = self._member.catalog.leases
@@ -96,6 +99,8 @@ class Writes:
             hello.levels.high,
             hello.release,
             own if is_embedded else None,
+            peer.client.host,
+            self._scope,
         )
         self._is_connecting = True
         peer.identity.budget.charge(limits.SESSION_SECONDS)
@@ -160,7 +165,13 @@ class Writes:
         head = self.lease, self._attempt, write.number, write.received
         if not self._peer.identity.is_privileged:
             check_client_batch(write.runs)
+        # Every encoding of a name contains its bytes, so most lock commands need not be decoded.
+        is_plain = write.kind in DATA_KINDS or (
+            write.kind == "locks" and b"break" not in write.runs
+        )
         try:
+            if not (is_plain and write.name.startswith(self._writable)):
+                authorize(self._peer.create_query(write.kind, write.name), write)
             if vet := VETTERS.get(write.kind):
                 vet(self._peer.create_query(write.kind, write.name), write)
         except WireError:
@@ -196,8 +207,17 @@ class Writes:
             self._peer.send(wire.Failed(write.id, _IN_DOUBT, has_session_ended=True))
         elif row.number < write.number:
             self._peer.refuse(CsError.TRY_AGAIN, "the write was not confirmed")
+        elif self._is_forbidden_ticket(write, row):
+            self._member.audit.deny(self._peer.client, "collect results", "write", write.name)
+            self._send_outcome(write, _RESULT_LOST)
         else:
             self._send_outcome(write, row.outcomes.get(write.number, _RESULT_LOST))
+
+    def _is_forbidden_ticket(self, write: wire.Write, session: LeaseRecord) -> bool:
+        """Check a repetition, which may name another object and pass any result off as a ticket."""
+        has_results, _ = session.outcomes.get(write.number, _RESULT_LOST)
+        is_ticket = has_results and write.kind == HOSTED_KIND
+        return is_ticket and not write.name.startswith(self._writable)
 
     def _send_outcome(
         self, write: wire.Write, outcome: Outcome, results: list[Any] | None = None
@@ -223,7 +243,7 @@ class Writes:
 
     def _authorize(self, request: wire.Renew, unknown: CommitUnknown | None) -> None:
         row = self._table.find(request.lease)
-        if unknown is None and row is not None and _may_renew(row, request.secret):
+        if unknown is None and row is not None and self._may_renew(row, request.secret):
             self._member.submitter.renew(row.id, partial(self._on_renewed, request))
         else:
             self._on_renewed(request, unknown)
@@ -236,12 +256,16 @@ class Writes:
             peer.refuse(CsError.TRY_AGAIN, "the renewal was not confirmed")
         elif row is None:
             peer.reply(request.id, encode_value(None))
-        elif _may_renew(row, request.secret):
+        elif self._may_renew(row, request.secret):
             peer.reply(request.id, encode([*row.notices]))
         else:
-            error = PermissionDenied(f"lease {row.id} is the session of another client")
+            what = "is the session of" if row.client else "belongs to"
+            problem = f"may not renew lease {row.id}, which {what} another client"
+            self._member.audit.refuse(peer.client.name, peer.client.host, problem)
+            error = PermissionDenied(f"client {peer.client.name} {problem}")
             peer.send(wire.Failed(request.id, encode_error(error)))
 
-
-def _may_renew(lease: LeaseRecord, secret: bytes) -> bool:
-    return not lease.client or compare_digest(lease.client, derive_verifier(secret))
+    def _may_renew(self, lease: LeaseRecord, secret: bytes) -> bool:
+        if lease.client:
+            return compare_digest(lease.client, derive_verifier(secret))
+        return lease.admits(self._peer.client.name, self._scope)

@@ -4,6 +4,8 @@ A handler gets a `Query` and the client's arguments, which are plain values but 
 It runs after a read barrier, must not change the catalog, and returns a bounded plain value.
 For a long poll it returns a coroutine instead, which is cancelled if the client leaves. Whatever it
 raises is raised in the client.
+
+Each handler declares the permission that it `needs`. One that does not is for administrators only.
 """
 
 from __future__ import annotations
@@ -11,19 +13,35 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
+from enum import Enum, auto
 from functools import cache
 from importlib import import_module
 from pkgutil import iter_modules
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from unisono._base.errors import UsageError
+from unisono._base.permissions import show_name
 from unisono.replicated._server.changes import Release, release_all
 
 if TYPE_CHECKING:
     from unisono.replicated._client.remote.wire import Write
+    from unisono.replicated._server.clients import Principal
     from unisono.replicated._server.member import Member
 
 F = TypeVar("F", bound=Callable[..., Any])
+
+
+class Need(Enum):
+    """The permission without which a query is refused."""
+
+    ANYONE = auto()
+    """None. The handler must reveal only names that the client `may_read`, and change nothing."""
+    READ = auto()
+    """This and the next two apply to the name in the request."""
+    WRITE = auto()
+    ADMIN = auto()
+    CLUSTER = auto()
+    """Administration of all names. Like `ADMIN`, it is logged."""
 
 
 class Query:
@@ -32,7 +50,7 @@ class Query:
     __slots__ = (
         "catalog",
         "charge",
-        "identity",
+        "client",
         "is_privileged",
         "kind",
         "member",
@@ -41,19 +59,48 @@ class Query:
     )
 
     def __init__(
-        self, member: Member, kind: str, name: bytes, identity: str, *, is_privileged: bool = False
+        self,
+        member: Member,
+        kind: str,
+        name: bytes,
+        client: Principal,
+        *,
+        is_privileged: bool = False,
     ) -> None:
         self.member = member
         self.catalog = member.session.catalog
         self.kind = kind
         self.name = name
-        self.identity = identity
-        """The name under which the client has authenticated."""
+        self.client = client
         self.is_privileged = is_privileged
         """Whether the client is in the member's own process."""
         self.charge: Callable[[float], object] = float
         """Charges the client for CPU seconds that the request is going to cause elsewhere."""
         self.release: Release = release_all
+
+    def may_read(self, name: str | bytes) -> bool:
+        """Return True if the client may learn of a name. The empty one stands for all names."""
+        data = name.encode(errors="backslashreplace") if isinstance(name, str) else name
+        return data.startswith(self.client.permissions.read)
+
+    def require(self, need: Need, action: str, name: bytes | None = None) -> None:
+        """Raise PermissionDenied, and log that, unless the client has a permission.
+
+        It applies to `name`, or else to the name in the request. `action` follows "may not".
+        """
+        if need is Need.ANYONE:
+            return
+        level, target = need.name.lower(), self.name if name is None else name
+        if need is Need.CLUSTER:
+            level, target = "admin", b""
+        if not target.startswith(getattr(self.client.permissions, level)):
+            raise self.member.audit.deny(self.client, action, level, target or None)
+
+    def administer(self, action: str, name: bytes | None = None) -> None:
+        """Log an administrative action on a name, or else the cluster. Raises PermissionDenied."""
+        self.require(Need.CLUSTER if name is None else Need.ADMIN, action, name)
+        text = action if name is None else f"{action} {show_name(name)}"
+        self.member.audit.record(self.client, text)
 
     def find(self) -> Any:
         """Return the state of the built-in object, or an empty one. Call it again after waiting.
@@ -89,17 +136,20 @@ class Handler(NamedTuple):
 
     function: Callable[..., Any]
     needs_majority: bool
+    needs: Need
 
 
 _HANDLERS: Final[dict[tuple[str, str], Handler]] = {}
 VETTERS: Final[dict[str, Callable[[Query, Write], object]]] = {}
 
 
-def answers(kind: str, method: str, *, needs_majority: bool = True) -> Callable[[F], F]:
+def answers(
+    kind: str, method: str, *, needs: Need = Need.CLUSTER, needs_majority: bool = True
+) -> Callable[[F], F]:
     """Register a handler. Unless it `needs_majority`, it runs without a read barrier."""
 
     def register(function: F) -> F:
-        _HANDLERS[kind, method] = Handler(function, needs_majority)
+        _HANDLERS[kind, method] = Handler(function, needs_majority, needs)
         return function
 
     return register

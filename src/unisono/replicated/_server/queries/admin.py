@@ -5,44 +5,45 @@ Changes are idempotent, so they can be sent again after a reconnection like any 
 
 from __future__ import annotations
 
-import os
-from typing import Final
+from msgspec import msgpack
 
-from msgspec import ValidationError, convert, msgpack
-
-from unisono._base.errors import ClusterTimeout, PermissionDenied, Unavailable, UsageError
-from unisono.replicated._server.admin.live import StoreAdmin
-from unisono.replicated._server.queries import Query, answers
-
-_READS: Final[dict[str, object]] = dict.fromkeys(("status", "objects", "quota"), tuple[()])
-_CHANGES: Final[dict[str, object]] = {
-    "add_member": tuple[str],
-    "remove_member": tuple[str],
-    "replace_member": tuple[str, str],
-    "raise_level": tuple[()],
-    "set_quota": tuple[int],
-}
+from unisono._base.errors import ClusterTimeout, PermissionDenied, Unavailable
+from unisono.replicated._server.admin.live import REQUESTS, StoreAdmin, parse_request
+from unisono.replicated._server.audit import describe_call
+from unisono.replicated._server.queries import Need, Query, answers
 
 
-@answers("admin", "store", needs_majority=False)
+@answers("admin", "store", needs=Need.ANYONE, needs_majority=False)
 async def _administer(query: Query, *request: object) -> bytes:
-    try:
-        method, arguments, timeout = convert(request, tuple[str, object, float | None])
-        arguments = convert(arguments, (_READS | _CHANGES)[method])
-    except (KeyError, ValidationError) as error:
-        raise UsageError(f"invalid administrative request: {error}") from None
-    is_trusted = query.is_privileged or query.identity in {"uid 0", f"uid {os.geteuid()}"}
-    if method in _CHANGES and not is_trusted:
-        raise PermissionDenied(
-            f"{query.identity} may not call {method}: connect through a Unix socket, as root or as "
-            "the member's user"
-        )
+    method, arguments, timeout = parse_request(request)
+    if REQUESTS[method].is_restricted:
+        if method == "rotate_key" and arguments[0] == "install" and arguments[1]:
+            _require_owner(query)
+        query.administer(describe_call(method, arguments))
+    if method == "objects":
+        arguments += (query.client.permissions.read,)
     try:
         return msgpack.encode(await StoreAdmin(query.member).call(method, arguments, timeout))
     except ClusterTimeout as error:
         raise Unavailable(str(error)) from None
 
 
-@answers("admin", "ring", needs_majority=False)
+def _require_owner(query: Query) -> None:
+    """Refuse other administrators: with the key, they could issue credentials of their own."""
+    client = query.client
+    if not (query.is_privileged or client.is_owner):
+        problem = "may not choose the cluster key"
+        query.member.audit.refuse(client.name, client.host, problem)
+        raise PermissionDenied(
+            f"client {client.name} {problem}: use --generate, or run the command on a member's "
+            "host as root or as the member's user"
+        )
+
+
+@answers("admin", "ring", needs=Need.ANYONE, needs_majority=False)
 async def _describe_ring(query: Query, diagnosis: object) -> bytes:
-    return msgpack.encode(await query.member._node.status(diagnosis=diagnosis is True))
+    status = await query.member._node.status(diagnosis=diagnosis is True)
+    if not query.may_read(""):  # the group of a `writes="always"` object contains its name
+        hidden = len(status.get("groups", ())) + status.get("groups_left_out", 0)
+        status = status | {"groups": {}, "groups_held": [], "groups_left_out": hidden}
+    return msgpack.encode(status)

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from msgspec import msgpack
 
-from unisono._base.errors import Unavailable, UsageError, WireError
+from unisono._base.errors import ObjectDeleted, Unavailable, UnisonoError, UsageError, WireError
 from unisono._os.entropy import random_bytes
 from unisono.replicated._client.class_calls import HOSTED_KIND, KIND, encode_error, encode_result
 from unisono.replicated._limits import CLIENT_COMMANDS_PER_BATCH_MAX
 from unisono.replicated._server.gateway import limits
-from unisono.replicated._server.queries import Query, WrongMember, answers, vets
+from unisono.replicated._server.queries import Need, Query, WrongMember, answers, vets
 from unisono.replicated._state import class_feed
 from unisono.replicated._state.arguments import rebuild_arguments
 from unisono.replicated._state.class_feed import Cursor, ImageCursor, ImageReader, Page
@@ -30,6 +30,7 @@ from unisono.replicated._state.command_machine import decode_runs
 from unisono.replicated._state.operations import Open, RequestImage
 from unisono.replicated._state.program import Program, decode_program, find_difference
 from unisono.replicated._state.replicated_object import QUERY_ATTRIBUTE
+from unisono.replicated._state.user_errors import contain
 
 if TYPE_CHECKING:
     from unisono.replicated._client.handle import Handle
@@ -43,13 +44,27 @@ _IMAGE_ID_BYTES: Final = 16
 # -- proxies ---------------------------------------------------------------------------------------
 
 
-async def find_host(query: Query, class_name: str, error: type[Exception]) -> Handle[Any]:
+async def find_host(
+    query: Query, class_name: str, error: type[Exception], *, creates: bool = True
+) -> Handle[Any]:
     """Wait for the replica of the object. Raises `error` if the member does not host it."""
     hosts, now = query.member.hosts, asyncio.get_running_loop().time
     deadline = now() + HOST_WAIT_SECONDS
     while (handle := hosts.find(query.name)) is None:
         if hosts.can_host(query.name, class_name):
-            handle = await hosts.require(query.name, class_name)
+            if query.name not in query.catalog.objects and not hosts.can_host(query.name, ""):
+                query.require(Need.WRITE, "create an object")
+            try:
+                handle = await hosts.require(query.name, class_name)
+            except Exception as cause:
+                if creates and isinstance(cause, ObjectDeleted):
+                    await asyncio.sleep(
+                        0
+                    )  # the attempt that has failed is still being cleared away
+                    continue
+                if isinstance(cause, UnisonoError) or query.name not in hosts.failures:
+                    raise
+                raise error(hosts.explain_failure(query.name)) from cause
             break
         if now() >= deadline:
             raise error(_explain_missing_host(query, class_name))
@@ -66,7 +81,7 @@ def _explain_missing_host(query: Query, class_name: str) -> str:
     )
 
 
-@answers(KIND, "open")
+@answers(KIND, "open", needs=Need.READ)
 async def check_hosted(query: Query, fingerprint: bytes) -> None:
     """Raise UsageError unless the member runs the object with a compatible class."""
     program = _check_program(fingerprint)
@@ -78,7 +93,7 @@ async def check_hosted(query: Query, fingerprint: bytes) -> None:
         raise UsageError(f"cannot open {query.name.decode(errors='backslashreplace')!r}: {reason}")
 
 
-@answers(KIND, "query")
+@answers(KIND, "query", needs=Need.READ)
 def run_query(query: Query, class_name: str, version: int | None, name: str, *rest: Any) -> Any:
     """Return the outcome of a `@query` method, once the state that it has seen is verified."""
 
@@ -88,8 +103,8 @@ def run_query(query: Query, class_name: str, version: int | None, name: str, *re
         function = _find_query(cast("Any", handle.machine.cls), name)
         try:
             return encode_result(function(handle.machine.object, *rest))
-        except Exception as error:  # noqa: BLE001  # re-raised in the client
-            return encode_error(error)
+        except BaseException as error:  # noqa: BLE001  # re-raised in the client
+            return encode_error(contain(error))
 
     async def run_when_hosted() -> Any:
         handle = await find_host(query, class_name, Unavailable)
@@ -127,9 +142,12 @@ def check_write(query: Query, write: Write) -> None:
                 size = query.catalog.objects[query.name].charged_bytes
                 query.charge(size * limits.IMAGE_SECONDS_PER_BYTE)
         case [[label, _, _], *_] if query.name:
-            if query.member.hosts.find(query.name) is None:  # it has failed, or been lost
+            if query.member.hosts.find(query.name) is None:  # it has failed, or is gone
                 class_name, _ = split_label(label)
-                query.member.hosts.prepare(query.name, class_name)
+                if write.kind == HOSTED_KIND:
+                    query.member.hosts.create(query.name, class_name)
+                if write.kind == HOSTED_KIND or query.name in query.catalog.objects:
+                    query.member.hosts.prepare(query.name, class_name)
                 if write.kind == HOSTED_KIND:
                     _require_host(query, class_name)
         case _:
@@ -143,9 +161,14 @@ def _require_host(query: Query, class_name: str) -> None:
     That holds up its other calls, so after a while the calls fail instead.
     """
     hosts, name, now = query.member.hosts, query.name, asyncio.get_running_loop().time()
-    if hosts.can_host(name, class_name):
+    if name in hosts.unopenable:
+        reason = hosts.explain_failure(name)
+        if not ((state := find_class_state(query.catalog, name)) and state.holders):
+            raise Unavailable(reason)  # no other member runs it either
+    elif hosts.can_host(name, class_name):
         return
-    reason = _explain_missing_host(query, class_name)
+    else:
+        reason = _explain_missing_host(query, class_name)
     if name not in query.catalog.objects:
         raise Unavailable(reason)
     if now - hosts.missed_at.setdefault(name, now) > REDIRECT_INTERVAL_SECONDS:
@@ -170,13 +193,19 @@ def _check_canonical(record: object, data: bytes) -> None:
 # -- mirrors ---------------------------------------------------------------------------------------
 
 
-@answers(KIND, "mark")
+@answers(KIND, "mark", needs=Need.READ)
 def get_mark(query: Query) -> list[int]:
     """Return how far a mirror has to get in order to be current."""
     return read_mark(query.catalog, query.name)
 
 
-@answers(KIND, "follow")
+@answers(KIND, "writable", needs=Need.READ, needs_majority=False)
+def is_writable(query: Query) -> bool:
+    """Return True if the client's mirror may become a holder, which affects the object."""
+    return query.name.startswith(query.client.permissions.write)
+
+
+@answers(KIND, "follow", needs=Need.READ)
 async def follow(query: Query, holder: bytes, encoded: bytes) -> bytes:
     """Return the `Page` after a `Cursor`, as soon as there is one."""
     cursor = msgpack.decode(encoded, type=Cursor)
@@ -201,7 +230,7 @@ def _compose_page(query: Query, holder: bytes, cursor: Cursor) -> Page:
     return page
 
 
-@answers(KIND, "image", needs_majority=False)
+@answers(KIND, "image", needs=Need.READ, needs_majority=False)
 def read_image(query: Query, encoded: bytes) -> list[Any]:
     """Return whether the image of an `ImageCursor` is still there, and its next part."""
     cursor = msgpack.decode(encoded, type=ImageCursor)

@@ -5,7 +5,7 @@ from itertools import islice
 from typing import Any, Final
 
 from unisono.replicated._limits import JOB_PAGE_BYTES, JOB_PAGE_ROWS
-from unisono.replicated._server.queries import Query, answers
+from unisono.replicated._server.queries import Need, Query, answers
 from unisono.replicated._state.job_queue import FAILED, RESERVED, JobIndexes, QueueState
 from unisono.replicated._state.keys.records import validate_number
 
@@ -13,13 +13,13 @@ OFFER_SECONDS: Final = 0.1
 """How long other consumers stay asleep while the one that was woken has not reserved its job."""
 
 
-@answers("Queue", "count")
+@answers("Queue", "count", needs=Need.READ)
 def _count(query: Query) -> int:
     queue: QueueState = query.find()
     return len(queue) - queue.indexes.failed_count
 
 
-@answers("Queue", "value")
+@answers("Queue", "value", needs=Need.READ)
 def _read_value(query: Query, lease: int, ticket: int) -> bytes | None:
     """Return the value of a reserved job, or None if the reservation has ended."""
     validate_number("lease", lease, 0)
@@ -29,12 +29,12 @@ def _read_value(query: Query, lease: int, ticket: int) -> bytes | None:
     return None if job is None else queue.describe(job)[1]
 
 
-@answers("Queue", "reserved")
+@answers("Queue", "reserved", needs=Need.READ)
 def _list_reserved(query: Query, start: int) -> list[Any]:
     return _read_page(query.find(), RESERVED, start)
 
 
-@answers("Queue", "failed")
+@answers("Queue", "failed", needs=Need.READ)
 def _list_failed(query: Query, start: int) -> list[Any]:
     return _read_page(query.find(), FAILED, start)
 
@@ -50,7 +50,7 @@ def _read_page(queue: QueueState, state: int, start: int) -> list[Any]:
     return [rows, next(jobs, None)]
 
 
-@answers("Queue", "wait")
+@answers("Queue", "wait", needs=Need.WRITE)
 async def _wait_for_job(query: Query, lease: int) -> None:
     """Wait until a job is ready. Each new one wakes one consumer, since all would write."""
     validate_number("lease", lease, 0)

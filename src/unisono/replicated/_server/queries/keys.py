@@ -7,7 +7,7 @@ from typing import Any
 from unisono._base.errors import UsageError
 from unisono.replicated._limits import KEY_PAGE_BYTES, KEYS_PER_PAGE_MAX
 from unisono.replicated._server.key_watches import Watches, read_changes
-from unisono.replicated._server.queries import Query, answers
+from unisono.replicated._server.queries import Need, Query, answers
 from unisono.replicated._state.key_encoding import StoredKey, check_stored_key
 from unisono.replicated._state.keys.dictionary import DictState
 from unisono.replicated._state.keys.history import FIRST_REVISION
@@ -21,14 +21,14 @@ from unisono.replicated._state.keys.records import (
 from unisono.replicated._state.keys.timers import Timer
 
 
-@answers("Dict", "get")
+@answers("Dict", "get", needs=Need.READ)
 def _get(query: Query, key: StoredKey) -> bytes | None:
     check_stored_key(key)
     record: bytes | None = query.find()._items.get(key)
     return record and record[HEADER_BYTES:]
 
 
-@answers("Dict", "get_many")
+@answers("Dict", "get_many", needs=Need.READ)
 def _get_many(query: Query, keys: list[StoredKey]) -> list[bytes | None]:
     """Return the values of as many of the first keys as fit into a page."""
     if type(keys) is not list:
@@ -44,21 +44,21 @@ def _get_many(query: Query, keys: list[StoredKey]) -> list[bytes | None]:
     return values
 
 
-@answers("Dict", "entry")
+@answers("Dict", "entry", needs=Need.READ)
 def _entry(query: Query, key: StoredKey) -> list[Any] | None:
     check_stored_key(key)
     state = query.find()
     return _list_rows(query, state, [key])[0] if key in state._items else None
 
 
-@answers("Dict", "contains")
-@answers("Set", "contains")
+@answers("Dict", "contains", needs=Need.READ)
+@answers("Set", "contains", needs=Need.READ)
 def _contains(query: Query, key: StoredKey) -> bool:
     check_stored_key(key)
     return key in query.find()._items
 
 
-@answers("Dict", "count")
+@answers("Dict", "count", needs=Need.READ)
 def _count(query: Query, prefix: str) -> int:
     state: DictState = query.find()
     if check_prefix(prefix):
@@ -66,12 +66,12 @@ def _count(query: Query, prefix: str) -> int:
     return len(state._items)
 
 
-@answers("Dict", "revision")
+@answers("Dict", "revision", needs=Need.READ)
 def _revision(query: Query) -> int:
     return int(query.find()._revision)
 
 
-@answers("Dict", "scan")
+@answers("Dict", "scan", needs=Need.READ)
 def _scan(query: Query, prefix: str, start: StoredKey) -> list[Any]:
     """Return a page of rows, the start of the next page or None, and the revision."""
     check_stored_key(start)
@@ -81,7 +81,7 @@ def _scan(query: Query, prefix: str, start: StoredKey) -> list[Any]:
     return [_list_rows(query, state, keys), following, state._revision]
 
 
-@answers("Dict", "changes")
+@answers("Dict", "changes", needs=Need.READ)
 def _changes(query: Query, prefix: str, after: int, skip: int, wait_ms: int | None) -> Any:
     """Return a page as `read_changes` does. Wait up to `wait_ms` if there is nothing to report."""
     for name, number in ("after", after), ("skip", skip), ("wait_ms", wait_ms or 0):
@@ -106,19 +106,19 @@ async def wait_for_changes(
     return [*read_changes(query.find(), prefix, after, 0)]
 
 
-@answers("Set", "count")
+@answers("Set", "count", needs=Need.READ)
 def _count_members(query: Query) -> int:
     return len(query.find()._items)
 
 
-@answers("Set", "scan")
+@answers("Set", "scan", needs=Need.READ)
 def _scan_members(query: Query, prefix: str, start: StoredKey) -> list[Any]:
     check_stored_key(start)
     found = query.find()._link.indexes.scan(check_prefix(prefix), start)
     return [*_cut_page(found, measure_key), 0]
 
 
-@answers("Counter", "get")
+@answers("Counter", "get", needs=Need.READ)
 def _get_value(query: Query) -> int:
     return int(query.find()._value)
 

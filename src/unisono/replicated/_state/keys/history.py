@@ -58,6 +58,9 @@ class Revisioned(ObservedRemoveMap):
     partitions merge stay at `FIRST_REVISION`, and have no history.
     """
 
+    _is_history_charged = False
+    """Whether the history counts against the quota, as it did at level 1."""
+
     def __init__(self) -> None:
         super().__init__()
         self._revision = FIRST_REVISION
@@ -67,14 +70,19 @@ class Revisioned(ObservedRemoveMap):
         self._compacted = FIRST_REVISION
         self._has_all_events = True
         """Whether the history goes back to `FIRST_REVISION`."""
+        self._floor = 0
+        """A number above the revisions of all objects that were deleted before this one began."""
 
     def _on_view(self, index: int, view: ViewRecord) -> None:  # an override
         super()._on_view(index, view)
+        self._follow_token_base()
+
+    def _follow_token_base(self) -> None:
         if self._revision > FIRST_REVISION:
             self._skip_lost_revisions()
 
     def _skip_lost_revisions(self) -> None:
-        base = self._context.token_base
+        base = max(self._context.token_base, self._floor)
         if base > self._revision and not self._is_mergeable:
             is_new = self._revision == FIRST_REVISION
             self._forget_history(base)
@@ -88,19 +96,20 @@ class Revisioned(ObservedRemoveMap):
         """Return the revision that the next call of `_record_events` starts with."""
         if self._is_mergeable:
             return FIRST_REVISION
-        return max(self._revision, context.token_base) + 1
+        return max(self._revision, context.token_base, self._floor) + 1
 
     def _record_events(self, context: CommandContext, events: Events, span: int = 1) -> None:
         """Add an `EventGroup` that takes `span` revisions. The command must not fail afterwards."""
         if self._is_mergeable:
             return
-        if context.token_base > self._revision:
+        if context.token_base > self._revision or self._floor > self._revision:
             self._skip_lost_revisions()
         group = self._history[self._revision + 1] = span.to_bytes(_SPAN_BYTES) + encode(events)
         fields = self.__dict__  # no undo records are needed
         fields["_revision"] += span
         fields["_history_bytes"] += len(group) + _GROUP_OVERHEAD_BYTES
-        limit = WATCH_HISTORY_BYTES_MIN if context.is_full else WATCH_HISTORY_BYTES_MAX
+        is_short = context.is_full and self._is_history_charged
+        limit = WATCH_HISTORY_BYTES_MIN if is_short else WATCH_HISTORY_BYTES_MAX
         if self._history_bytes > limit:
             self._trim_history(limit)
 

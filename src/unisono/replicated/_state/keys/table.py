@@ -10,7 +10,7 @@ from itertools import islice
 from typing import Any, Final, Self, TypeAlias, cast
 
 from unisono._base.errors import QuotaExceeded, UsageError
-from unisono.replicated._limits import KEYS_PER_COMMAND_MAX, KEYS_PER_STEP_MAX
+from unisono.replicated._limits import CLOCK_BYTES, KEYS_PER_COMMAND_MAX, KEYS_PER_STEP_MAX
 from unisono.replicated._state.keys.clock import Clocked, TimerIndexes
 from unisono.replicated._state.keys.history import Kind, Revisioned
 from unisono.replicated._state.keys.records import (
@@ -70,8 +70,14 @@ class Table(Clocked, Revisioned):
     def _measure(attributes: Mapping[str, Any]) -> int:
         timers = len(attributes["_key_timers"])
         overhead = TIMER_BYTES * timers + LEASE_BYTES * len(attributes["_leases"])
-        size: int = attributes["_item_bytes"] + attributes["_history_bytes"] + overhead
+        size: int = attributes["_item_bytes"] + overhead + (CLOCK_BYTES if timers else 0)
         return size
+
+    def _start_after(self, number: int) -> None:
+        self._floor = self._serial = number
+
+    def _find_last_number(self) -> int:
+        return max(self._revision, self._serial)
 
     @property
     def _indexes(self) -> Indexes:
@@ -198,6 +204,8 @@ class Table(Clocked, Revisioned):
         """Return the ID of a lease that is about to get a key. Raises LeaseLost."""
         context = self._context
         context.leases.attach(lease := context.lease if lease == SESSION_LEASE else lease)
+        if lease != context.lease:
+            context.leases.table.check_use(context.lease, lease)
         return lease
 
     def _leave_lease(self, lease: int, key: Any) -> None:
@@ -210,6 +218,9 @@ class Table(Clocked, Revisioned):
         for lease in self._leases:
             self._context.leases.detach(lease)
         self._leases = {}
+
+    def _list_leases(self) -> list[int]:
+        return [*self._leases]
 
     def _has_lease(self, lease: int) -> bool:
         return lease in self._leases

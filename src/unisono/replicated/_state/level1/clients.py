@@ -72,6 +72,9 @@ class Level1Clients:
         self.rows = rows
         self._token = self._tickets = 0
         self._seconds = 0.0
+        """The longest lease of the holders that the table itself was waiting for."""
+        self._leases: dict[tuple[bytes, int | None], float] = {}
+        """The lease of each ticket that has not been given up, by client and number."""
 
     def unwrap(self, entry: Entry) -> tuple[Entry, Operation | SetQuota | Detach | None]:
         """Return an entry as its client has submitted it, and what is left to execute."""
@@ -116,33 +119,42 @@ class Level1Clients:
     def _observe(self, commands: list[list[Any]], client: bytes) -> None:
         for command in commands:
             match command:
-                case [1, _, _, _, float(seconds) | int(seconds), *_]:  # a new ticket
+                case [1, int(number), _, _, float(seconds) | int(seconds), *_]:  # a new ticket
                     self._tickets += 1
-                    self._seconds = max(self._seconds, seconds)
+                    self._note_lease(client, number, seconds)
+                case [3, int(number)]:  # its release
+                    self._leases.pop((client, number), None)
                 case [10, _, seconds, token] if not is_remote(client):  # a predecessor's horizon
                     self._token = max(self._token, token)
                     self._seconds = max(self._seconds, seconds)
                 case _:
                     pass
 
+    def _note_lease(self, client: bytes, number: int | None, seconds: float) -> None:
+        self._leases[client, number] = max(self._leases.get((client, number), 0.0), seconds)
+
     def load_locks(self, record: bytes) -> None:
         """Take the bounds from a record of the lock table. Raises WireError or DecodeError."""
         for row in msgpack.decode(record, type=list[list[Any]]):
             match row:
-                case [1 | 2, *_]:  # a ticket or its session
+                case [1, *_]:  # a ticket
                     self._tickets += 1
-                case [3, _, int(token), _, _, float(seconds) | int(seconds), *_]:
-                    self._token, self._seconds = token, seconds
+                case [2, bytes(client), _, _, _, float(seconds) | int(seconds), *_]:  # its session
+                    self._tickets += 1
+                    self._note_lease(client, None, seconds)
+                case [3, _, int(token), _, delayed_at, float(seconds) | int(seconds), *_]:
+                    self._token, self._seconds = token, seconds if delayed_at else 0.0
                 case _:
                     raise WireError("malformed row of the lock table")
 
     def snapshot_locks(self, position: int) -> Iterator[bytes]:
         """Return the bounds as records for `load_locks`."""
         bounds = self.bequeath(position)
-        row = _COUNTERS_TAG, b"", bounds.token, 0, 0, bounds.seconds, 0.0
+        row = _COUNTERS_TAG, b"", bounds.token, 0, 1, bounds.seconds, 0.0
         return iter([msgpack.encode([row])])
 
     def bequeath(self, position: int) -> Inherit:
         """Return the bounds. `position` is the token base plus the index of the last entry."""
-        seconds = min(self._seconds, REMOTE_LEASE_SECONDS_MAX)  # the members have stopped
+        longest = max([self._seconds, *self._leases.values()])
+        seconds = min(longest, REMOTE_LEASE_SECONDS_MAX)  # the members have stopped
         return Inherit(b"level 1", float(seconds), max(self._token, position) + self._tickets)

@@ -38,6 +38,8 @@ class _Indexes(Indexes):
 class Level1Dict(DictState, stored_name="Dict", version=2):
     """In the schedule, an int is a lease, since a stored key never is one."""
 
+    _is_history_charged = True
+
     def __init__(self) -> None:
         super().__init__()
         self._link.indexes = _Indexes()
@@ -45,7 +47,9 @@ class Level1Dict(DictState, stored_name="Dict", version=2):
 
     @staticmethod
     def _measure(attributes: Mapping[str, Any]) -> int:
-        return DictState._measure(attributes) + TIMER_BYTES * len(attributes["_lease_timers"])
+        timers = len(attributes["_key_timers"]) + len(attributes["_lease_timers"])
+        overhead = TIMER_BYTES * timers + LEASE_BYTES * len(attributes["_leases"])
+        return int(attributes["_item_bytes"] + attributes["_history_bytes"] + overhead)
 
     def _claim_removals(self) -> int:
         return max(0, KEYS_PER_STEP_MAX - self._context.keys_swept)

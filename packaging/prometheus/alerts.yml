@@ -1,0 +1,165 @@
+# Alerting rules for Prometheus. Give each cluster a scrape job of its own.
+# When one fires, `unisono doctor` names the cause and a remedy.
+groups:
+  - name: unisono-store
+    rules:
+      - alert: UnisonoMemberDown
+        expr: unisono_store_up == 0 or (up == 0 and on (job, instance) last_over_time(unisono_store_up[1d]))
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The member at {{ $labels.instance }} does not respond."
+      - alert: UnisonoStoreUnavailable
+        expr: unisono_store_ready == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "The member at {{ $labels.instance }} cannot commit writes."
+      # A member that is cut off misses all others, so only those with a majority count.
+      - alert: UnisonoVoterAbsent
+        expr: >-
+          min without (instance) (unisono_store_voter_present and on (job, instance) unisono_store_ready == 1) == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The voter {{ $labels.member }} is absent or lagging."
+      - alert: UnisonoTooFewVoters
+        expr: unisono_store_voters < unisono_store_voters_intended
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster of {{ $labels.instance }} has fewer voters than intended."
+      - alert: UnisonoMemberRefused
+        expr: unisono_store_members_refused > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} sees a member of another release or cluster."
+      - alert: UnisonoLocksDelayed
+        expr: unisono_store_waiting{kind=~"lock-delay|hand-over"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} grants no locks until former holders must have stopped."
+      - alert: UnisonoSlowCommits
+        expr: histogram_quantile(0.9, rate(unisono_store_commit_seconds_bucket[5m])) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A tenth of the commits at {{ $labels.instance }} take over 500 ms."
+      - alert: UnisonoSlowDisk
+        expr: histogram_quantile(0.9, rate(unisono_store_disk_write_seconds_bucket[5m])) > 0.25
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A tenth of the disk writes at {{ $labels.instance }} take over 250 ms."
+      - alert: UnisonoDiskStalled
+        expr: unisono_store_disk_pending_seconds > 10
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "A disk write at {{ $labels.instance }} does not complete."
+      - alert: UnisonoQuotaNearlyFull
+        expr: unisono_store_used_bytes / unisono_store_quota_bytes > 0.9
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The objects at {{ $labels.instance }} use over 90% of the quota."
+      - alert: UnisonoObjectFailed
+        expr: unisono_store_objects_failed > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The class of an object has failed at {{ $labels.instance }}."
+      - alert: UnisonoFrequentViewChanges
+        expr: increase(unisono_store_events_total{event="view_changes"}[5m]) > 3
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Members keep leaving and joining, as seen from {{ $labels.instance }}."
+      - alert: UnisonoClientsRefused
+        expr: >-
+          increase(unisono_store_client_events_total{event=~"denied_requests|excess_clients|rejected_clients"}[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps counting {{ $labels.event }}."
+      - alert: UnisonoCredentialsExpiring
+        expr: unisono_store_credentials_expiry_seconds < 14 * 86400
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The credentials of a client of {{ $labels.instance }} expire within two weeks."
+  - name: unisono-ring
+    rules:
+      - alert: UnisonoDown
+        expr: unisono_up == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The process behind {{ $labels.instance }} does not respond."
+      - alert: UnisonoNotQuorate
+        expr: unisono_quorate == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has no quorum."
+      - alert: UnisonoPartitioned
+        expr: max by (job) (unisono_ring_representative) != min by (job) (unisono_ring_representative)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The nodes of {{ $labels.job }} have formed several rings."
+      - alert: UnisonoLinkDown
+        expr: unisono_link_up == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Link {{ $labels.link }} from {{ $labels.instance }} to node {{ $labels.node }} is down."
+      - alert: UnisonoLinkLossy
+        expr: unisono_link_loss_ratio >= 0.05
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Link {{ $labels.link }} from {{ $labels.instance }} to node {{ $labels.node }} loses packets."
+      - alert: UnisonoNodeExcluded
+        expr: unisono_peer_state{state=~"excluded|quarantined"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.node }} is {{ $labels.state }}."
+      - alert: UnisonoNodeFlapping
+        expr: increase(unisono_peer_exclusions_total[15m]) > 2
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.node }} keeps being excluded."
+      - alert: UnisonoPaused
+        expr: increase(unisono_paused_seconds_total[5m]) > 3
+        labels: {severity: warning}
+        annotations:
+          summary: "The process behind {{ $labels.instance }} is short of CPU time or blocked."
+      - alert: UnisonoKeysDiffer
+        expr: unisono_transport_complaints > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} receives packets that it cannot authenticate."
+      - alert: UnisonoTokenLost
+        expr: increase(unisono_log_events_total{event="token_lost"}[15m]) > 3
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps losing the token."
+  - name: unisono-fencing
+    rules:
+      - alert: UnisonoCannotFence
+        expr: unisono_fencing_unfenceable_vms > 0 or unisono_fencing_cluster_answers == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot fence some VMs."
+      - alert: UnisonoFencingSourceDown
+        expr: unisono_fencing_cluster_source_up == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The fencing source {{ $labels.source }} of {{ $labels.instance }} fails its test."

@@ -1,0 +1,44 @@
+"""The protocol of the control sockets, through which commands reach a daemon or a member.
+
+A connection carries one JSON request and one JSON response, after which the server closes it. The
+request has the keys of `HEADER`, a "command" and its arguments. The response has the server's
+`HEADER` under "control", and "error" if the command failed. A status socket has only one thing to
+say, so it responds without waiting for a request.
+"""
+
+from typing import Final
+
+from unisono._base.errors import WireError
+from unisono._base.levels import Levels, clean_release, common, describe_mismatch
+from unisono._base.limits import KIB, MIB
+from unisono._base.version import VERSION
+
+LEVELS: Final = Levels(1, 1)
+HEADER: Final = {"release": VERSION, "levels": [*LEVELS]}
+UNSTATED_HEADER: Final = {"release": "0.2.0", "levels": [1, 1]}
+"""What a response without a header implies."""
+REQUEST_BYTES_MAX: Final = 16 * KIB
+RESPONSE_BYTES_MAX: Final = 64 * MIB
+
+
+def find_mismatch(name: str, *, client: object, server: object) -> str:
+    """Return why a client cannot use the server `name`, or "". May raise WireError."""
+    (our_release, ours), (release, theirs) = _decode_header(client), _decode_header(server)
+    if common([ours, theirs]) is not None:
+        return ""
+    return describe_mismatch(
+        "control protocol",
+        name,
+        theirs=theirs,
+        ours=ours,
+        their_release=release,
+        our_release=our_release,
+        remedy=f"Restart {name}, and install the libvirt hook again if this host has one",
+    )
+
+
+def _decode_header(header: object) -> tuple[str, Levels]:
+    match header:
+        case {"release": str(release), "levels": [int(low), int(high)]}:
+            return clean_release(release), Levels(low, high)
+    raise WireError("the control message states no version")

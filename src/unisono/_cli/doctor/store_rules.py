@@ -1,0 +1,136 @@
+"""The problems that a member's status reveals. `status` and `view` show them too."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from unisono._base.limits import MIB
+from unisono._cli.doctor.report import Cause, Finding
+from unisono._cli.health import format_duration
+from unisono.replicated._log.latency import Latency
+from unisono.replicated._log.status import StoreWait
+from unisono.replicated._server.admin.overview import STALL_SECONDS, Overview
+
+QUOTA_SHARE_MAX: Final = 0.9
+SLOW_SECONDS: Final = 0.5
+SAMPLES_MIN: Final = 3
+"""Fewer measurements say too little about the usual latency."""
+EXPIRY_WARNING_SECONDS: Final = 14 * 86_400
+_CHECK_DISK: Final = "Check the disk of its data directory with `df` and `iostat -x 1`"
+_WAIT_REMEDIES: Final = {
+    "majority": (
+        "Start the missing voters. If their data is lost, see `unisono admin force-new-cluster -h`",
+        Cause.NO_QUORUM,
+    ),
+    "disk": (_CHECK_DISK, Cause.STORAGE),
+    "lock-delay": (
+        "Wait or, if all former lock holders have stopped, run `unisono admin end-lock-delay`",
+        Cause.WAITING,
+    ),
+}
+
+
+def format_wait(wait: StoreWait) -> str:
+    """Return what a member is waiting for, and for how much longer."""
+    return wait.text + ("" if wait.seconds_left is None else f" ({wait.seconds_left:.0f} s left)")
+
+
+def find_faults(store: Overview) -> Iterator[Finding]:
+    """Yield what makes calls fail or wait, or has cost the cluster a voter. Causes come first."""
+    yield from _check_voters(store)
+    if store.disk_latency and (seconds := store.disk_latency.pending_seconds) >= STALL_SECONDS:
+        text = f"A disk write on {store.name} has been pending for {seconds:.0f} s"
+        yield Finding(text, _CHECK_DISK, Cause.SLOW_DISK)
+    for wait in store.waits:
+        default = f"If this lasts, check the log of {store.name}", Cause.WAITING
+        yield Finding(f"Waiting: {format_wait(wait)}", *_WAIT_REMEDIES.get(wait.kind, default))
+    if not (store.is_ready or any(each.text == store.reason for each in store.waits)):
+        pending = f"a write has been pending for {store.commit_latency.pending_seconds:.0f} s"
+        text = f"{store.name} cannot commit: {store.reason or pending}"
+        yield Finding(text, "Run `unisono doctor` for each voter", Cause.WAITING)
+    yield from _check_objects(store.name, store.failed_object_count, store.failed_objects)
+    for peer in store.peer_failures:
+        yield from _check_objects(peer.member, peer.count, peer.reasons)
+    if store.used_bytes >= store.quota_bytes:
+        yield _describe_quota(store)
+
+
+def find_risks(store: Overview) -> Iterator[Finding]:
+    """Yield what needs attention although calls succeed."""
+    if QUOTA_SHARE_MAX * store.quota_bytes <= store.used_bytes < store.quota_bytes:
+        yield _describe_quota(store)
+    if store.disk_latency and _is_slow(store.disk_latency):
+        text = f"Disk writes on {store.name} take {store.disk_latency.median_seconds:.1f} s"
+        yield Finding(text, _CHECK_DISK, Cause.SLOW_DISK)
+    elif _is_slow(store.commit_latency):
+        text = f"Commits on {store.name} take {store.commit_latency.median_seconds:.1f} s"
+        yield Finding(text, "Check the voters' disks, CPU load and network", Cause.LATENCY)
+    for reason in store.mismatches:
+        remedy = "Stop that process, or give it the cluster's release and the right data directory"
+        yield Finding(f"A running member is left out: {reason}", remedy, Cause.MEMBER_REFUSED)
+    for each in store.connected_clients:
+        if (seconds := each.expires_in_seconds) is not None and seconds < EXPIRY_WARNING_SECONDS:
+            yield Finding(
+                f"The credentials of {each.name} on {each.host} expire in "
+                f"{format_duration(max(seconds, 0))}",
+                "Replace its file with one from `unisono auth credentials`",
+                Cause.CREDENTIALS,
+            )
+
+
+def list_notes(store: Overview) -> Iterator[str]:
+    """Yield the limitations of a cluster that works as configured."""
+    if not store.is_durable:
+        yield "the data is only in memory, and is at risk whenever a majority restarts"
+    if store.warning:
+        yield store.warning
+    if len(store.keys) > 1:
+        yield "a key rotation is in progress; see `unisono auth keyring show`"
+    if names := sorted({each.name for each in store.connected_clients if each.has_previous_key}):
+        yield f"these clients still have credentials from the previous key: {', '.join(names)}"
+    if count := store.clients.get("denied_requests"):
+        yield f"it has denied {count} request(s) for lack of permission; its log names the clients"
+
+
+def _is_slow(latency: Latency) -> bool:
+    return latency.samples >= SAMPLES_MIN and latency.median_seconds >= SLOW_SECONDS
+
+
+def _check_voters(store: Overview) -> Iterator[Finding]:
+    for each in store.missing_voters:
+        if each.state == "absent":
+            remedy = (
+                "Start that member, or check its log and its network. If it is gone for good, use "
+                "`unisono admin replace-member`"
+            )
+            yield Finding(f"The voter {each.name} is absent", remedy, Cause.VOTER_ABSENT)
+        elif store.is_available:  # otherwise, it may be this member that lags
+            extent = f" by {each.lag:,} log entries" if each.lag else ""
+            remedy = "Unless it has just started, check its disk, its CPU load and its log"
+            yield Finding(f"The voter {each.name} is lagging{extent}", remedy, Cause.VOTER_LAGGING)
+    if 0 < len(store.voters) < store.size:
+        text = f"The cluster has only {len(store.voters)} of {store.size} voters"
+        yield Finding(text, "Start the remaining members", Cause.VOTER_ABSENT)
+
+
+def _check_objects(member: str, count: int, reasons: dict[str, str]) -> Iterator[Finding]:
+    remedy = (
+        "Correct the class and restart that member. To discard the object's data on all members "
+        "instead, use `unisono admin delete-object`"
+    )
+    for name, reason in reasons.items():
+        text = f"The object {name!r} has failed on {member}: {reason}"
+        yield Finding(text, remedy, Cause.OBJECT_FAILED)
+    if unlisted := count - len(reasons):
+        text = f"{unlisted} unlisted object(s) have failed on {member}"
+        remedy = "Run `unisono admin objects` on that member, as a client that may read them"
+        yield Finding(text, remedy, Cause.OBJECT_FAILED)
+
+
+def _describe_quota(store: Overview) -> Finding:
+    return Finding(
+        f"The objects use {store.used_bytes / MIB:,.1f} of the quota's "
+        f"{store.quota_bytes / MIB:,.1f} MiB, beyond which writes are refused",
+        "Find the largest with `unisono admin objects` and delete data, or raise the quota with "
+        "`unisono admin quota --set MIB`",
+        Cause.QUOTA,
+    )

@@ -1,0 +1,72 @@
+"""The client of all control sockets. `unisono._base.control` describes the protocol."""
+
+import json
+import socket
+from contextlib import suppress
+from typing import Any
+
+from unisono._base.control import HEADER, RESPONSE_BYTES_MAX, UNSTATED_HEADER, find_mismatch
+from unisono._base.errors import ClusterError, ClusterTimeout, CsError, UnisonoError, WireError
+from unisono._base.limits import MIB
+from unisono._linux.qb.endpoint import Endpoint, shorten_path
+
+
+class ControlError(UnisonoError):
+    """A command was rejected, declined or could not be delivered."""
+
+
+class NotRunning(ControlError):
+    """Nothing listens on the control socket."""
+
+
+def send_request(endpoint: Endpoint, seconds: float, /, **request: object) -> dict[str, Any]:
+    """Send a command to the socket at a path, and return the response. Raises ControlError."""
+    name, path = endpoint.name, endpoint.path
+    assert path is not None
+    try:
+        with shorten_path(path) as short, Endpoint(name, short).connect(seconds) as stream:
+            with suppress(ConnectionError):  # the response says why the server has hung up
+                stream.sendall(json.dumps({**HEADER, **request}).encode())
+            response = read_response(stream, name, seconds)
+    except (FileNotFoundError, NotADirectoryError, ConnectionRefusedError):
+        raise NotRunning(f"cannot reach {name} at {path}") from None
+    except PermissionError:
+        raise ControlError(f"permission denied for {path}: run this command as root") from None
+    except UnisonoError as error:
+        raise ControlError(str(error)) from error
+    except OSError as error:
+        raise ControlError(f"cannot reach {name} at {path}: {error.strerror or error}") from error
+    if "error" in response:
+        raise ControlError(str(response["error"]))
+    return response
+
+
+def read_response(stream: socket.socket, name: str, seconds: float) -> dict[str, Any]:
+    """Return the response of the server `name`, without its header.
+
+    Raises:
+        ClusterTimeout: If the server is silent for that many seconds.
+        ClusterError: With code VERSION, if it has no level in common with this process.
+        WireError: If the response is missing or is not a JSON object.
+    """
+    data, response = bytearray(), None
+    stream.settimeout(seconds)
+    try:
+        with suppress(ConnectionResetError):  # the server need not have read the request
+            while len(data) < RESPONSE_BYTES_MAX and (part := stream.recv(MIB)):
+                data += part
+    except TimeoutError:
+        raise ClusterTimeout(f"{name} did not respond within {seconds:g} s") from None
+    if not data:
+        raise WireError(
+            f"{name} closed the connection: it has stopped, does not admit this user, or still "
+            "runs an earlier release, whose own commands can reach it"
+        )
+    with suppress(ValueError, RecursionError):
+        response = json.loads(data)
+    if not isinstance(response, dict):
+        raise WireError(f"invalid response from {name}: expected a JSON object")
+    header = response.pop("control", UNSTATED_HEADER)
+    if mismatch := find_mismatch(name, client=HEADER, server=header):
+        raise ClusterError(CsError.VERSION, mismatch)
+    return response

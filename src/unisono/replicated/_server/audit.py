@@ -1,0 +1,121 @@
+"""A member's log of refusals, administrative actions and lost clients.
+
+An administrator's actions are always logged. What any client can cause is limited for each client
+and kind of event, so that a flood neither fills the disk nor hides what the others do.
+"""
+
+import asyncio
+import logging
+from collections import Counter
+from typing import Final
+
+from unisono._base.errors import PermissionDenied
+from unisono._base.permissions import show_name
+from unisono.replicated._server.clients import Principal
+from unisono.replicated._server.member_session import MemberSession
+from unisono.replicated._state.leases import LOCK_TABLE, LeaseRecord
+
+LOG: Final = logging.getLogger("unisono.audit")
+WINDOW_SECONDS: Final = 60.0
+LINES_PER_WINDOW_MAX: Final = 50
+SUBJECTS_MAX: Final = 256
+"""The number of limits that are kept apart. Further clients share one."""
+LINE_CHARS_MAX: Final = 1_200
+_LEVELS: Final = {"refusals": logging.WARNING, "rejections": logging.WARNING}
+
+
+class Audit:
+    """Writes to the logger `unisono.audit`. Only the member's event loop may use it."""
+
+    def __init__(self) -> None:
+        self.denied_requests = 0
+        self._counts: Counter[tuple[str, str]] = Counter()
+        self._timer: asyncio.TimerHandle | None = None
+        self._session: MemberSession
+        self._loop: asyncio.AbstractEventLoop
+
+    def start(self, session: MemberSession) -> None:
+        """Follow what the replicated state decides about clients."""
+        self._session, self._loop = session, asyncio.get_running_loop()
+        session.catalog.leases.on_denied = self._on_denied
+        session.catalog.requests.on_abandoned = self._on_abandoned
+        session.on_ended.append(self._end_window)
+
+    def record(self, who: object, action: str) -> None:
+        """Log an administrative action that is about to be attempted."""
+        LOG.info("%s", _clean(f"Administrative action by {who}: {action}"))
+
+    def deny(self, who: Principal, action: str, level: str, name: bytes | None) -> PermissionDenied:
+        """Log that a client lacks a permission on a name or the cluster, and return the error."""
+        target = "the whole cluster" if name is None else show_name(name)
+        problem = f"may not {action}: it lacks {level} permission on {target}"
+        self.refuse(who.name, who.host, problem)
+        return PermissionDenied(
+            f"client {who.name} {problem} (it may {who.permissions.describe():.200})"
+        )
+
+    def refuse(self, name: str, host: str, problem: str) -> None:
+        """Log a request that has been refused."""
+        self.denied_requests += 1
+        self.report("refusals", name, f"Permission denied: client {name} on {host} {problem}")
+
+    def report(self, kind: str, name: str, text: str) -> None:
+        """Log an event, unless the client `name` has caused too many of its kind lately."""
+        if len(self._counts) >= SUBJECTS_MAX and (kind, name) not in self._counts:
+            name = "other clients"
+        self._counts[kind, name] += 1
+        if self._counts[kind, name] <= LINES_PER_WINDOW_MAX:
+            LOG.log(_LEVELS.get(kind, logging.INFO), "%s", _clean(text))
+        if self._timer is None:
+            self._timer = self._loop.call_later(WINDOW_SECONDS, self._end_window)
+
+    def _end_window(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        counts, self._counts, self._timer = self._counts, Counter(), None
+        for (kind, name), count in counts.items():
+            if (excess := count - LINES_PER_WINDOW_MAX) > 0:
+                level = _LEVELS.get(kind, logging.INFO)
+                LOG.log(level, "Did not log %d further %s of %s", excess, kind, name)
+
+    def _on_denied(self, session: LeaseRecord, problem: str) -> None:
+        if session.gateway == self._session.client:
+            self.refuse(session.identity, session.host, problem)
+
+    def _on_abandoned(self, session: LeaseRecord, has_exited: bool) -> None:
+        """Every member logs the loss of a holder, since the holder's own may have gone with it."""
+        is_own = session.gateway == self._session.client
+        if is_own or (session.holdings and self._session.is_synced):
+            fate = "has crashed or exited" if has_exited else "has crashed or is unreachable"
+            self.report_loss(session, f"{fate}: ending its session")
+
+    def report_loss(self, session: LeaseRecord, event: str) -> None:
+        """Log what has happened to a client that has not closed its session."""
+        text = f"Client {session.identity} on {session.host} (pid {session.process[1]}) {event}"
+        if account := self._session.catalog.locks.accounts.get(session.id):
+            first, others = next(iter(account.tickets)), len(account.tickets) - 1
+            text += f"; it {'holds' if first.token else 'awaits'} lock {show_name(first.name)}"
+            text += f" and has {others} more requests" if others else ""
+        elif name := next(filter(LOCK_TABLE.__ne__, session.holdings), None):
+            text += f"; it has keys or jobs in {show_name(name)}"
+        self.report("lost sessions", session.identity, text)
+
+
+def describe_call(method: str, arguments: object) -> str:
+    """Return a request as it is logged. Bytes may be secret, so only their size is shown."""
+    values = arguments if isinstance(arguments, list | tuple) else [arguments]
+    return " ".join([method, *map(_describe_argument, values[:8])])
+
+
+def _describe_argument(value: object) -> str:
+    if isinstance(value, bytes):
+        return f"<{len(value)} bytes>"
+    is_plain = isinstance(value, str | float | None) or (
+        isinstance(value, int) and value.bit_length() <= 64
+    )
+    return f"{value!r:.200}" if is_plain else f"<{type(value).__name__}>"
+
+
+def _clean(text: str) -> str:
+    text = text[:LINE_CHARS_MAX]
+    return text if text.isprintable() else repr(text)[1:-1]

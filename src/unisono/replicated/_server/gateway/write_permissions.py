@@ -1,0 +1,48 @@
+"""The permission that a write needs. It has one kind and one name, however many commands."""
+
+from typing import Final
+
+from unisono._base.permissions import show_name
+from unisono.replicated._client import class_calls
+from unisono.replicated._client.remote.wire import Write
+from unisono.replicated._server.queries import Need, Query
+from unisono.replicated._state import lock_table
+from unisono.replicated._state.builtin_types import BUILTIN_TYPES
+from unisono.replicated._state.command_machine import decode_runs
+
+DATA_KINDS: Final = frozenset({*BUILTIN_TYPES, class_calls.KIND, class_calls.HOSTED_KIND})
+"""The kinds for which write permission on the name is all that has to be checked."""
+
+
+def authorize(query: Query, write: Write) -> None:
+    """Raise PermissionDenied unless the client may send a write. Log it if it is administrative."""
+    if write.kind == "leases" or not write.runs:
+        return  # the lease table checks ownership, which may change while a write is in flight
+    if write.kind in DATA_KINDS:
+        query.require(Need.WRITE, "change an object")
+    elif write.kind == lock_table.KIND:
+        _authorize_lock(query, write)
+    elif write.kind == "objects":
+        authorize_deletion(query)
+    else:
+        query.administer(f"write to {write.kind!r}", write.name)
+
+
+def _authorize_lock(query: Query, write: Write) -> None:
+    breaks = [flags for command, _, flags in decode_runs(write.runs) if command == "break"]
+    if breaks:
+        is_forced = any(map(any, breaks))
+        query.administer("forcibly break lock" if is_forced else "break lock", write.name)
+    else:
+        query.require(Need.WRITE, "use a lock")
+
+
+def authorize_deletion(query: Query) -> None:
+    """Raise PermissionDenied unless the client may delete an object, and log the request."""
+    query.require(Need.WRITE, "delete an object")
+    client = query.client
+    if query.name.startswith(client.permissions.admin):
+        query.administer("delete object", query.name)
+    else:
+        text = f"Client {client} asks to delete object {show_name(query.name)}"
+        query.member.audit.report("deletions", client.name, text)

@@ -1,0 +1,138 @@
+"""The query behind `status`, `doctor`, `view` and the metrics.
+
+It needs no majority, and its cost does not depend on the number of objects or locks.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import fields
+from itertools import islice
+from math import inf
+from typing import Final
+
+from msgspec import msgpack
+
+from unisono._base.errors import UsageError
+from unisono._os.wall_clock import wall_time
+from unisono.replicated._client.lock_info import LockHolder
+from unisono.replicated._log.driver import ReplicaDriver
+from unisono.replicated._log.status import StoreStatus, describe_cluster
+from unisono.replicated._server.admin.overview import (
+    STALL_SECONDS,
+    ClientSummary,
+    HolderSummary,
+    LockSummary,
+    Overview,
+    PeerFailures,
+)
+from unisono.replicated._server.admin.waiting import observe, wait_until
+from unisono.replicated._server.failure_notices import read_peer_failures
+from unisono.replicated._server.member import Member
+from unisono.replicated._server.queries import Need, Query, answers
+from unisono.replicated._server.queries.locks import describe_holders, list_readable
+
+ROWS_MAX: Final = 100
+HOLDERS_MAX: Final = 8
+NAMES_CHECKED_MAX: Final = 2_000
+"""How many failed objects are searched for those that the client may read."""
+PROBE_INTERVAL_SECONDS: Final = 5.0
+"""How long a member must have been idle before a query makes it commit an empty operation."""
+VIEW_CHANGE_SECONDS_MAX: Final = 0.5
+"""Less than the time after which a client leaves a member that has no majority."""
+
+
+@answers("admin", "overview", needs=Need.ANYONE, needs_majority=False)
+async def _answer(query: Query) -> bytes:
+    status = await measure_replica(query.member.driver)
+    await query.take_turn()
+    return msgpack.encode(summarize_member(query.member, status, query))
+
+
+async def measure_replica(driver: ReplicaDriver) -> StoreStatus:
+    """Return the status after a recent commit, without which a hung disk would go unnoticed."""
+    await _wait(driver, lambda: driver.is_synced or driver.is_blocked, VIEW_CHANGE_SECONDS_MAX)
+    if driver.is_synced:
+        meter, now = driver.commit_latency, asyncio.get_running_loop().time()
+        if meter.is_idle_since(now - PROBE_INTERVAL_SECONDS) and not driver.is_full:
+            driver.submit((b"",), lambda _unknown: None)
+        if (started_at := meter.started_at) is not None:
+            seconds = started_at + STALL_SECONDS - now
+            await _wait(driver, lambda: meter.started_at != started_at, seconds)
+    if driver.is_synced:
+        return await observe(driver)
+    return describe_cluster(driver, driver.core.state.commit)
+
+
+async def _wait(driver: ReplicaDriver, condition: Callable[[], object], seconds: float) -> None:
+    with suppress(TimeoutError, UsageError):
+        async with asyncio.timeout(seconds):
+            await wait_until(driver, condition)
+
+
+def summarize_member(member: Member, status: StoreStatus, query: Query | None = None) -> Overview:
+    """Add the member's measurements to `status`, and the names that the query may read."""
+    driver, catalog, failures = member.driver, member.catalog, member.hosts.failures
+    now = asyncio.get_running_loop().time()
+    inherited = {each.name: getattr(status, each.name) for each in fields(status)}
+    inherited |= {"clients": member.count_clients(), "waits": member.list_waits()}
+    configuration = driver.core.state.executor.configuration
+    return Overview(
+        **inherited,
+        name=driver.core.settings.name,
+        namespace=member.namespace,
+        is_durable=configuration.is_durable if configuration else member.data_dir is not None,
+        commit_latency=driver.commit_latency.summarize(now),
+        disk_latency=driver.disk_latency.summarize(now) if driver.disk_latency else None,
+        used_bytes=catalog.used_bytes,
+        quota_bytes=catalog.quota_bytes or 0,
+        object_count=len(catalog.objects),
+        failed_object_count=len(failures),
+        failed_objects=_list_failures(query, failures),
+        peer_failures=tuple(
+            PeerFailures(each.member, each.count, _list_failures(query, each.reasons))
+            for each in read_peer_failures(driver)
+        ),
+        lock_count=len(catalog.locks.queues),
+        lock_requests=len(catalog.locks.tickets),
+        locks=tuple(_list_locks(query)) if query else (),
+        connected_clients=_list_clients(member),
+        keys=dict(member.keyring.fingerprints),
+        events=dict(driver.core.counters),
+    )
+
+
+def _list_failures(query: Query | None, failures: dict[bytes, str]) -> dict[str, str]:
+    if query is None:
+        return {}
+    names = filter(query.may_read, islice(failures, NAMES_CHECKED_MAX))
+    return {_text(name): failures[name] for name in islice(names, ROWS_MAX)}
+
+
+def _text(name: bytes) -> str:
+    return name.decode(errors="backslashreplace")
+
+
+def _list_locks(query: Query) -> Iterator[LockSummary]:
+    catalog = query.catalog
+    for name in islice(list_readable(query, b""), ROWS_MAX):
+        queue = catalog.locks.queues[name]
+        oldest = map(LockHolder._make, describe_holders(catalog, queue, HOLDERS_MAX)[0])
+        holders = (HolderSummary(each.client, each.host, each.pid, each.token) for each in oldest)
+        yield LockSummary(_text(name), tuple(holders), len(queue.holders), len(queue.waiters))
+
+
+def _list_clients(member: Member) -> tuple[ClientSummary, ...]:
+    """Return the clients whose credentials expire first."""
+    now_ns, outdated = wall_time(), set(member.keyring.outdated_clients())
+    clients = sorted(member.list_clients(), key=lambda each: (each.expiry_ns or inf, each.name))
+    return tuple(
+        ClientSummary(
+            each.name,
+            each.host,
+            each.connections,
+            None if each.expiry_ns is None else (each.expiry_ns - now_ns) / 1e9,
+            each.name in outdated,
+        )
+        for each in clients[:ROWS_MAX]
+    )

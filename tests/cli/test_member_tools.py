@@ -1,0 +1,117 @@
+"""A member's log and blackbox, and how commands find and administer it."""
+
+import json
+import logging
+import os
+import resource
+import signal
+from pathlib import Path
+
+import pytest
+
+from tests.cli.member_process import command, member
+from tests.engine.embedded.cluster import unique_addresses
+from tests.sam.trees import wait_until
+from unisono import Dict, admin, blocking
+from unisono._cli import client_command
+from unisono._cli.member.output import _Formatter
+from unisono._linux.qb.endpoint import Endpoint
+from unisono.replicated._client.shared.directory import member_directory
+
+NOISY = """
+import asyncio, logging
+from unisono import Replicated
+from unisono._engine.embedded.loop_monitor import LoopMonitor
+
+LoopMonitor(asyncio.get_running_loop(), 0.4)._warn(1)
+
+class Noisy(Replicated):
+    def __init__(self):
+        for _ in range(50):
+            logging.warning("x" * 4000)
+"""
+
+
+@pytest.fixture(autouse=True)
+def _private_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
+    for name in ("UNISONO_URL", "UNISONO_INSTANCE", "UNISONO_KEY"):
+        monkeypatch.delenv(name, raising=False)
+
+
+def test_log_is_for_operators_and_never_blocks_the_member(tmp_path: Path) -> None:
+    """Nothing reads the member's standard error until it stops."""
+    (tmp_path / "noisy.py").write_text(NOISY)
+    with member("--class", "n=noisy:Noisy", "--probe", "127.0.0.1:0", cwd=tmp_path) as running:
+        wait_until(lambda: running.probe("/readyz")[0] == 200)
+        status, log = running.stop()
+    assert status == 0 and "to_thread" not in log
+    assert "--failover-timeout" in json.loads(log.splitlines()[0])["message"]
+
+
+@pytest.mark.long
+def test_blackbox_survives_a_crash_and_a_restart(tmp_path: Path) -> None:
+    data = tmp_path / "data"
+    with member("--data-dir", data) as first:
+        wait_until(lambda: "Majority reached" in command("blackbox", data).stdout)
+        resource.prlimit(first.process.pid, resource.RLIMIT_CORE, (0, 0))
+        first.process.send_signal(signal.SIGSEGV)
+        first.wait()
+    crash = command("blackbox", data)
+    assert crash.returncode == 0 and "terminated by SIGSEGV" in crash.stderr
+    with member("--data-dir", data) as second:
+        for where in (str(data), "--url=unix:"):
+            assert command("blackbox", where).stdout == crash.stdout
+            dump = json.loads(command("blackbox", where, "--request", "--json").stdout)
+            assert (dump["pid"], dump["why"]) == (second.process.pid, "requested")
+        second.stop()
+    assert [each.name for each in data.glob("*.blackbox")] == ["crash.blackbox"]
+
+
+@pytest.mark.long
+def test_administrator_needs_only_a_url_and_credentials(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("key").touch(0o600)
+    Path("key").write_bytes(os.urandom(256))
+    command("auth", "credentials", "ops", "-k", "key", "--admin")
+    command("auth", "credentials", "web", "-k", "key")
+    (address,), items = unique_addresses(1), {str(n): "x" * 100_000 for n in range(7)}
+    url = f"tls://{address}"
+    ops = "--url", url, "--credentials", "ops.pem", "--json"
+    with member("--key-file", "key", "--data-dir", "data", "--serve", address):
+        with blocking.connect(url, credentials="web.pem") as client:
+            for key, value in items.items():
+                client.open("big", Dict).set(key, value)
+        assert json.loads(command("admin", "show", "big", *ops).stdout) == items
+        assert json.loads(command("admin", "quota", "--set=8", *ops).stdout)["bytes_max"] == 2**23
+        assert json.loads(command("admin", "backup", "backup", *ops).stdout)["is_live"]
+        refused = command("admin", "backup", "stolen", "--url", url, "--credentials", "web.pem")
+        assert refused.returncode == 1 and not Path("stolen").exists()
+        assert "not both" in command("admin", "status", "data", *ops).stderr
+    admin.restore_backup("backup", "restored")
+    assert admin.read_object("restored", "big") == items
+
+
+@pytest.mark.long
+def test_commands_find_the_member_of_shared(
+    tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    directory = tmp_path_factory.mktemp("s")
+    monkeypatch.setenv("UNISONO_RUNTIME_DIR", str(directory))
+    for name in ("stream_endpoint", "cpg_endpoint"):  # this host may run a daemon
+        monkeypatch.setattr(client_command, name, lambda _: Endpoint("", directory / "absent"))
+    with member("--serve", f"unix:{member_directory('a')}/member.sock") as running:
+        assert command("data", "set", "config", "key", "1", "--timeout=60").returncode == 0
+        with member("--serve", f"unix:{member_directory('b')}/member.sock"):
+            assert "(a, b): pass --shared" in command("admin", "locks").stderr
+            assert command("data", "get", "config", "key", "--shared", "a").stdout == "1\n"
+        command("admin", "backup", running.info["store"], "--json", directory / "backup")
+    assert admin.read_object(directory / "backup", "config") == {"key": "1"}
+
+
+def test_quoted_text_cannot_pass_for_a_log_entry() -> None:
+    forged = "2027-01-01T00:00:00+0000 info: Administrative action by ann"
+    record = logging.makeLogRecord({"msg": f"ValueError: x\n{forged}"})
+    assert _Formatter(as_json=False).format(record).splitlines()[1:] == [f"  {forged}"]

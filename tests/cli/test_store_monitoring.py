@@ -1,0 +1,201 @@
+"""Tests of `status`, `doctor`, `view` and `metrics` with real members of every kind."""
+
+import json
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from tests.cli.browser import open_page
+from tests.cli.member_process import SECONDS_MAX, command, member
+from tests.cli.monitored_store import eventually, run_store
+from tests.cli.scrapes import read_values
+from tests.engine.embedded.cluster import unique_addresses
+from tests.support import forked
+from unisono import Dict, blocking
+from unisono._cli import target
+from unisono._cli.local_cluster import MembersOnDemand
+from unisono._cli.status import parser
+from unisono._client.discovery import stream_endpoint
+from unisono._client.url import private_socket
+
+PATIENTLY = f"--timeout={SECONDS_MAX}"
+
+
+@pytest.fixture(autouse=True)
+def _private_environment(
+    tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("XDG_RUNTIME_DIR", "UNISONO_RUNTIME_DIR"):
+        monkeypatch.setenv(name, str(tmp_path_factory.mktemp("r")))
+    for name in ("UNISONO_URL", "UNISONO_INSTANCE", "UNISONO_KEY"):
+        monkeypatch.delenv(name, raising=False)
+
+
+def read_status(*options: str | Path) -> Any:
+    return json.loads(command("status", "--json", "--seconds=0", PATIENTLY, *options).stdout)
+
+
+def await_output(text: str, *arguments: str | Path) -> "subprocess.CompletedProcess[str]":
+    return eventually(lambda: text in (result := command(*arguments)).stdout and result)
+
+
+@contextmanager
+def follow(*arguments: str | Path) -> Iterator[Iterator[str]]:
+    """Run a command in the background, and yield its output."""
+    with forked.start("-m", "unisono", *arguments, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            yield process.stdout
+        finally:
+            process.kill()
+
+
+def test_wrong_locations_are_errors(tmp_path: Path) -> None:
+    missing = f"--url=unix:{tmp_path}/missing"
+    status, doctor, metrics = (command(each, missing) for each in ("status", "doctor", "metrics"))
+    assert status.returncode == doctor.returncode == metrics.returncode == 1
+    assert "Cannot query the member" in status.stderr
+    assert "unisonod" not in status.stderr + doctor.stdout
+    assert read_values(metrics.stdout) == {("unisono_up",): 0, ("unisono_store_up",): 0}
+    assert "needs the URL" in command("status", "--credentials=x", "--instance", tmp_path).stderr
+    assert command("status", "--instance", tmp_path).returncode == 1
+    assert not [*tmp_path.iterdir()]
+
+
+def test_dead_development_member_counts_only_without_a_daemon(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    private_socket().parent.mkdir(mode=0o700, exist_ok=True)
+    private_socket().touch()
+    for daemon, url in ((None, "unix:"), (stream_endpoint(None), "daemon:")):
+        monkeypatch.setattr(target, "_listens", lambda endpoint, daemon=daemon: endpoint == daemon)
+        assert target._select_url(parser().parse_args([])) == url
+
+
+@pytest.mark.long
+def test_remote_tools_show_only_readable_names(tmp_path: Path) -> None:
+    with run_store(tmp_path, 1) as store, store.connect() as client:
+        client.open("secret-data", Dict).set("a", 1)
+        with client.lock("public/job"), client.lock("secret-job"):
+            text = await_output("healthy", "status", *store.options)
+            status = read_status(*store.options)
+            page = store.scrape()
+            values = read_values(client.admin.metrics())
+    assert text.returncode == 0
+    assert "public/job  0        billing on 127." in text.stdout
+    assert "1 not listed" in text.stdout
+    assert "secret" not in text.stdout + json.dumps(status)
+    assert not [name for name in ("secret", "public", "billing") if name in page]
+    assert (values["unisono_store_objects",], values["unisono_store_locks",]) == (1, 2)
+    assert values["unisono_store_disk_write_seconds_count",] > 0
+
+
+@pytest.mark.long
+def test_member_beside_a_daemon(instance: Path) -> None:
+    with blocking.connect(instance, timeout=SECONDS_MAX) as client:
+        assert "unisono_store" not in client.admin.metrics()
+        assert "store" not in read_status("--instance", instance)
+        with member("--daemon", "--instance", instance):
+            assert "unisono_store_up 1" in client.admin.metrics()
+            status = read_status("--instance", instance)
+            assert (status["store"]["name"], status["node_id"]) == ("node1", 1)
+    crashed = await_output("unisono_up 1", "metrics", "--instance", instance)
+    assert (crashed.returncode, read_values(crashed.stdout)["unisono_store_up",]) == (1, 0)
+
+
+@pytest.mark.long
+def test_member_that_starts_on_demand_is_neither_started_nor_missed(instance: Path) -> None:
+    node: Any = SimpleNamespace(directory=instance)
+    members = MembersOnDemand([node])
+    try:
+        assert "store" not in read_status("--instance", instance, "--timeout=1")
+        members.poll(0)
+        assert not members.started
+    finally:
+        members.stop()
+
+
+@pytest.mark.long
+def test_page_shows_the_store_and_its_failure(tmp_path: Path) -> None:
+    name = "<img src=x>"
+    with (
+        member() as running,
+        follow("view", "--url=unix:", PATIENTLY) as output,
+        open_page(next(output).strip(), tmp_path) as tab,
+    ):
+        with blocking.connect("unix:", timeout=SECONDS_MAX, lease=60) as client, client.lock(name):
+            tab.await_text("#store", "healthy", "1 of 1 present", "only in memory", name, "unix:")
+        assert tab.evaluate("document.images.length") == 0
+        running.stop()
+        assert "present" not in tab.await_text("#store", "unknown", "Cannot query the member")
+
+
+@pytest.mark.slow
+def test_scrape_explains_a_missing_dependency(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delitem(sys.modules, "unisono._client.metrics.exposition", raising=False)
+    monkeypatch.setitem(sys.modules, "prometheus_client.core", None)
+    with member("--probe=127.0.0.1:0") as running:
+        status, text = running.probe("/metrics")
+    assert status == 503
+    assert "pip install prometheus-client" in text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["shared", "embedded", "started on a daemon"])
+def test_other_kinds_of_member(kind: str, tmp_path: Path, request: pytest.FixtureRequest) -> None:
+    if kind == "shared":
+        option, cluster = (
+            "--shared=shop",
+            blocking.shared("shop", in_memory=True, idle_timeout=1, timeout=60),
+        )
+    elif kind == "embedded":
+        option = f"--url=unix:{tmp_path}/s"
+        cluster = blocking.embedded("shop", serve=[f"unix:{tmp_path}/s"])
+    else:
+        instance = request.getfixturevalue("instance")
+        option, cluster = f"--instance={instance}", blocking.connect(instance, timeout=60)
+    with cluster, cluster.lock("nightly"):
+        assert await_output("healthy", "status", option).stdout.count("nightly") == 1
+        await_output("unisono_store_locks 1", "metrics", option)
+        assert "nightly" in await_output("only in memory", "doctor", option).stdout
+        with follow("status", "--watch", option) as output:
+            assert any("nightly" in line for line in output)
+
+
+@pytest.mark.slow
+def test_doctor_explains_why_a_new_cluster_does_not_form(tmp_path: Path) -> None:
+    peers = unique_addresses(2)
+    first, second = (
+        f"--in-memory --listen={peer} --peers={','.join(peers)} --key-file={tmp_path}/key{index} "
+        f"--serve=unix:{tmp_path}/{index}".split()
+        for index, peer in enumerate(peers)
+    )
+    with member(*first) as running, member(*second):
+        doctor = await_output("the same key", "doctor", "--url", running.address)
+    assert f"{peers[1]} is absent" in doctor.stdout
+
+
+@pytest.mark.slow
+def test_tools_name_the_missing_voters(tmp_path: Path) -> None:
+    with run_store(tmp_path, 3) as store:
+        healthy = await_output("healthy", "status", *store.options)
+        assert (healthy.returncode, "missing" in healthy.stdout) == (0, False)
+        for index, verdict, state in (
+            (2, "degraded", "degraded"),
+            (1, "unavailable", "not serving"),
+        ):
+            store.members[index].process.kill()
+            absent = f"The voter {store.peers[index]} is absent"
+            assert await_output(absent, "status", *store.options).returncode == 3
+            await_output(verdict, "status", *store.options)
+            doctor = await_output(state, "doctor", *store.options)
+            assert (doctor.returncode, absent in doctor.stdout) == (1, True)
+            assert "unisonod" not in doctor.stdout and "systemctl" not in doctor.stdout
+            assert await_output("absent", "admin", "status", tmp_path / "data0").returncode == 3
+        await_output('unisono_store_waiting{kind="majority"} 1', "metrics", *store.options)
+        assert "unisono_store_ready 0" in store.scrape()

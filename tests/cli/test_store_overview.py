@@ -1,0 +1,205 @@
+"""Tests of what a member reports and what the tools make of it, in virtual time."""
+
+import asyncio
+import cProfile
+import re
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack, suppress
+from dataclasses import fields, replace
+from pathlib import Path
+from typing import Any, get_args, get_type_hints
+
+import pytest
+
+import unisono
+from tests.cli.scrapes import read_values
+from unisono._cli.doctor.member import examine_member
+from unisono._cli.doctor.report import Cause, State
+from unisono._cli.http_server import Request
+from unisono._cli.member.health import Health
+from unisono._cli.target import Reading
+from unisono._cli.watch.store_panel import format_panel, summarize_store
+from unisono._client.metrics.store_table import WAIT_KINDS
+from unisono.replicated._log.latency import LatencyMeter
+from unisono.replicated._log.status import StoreWait
+from unisono.replicated._server.admin.overview import ClientSummary, Overview
+from unisono.replicated._server.queries.monitoring import summarize_member
+from unisono.testing import Cluster
+
+
+def simulate(
+    cluster: Cluster, work: Callable[..., Awaitable[Any]], disk: Path | None = None
+) -> Any:
+    """Call `work` with the members, once all of them vote."""
+
+    async def main() -> Any:
+        async with AsyncExitStack() as stack:
+            nodes = [
+                cluster.member(each, data_dir=disk and disk / str(each)) for each in cluster.nodes
+            ]
+            for node in nodes:
+                await stack.enter_async_context(node)
+            await nodes[0].ready()
+            await asyncio.sleep(6)
+            return await work(*nodes)
+
+    return cluster.run(main())
+
+
+async def read(node: unisono.Cluster) -> Overview:
+    store = await node.admin._read_overview()
+    assert store is not None
+    return store
+
+
+def causes(store: Overview) -> list[Cause]:
+    return [each.cause for each in examine_member(Reading(store), 0).findings]
+
+
+def test_absent_voter_and_lost_majority_are_reported() -> None:
+    cluster = Cluster(3)
+
+    async def work(*nodes: unisono.Cluster) -> None:
+        for node in nodes:
+            store = await read(node)
+            assert ([each.lag for each in store.members], causes(store)) == ([0, 0, 0], [])
+            assert store.commit_latency.samples > 0
+        cluster.partition([1, 2], [3])
+        await asyncio.sleep(20)
+        panel = summarize_store(await read(nodes[0]))
+        assert (panel.verdict, panel.problems) == ("degraded", ("The voter node3 is absent",))
+        assert causes(await read(nodes[2])) == [*[Cause.VOTER_ABSENT] * 2, Cause.NO_QUORUM]
+        values = read_values(await nodes[2].admin.metrics())
+        assert values["unisono_store_ready",] == values["unisono_store_voter_present", "node1"] == 0
+        assert values["unisono_store_waiting", "majority"] == 1
+
+    simulate(cluster, work)
+
+
+def test_class_that_fails_on_one_member_is_reported_by_all() -> None:
+    cluster, faults = Cluster(3), ["bad deploy"]
+
+    class Stock(unisono.Replicated):
+        def __init__(self) -> None:
+            if faults:
+                raise RuntimeError(*faults)
+
+    async def work(*nodes: unisono.Cluster) -> None:
+        await nodes[2]._member.hosts.pin(b"stock", Stock)
+        for _ in range(2):
+            await asyncio.sleep(10)
+            for node in nodes:
+                assert summarize_store(await read(node)).problems == (
+                    "The object 'stock' has failed on node3: RuntimeError('bad deploy')",
+                )
+            status = await nodes[0].admin.store_status()
+            assert "failed objects on node3: 1" in status.warning
+            assert "stock" not in repr(summarize_member(nodes[0]._member, status))
+            cluster.partition([1, 2], [3])
+            await asyncio.sleep(10)
+            assert causes(await read(nodes[0])) == [Cause.VOTER_ABSENT]
+            cluster.heal()
+        await asyncio.sleep(10)
+        faults.clear()
+        nodes[1]._member.driver.notices.post(b"malformed")
+        await asyncio.sleep(35)
+        store = await read(nodes[0])
+        assert (causes(store), store.events["malformed_messages"]) == ([], 1)
+
+    simulate(cluster, work)
+
+
+def test_hung_disks_are_noticed_in_an_idle_cluster(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def hang(node: unisono.Cluster) -> None:
+        monkeypatch.setattr(node._member.driver._store, "begin_write", lambda *_: None)
+
+    async def work(*nodes: unisono.Cluster) -> None:
+        hang(nodes[2])
+        store = await read(nodes[0])
+        assert [each.lag for each in store.members] == [0, 0, 1]
+        assert causes(store) == [Cause.VOTER_LAGGING]
+        assert Cause.SLOW_DISK in causes(await read(nodes[2]))
+        hang(nodes[1])
+        await asyncio.sleep(6)
+        assert examine_member(Reading(await read(nodes[0])), 0).state is State.NOT_SERVING
+
+    simulate(Cluster(3), work, tmp_path)
+
+
+def test_scrapes_share_their_work_which_does_not_grow_with_the_objects() -> None:
+    async def count_calls(node: unisono.Cluster) -> int:
+        status = await node.admin.store_status()
+        await asyncio.sleep(61)  # the recent latencies expire
+        with cProfile.Profile() as profile:
+            summarize_member(node._member, status)
+        return sum(each.callcount for each in profile.getstats())
+
+    async def work(node: unisono.Cluster) -> None:
+        before = await count_calls(node)
+        for number in range(200):
+            await (await node.open(str(number), unisono.Dict)).set("a", 1)
+        assert await count_calls(node) < before + 100
+        health = Health(node._member)
+        task = asyncio.create_task(health.run())
+        pages = await asyncio.gather(*(health.respond(Request("GET", "/metrics")) for _ in "abc"))
+        task.cancel()
+        assert pages[0] is pages[2]
+        assert read_values(pages[0].body.decode())["unisono_store_objects",] == 200
+
+    simulate(Cluster(1), work)
+
+
+def test_quota_that_refuses_writes_degrades_the_store() -> None:
+    async def work(node: unisono.Cluster) -> None:
+        await node.admin.set_quota(1 << 20)
+        values = await node.open("values", unisono.Dict)
+        with suppress(unisono.QuotaExceeded):
+            for number in range(9):
+                await values.set(number, bytes(300_000))
+        assert summarize_store(await read(node)).verdict == "degraded"
+
+    simulate(Cluster(1), work)
+
+
+def test_each_problem_has_a_cause_and_a_verdict() -> None:
+    healthy = simulate(Cluster(1), read)
+    slow = replace(healthy.commit_latency, samples=9, median_seconds=0.7)
+    client = ClientSummary("web", "10.0.0.9", 1, 3 * 86_400, has_previous_key=False)
+    failed = {"failed_object_count": 1, "failed_objects": {"stock": "\x1b[2Jboom"}}
+    for changes, cause, verdict, text in [
+        ({"waits": (StoreWait("lock-delay", "x", 7),)}, Cause.WAITING, "degraded", "(7 s left)"),
+        ({"used_bytes": healthy.quota_bytes}, Cause.QUOTA, "degraded", "100%"),
+        ({"used_bytes": 0.95 * healthy.quota_bytes}, Cause.QUOTA, "healthy", "95%"),
+        (failed, Cause.OBJECT_FAILED, "degraded", "'stock' has failed"),
+        ({"failed_object_count": 2}, Cause.OBJECT_FAILED, "degraded", "2 unlisted"),
+        ({"size": 3}, Cause.VOTER_ABSENT, "degraded", "1 of 3 voters"),
+        ({"disk_latency": slow, "commit_latency": slow}, Cause.SLOW_DISK, "healthy", "0.7 s"),
+        ({"commit_latency": slow}, Cause.LATENCY, "healthy", "0.7 s"),
+        ({"mismatches": ("too old",)}, Cause.MEMBER_REFUSED, "healthy", "too old"),
+        ({"connected_clients": (client,)}, Cause.CREDENTIALS, "healthy", "expire in 3 days"),
+    ]:
+        store = replace(healthy, **changes)
+        panel = summarize_store(store)
+        assert (causes(store), panel.verdict) == ([cause], verdict)
+        assert text in (shown := " ".join(format_panel(panel)))
+        assert shown.isprintable()
+
+
+def test_latency_summary_forgets_but_its_histogram_does_not() -> None:
+    meter = LatencyMeter()
+    for start, end in ((0, 20), (90, 90.25), (91, 91.5), (92, 93)):
+        meter.started_at = start
+        meter.stop(end)
+    meter.started_at = 97
+    summary = meter.summarize(100)
+    assert (summary.median_seconds, summary.max_seconds, summary.pending_seconds) == (0.5, 1, 3)
+    assert (summary.buckets[-6:], summary.total_seconds) == ((1, 1, 1, 0, 0, 1), 21.75)
+
+
+def test_every_field_is_documented_and_every_wait_exported() -> None:
+    page = Path(__file__).resolve().parents[2] / "docs" / "reference" / "store-status.md"
+    documented = set(re.findall(r"`(\w+)`", page.read_text()))
+    assert not {each.name for each in fields(Overview)} - documented
+    assert set(WAIT_KINDS) == set(get_args(get_type_hints(StoreWait)["kind"]))

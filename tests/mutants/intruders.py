@@ -1,0 +1,75 @@
+"""Mutants of the rules for clusters that meet, each with the kind of intruder that exposes it."""
+
+from typing import Final
+
+from tests.mutants.mutant import Mutant
+from unisono.replicated._log.protocol import planning, rivals, view_change
+from unisono.replicated._log.protocol.replica import ReplicaCore
+
+INTRUDERS: Final = {
+    Mutant(
+        "any-successor-supersedes",
+        "A restored member supersedes a running majority, as in release 0.2.0.",
+        view_change,
+        "_list_clusters",
+        "{*clusters}",
+        "{*clusters} - {c.predecessor for r in reports.values() for c in r.configurations"
+        " if c.cluster}",
+    ): "restored",
+    Mutant(
+        "any-view-expels",
+        "A view stops the members of all other clusters.",
+        rivals,
+        "find_bystanders",
+        "if report.cluster\n",
+        "if False\n",
+    ): "foreign",
+    Mutant(
+        "drill-replaces",
+        "A backup on fewer members stops a cluster that is restarting.",
+        rivals.Rival,
+        "_replaces",
+        "not is_drill and ",
+        "",
+    ): "restored",
+    Mutant(
+        "old-members-return",
+        "A recovered cluster lets the members of its predecessor carry on.",
+        rivals.Rival,
+        "_replaces",
+        "return not is_drill",
+        "return False",
+    ): "recovery",
+    Mutant(
+        "restarts-erase-seniority",
+        "After a rolling restart, a cluster passes for one that has been replaced.",
+        ReplicaCore,
+        "_note_service",
+        "now_us, inherited_us",
+        "now_us, now_us",
+    ): "forced",
+    Mutant(
+        "foreign-level-stops",
+        "A member stops because another cluster has another format level.",
+        ReplicaCore,
+        "_refuse_incompatible",
+        "find_incompatible(kin,",
+        "find_incompatible(reports,",
+    ): "level",
+    Mutant(
+        "copies-outrank",
+        "Copies that have continued by themselves displace their originals.",
+        view_change,
+        "_prefer_originals",
+        "find_offshoots(reports, cluster)",
+        "{}",
+    ): "copies",
+    Mutant(
+        "clone-outranks",
+        "The clone of an only voter displaces it.",
+        planning,
+        "find_rejected",
+        "len(configuration.current_ids) == 1",
+        "False",
+    ): "clone",
+}
