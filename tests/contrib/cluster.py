@@ -55,7 +55,7 @@ def members(size: int, *, is_durable: bool = False) -> Iterator[Cluster]:
         try:
             for number in range(size):
                 cluster.start(number)
-            issue = ["credentials", "test", "--key-file", cluster.key_file]
+            issue = ["auth", "credentials", "test", "--admin", "--key-file", cluster.key_file]
             subprocess.run([*_UNISONO, *issue, "--output", cluster.credentials], check=True)
             for address in cluster.sockets:
                 with blocking.connect(address) as client, blocking.timeout(90):
