@@ -9,6 +9,7 @@ from tests.mutants.mutant import Mutant
 from tests.simulation.replication.intruders import KINDS, IntruderRun, run_intruder_seed
 from tests.simulation.replication.pair_scenarios import start
 from tests.simulation.replication.plan import Action
+from tests.simulation.replication.run import run_seed as run_replication_seed
 from unisono.replicated._log.protocol.configuration import Authority
 from unisono.testing._simulator.checkers.checker import Violation
 
@@ -98,3 +99,8 @@ def test_survivor_of_two_voters_outlasts_a_drill_on_the_other(
 def test_campaign_finds_the_mutant(mutant: Mutant) -> None:
     with mutant.applied(), pytest.raises(Violation):
         run_seeds(INTRUDERS[mutant], 200)
+
+
+def test_member_stops_if_its_other_voters_have_joined_another_cluster() -> None:
+    """A spare has taken its place there, so it would wait for a majority forever."""
+    run_replication_seed(916700727)

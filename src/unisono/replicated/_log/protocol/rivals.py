@@ -46,6 +46,9 @@ class Rival:
             return self._outlives(other)
         if self.configuration.predecessor == other.configuration.cluster and self._replaces(other):
             return True
+        is_minority = 2 * len(other.names) < len(other.places)
+        if is_minority and other.places <= self.names | other.names:
+            return True  # all the voters that it waits for have joined this cluster
         # A minority of this cluster's own members has been given the wrong data.
         return other.names <= self.places and len(other.names) < len(self.names)
 
