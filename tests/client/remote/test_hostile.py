@@ -345,7 +345,9 @@ def test_clients_cannot_grow_a_class_without_bound(
 @beside_a_good_client
 async def test_requests_for_images_are_charged(scene: Scene) -> None:
     size = scene.gateway.member.catalog.objects[b"work"].charged_bytes
-    scene.patch.setattr(limits, "IMAGE_SECONDS_PER_BYTE", 0.1 / size)
+    scene.patch.setattr(
+        limits, "IMAGE_SECONDS_PER_BYTE", 0.1 / (size + limits.IMAGE_OVERHEAD_BYTES)
+    )
     (rogue := await Rogue.connect()).submit(*[RequestImage(b"work", -1)] * 40)
     await asyncio.sleep(4)
     assert 0 < len(rogue.answers) <= 4 * limits.CONNECTION_SHARE.rate / 0.1 + 8

@@ -58,9 +58,7 @@ async def find_host(
                 handle = await hosts.require(query.name, class_name)
             except Exception as cause:
                 if creates and isinstance(cause, ObjectDeleted):
-                    await asyncio.sleep(
-                        0
-                    )  # the attempt that has failed is still being cleared away
+                    await asyncio.sleep(0)  # the failed attempt is still being cleared away
                     continue
                 if isinstance(cause, UnisonoError) or query.name not in hosts.failures:
                     raise
@@ -140,7 +138,7 @@ def check_write(query: Query, write: Write) -> None:
                 _check_program(operation.program)
             elif type(operation) is RequestImage and query.name in query.catalog.objects:
                 size = query.catalog.objects[query.name].charged_bytes
-                query.charge(size * limits.IMAGE_SECONDS_PER_BYTE)
+                query.charge((size + limits.IMAGE_OVERHEAD_BYTES) * limits.IMAGE_SECONDS_PER_BYTE)
         case [[label, _, _], *_] if query.name:
             if query.member.hosts.find(query.name) is None:  # it has failed, or is gone
                 class_name, _ = split_label(label)
