@@ -7,6 +7,7 @@ from tests.mutants.mutant import Mutant
 from tests.mutants.reload import FROZEN_TIE_BREAKER
 from tests.mutants.test_lease_mutants import CASES as LEASE_CASES
 from unisono._engine.net.health.exclusions import Exclusions
+from unisono._engine.net.health.selection import Selection
 from unisono.testing._simulator.checkers import Violation
 
 OPEN_GATE = next(mutant for mutant, _ in LEASE_CASES if mutant.name == "gate-is-open")
@@ -18,11 +19,20 @@ NO_STANDBY = Mutant(
     "selection.electorate.is_majority(self.members)",
     "False",
 )
+FICKLE = Mutant(
+    "restarted-node-displaces-its-standby",
+    "A member that restarts is preferred to the node for which the ring is already waiting.",
+    Selection,
+    "_weights",
+    "rejections[node] * _PER_REJECTION",
+    "0",
+)
 each_case = pytest.mark.parametrize(
     ("mutant", "seed", "checker"),
     [
         pytest.param(OPEN_GATE, 245, "two quorate sides", id="lossy-card-dies"),
         pytest.param(NO_STANDBY, 66, "entitled quorum", id="end-of-dead-pair-stops"),
+        pytest.param(FICKLE, 916700266, "entitled quorum", id="end-of-dead-pair-restarts"),
         pytest.param(FROZEN_TIE_BREAKER, 42, "entitled quorum", id="third-node-is-removed"),
     ],
 )

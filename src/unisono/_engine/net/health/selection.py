@@ -25,10 +25,11 @@ from unisono._engine.net.health.reports import (
 
 _COMPLAINTS: Final = UNRESPONSIVE | DEGRADED
 # The criteria for ranking cliques are digits of one additive weight, the most significant first.
-_PER_INCUMBENT_FIRST: Final = 1 << 104
-_PER_VOTE: Final = 1 << 56
-_PER_NODE: Final = 1 << 40
-_PER_INCUMBENT: Final = 1 << 24
+_PER_INCUMBENT_FIRST: Final = 1 << 128
+_PER_VOTE: Final = 1 << 80
+_PER_NODE: Final = 1 << 64
+_PER_INCUMBENT: Final = 1 << 48
+_PER_REJECTION: Final = 1 << 24
 
 
 class Selection:
@@ -241,16 +242,29 @@ class Selection:
         return node in self.degraded, node
 
     def _weights(self, per_incumbent: int = _PER_INCUMBENT) -> dict[NodeId, int]:
-        """Rank nodes by votes, then incumbents first, then by how few complaints involve them."""
+        """Rank nodes by votes, then incumbents first, then by fewest rejections and complaints."""
         outsiders = self._outsiders()
-        complaints = self._pairs(_COMPLAINTS)
+        rejections, complaints = self._count_rejections(), self._pairs(_COMPLAINTS)
         return {
             node: self.electorate.votes[node] * _PER_VOTE
             + _PER_NODE
             + (node not in outsiders) * per_incumbent
+            - rejections[node] * _PER_REJECTION
             - len(complaints[node])
             for node in self.live
         }
+
+    def _count_rejections(self) -> Counter[NodeId]:
+        """Count how many nodes exclude each node although they can communicate with it.
+
+        This upholds the choice of one end of a broken pair while no ring has a quorum. The ring
+        that is forming has already declared the other end failed, and cannot switch back to it.
+        """
+        return Counter(
+            node
+            for author, report in self._reports.items()
+            for node in report.excluded - self.broken[author]
+        )
 
 
 def _find_live(
