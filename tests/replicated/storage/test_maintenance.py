@@ -2,8 +2,8 @@
 
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 import pytest
 from msgspec.structs import replace
@@ -223,12 +223,15 @@ def test_root_leaves_files_to_the_service_user(tmp_path: Path, command: str) -> 
     if command == "salvage":
         (data / "main.witness").unlink()
     for path in [*data.iterdir(), *([] if "root's" in command else [data])]:
-        os.chown(path, 1234, 5678)
+        os.chown(path, 1234, 1234)
+    if "root's" in command:  # a volume that is open to the member's group
+        os.chown(data, 0, 1234)
+        data.chmod(0o770)
     if command == "restore":
         restore(tmp_path / "backup", data)
     else:
         force_new_cluster(data, salvage=command == "salvage")
-    assert {(each.stat().st_uid, each.stat().st_gid) for each in data.rglob("*")} == {(1234, 5678)}
+    assert {(each.stat().st_uid, each.stat().st_gid) for each in data.rglob("*")} == {(1234, 1234)}
 
 
 @pytest.mark.root
@@ -248,46 +251,37 @@ def test_root_restores_into_a_new_directory_for_a_user(tmp_path: Path, owner: st
 
 
 @pytest.mark.root
-def test_root_does_not_follow_the_service_users_links(tmp_path: Path) -> None:
-    create(data := tmp_path / "data")
-    os.chown(data, 1234, 5678)
-    (victim := tmp_path / "victim").write_text("intact")
-    (data / "main.hard").hardlink_to(victim)
-    (data / "main.journal").unlink()
-    (data / "main.journal").symlink_to(victim)
-    with pytest.raises(StorageError, match="symbolic link"):
-        force_new_cluster(data)
-    assert (victim.stat().st_uid, victim.read_text()) == (0, "intact")
-
-
-@pytest.mark.root
-@pytest.mark.parametrize("name", ["main.witness", "main.db"])
-def test_root_does_not_salvage_through_a_link(tmp_path: Path, name: str) -> None:
-    create(data := tmp_path / "data")
-    os.chown(data, 1234, 5678)
-    (data / name).symlink_to(victim := (data / name).rename(tmp_path / "victim"))
-    before = victim.read_bytes()
-    with pytest.raises(StorageError, match="symbolic link"):
-        force_new_cluster(data, salvage=True)
-    assert victim.read_bytes() == before
-
-
-@pytest.mark.root
-def test_root_keeps_a_file_whose_link_is_removed_once_it_is_open(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("name", ["main.witness", "main.db", "main.journal"])
+@pytest.mark.parametrize("link", [os.symlink, os.link])
+def test_root_does_not_write_through_a_link_that_appears_meanwhile(
+    tmp_path: Path, name: str, link: Callable[[Path, Path], None]
 ) -> None:
     create(data := tmp_path / "data")
-    os.chown(data, 1234, 5678)
-    (victim := tmp_path / "victim").touch()
-    (data / "main.hard").hardlink_to(victim)
-    real_open = os.open
+    for path in [data, *data.iterdir()]:
+        os.chown(path, 1234, 5678)
+    (victim := tmp_path / "victim").write_bytes(before := (data / name).read_bytes())
+    victim.chmod(0o600)
+    link(victim, spare := data / "spare")
 
-    def open_and_unlink(path: str, *arguments: Any, **options: Any) -> int:
-        descriptor = real_open(path, *arguments, **options)
-        if path == "main.hard":
-            (data / path).unlink()
-        return descriptor
+    def swap(done: int, total: int) -> None:
+        if done == total and spare.exists():
+            spare.replace(data / name)
 
-    monkeypatch.setattr(os, "open", open_and_unlink)
-    force_new_cluster(data)
-    assert victim.stat().st_uid == 0
+    with suppress(StorageError):
+        force_new_cluster(data, swap, salvage=True)
+    assert not spare.exists()
+    assert (victim.stat().st_uid, victim.read_bytes()) == (0, before)
+    victim.write_text("the thread is root again")
+
+
+@pytest.mark.root
+def test_root_does_not_restore_through_a_users_link(tmp_path: Path) -> None:
+    create(tmp_path / "old")
+    backup(tmp_path / "old", file := tmp_path / "backup")
+    (victim := tmp_path / "victim").mkdir()
+    (home := tmp_path / "home").mkdir()
+    (home / "link").symlink_to(victim)
+    os.chown(home, 1234, 5678)
+    with pytest.raises(StorageError, match="owned by uid 1234"):
+        restore(file, home / "link/data", owner="1234")
+    assert not any(victim.iterdir())

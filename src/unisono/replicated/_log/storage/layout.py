@@ -185,13 +185,11 @@ def _in_use(directory: Path) -> StorageError:
     )
 
 
-def check_directory(directory: Path, *, owner: int = 0, on_behalf: bool = False) -> None:
+def check_directory(directory: Path, *, owner: int = 0) -> None:
     """Raise StorageError if another user controls the directory, a parent or one of our files."""
     try:
         with suppress(FileNotFoundError):
-            check_path(
-                directory, Role.DIRECTORY, entries=_OWN_FILES, owner=owner, on_behalf=on_behalf
-            )
+            check_path(directory, Role.DIRECTORY, entries=_OWN_FILES, owner=owner)
     except UntrustedPath as error:  # no cause, because a restart does not cure this
         raise StorageError(f"cannot trust the data directory {directory}: {error}") from None
 
@@ -231,52 +229,3 @@ def lock_directory(directory: Path) -> Iterator[int]:
             if not existed and is_open_at(lock.descriptor, path):
                 with suppress(OSError):
                     path.unlink()
-
-
-@contextmanager
-def lock_for_maintenance(directory: Path, *, is_new: bool = False) -> Iterator[None]:
-    """Check and lock a data directory. Leave the files that root creates to the member's user.
-
-    That is the owner of the directory or, if that is root, of the main database.
-    """
-    owner, database = directory.stat(), LogFiles(directory).database
-    if not owner.st_uid and exists(database):
-        owner = database.lstat()
-    is_for_user = bool(owner.st_uid) and os.geteuid() == 0
-    # Any user can prepare an empty directory in /tmp, and wait for a backup to be restored into it.
-    check_directory(
-        directory, owner=owner.st_uid if is_for_user and not is_new else 0, on_behalf=True
-    )
-    with lock_directory(directory) as descriptor:
-        if is_for_user:
-            _give_away(LOCK_NAME, descriptor, owner)
-            _refuse_links(directory)
-        try:
-            yield
-        finally:
-            for name in os.listdir(descriptor) if is_for_user else ():  # noqa: PTH208  # a descriptor
-                if name.startswith((f"{MAIN_STEM}.", "object-", RESTORE_MARKER)):
-                    _give_away(name, descriptor, owner)
-
-
-def _refuse_links(directory: Path) -> None:
-    """SQLite would follow a link, and let root change a store that is not the user's."""
-    for path in chain.from_iterable(map(directory.glob, _OWN_FILES)):
-        if path.is_symlink():
-            raise StorageError(f"{path} is a symbolic link: run this as the member's user")
-
-
-def _give_away(name: str, directory: int, owner: os.stat_result) -> None:
-    """Change the owner of one of root's files, unless it is a link that may lead elsewhere."""
-    status = os.lstat(name, dir_fd=directory)
-    is_hard_link = status.st_nlink != 1 and not stat.S_ISDIR(status.st_mode)
-    if status.st_uid or stat.S_ISLNK(status.st_mode) or is_hard_link:
-        return
-    descriptor = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=directory)
-    try:
-        opened = os.fstat(descriptor)  # the user may be adding and removing links meanwhile
-        if os.path.samestat(status, opened) and status.st_nlink == opened.st_nlink:
-            os.fchown(descriptor, owner.st_uid, owner.st_gid)
-            os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

@@ -39,14 +39,13 @@ from unisono.replicated._log.protocol.storage import (
 )
 from unisono.replicated._log.protocol.view_change import MERGEABLE_CLUSTER
 from unisono.replicated._log.storage.backup_file import read_backup_file, write_backup_file
-from unisono.replicated._log.storage.layout import (
-    LOCK_NAME,
-    RESTORE_MARKER,
-    LogFiles,
+from unisono.replicated._log.storage.layout import RESTORE_MARKER, LogFiles
+from unisono.replicated._log.storage.log_store import LogStore
+from unisono.replicated._log.storage.ownership import (
+    check_is_empty,
+    create_for,
     lock_for_maintenance,
 )
-from unisono.replicated._log.storage.log_store import LogStore
-from unisono.replicated._log.storage.ownership import create_for
 from unisono.replicated._log.storage.reader import read_directory, read_verified_prefix
 from unisono.replicated._log.storage.records import Progress, cut_into_batches, storage_errors
 from unisono.replicated._log.storage.verification import StoredLog
@@ -203,10 +202,10 @@ def restore(
         logs = read_backup_file(file, progress)
     for contents in filter(_is_main, logs.values()):
         _check_level(contents, file)
-    with storage_errors("restore into", data_dir), create_for(data_dir, owner):
-        with lock_for_maintenance(data_dir, is_new=True):
-            if any(path.name not in {"lost+found", LOCK_NAME} for path in data_dir.iterdir()):
-                raise StorageError(f"{data_dir} is not empty: restore into a new directory")
+    with storage_errors("restore into", data_dir):
+        create_for(data_dir, owner)
+        with lock_for_maintenance(data_dir):
+            check_is_empty(data_dir)
             marker = data_dir / RESTORE_MARKER
             write_atomically(marker, b"", mode=0o600)
             for name, contents in logs.items():
