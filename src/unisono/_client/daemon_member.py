@@ -12,7 +12,7 @@ from unisono._client.discovery import find_instance, member_socket
 from unisono._client.url import Url
 from unisono.replicated._client.member_options import DEFAULT_NAMESPACE, IDLE_SECONDS
 from unisono.replicated._client.shared.directory import list_member_directories
-from unisono.replicated._client.shared.launcher import Launcher
+from unisono.replicated._client.shared.launcher import LOG, Launcher
 from unisono.replicated._client.shared.settings import KEY_VARIABLE, Settings
 
 SYSTEM_KEY_FILE: Final = Path("/etc/unisono-member.key")
@@ -35,6 +35,22 @@ class DaemonMember:
         self._socket = member_socket(self._instance, url.namespace or DEFAULT_NAMESPACE)
         self._is_supervised = False
         self._launcher: Launcher | None = None
+        self._has_objects = self._has_warned = False
+
+    def on_open(self) -> None:
+        """Note that the client uses objects, and not only locks and groups."""
+        self._has_objects = True
+        self._warn_of_loss()
+
+    def _warn_of_loss(self) -> None:
+        is_temporary = self._launcher is not None and not self._is_supervised
+        if self._has_objects and is_temporary and not self._has_warned:
+            self._has_warned = True
+            LOG.warning(
+                "This host has no permanent member, so objects are lost %g s after the last client "
+                "exits: run `unisono member --daemon --data-dir DIR` on each node to keep them",
+                IDLE_SECONDS,
+            )
 
     def find(self) -> str:
         """Return the address to dial. Raises the same errors as `Launcher.find`."""
@@ -42,6 +58,7 @@ class DaemonMember:
         self._is_supervised = self._is_supervised or os.access(self._socket, os.F_OK)
         if not self._is_supervised:
             self._launcher = self._launcher or Launcher(self._describe(), self._instance)
+            self._warn_of_loss()
             if self._url.start:
                 return self._launcher.find()
             if self._launcher.is_listening():

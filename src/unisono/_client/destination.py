@@ -26,6 +26,8 @@ class Destination(NamedTuple):
     find: Callable[[], str] | None = None
     daemon: Url | None = None
     on_session: Callable[[Any], object] = lambda _session: None
+    on_open: Callable[[], object] = lambda: None
+    """Called when the application opens an object."""
 
     @property
     def is_embedded(self) -> bool:

@@ -53,10 +53,28 @@ def test_first_use_starts_one_sealed_member(
     assert len(list_members(instance)) == 1
 
 
-def test_supervised_member_is_not_replaced_while_it_restarts(tmp_path: Path) -> None:
+@pytest.mark.long
+def test_objects_on_a_temporary_member_cause_one_warning(
+    instance: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    with blocking.connect(instance, timeout=100) as cluster, cluster.lock("only"):
+        assert "objects are lost" not in caplog.text
+        cluster.open("a", blocking.Counter)
+        cluster.open("b", blocking.Counter)
+    assert caplog.text.count("objects are lost") == 1
+    with blocking.connect(instance, timeout=100) as cluster:
+        cluster.open("a", blocking.Counter).add()
+    assert caplog.text.count("objects are lost") == 2
+
+
+def test_supervised_member_is_not_replaced_while_it_restarts(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     member, socket = DaemonMember(Url(instance=str(tmp_path))), tmp_path / "member.sock"
     socket.touch()
+    member.on_open()
     assert member.find() == f"unix:{socket}"
     socket.unlink()
     assert member.find() == f"unix:{socket}"
     assert not os.listdir(tmp_path)
+    assert not caplog.text

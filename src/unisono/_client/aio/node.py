@@ -140,8 +140,11 @@ class Node:
     # -- only with an event loop -------------------------------------------------------------------
 
     async def _cluster_name(self) -> str:
-        """Return the name of the cluster, or an empty string if it is unknown."""
-        return "" if self.protocol == "qb" else str((await self.status()).get("cluster_name", ""))
+        """Return the name that clients must find at every member.
+
+        On a daemon it is empty, because the members on a mixed ring's Corosync nodes have none.
+        """
+        return ""
 
     async def _member_name(self) -> str:
         """Return the name under which replicas on this node appear in the list of voters."""

@@ -123,6 +123,7 @@ class Cluster:
             Diverged: If the replay fails as described above.
         """
         handle: T
+        self._route.destination.on_open()
         if (builtin := _find_builtin(kind)) is not None:
             _check_subclass(builtin)
             handle = builtin(self._session, name, _find_type_arguments(kind))
@@ -186,6 +187,7 @@ class Cluster:
             Diverged: If the replay fails as described above.
         """
         if writes != "majority" or _find_builtin(kind) is None:
+            self._route.destination.on_open()
             return self._route.open_mirror(
                 name, kind, max_staleness=max_staleness, writes=writes, verify_replay=verify_replay
             )

@@ -43,7 +43,8 @@ def connect(
     * `daemon:[INSTANCE]` is the local daemon, by default that of `UNISONO_INSTANCE` or else the
       system-wide one. It also offers process groups. Objects and locks come from `unisono member
       --daemon`. If the host has no such member, their first use starts one that keeps its data in
-      memory, and exits a minute after the last client on any node.
+      memory, and exits a minute after the last client on any node. That member is meant for
+      locks: opening an object on it logs a warning.
 
     Args:
         url: The cluster's URL, or the path of a daemon's instance directory. The default is the
@@ -85,7 +86,9 @@ def connect(
     node = Node(
         target.instance, protocol=target.protocol, reconnect=target.reconnect, timeout=seconds
     )
-    return Cluster(Route(to._replace(find=DaemonMember(target).find, daemon=target), node))
+    member = DaemonMember(target)
+    to = to._replace(find=member.find, daemon=target, on_open=member.on_open)
+    return Cluster(Route(to, node))
 
 
 def shared(
