@@ -195,16 +195,16 @@ class _Walk:
             )
 
     def _check_secret(self, path: Path, status: os.stat_result) -> None:
-        is_read_only, group = _is_read_only(path), status.st_gid
+        is_mounted, group = is_read_only(path), status.st_gid
         forbidden = stat.S_IRWXG | stat.S_IRWXO
         # Root may share a secret with a group, as Kubernetes and systemd do. A root process needs
         # no such group, so it accepts only what fsGroup gives it.
-        if status.st_uid == 0 and (os.geteuid() or (is_read_only and group in os.getgroups())):
+        if status.st_uid == 0 and (os.geteuid() or (is_mounted and group in os.getgroups())):
             forbidden &= ~stat.S_IRGRP
         if group and group in self._groups:  # fsGroup gets access to all files of a volume
             forbidden = stat.S_IRWXO
         if status.st_mode & forbidden:
-            remedy = _SECRET_MOUNT_ADVICE if is_read_only else f"run chmod 0400 {_quote(path)}"
+            remedy = _SECRET_MOUNT_ADVICE if is_mounted else f"run chmod 0400 {_quote(path)}"
             mode = stat.S_IMODE(status.st_mode)
             raise UntrustedPath(f"{path} is accessible to other users (mode {mode:04o}): {remedy}")
         if status.st_uid not in {0, os.geteuid()}:
@@ -296,7 +296,8 @@ def _is_volume(path: Path) -> bool:
     return str(path) not in _PUBLIC and path.is_dir() and [escaped] in mounts
 
 
-def _is_read_only(path: Path) -> bool:
+def is_read_only(path: Path) -> bool:
+    """Return True if `path` is on a read-only mount, as a container's secrets are."""
     return bool(os.statvfs(path).f_flag & os.ST_RDONLY)
 
 

@@ -7,6 +7,7 @@ import socket
 import ssl
 import subprocess
 import sys
+import tempfile
 from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager, suppress
 from datetime import UTC, datetime
@@ -298,6 +299,18 @@ async def test_mistakes_are_explained(site: Site) -> None:
     async with unisono.embedded("shop") as node:
         with pytest.raises(UsageError, match="requires a key"):
             await node.admin.serve(site.address).__aenter__()
+
+
+async def test_credentials_that_everyone_can_read_are_refused(site: Site) -> None:
+    with tempfile.TemporaryDirectory(dir="/tmp") as directory:
+        (copy := Path(directory) / "web.pem").write_bytes(site.pem.read_bytes())
+        copy.chmod(0o644)
+        async with unisono.embedded("shop", key=KEY) as node, node.admin.serve(site.address):
+            async with site.client(credentials=copy) as client:
+                await client.ready(60)
+            copy.parent.chmod(0o755)
+            with pytest.raises(ConfigError, match="chmod 0400"):
+                await site.client(credentials=copy).__aenter__()
 
 
 def test_blocking_node_serves_clients(site: Site) -> None:

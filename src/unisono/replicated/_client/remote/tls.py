@@ -21,8 +21,10 @@ from unisono._base.errors import ConfigError, PermissionDenied, UsageError
 from unisono._base.limits import KIB
 from unisono._os.trusted_path import (
     Role,
+    UntrustedPath,
     check_path,
     explain_distrust,
+    is_read_only,
 )
 from unisono.replicated._client.remote.channel import Rejected
 
@@ -219,9 +221,11 @@ def load_credentials(path: str | os.PathLike[str]) -> ssl.SSLContext:
 
 def _check_credentials(path: Path) -> None:
     check_path(path, Role.FILE, on_behalf=True)
-    # Docker and Kubernetes mount secrets like this by default, so it is not an error.
     if path.stat().st_mode & stat.S_IROTH and (problem := explain_distrust(path, Role.SECRET)):
-        _warn_once(problem)
+        parents = {*path.absolute().parents, *path.resolve().parents}
+        if all(each.stat().st_mode & stat.S_IXOTH for each in parents) and not is_read_only(path):
+            raise UntrustedPath(problem)
+        _warn_once(problem)  # Docker and Kubernetes mount secrets like this by default
 
 
 @lru_cache(maxsize=16)
