@@ -216,7 +216,9 @@ def _format_error(response: KeyringResponse) -> str:
     if response.error is CsError.NOT_SUPPORTED and not response.body:
         return (
             "this daemon does not use transport ust (totem.transport); with knet, write the new "
-            "key file on all nodes, then run `unisono admin reload`"
+            "key file on all nodes, then run `unisono admin reload`. If members use that file "
+            "too, first copy the new key to FILE.next on all nodes, and keep the old one in "
+            "FILE.previous until their clients have new credentials"
         )
     text = str(response.body.get("text") or response.error.name)
     missing = response.body.get("missing")

@@ -62,3 +62,15 @@ async def test_new_member_may_receive_keys_before_it_has_data(tmp_path: Path) ->
     store = open_store(tmp_path / "data", b"unisono/default")
     await store.open()
     await store.close()
+
+
+def test_key_that_is_replaced_without_a_rotation_is_logged(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    keyring, (first, second, third) = Keyring(), (bytes([each]) * 256 for each in range(3))
+    keyring.update({"active": first})
+    keyring.update({"active": second, "previous": first})
+    keyring.update({"active": second})
+    assert not caplog.text
+    keyring.update({"active": third})
+    assert f"{keyring.identify(second)} was replaced" in caplog.text

@@ -92,7 +92,12 @@ class Keyring:
     def update(self, keys: Keys) -> None:
         """Replace the keys."""
         if keys != self.keys:
-            self.keys = keys
+            old, self.keys = self.keys.get("active"), keys
+            if old and old not in keys.values():
+                LOG.warning(
+                    "Key %s was replaced without a rotation, so its credentials are now refused",
+                    self.identify(old),
+                )
             for callback in self.on_change:
                 callback()
 
