@@ -29,7 +29,7 @@ def impersonate(uid: int, gid: int, directory: Path) -> Iterator[None]:
         # These calls report no errors, but return the current ID if the new one is invalid.
         if (_libc.setfsuid(-1) % 2**32, _libc.setfsgid(-1) % 2**32) != (uid, gid):
             raise PermissionError(errno.EPERM, f"cannot act for uid {uid}: run this as that user")
-        if not all(map(os.path.exists, (directory.absolute(), __file__, ctypes.__file__))):
+        if not all(map(os.path.exists, (str(directory.absolute()), __file__, ctypes.__file__))):
             _allow_reading()
         yield
     finally:

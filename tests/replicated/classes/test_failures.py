@@ -30,7 +30,7 @@ class Orders(Replicated):
     @command
     def place(self) -> int:
         self.ids.append(next(UNIQUE) if "random" in FAULTS else -1)
-        if "exit" in FAULTS:
+        if "exit" in FAULTS or f"exit in {id(self)}" in FAULTS:
             sys.exit(3)
         return len(self.ids)
 
@@ -77,6 +77,22 @@ def test_diverged_replicas_fail_and_are_rebuilt() -> None:
         await asyncio.sleep(3)
         assert not any(each.failures for each in hosts)
         assert len({tuple(each.find(b"orders").machine.object.ids) for each in hosts}) == 1
+
+    run(3, scenario)
+
+
+def test_exception_on_one_member_is_not_reported_as_the_outcome() -> None:
+    async def scenario(orders: Orders, *nodes: unisono.Cluster) -> None:
+        await pin(*nodes)
+        FAULTS.add("exit")
+        errors = await asyncio.gather(*(orders.place() for _ in range(50)), return_exceptions=True)
+        assert {*map(type, errors)} == {RuntimeError}
+        FAULTS.clear()
+        replica = await nodes[0]._member.hosts.require(b"orders", "")
+        FAULTS.add(f"exit in {id(replica.machine.object)}")
+        with pytest.raises(Diverged):
+            await orders.place()
+        assert await orders.size() == 1
 
     run(3, scenario)
 

@@ -364,6 +364,12 @@ class Handle(Generic[S]):
         assert self._target is not None
         return self._target.state.verified >= self._target.state.written
 
+    @property
+    def may_be_outvoted(self) -> bool:
+        """Whether other holders have yet to confirm the effects of some commands."""
+        assert self._target is not None
+        return len(self._target.state.holders) > 1 and not self.is_verified
+
     def can_redeem(self, ticket: Ticket) -> bool:
         """Return True if the replica is healthy and has executed a call."""
         catalog = self.session.catalog

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
+from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any, Final
 
 from unisono._base.errors import CsError, Unavailable, UnisonoError
@@ -57,14 +58,21 @@ class HostedResults:
             self._peer.reply(write.id, outcome)
             return
         handle = self._peer.host.member.hosts.find(write.name)
-        if (results := self._unsent.pop(ticket, results)) is not None:
-            self._send_part(write, ticket, results)
+        if (unsent := self._unsent.pop(ticket, None)) is not None:
+            self._send_part(write, ticket, unsent)
+        elif results is not None:
+            self._answer(write, ticket, results, handle)
         elif handle is not None and handle.can_redeem(ticket):
             self._redeem(write, ticket, handle)
-        elif len(self._waiting) < wire.WRITE_WINDOW:
-            self._waiting.add(task := asyncio.create_task(self._wait_for_host(write, ticket)))
+        else:
+            self._defer(self._wait_for_host(write, ticket))
+
+    def _defer(self, answer: Coroutine[Any, Any, None]) -> None:
+        if len(self._waiting) < wire.WRITE_WINDOW:
+            self._waiting.add(task := asyncio.create_task(answer))
             task.add_done_callback(self._waiting.discard)
         else:
+            answer.close()
             self._peer.refuse(CsError.TRY_AGAIN, "too many writes are waiting for their host")
 
     async def _wait_for_host(self, write: wire.Write, ticket: Ticket) -> None:
@@ -88,7 +96,29 @@ class HostedResults:
         except UnisonoError as error:
             self._fail(write, error)
         else:
-            self._send_part(write, ticket, results or [])
+            self._answer(write, ticket, results or [], handle)
+
+    def _answer(
+        self, write: wire.Write, ticket: Ticket, results: list[Any], handle: Handle[Any] | None
+    ) -> None:
+        """Send results, but an exception only once the other hosts have raised it too.
+
+        It promises that nothing has changed, yet may have a local cause, such as a missing module.
+        """
+        if handle and outcomes.Failure in map(type, results) and handle.may_be_outvoted:
+            self._defer(self._answer_when_verified(write, ticket, results, handle))
+        else:
+            self._send_part(write, ticket, results)
+
+    async def _answer_when_verified(
+        self, write: wire.Write, ticket: Ticket, results: list[Any], handle: Handle[Any]
+    ) -> None:
+        try:
+            await handle.verify()
+        except UnisonoError as error:
+            self._fail(write, error)
+        else:
+            self._send_part(write, ticket, results)
 
     def _fail(self, write: wire.Write, error: Exception) -> None:
         self._peer.send(wire.Failed(write.id, outcomes.encode_error(describe_lost_result(error))))
