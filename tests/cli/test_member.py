@@ -326,6 +326,22 @@ def test_programs_become_clients_of_the_member_on_their_daemon(instance: Path) -
 
 
 @pytest.mark.long
+def test_stopped_member_is_missed_and_not_replaced(instance: Path, tmp_path: Path) -> None:
+    arguments = "--daemon", "--instance", instance, "--data-dir", tmp_path / "data"
+    with member(*arguments) as running:
+        assert command("set", "config", "a", "1", "--instance", instance).returncode == 0
+        running.process.terminate()
+        assert running.process.wait(60) == 0
+    assert "Cannot query the member" in command("status", "--instance", instance).stdout
+    with blocking.connect(instance, timeout=60) as client:
+        with pytest.raises(unisono.Unavailable):
+            client.ready(0.2)
+        assert not any(instance.glob("daemon-*"))
+        with member(*arguments):
+            assert client.open("config", Dict).get("a") == "1"
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("is_file", [True, False])
 def test_key_keeps_the_daemons_users_out_of_the_log(
     instance: Path, tmp_path: Path, is_file: bool

@@ -133,6 +133,8 @@ class _Service:
                 preload_metrics()
                 probe = stack.enter_context(closing(Listener(options.probe, is_public=True)))
             cluster = await stack.enter_async_context(self._cluster)
+            if options.daemon and options.data_dir and not options.private:
+                cluster._member.lasting_address = self._addresses[0]
             serving = cluster.admin.serve(
                 *self._addresses,
                 users=options.allow_user or (),

@@ -75,7 +75,8 @@ async def _listen_locally(
             bound = await asyncio.to_thread(Listener, address, mode=door.mode)
         except ListenError as error:
             raise ConfigError(f"cannot listen on {error}") from error
-        accepting = _Accepting(bound.socket, door.admit, bound.close)
+        release = bound.socket.close if address == gateway.member.lasting_address else bound.close
+        accepting = _Accepting(bound.socket, door.admit, release)
         stack.callback(accepting.close)
         if not number and gateway.member.data_dir is None:  # no client has been accepted yet
             stack.enter_context(gateway.member.expiry.record_horizon(Path(f"{path}.leases")))
