@@ -176,3 +176,15 @@ def test_credentials_from_a_key_in_base64(tmp_path: Path, monkeypatch: pytest.Mo
     monkeypatch.setenv("UNISONO_KEY", "base64:" + "AAAA" * 50)
     assert credentials.run(["web", "-o", str(tmp_path / "web.pem")]) == 0
     assert (tmp_path / "web.pem").read_bytes().endswith(Authority(bytes(150)).certificate)
+
+
+async def test_rotation_is_refused_beside_another_cluster(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    arguments = "install", "--generate", "--data-dir", tmp_path
+    async with unisono.embedded("shop", key=KEY, data_dir=tmp_path) as node:
+        await node.ready()
+        monkeypatch.setattr(type(node._member.driver), "mismatches", ("two is foreign",))
+        assert await run(*arguments) == 1
+        assert "two is foreign" in capsys.readouterr().err
+        assert await run(*arguments, "--force") == 0

@@ -190,7 +190,12 @@ def _plan(
 def _name_strangers(blocked: Blocked, reports: Reports, cluster: bytes) -> Blocked:
     kin = select_kin(reports, Rival(cluster, reports.values()).configuration)
     strangers = [describe_stranger(each) for key, each in reports.items() if key not in kin]
-    return blocked._replace(reason="; ".join((blocked.reason, *strangers)))
+    if not strangers:
+        return blocked
+    # The strangers show this reason too, so it must say whose it is.
+    names = ", ".join(sorted(reports[key].name for key in kin))
+    reason = f"in the cluster of {names}, {blocked.reason}"
+    return blocked._replace(reason="; ".join((reason, *strangers)))
 
 
 def _prefer_originals(

@@ -143,6 +143,9 @@ async def rotate(
         return {"text": await _check_removal(member, argument.hex(), seconds)}
     if keyring.rotate is None:
         return {"text": _ON_DAEMON if keyring.keys else "this member has no key: use --key-file"}
+    if (strangers := member.driver.mismatches) and not force:
+        text = "this would also change the keys of members that are left out (--force overrides):"
+        return {"text": "\n- ".join([text, *strangers])}
     if step == "generate":
         if keyring.file is None:
             text = "this member has no data directory and cannot write its key file, so a "
