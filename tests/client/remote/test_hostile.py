@@ -380,9 +380,10 @@ def test_costly_reads_get_a_share_of_the_loop(
         await visits.add()
         for _ in range(300):
             rogue.read("test", b"visits", method)
-        seconds = await time_of(keep_busy(visits, 100))
+        await keep_busy(visits, 10)  # work is free until the competitor has been noticed
+        before, seconds = len(rogue.answers), await time_of(keep_busy(visits, 100))
         rate = getattr(limits, f"{share}_SHARE").rate
-        assert 0.7 < len(rogue.answers) * 0.01 / (seconds * rate) < 1.3
+        assert 0.8 < (len(rogue.answers) - before) * 0.01 / (seconds * rate) < 1.2
 
     handler = queries.Handler(burn if method == "burn" else poll, True, Need.READ)
     monkeypatch.setitem(queries._HANDLERS, ("test", method), handler)
