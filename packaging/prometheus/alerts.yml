@@ -66,7 +66,9 @@ groups:
         annotations:
           summary: "The objects at {{ $labels.instance }} use over 90% of the quota."
       - alert: UnisonoObjectFailed
-        expr: unisono_store_objects_failed > 0
+        expr: >-
+          unisono_store_objects_failed > 0 or
+          sum without (event) (increase(unisono_store_events_total{event="object_failures"}[10m])) > 0
         for: 1m
         labels: {severity: critical}
         annotations:

@@ -155,10 +155,9 @@ def test_diverged_host_does_not_answer_until_it_is_rebuilt(classes: list[Any]) -
             await asyncio.sleep(1)
             await seats.book()
             await asyncio.sleep(0.02)  # the next regular ballot is not due yet
-            await seats.book(0)
-            with pytest.raises(Diverged):
-                await seats.count()
+            assert await seats.book(0) == 1
             assert await seats.count() == 1
+            assert 'event="object_failures"} 1' in await cluster.admin.metrics()
 
     sim.run(main(), hours=0.1)
 
@@ -362,3 +361,30 @@ def test_partly_answered_write_continues_on_a_new_connection(
         assert [*map(len, await asyncio.gather(*calls))] == [*range(20)]
 
     run(sim, scenario, classes=[Blobs], data_dir=tmp_path)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(3))
+def test_results_that_await_a_ballot_survive_restarts_and_deletion(
+    seed: int, tmp_path: Path
+) -> None:
+    sim = Cluster(3, seed=seed)
+
+    async def scenario(client: unisono.Cluster, _other: unisono.Cluster) -> None:
+        seats = await client.open("seats", Seats)
+        numbers: list[int] = []
+
+        async def book() -> None:
+            numbers.extend([await seats.book() for _ in range(10)])
+
+        for node in sim.nodes:
+            calls = asyncio.gather(book(), book())
+            await asyncio.sleep(0.003 * (seed + node))
+            await sim.stop_member(node)
+            await calls
+            sim.start_members(node)
+            await asyncio.sleep(1)
+        assert sorted(numbers) == [*range(1, 61)]
+        assert [*await asyncio.gather(seats.book(), client.delete("seats"))] == [61, True]
+
+    run(sim, scenario, classes=[Seats], data_dir=tmp_path)

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import unisono
-from unisono import Counter, Diverged, Replicated, Unavailable, UsageError, command, query
+from unisono import Counter, Replicated, Unavailable, UsageError, command, query
 from unisono.replicated._client.class_calls import Caller, create_proxy
 from unisono.replicated._server.hosts import RETRY_SECONDS_MAX
 from unisono.replicated._state.user_errors import contain
@@ -70,10 +70,10 @@ def test_diverged_replicas_fail_and_are_rebuilt() -> None:
         await pin(*nodes)
         hosts: list[Any] = [node._member.hosts for node in nodes]
         FAULTS.add("random")
-        with suppress(Diverged):
-            await orders.place()
+        assert await orders.place() == 1
         await asyncio.sleep(0.5)
-        assert sum("diverged" in each.failures.get(b"orders", "") for each in hosts) == 2
+        assert sum(each.failure_count for each in hosts) == 2
+        assert any("diverged" in each.failures.get(b"orders", "") for each in hosts)
         await asyncio.sleep(3)
         assert not any(each.failures for each in hosts)
         assert len({tuple(each.find(b"orders").machine.object.ids) for each in hosts}) == 1
@@ -81,20 +81,25 @@ def test_diverged_replicas_fail_and_are_rebuilt() -> None:
     run(3, scenario)
 
 
-def test_exception_on_one_member_is_not_reported_as_the_outcome() -> None:
+@pytest.mark.parametrize(("size", "broken"), [(2, [0]), (2, [1]), (3, [0]), (3, [1]), (3, [1, 2])])
+def test_callers_learn_the_true_outcome_of_a_command_that_fails_on_some_members(
+    size: int, broken: list[int]
+) -> None:
     async def scenario(orders: Orders, *nodes: unisono.Cluster) -> None:
         await pin(*nodes)
-        FAULTS.add("exit")
-        errors = await asyncio.gather(*(orders.place() for _ in range(50)), return_exceptions=True)
-        assert {*map(type, errors)} == {RuntimeError}
-        FAULTS.clear()
-        replica = await nodes[0]._member.hosts.require(b"orders", "")
-        FAULTS.add(f"exit in {id(replica.machine.object)}")
-        with pytest.raises(Diverged):
-            await orders.place()
-        assert await orders.size() == 1
+        placed = 0
+        for _ in range(3):
+            replicas = [await nodes[each]._member.hosts.require(b"orders", "") for each in broken]
+            FAULTS.update(f"exit in {id(each.machine.object)}" for each in replicas)
+            with suppress(RuntimeError):
+                assert await orders.place() == placed + 1
+                placed += 1
+            await asyncio.sleep(RETRY_SECONDS_MAX)
+            FAULTS.clear()
+            assert await orders.size() == placed
+        assert await orders.place() == placed + 1
 
-    run(3, scenario)
+    run(size, scenario)
 
 
 def test_exit_in_a_command_or_query_is_only_its_error() -> None:

@@ -87,6 +87,8 @@ def list_notes(store: Overview) -> Iterator[str]:
         yield "a key rotation is in progress; see `unisono auth keyring show`"
     if names := sorted({each.name for each in store.connected_clients if each.has_previous_key}):
         yield f"these clients still have credentials from the previous key: {', '.join(names)}"
+    if count := store.events.get("object_failures"):
+        yield f"running objects have diverged or failed {count} time(s); its log names the commands"
     if count := store.clients.get("denied_requests"):
         yield f"it has denied {count} request(s) for lack of permission; its log names the clients"
 

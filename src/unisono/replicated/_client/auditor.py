@@ -20,7 +20,7 @@ from unisono.replicated._state.leases import is_remote
 from unisono.replicated._state.operations import Vote, encode_operation
 
 VOTE_INTERVAL_SECONDS: Final = 0.1
-"""The minimum time between ballots, unless a reader is waiting for one."""
+"""The minimum time between ballots, unless a caller is waiting for one."""
 BALLOT_INTERVALS_MAX: Final = 10
 """How long a ballot waits for a holder that does not vote."""
 PUBLISH_DELAY_SECONDS: Final = 1.0
@@ -45,8 +45,6 @@ class Auditor:
         self._timer: asyncio.TimerHandle | None = None
         self._is_voting = False
         self._is_stopped = False
-        self._awaited = 0
-        """The highest position whose verdict a reader has asked for."""
         self._ballot_start = self._ballot_age = 0
         self._publisher: asyncio.Task[None] | None = None
         self._idle_timer: asyncio.TimerHandle | None = None
@@ -60,7 +58,7 @@ class Auditor:
             return
         if state.position > state.verified and not self._is_voting:
             is_due = bool(state.votes) or self._timer is None
-            if self._awaited > state.verified or (is_due and self._is_regular_voter):
+            if self._target.awaited > state.verified or (is_due and self._is_regular_voter):
                 self._vote()
         if self._publisher is None and self._should_publish and self._session.is_synced:
             self._publisher = self._loop.create_task(self._publish_when_due())
@@ -100,7 +98,7 @@ class Auditor:
     async def verify(self) -> None:
         """Wait for the verdict on all steps so far. Raises Diverged if it goes against us."""
         target = self._target
-        self._awaited = position = target.state.position
+        target.awaited = position = target.state.position
         self.poll()
         # The state of another partition, if it replaces this one, may have fewer steps.
         await self._wait_until(

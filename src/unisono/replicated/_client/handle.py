@@ -366,9 +366,8 @@ class Handle(Generic[S]):
 
     @property
     def may_be_outvoted(self) -> bool:
-        """Whether other holders have yet to confirm the effects of some commands."""
-        assert self._target is not None
-        return len(self._target.state.holders) > 1 and not self.is_verified
+        """Whether another member could still dispute the effects of some commands."""
+        return len(self.session.catalog.participants) > 1 and not self.is_verified
 
     def can_redeem(self, ticket: Ticket) -> bool:
         """Return True if the replica is healthy and has executed a call."""

@@ -51,6 +51,8 @@ class Hosts:
         self.failures: dict[bytes, str] = {}
         """Why each object has failed on this member, until it runs again or is deleted."""
         self.on_failures_changed: Callable[[], object] = bool
+        self.failure_count = 0
+        """How often a running object has failed, since a rebuild soon hides that."""
         self.unopenable: set[bytes] = set()
         """The failed objects that the last attempt could not open."""
         self._pinned: dict[bytes, bool] = {}
@@ -179,6 +181,7 @@ class Hosts:
     def _on_ended(self, name: bytes, opened: OpenObject, _task: object) -> None:
         self._watched.discard(opened)
         failure = opened.ready.result().failure
+        self.failure_count += failure is not None
         has_class = name in self._kept or opened.cls in self._classes.values()
         if failure and has_class and self._is_wanted(name) and self.find(name) is None:
             self._record_failure(name, failure)

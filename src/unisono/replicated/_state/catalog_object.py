@@ -63,6 +63,8 @@ class CatalogObject:
         """A machine that has replayed `history` while it was arriving in a state transfer."""
         self.charged_bytes = 0
         """The size with which the catalog has last counted this object."""
+        self.awaited = 0
+        """The highest position for whose verdict a caller is known to wait."""
         self.is_held = False
         """Whether its name is in `ObjectTable.held`."""
         self._uploads: dict[bytes, _Upload] = {}

@@ -127,6 +127,8 @@ def _run_calls(
     head = request.name, request.version, request.number, request.received
     batch = Batch(*head, request.time_ns, request.seed, _strip_class(state, request))
     position = state.position + 1
+    if request.kind == "hosted" and len(catalog.participants) > 1:
+        catalog.objects[request.name].awaited = position  # all hosts vote at once, in one commit
     catalog.execute(_create_entry(catalog, session, session.client), batch)
     if state.position < position:
         raise QuotaExceeded(QUOTA_MESSAGE)

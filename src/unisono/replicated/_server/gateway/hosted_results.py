@@ -9,9 +9,10 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections.abc import Coroutine
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from unisono._base.errors import CsError, Unavailable, UnisonoError
+from unisono._base.errors import CsError, ObjectDeleted, Unavailable, UnisonoError
 from unisono._base.limits import MIB
 from unisono.replicated._client.class_calls import (
     describe_lost_result,
@@ -101,11 +102,12 @@ class HostedResults:
     def _answer(
         self, write: wire.Write, ticket: Ticket, results: list[Any], handle: Handle[Any] | None
     ) -> None:
-        """Send results, but an exception only once the other hosts have raised it too.
+        """Send results once the hosts agree on them, as in Eve (Kapritsos et al., OSDI 2012).
 
-        It promises that nothing has changed, yet may have a local cause, such as a missing module.
+        A command may fail on only some members, for lack of a module perhaps. The losers of the
+        ballot then copy the winners' state, which would undo a write that they had acknowledged.
         """
-        if handle and outcomes.Failure in map(type, results) and handle.may_be_outvoted:
+        if handle and handle.may_be_outvoted:
             self._defer(self._answer_when_verified(write, ticket, results, handle))
         else:
             self._send_part(write, ticket, results)
@@ -114,9 +116,13 @@ class HostedResults:
         self, write: wire.Write, ticket: Ticket, results: list[Any], handle: Handle[Any]
     ) -> None:
         try:
-            await handle.verify()
+            with suppress(ObjectDeleted):  # nothing is left that could contradict the results
+                await handle.verify()
         except UnisonoError as error:
-            self._fail(write, error)
+            if handle.failure is None:  # the member is stopping, so another has to answer
+                self._peer.refuse(CsError.TRY_AGAIN, str(error))
+            else:  # the rebuilt replica has the results that count
+                await self._wait_for_host(write, ticket)
         else:
             self._send_part(write, ticket, results)
 

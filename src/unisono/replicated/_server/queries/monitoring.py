@@ -98,7 +98,7 @@ def summarize_member(member: Member, status: StoreStatus, query: Query | None = 
         locks=tuple(_list_locks(query)) if query else (),
         connected_clients=_list_clients(member),
         keys=dict(member.keyring.fingerprints),
-        events=dict(driver.core.counters),
+        events=dict(driver.core.counters) | {"object_failures": member.hosts.failure_count},
     )
 
 
