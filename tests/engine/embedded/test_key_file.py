@@ -60,7 +60,7 @@ def test_group_readable_key_is_accepted_only_if_owned_by_root(
     found = os.stat_result((stat.S_IFREG | mode, 1, 1, 1, owner, 0, 256, 0, 0, 0))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(os, "geteuid", lambda: user)
-        patch.setattr(trusted_path, "_is_read_only", lambda _: False)
+        patch.setattr(trusted_path, "is_read_only", lambda _: False)
         with (
             nullcontext()
             if is_good
@@ -78,7 +78,7 @@ def test_mounted_secret_is_accepted_with_fs_group_or_else_explained(
 
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     monkeypatch.setattr(os, "getgroups", lambda: [2000])
-    monkeypatch.setattr(trusted_path, "_is_read_only", lambda _: True)
+    monkeypatch.setattr(trusted_path, "is_read_only", lambda _: True)
     check(0o440, 2000)
     for mode, group in ((0o440, 3000), (0o644, 2000)):
         with pytest.raises(UntrustedPath, match="defaultMode: 0400"):

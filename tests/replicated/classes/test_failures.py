@@ -13,6 +13,7 @@ import pytest
 import unisono
 from unisono import Counter, Replicated, Unavailable, UsageError, command, query
 from unisono.replicated._client.class_calls import Caller, create_proxy
+from unisono.replicated._client.handle import Handle
 from unisono.replicated._server.hosts import RETRY_SECONDS_MAX
 from unisono.replicated._state.user_errors import contain
 from unisono.testing import Cluster
@@ -100,6 +101,33 @@ def test_callers_learn_the_true_outcome_of_a_command_that_fails_on_some_members(
         assert await orders.place() == placed + 1
 
     run(size, scenario)
+
+
+def test_replica_that_is_still_opening_gives_no_unverified_result(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def open_slowly(handle: Handle[Any], *, verify_replay: bool) -> Any:
+        monkeypatch.undo()
+        replica = await handle.open(verify_replay=verify_replay)
+        FAULTS.add(f"exit in {id(replica)}")
+        broken.append(replica)
+        await asyncio.sleep(1)
+        return replica
+
+    async def scenario(orders: Orders, first: unisono.Cluster, *others: unisono.Cluster) -> None:
+        await pin(*others)
+        monkeypatch.setattr(Handle, "open", open_slowly)
+        opening = asyncio.create_task(pin(first))
+        await asyncio.sleep(0.5)
+        assert broken
+        with suppress(unisono.Diverged):
+            assert await orders.place() == 1
+        await opening
+        await asyncio.sleep(3)
+        assert await orders.place() == 2
+
+    broken: list[object] = []
+    run(3, scenario)
 
 
 def test_exit_in_a_command_or_query_is_only_its_error() -> None:

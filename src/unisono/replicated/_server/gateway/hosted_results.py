@@ -58,10 +58,13 @@ class HostedResults:
         except (ValueError, TypeError, struct.error):  # the number was used for something else
             self._peer.reply(write.id, outcome)
             return
-        handle = self._peer.host.member.hosts.find(write.name)
+        member = self._peer.host.member
+        handle = member.hosts.find(write.name)
         if (unsent := self._unsent.pop(ticket, None)) is not None:
             self._send_part(write, ticket, unsent)
-        elif results is not None:
+        elif results is not None and write.name not in member.catalog.objects:
+            self._send_part(write, ticket, results)
+        elif results is not None and handle is not None:
             self._answer(write, ticket, results, handle)
         elif handle is not None and handle.can_redeem(ticket):
             self._redeem(write, ticket, handle)
@@ -100,14 +103,14 @@ class HostedResults:
             self._answer(write, ticket, results or [], handle)
 
     def _answer(
-        self, write: wire.Write, ticket: Ticket, results: list[Any], handle: Handle[Any] | None
+        self, write: wire.Write, ticket: Ticket, results: list[Any], handle: Handle[Any]
     ) -> None:
         """Send results once the hosts agree on them, as in Eve (Kapritsos et al., OSDI 2012).
 
         A command may fail on only some members, for lack of a module perhaps. The losers of the
         ballot then copy the winners' state, which would undo a write that they had acknowledged.
         """
-        if handle and handle.may_be_outvoted:
+        if handle.may_be_outvoted:
             self._defer(self._answer_when_verified(write, ticket, results, handle))
         else:
             self._send_part(write, ticket, results)
@@ -118,7 +121,7 @@ class HostedResults:
         try:
             with suppress(ObjectDeleted):  # nothing is left that could contradict the results
                 await handle.verify()
-        except UnisonoError as error:
+        except Exception as error:  # noqa: BLE001  # the class may have caused it
             if handle.failure is None:  # the member is stopping, so another has to answer
                 self._peer.refuse(CsError.TRY_AGAIN, str(error))
             else:  # the rebuilt replica has the results that count
