@@ -57,7 +57,7 @@ def _exchange(instance: Path | None, stop: int, report: int) -> int:
             received: list[bytes] = []
             while len(received) < BURST:
                 event = group.next(timeout=SECONDS_MAX)
-                if isinstance(event, unisono.Message):
+                if isinstance(event, unisono.Message) and event.sender.pid == os.getpid():
                     received.append(bytes(event.data))
             if received != sent:
                 raise AssertionError(f"lost or out of order at {number}")

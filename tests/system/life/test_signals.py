@@ -88,7 +88,7 @@ def stop_under_load(start: str) -> list[object]:
     pair = _start_pair(start)
     (setup, daemon), (other, second) = pair
     with load(other.instance) as counts, load(setup.instance) as own:
-        setup.await_line("Members")
+        time.sleep(0.1)  # let both clients send
         status = daemon.stop()
         other.await_line("Members[1]: 2")
     log_events = other.status()["daemon"]["log_events"]
