@@ -37,7 +37,7 @@ class Director:
         self._refused: set[int] = set()
         self._copied: set[int] = set()
         self._leaving: set[int] = set()
-        self._has_backup = self._has_wrong_clock = False
+        self._has_backup = self._has_wrong_clock = self._has_dropped_peers = False
         self._lost_at = dict.fromkeys(HOSTS, 0)
         """For each host, the last request that was submitted before it lost data."""
         self._served = dict.fromkeys(HOSTS, 0)
@@ -297,6 +297,7 @@ class Director:
         if step.action is Action.CHANGE_PEERS:
             yield from self._shut_down(model.peers, Action.STOP)
             model.peers ^= {*step.hosts}
+            self._has_dropped_peers |= bool(removed)
             for host in sorted(removed):
                 self._wipe(host)
         else:
@@ -361,9 +362,22 @@ class Director:
                 survivor = min(model.peers, key=lambda host: (host in model.impaired, host))
                 self._log(f"--- the operator forces a new cluster from {survivor}")
                 yield from self._start_over(survivor, Action.FORCE_NEW_CLUSTER)
+        elif self._has_dropped_peers and self._resumed_at:
+            yield from self._wipe_remnants()
         yield from self._expect_service(model.peers)
         yield IDLE_SECONDS
         model.proven |= self._running
+
+    def _wipe_remnants(self) -> Iterator[float]:
+        """Clear what is left of a cluster whose majority was dropped, once another has replaced it.
+
+        Such members rightly keep waiting, since their voters might return (decision 30).
+        """
+        for host in (yield from self._find_stuck(self.model.peers, REFUSAL_SECONDS)):
+            is_voter = any(host in voters for voters in self.model.voter_sets)
+            if self._served[host] < self._resumed_at and not is_voter:
+                yield from self._damage(host, Action.WIPE)
+                self._start(host)
 
     def _expect_service(
         self, hosts: Collection[int], seconds: float = SERVICE_SECONDS_MAX

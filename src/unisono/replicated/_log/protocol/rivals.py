@@ -40,14 +40,17 @@ class Rival:
         """When a quorum of them had."""
         self.created_us = _date(latest, best, now_us) if best else inf
 
-    def expels(self, other: "Rival") -> bool:
-        """Return True if the members of `other` must stop, given that this cluster can serve."""
+    def expels(self, other: "Rival", joining: Collection[str] = ()) -> bool:
+        """Return True if the members of `other` must stop, given that this cluster can serve.
+
+        `joining` names the empty members that this cluster is about to receive.
+        """
         if other.configuration.predecessor == self.configuration.cluster:
             return self._outlives(other)
         if self.configuration.predecessor == other.configuration.cluster and self._replaces(other):
             return True
         is_minority = 2 * len(other.names) < len(other.places)
-        if is_minority and other.places <= self.names | other.names:
+        if is_minority and other.places <= {*self.names, *joining, *other.names}:
             return True  # all the voters that it waits for have joined this cluster
         # A minority of this cluster's own members has been given the wrong data.
         return other.names <= self.places and len(other.names) < len(self.names)
@@ -97,12 +100,13 @@ def choose_cluster(viable: list[bytes], reports: Reports) -> bytes:
 def find_bystanders(reports: Reports, configuration: Configuration) -> tuple[ProcessId, ...]:
     """Return the members of other clusters that keep running beside a view of `configuration`."""
     ours = Rival(configuration.cluster, reports.values())
+    joining = [each.name for each in reports.values() if not each.cluster]
     return tuple(
         process
         for process, report in reports.items()
         if report.cluster
         and is_foreign(report, configuration)
-        and not ours.expels(Rival(report.cluster, reports.values()))
+        and not ours.expels(Rival(report.cluster, reports.values()), joining)
     )
 
 
