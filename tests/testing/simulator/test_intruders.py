@@ -101,6 +101,24 @@ def test_campaign_finds_the_mutant(mutant: Mutant) -> None:
         run_seeds(INTRUDERS[mutant], 200)
 
 
-def test_member_stops_if_its_other_voters_have_joined_another_cluster() -> None:
+@pytest.mark.parametrize("seed", [916700727, 980133317])
+def test_member_stops_if_its_other_voters_have_joined_another_cluster(seed: int) -> None:
     """A spare has taken its place there, so it would wait for a majority forever."""
-    run_replication_seed(916700727)
+    run_replication_seed(seed)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("size", [1, 2, 3])
+def test_copies_that_have_met_their_originals_never_continue_alone(
+    size: int, restarts: bool
+) -> None:
+    run, copies = IntruderRun(0, size), [*range(size + 1, 2 * size + 1)]
+    run.start(copies, run.prepare("copies", copies))
+    run.expect_service(copies)
+    run.stop(copies if restarts else ())
+    run.isolate(copies)
+    run.start(copies, size)
+    with pytest.raises(Violation, match="do not serve"):
+        run.expect_service(copies)
+    run.isolate(())
+    run.expect_service([*run.rightful, *copies])

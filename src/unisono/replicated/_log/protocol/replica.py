@@ -627,6 +627,8 @@ class ReplicaCore:
         state, window_bytes = self.state, self._tuning.window_bytes
         was_sole = is_sole(state.configurations, state.member)
         self.pair.on_view_entered(start.record, self._me, was_sole=was_sole)
+        if any(each.member == state.copy_of for each in start.record.participants):
+            state.copy_of = b""  # the original has not moved here, so this copy must not succeed it
         state.start_view(start.position, start.record)
         state.advance_commit(min(start.commit, start.position.index))
         self.view = view = ActiveView(
