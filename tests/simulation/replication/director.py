@@ -345,6 +345,8 @@ class Director:
             healthy = {host for host in self._running if self._sides[host] == side}
             healthy -= self._disturbed | self.model.foreign
             if self.model.must_serve(healthy):
+                if healthy != self.model.peers or self._has_dropped_peers:
+                    healthy -= {*filter(self._is_remnant, healthy)}
                 yield from self._expect_service(healthy, seconds)
 
     def _recover(self) -> Iterator[float]:
@@ -368,16 +370,19 @@ class Director:
         yield IDLE_SECONDS
         model.proven |= self._running
 
-    def _wipe_remnants(self) -> Iterator[float]:
-        """Clear what is left of a cluster whose majority was dropped, once another has replaced it.
+    def _is_remnant(self, host: int) -> bool:
+        """Return True if a member may still belong to a cluster that was lost and replaced.
 
-        Such members rightly keep waiting, since their voters might return (decision 30).
+        It rightly waits as long as some of that cluster's voters are out of sight (decision 30).
         """
-        for host in (yield from self._find_stuck(self.model.peers, REFUSAL_SECONDS)):
-            is_voter = any(host in voters for voters in self.model.voter_sets)
-            if self._served[host] < self._resumed_at and not is_voter:
-                yield from self._damage(host, Action.WIPE)
-                self._start(host)
+        is_voter = any(host in voters for voters in self.model.voter_sets)
+        return self._served[host] < self._resumed_at and not is_voter
+
+    def _wipe_remnants(self) -> Iterator[float]:
+        stuck = yield from self._find_stuck(self.model.peers, REFUSAL_SECONDS)
+        for host in filter(self._is_remnant, stuck):
+            yield from self._damage(host, Action.WIPE)
+            self._start(host)
 
     def _expect_service(
         self, hosts: Collection[int], seconds: float = SERVICE_SECONDS_MAX
