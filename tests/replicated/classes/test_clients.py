@@ -154,10 +154,17 @@ def test_diverged_host_does_not_answer_until_it_is_rebuilt(classes: list[Any]) -
             seats = await cluster.open("seats", Seats)
             await asyncio.sleep(1)
             await seats.book()
-            await asyncio.sleep(0.02)  # the next regular ballot is not due yet
             assert await seats.book(0) == 1
             assert await seats.count() == 1
             assert 'event="object_failures"} 1' in await cluster.admin.metrics()
+            mirror = await cluster.mirror("seats", Seats)  # its commands await no ballot
+            await asyncio.sleep(1)
+            await mirror.book()
+            await asyncio.sleep(0.02)  # the next regular ballot is not due yet
+            await mirror.book(0)
+            with pytest.raises(Diverged):
+                await seats.count()
+            assert await seats.count() == 2
 
     sim.run(main(), hours=0.1)
 

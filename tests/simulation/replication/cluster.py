@@ -133,6 +133,10 @@ class ModelCluster:
         """Return the ledger of a running member."""
         return self._member(host).ledger.writes
 
+    def sees_strangers(self, host: int) -> bool:
+        """Return True if a running member reports members of another cluster."""
+        return bool(self._member(host).core.mismatches)
+
     def partition(self, sides: Mapping[int, int]) -> None:
         """Connect exactly those hosts that are on the same side."""
         self.groups.partition(sides)

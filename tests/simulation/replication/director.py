@@ -345,9 +345,8 @@ class Director:
             healthy = {host for host in self._running if self._sides[host] == side}
             healthy -= self._disturbed | self.model.foreign
             if self.model.must_serve(healthy):
-                if healthy != self.model.peers or self._has_dropped_peers:
-                    healthy -= {*filter(self._is_remnant, healthy)}
-                yield from self._expect_service(healthy, seconds)
+                is_partial = healthy != self.model.peers or self._has_dropped_peers
+                yield from self._expect_service(healthy, seconds, excuses_remnants=is_partial)
 
     def _recover(self) -> Iterator[float]:
         model = self.model
@@ -376,7 +375,8 @@ class Director:
         It rightly waits as long as some of that cluster's voters are out of sight (decision 30).
         """
         is_voter = any(host in voters for voters in self.model.voter_sets)
-        return self._served[host] < self._resumed_at and not is_voter
+        predates_loss = self._served[host] < self._resumed_at
+        return predates_loss and not is_voter and self._system.sees_strangers(host)
 
     def _wipe_remnants(self) -> Iterator[float]:
         stuck = yield from self._find_stuck(self.model.peers, REFUSAL_SECONDS)
@@ -385,10 +385,15 @@ class Director:
             self._start(host)
 
     def _expect_service(
-        self, hosts: Collection[int], seconds: float = SERVICE_SECONDS_MAX
+        self,
+        hosts: Collection[int],
+        seconds: float = SERVICE_SECONDS_MAX,
+        *,
+        excuses_remnants: bool = False,
     ) -> Iterator[float]:
         self.counters["liveness_checks"] += 1
-        if waiting := (yield from self._find_stuck(hosts, seconds)):
+        stuck = yield from self._find_stuck(hosts, seconds)
+        if waiting := [x for x in stuck if not (excuses_remnants and self._is_remnant(x))]:
             text = f"members {waiting} left a read or a write unanswered for {seconds:g} s"
             raise self.history.fail("liveness", text)
 

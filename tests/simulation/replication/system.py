@@ -41,6 +41,9 @@ class System(Protocol):
     def read(self, host: int) -> Sequence[int]:
         """Return the ledger of a running member."""
 
+    def sees_strangers(self, host: int) -> bool:
+        """Return True if a running member reports members of another cluster."""
+
     def partition(self, sides: Mapping[int, int]) -> None:
         """Connect exactly those hosts that are on the same side."""
 

@@ -201,6 +201,10 @@ class FullStack:
     def read(self, host: int) -> Sequence[int]:
         return self._applications[host].read()
 
+    def sees_strangers(self, host: int) -> bool:
+        core = self._applications[host].core
+        return bool(core and core.mismatches)
+
     def partition(self, sides: Mapping[int, int]) -> None:
         self._cluster.heal()
         numbers = sorted({*sides.values()})
