@@ -69,7 +69,7 @@ PHRASES = {
     r"\basync (with|for|def)\b": r"\1",
     r"(?<=[`(\[ ])await (?=\w+[.(\[])": "",
     r"\ba(next|iter)\(": r"\1(",
-    r"\bunisono\.(connect|embedded|shared)\(": r"blocking.\1(",
+    r"\bunisono\.(connect|embedded)\(": r"blocking.\1(",
     r"\bunisono\.(Dict|Set|Counter|Queue)\b": r"blocking.\1",
     r"\basyncio\.sleep\(": "time.sleep(",
     r"\bais\.(connect|Timer)\(": r"ais.blocking.\1(",

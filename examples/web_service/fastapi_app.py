@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from fastapi import FastAPI, Request
-from state import CLUSTER, visit
+from state import visit
 
 import unisono
 from unisono import Counter
@@ -13,7 +13,7 @@ from unisono import Counter
 
 @asynccontextmanager
 async def lifespan(_app: FastAPI) -> AsyncIterator[dict[str, Counter]]:
-    async with unisono.shared("shop", **CLUSTER) as cluster:
+    async with unisono.connect() as cluster:
         yield {"visits": await cluster.open("visits", Counter)}
 
 

@@ -7,8 +7,8 @@ Reads are current, and a lock protects the writes under it::
         async with cluster.lock("invoice"):
             await numbers.set("invoice", await numbers.get("invoice", 0) + 1)
 
-`connect` creates a client, `embedded` runs a member in this process, and `shared` starts one for
-the host. `unisono.blocking` has the same API without asyncio. The names are imported on first use.
+`connect` creates a client, and `embedded` runs a member in this process. `unisono.blocking` has the
+same API without asyncio. The names are imported on first use.
 """
 
 from unisono._base.lazy import lazy_exports
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from unisono._base.values import Batch, Gap, Member, Message, Reason, Ring, View
     from unisono._base.version import __version__
     from unisono._client.aio.cluster import Cluster
-    from unisono._client.aio.connect import connect, shared
+    from unisono._client.aio.connect import connect
     from unisono._client.aio.group import Group
     from unisono._engine.embedded.api import embedded
     from unisono.replicated._client.aio.collection_types import Counter, Set
@@ -74,7 +74,7 @@ else:
             "unisono._base.values": ("Batch", "Gap", "Member", "Message", "Reason", "Ring", "View"),
             "unisono._base.version": ("__version__",),
             "unisono._client.aio.cluster": ("Cluster",),
-            "unisono._client.aio.connect": ("connect", "shared"),
+            "unisono._client.aio.connect": ("connect",),
             "unisono._client.aio.group": ("Group",),
             "unisono._engine.embedded.api": ("embedded",),
             "unisono.admin": (),
@@ -141,6 +141,5 @@ __all__ = [
     "query",
     "replicated",
     "sam",
-    "shared",
     "timeout",
 ]

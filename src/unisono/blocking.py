@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     )
     from unisono._base.values import Batch, Gap, Member, Message, Reason, Ring, View
     from unisono._client.sync.cluster import Cluster
-    from unisono._client.sync.connect import connect, shared
+    from unisono._client.sync.connect import connect
     from unisono._client.sync.group import Group
     from unisono._engine.embedded.blocking_api import embedded
     from unisono.replicated._client.deadlines import timeout
@@ -70,7 +70,7 @@ else:
             ),
             "unisono._base.values": ("Batch", "Gap", "Member", "Message", "Reason", "Ring", "View"),
             "unisono._client.sync.cluster": ("Cluster",),
-            "unisono._client.sync.connect": ("connect", "shared"),
+            "unisono._client.sync.connect": ("connect",),
             "unisono._client.sync.group": ("Group",),
             "unisono._engine.embedded.blocking_api": ("embedded",),
             "unisono.replicated._client.deadlines": ("timeout",),
@@ -127,6 +127,5 @@ __all__ = [
     "connect",
     "embedded",
     "query",
-    "shared",
     "timeout",
 ]

@@ -23,12 +23,10 @@ from tests.support import forked
 from unisono._base.lease_timing import CLOCK_RATE_RATIO_MAX
 from unisono._cli.local_cluster import Daemon, await_members, make_daemons
 from unisono._cli.main import main
-from unisono._client.daemon_member import DaemonMember
-from unisono._client.url import Url
-from unisono.replicated._client.shared.launcher import Launcher
 from unisono.sam.locked_command import KILL_MARGIN_SECONDS
 
 Start: TypeAlias = Callable[..., "subprocess.Popen[str]"]
+Node: TypeAlias = tuple[str, ...]
 QUICK = ("--lease", "1.5", "--grace", "0.1", "--restart", "on-loss")
 
 
@@ -59,18 +57,22 @@ def daemons(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Daemon]]:
 
 
 @pytest.fixture
-def nodes(
-    daemons: list[Daemon], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> Iterator[list[tuple[str, ...]]]:
-    """Return the options for each of three nodes, on which the commands start the members."""
+def start_member(daemons: list[Daemon], tmp_path: Path) -> Iterator[Callable[[int], Node]]:
+    """Return a function that starts the member of a node, and returns the options for it."""
     await_members(daemons)
-    monkeypatch.setenv("UNISONO_RUNTIME_DIR", str(tmp_path))
-    yield [("--instance", str(each.directory), "--namespace", tmp_path.name) for each in daemons]
-    for each in daemons:
-        url = Url(instance=str(each.directory), namespace=tmp_path.name)
-        launcher = Launcher(DaemonMember(url)._describe(), each.directory)
-        if launcher.is_listening() and (pid := launcher._ask_for_pid()):
-            os.kill(pid, signal.SIGKILL)
+    with ExitStack() as stack:
+
+        def start_member(index: int) -> Node:
+            node = "--instance", str(daemons[index].directory), "--namespace", tmp_path.name
+            stack.enter_context(member("--daemon", *node, "--data-dir", tmp_path / f"data{index}"))
+            return node
+
+        yield start_member
+
+
+@pytest.fixture
+def nodes(start_member: Callable[[int], Node]) -> list[Node]:
+    return [*map(start_member, range(3))]
 
 
 @pytest.fixture
@@ -101,10 +103,10 @@ def test_invalid_arguments_are_explained(
     assert message in capsys.readouterr().err
 
 
-def test_missing_command_or_daemon_has_its_own_status(start: Start, tmp_path: Path) -> None:
+def test_missing_command_or_member_has_its_own_status(start: Start, tmp_path: Path) -> None:
     assert main(["lock", "job", "--", "/no/such/program"]) == 127
     assert main(["lock", "job", "--", "/dev/null"]) == 126
-    assert finish(start("--instance", tmp_path, "--", "true")) == 69
+    assert finish(start("--instance", tmp_path, "--timeout=0.1", "--", "true")) == 69
 
 
 @pytest.mark.usefixtures("url")
@@ -240,9 +242,8 @@ def test_death_of_the_holder_does_not_shorten_its_lease(start: Start, tmp_path: 
 
 @pytest.mark.long
 def test_job_started_once_on_each_node_runs_three_times(
-    start: Start, nodes: list[tuple[str, ...]], tmp_path: Path
+    start: Start, nodes: list[Node], tmp_path: Path
 ) -> None:
-    """The last holder needs the vote of a member whose own job has finished."""
     tree = Tree(tmp_path)
     processes = [start(*node, "--grace", "0", "--", *tree.command("true")) for node in nodes]
     assert [finish(each) for each in processes] == [0, 0, 0]
@@ -251,11 +252,13 @@ def test_job_started_once_on_each_node_runs_three_times(
 
 @pytest.mark.long
 def test_conflict_and_missing_majority_have_different_statuses(
-    start: Start, nodes: list[tuple[str, ...]], tmp_path: Path
+    start: Start, start_member: Callable[[int], Node], tmp_path: Path
 ) -> None:
+    nodes = [start_member(0)]
     lonely = start(*nodes[0], "--timeout", "0.5", "--", "true", stderr=subprocess.PIPE)
     assert "cannot acquire lock 'job'" in lonely.communicate(timeout=TIMEOUT_SECONDS)[1]
     assert lonely.returncode == 69
+    nodes += map(start_member, (1, 2))
     tree = Tree(tmp_path)
     for node in nodes:
         start(*node, "--", *tree.command())
@@ -278,17 +281,17 @@ def test_refusal_is_a_conflict_even_if_the_view_then_changes(
 
 
 @pytest.mark.long
-def test_only_command_beside_daemons_explains_its_wait(
-    start: Start, nodes: list[tuple[str, ...]]
+def test_command_explains_its_wait_for_the_members_of_other_nodes(
+    start: Start, start_member: Callable[[int], Node]
 ) -> None:
-    process = start(*nodes[0], "--", "true", stderr=subprocess.PIPE)
+    process = start(*start_member(0), "--", "true", stderr=subprocess.PIPE)
     assert process.stderr is not None
     assert any("not by the daemons" in line for line in process.stderr)
 
 
 @pytest.mark.long
 def test_holder_with_frozen_daemon_stops_before_the_lock_moves(
-    start: Start, daemons: list[Daemon], nodes: list[tuple[str, ...]], tmp_path: Path
+    start: Start, daemons: list[Daemon], nodes: list[Node], tmp_path: Path
 ) -> None:
     """The ring pauses for longer than the lease, so any of the others may be the next holder."""
     tree = Tree(tmp_path)

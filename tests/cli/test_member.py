@@ -5,10 +5,8 @@ import json
 import os
 import re
 import resource
-import signal
 import socket
 import stat
-import subprocess
 import sys
 from contextlib import AsyncExitStack, ExitStack, suppress
 from pathlib import Path
@@ -81,7 +79,6 @@ def test_command_line_overrides_the_environment() -> None:
         ("--peers a:1 b:1 --in-memory", {}),
         ("--peers a:1 b:1", {"UNISONO_KEY": KEY}),
         ("--in-memory --data-dir d", {}),
-        ("--private", {}),
         ("--class Stock", {}),
         ("--no-verify-replay stock", {}),
         ("", {"UNISONO_MEMBER_SIZE": "many"}),
@@ -222,18 +219,6 @@ def test_rejection_by_the_cluster_is_a_permanent_failure(tmp_path: Path) -> None
 
 
 @pytest.mark.long
-def test_member_exits_only_when_idle() -> None:
-    with member("--exit-when-idle", "0.5") as running:
-        running.process.send_signal(signal.SIGSTOP)
-        with socket.socket(socket.AF_UNIX) as client:
-            client.connect(running.address.removeprefix("unix:"))
-            running.process.send_signal(signal.SIGCONT)
-            with pytest.raises(subprocess.TimeoutExpired):
-                running.process.wait(1)
-        assert running.wait()[0] == 0
-
-
-@pytest.mark.long
 def test_hosted_class_is_stored_and_a_mismatch_fails_only_its_object(tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(STOCK)
     arguments = ("--data-dir", "data", "--probe", "127.0.0.1:0", "--class")
@@ -326,17 +311,15 @@ def test_programs_become_clients_of_the_member_on_their_daemon(instance: Path) -
 
 
 @pytest.mark.long
-def test_stopped_member_is_missed_and_not_replaced(instance: Path, tmp_path: Path) -> None:
+def test_client_waits_for_a_stopped_member(instance: Path, tmp_path: Path) -> None:
     arguments = "--daemon", "--instance", instance, "--data-dir", tmp_path / "data"
     with member(*arguments) as running:
         assert command("set", "config", "a", "1", "--instance", instance).returncode == 0
         running.process.terminate()
         assert running.process.wait(60) == 0
-    assert "Cannot query the member" in command("status", "--instance", instance).stdout
     with blocking.connect(instance, timeout=60) as client:
         with pytest.raises(unisono.Unavailable):
             client.ready(0.2)
-        assert not any(instance.glob("daemon-*"))
         with member(*arguments):
             assert client.open("config", Dict).get("a") == "1"
 
@@ -390,6 +373,8 @@ def test_lock_without_the_key_is_lost_before_members_with_one_grant_it(role: str
     cluster = Cluster(1)
 
     async def main() -> None:
+        if role == "connect":
+            cluster.start_members()
         async with getattr(cluster, role)(1) as early:
             lock = early.lock("job")
             assert await lock.acquire()

@@ -13,10 +13,7 @@ from tests.cli.member_process import command, member
 from tests.engine.embedded.cluster import unique_addresses
 from tests.sam.trees import wait_until
 from unisono import Dict, admin, blocking
-from unisono._cli import client_command
 from unisono._cli.member.output import _Formatter
-from unisono._linux.qb.endpoint import Endpoint
-from unisono.replicated._client.shared.directory import member_directory
 
 NOISY = """
 import asyncio, logging
@@ -92,23 +89,6 @@ def test_administrator_needs_only_a_url_and_credentials(
         assert "not both" in command("admin", "status", "data", *ops).stderr
     admin.restore_backup("backup", "restored")
     assert admin.read_object("restored", "big") == items
-
-
-@pytest.mark.long
-def test_commands_find_the_member_of_shared(
-    tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    directory = tmp_path_factory.mktemp("s")
-    monkeypatch.setenv("UNISONO_RUNTIME_DIR", str(directory))
-    for name in ("stream_endpoint", "cpg_endpoint"):  # this host may run a daemon
-        monkeypatch.setattr(client_command, name, lambda _: Endpoint("", directory / "absent"))
-    with member("--serve", f"unix:{member_directory('a')}/member.sock") as running:
-        assert command("data", "set", "config", "key", "1", "--timeout=60").returncode == 0
-        with member("--serve", f"unix:{member_directory('b')}/member.sock"):
-            assert "(a, b): pass --shared" in command("admin", "locks").stderr
-            assert command("data", "get", "config", "key", "--shared", "a").stdout == "1\n"
-        command("admin", "backup", running.info["store"], "--json", directory / "backup")
-    assert admin.read_object(directory / "backup", "config") == {"key": "1"}
 
 
 def test_quoted_text_cannot_pass_for_a_log_entry() -> None:

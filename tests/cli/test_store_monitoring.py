@@ -6,7 +6,6 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -19,7 +18,6 @@ from tests.engine.embedded.cluster import unique_addresses
 from tests.support import forked
 from unisono import Dict, blocking
 from unisono._cli import target
-from unisono._cli.local_cluster import MembersOnDemand
 from unisono._cli.status import parser
 from unisono._client.discovery import stream_endpoint
 from unisono._client.url import private_socket
@@ -31,8 +29,7 @@ PATIENTLY = f"--timeout={SECONDS_MAX}"
 def _private_environment(
     tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name in ("XDG_RUNTIME_DIR", "UNISONO_RUNTIME_DIR"):
-        monkeypatch.setenv(name, str(tmp_path_factory.mktemp("r")))
+    monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path_factory.mktemp("r")))
     for name in ("UNISONO_URL", "UNISONO_INSTANCE", "UNISONO_KEY"):
         monkeypatch.delenv(name, raising=False)
 
@@ -109,18 +106,6 @@ def test_member_beside_a_daemon(instance: Path) -> None:
 
 
 @pytest.mark.long
-def test_member_that_starts_on_demand_is_neither_started_nor_missed(instance: Path) -> None:
-    node: Any = SimpleNamespace(directory=instance)
-    members = MembersOnDemand([node])
-    try:
-        assert "store" not in read_status("--instance", instance, "--timeout=1")
-        members.poll(0)
-        assert not members.started
-    finally:
-        members.stop()
-
-
-@pytest.mark.long
 def test_page_shows_the_store_and_its_failure(tmp_path: Path) -> None:
     name = "<img src=x>"
     with (
@@ -146,19 +131,9 @@ def test_scrape_explains_a_missing_dependency(monkeypatch: pytest.MonkeyPatch) -
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", ["shared", "embedded", "started on a daemon"])
-def test_other_kinds_of_member(kind: str, tmp_path: Path, request: pytest.FixtureRequest) -> None:
-    if kind == "shared":
-        option, cluster = (
-            "--shared=shop",
-            blocking.shared("shop", in_memory=True, idle_timeout=1, timeout=60),
-        )
-    elif kind == "embedded":
-        option = f"--url=unix:{tmp_path}/s"
-        cluster = blocking.embedded("shop", serve=[f"unix:{tmp_path}/s"])
-    else:
-        instance = request.getfixturevalue("instance")
-        option, cluster = f"--instance={instance}", blocking.connect(instance, timeout=60)
+def test_tools_reach_an_embedded_member(tmp_path: Path) -> None:
+    option = f"--url=unix:{tmp_path}/s"
+    cluster = blocking.embedded("shop", serve=[f"unix:{tmp_path}/s"])
     with cluster, cluster.lock("nightly"):
         assert await_output("healthy", "status", option).stdout.count("nightly") == 1
         await_output("unisono_store_locks 1", "metrics", option)

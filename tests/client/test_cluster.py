@@ -12,7 +12,6 @@ import pytest
 import unisono
 from unisono import Counter, UsageError, blocking, testing
 from unisono._base.permissions import READ_WRITE
-from unisono._cli.member.demand import wait_until_unneeded
 from unisono._client.url import Url, format_url, parse_url, private_socket
 
 
@@ -23,7 +22,7 @@ from unisono._client.url import Url, format_url, parse_url, private_socket
         ("unix:/a,unix:b?member_uid=7", Url(("unix:/a", "unix:b"), member_uid=7)),
         (format_url(["unix:/a,b?%20", "c:1"]), Url(("unix:/a,b?%20", "c:1"))),
         ("daemon:", Url()),
-        ("daemon:d?reconnect=true&voters=3", Url(instance="d", reconnect=True, voters=3)),
+        ("daemon:d?reconnect=true", Url(instance="d", reconnect=True)),
         (Path("d?"), Url(instance="d?")),
         ("/run/d", Url(instance="/run/d")),
     ],
@@ -47,8 +46,8 @@ def test_keywords_override_the_url_in_the_environment(monkeypatch: pytest.Monkey
         ("tls://a", {}, "invalid address"),
         ("tls://a:1", {}, "requires credentials"),
         ("tls://a:1/x/y", {}, "without a slash"),
-        ("unix:a?voters=3", {}, "only to a `daemon:`"),
-        ("daemon:?start=maybe", {}, "true or false"),
+        ("unix:a?reconnect=1", {}, "only to a `daemon:`"),
+        ("daemon:?reconnect=maybe", {}, "true or false"),
         ("daemon:", {"data_dir": "d"}, "unknown option 'data_dir'"),
         ("daemon:", {"timeout": -1}, "timeout"),
     ],
@@ -78,12 +77,14 @@ def test_second_member_in_one_process_is_refused() -> None:
     (sim := testing.Cluster(1)).run(main())
 
 
-def test_data_and_locks_outlive_the_connection_that_started_the_member() -> None:
+def test_groups_need_no_member_and_objects_wait_for_one() -> None:
     async def main() -> None:
         process = sim.process(1)
         async with process.connect() as first, process.connect() as second:
             async with first.group("orders"):
-                assert not sim._members._processes
+                with pytest.raises(unisono.Unavailable):
+                    await first.ready(30)
+            sim.start_members()
             await (await first.open("visits", Counter)).add()
             async with second.lock("report") as lock:
                 assert not await first.lock("report").acquire(wait=False)
@@ -106,8 +107,6 @@ def test_simulated_members_restart_with_their_data(tmp_path: Path) -> None:
             sim.start_members()
             sim.start(3)
             assert await visits.add() == 2
-        with pytest.raises(UsageError, match="real process"):
-            await unisono.shared("shop").__aenter__()
 
     (sim := testing.Cluster(3)).run(main())
 
@@ -144,22 +143,6 @@ def test_remote_client_may_inspect_but_not_change_the_cluster(
 def test_local_client_of_the_same_user_may_change_the_cluster() -> None:
     with testing.Store() as store:
         assert store.connect_blocking().admin.set_quota(2**21).bytes_max == 2**21
-
-
-def test_idle_member_stays_while_another_node_has_a_reader() -> None:
-    async def serve(process: testing.Process) -> None:
-        async with process.member() as member, member.admin.serve("0.0.0.0:7000") as gateway:
-            await wait_until_unneeded(member._node, gateway, 2)
-
-    async def main() -> None:
-        members = [sim.spawn(node, serve) for node in sim.nodes]
-        async with unisono.connect("tls://node1:7000") as cluster:
-            await asyncio.sleep(6)
-            assert await (await cluster.open("visits", Counter)).get() == 0
-        async with asyncio.timeout(6):
-            await asyncio.gather(*(each.wait() for each in members))
-
-    (sim := testing.Cluster(2)).run(main())
 
 
 WORKER = """

@@ -38,12 +38,6 @@ async def test_advance_ends_ttls_and_granted_leases_but_not_the_connection(
         await lock.check()
 
 
-def test_shared_uses_the_store_of_the_test(unisono_store: Store) -> None:
-    unisono_store.connect_blocking().open("visits", blocking.Counter).add(5)
-    with blocking.shared("shop", in_memory=True, idle_timeout=1, timeout=100) as cluster:
-        assert cluster.open("visits", blocking.Counter).get() == 5
-
-
 def test_blocking_client_gets_delayed_jobs_and_hosted_classes(unisono_store: Store) -> None:
     cluster = unisono_store.connect_blocking()
     jobs = cluster.open("jobs", blocking.Queue[str])

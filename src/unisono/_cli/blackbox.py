@@ -362,7 +362,6 @@ def _ask_member(options: argparse.Namespace) -> tuple[Path | str, bytes]:
             return url, request(options, "blackbox", (options.request,), bytes)
     except (ConnectionLost, Unavailable) as error:
         directories = [Path(f"{each}.store") for each in sockets]
-        directories += [sockets[0].with_name("data")] if options.shared else []
         directories += [MEMBER_DATA_DIR for each in sockets if each.parent == MEMBER_RUN_DIR]
         for directory in filter(os.path.isdir, directories):
             return _read_member_directory(directory, is_current=options.request)
@@ -390,7 +389,7 @@ def _fetch(options: argparse.Namespace) -> tuple[Path | str, bytes]:
 
 
 def _names_member(options: argparse.Namespace) -> bool:
-    return bool(options.url or options.shared or options.credentials or options.namespace)
+    return bool(options.url or options.credentials or options.namespace)
 
 
 def _runs_ring_daemon() -> bool:

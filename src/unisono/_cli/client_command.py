@@ -21,14 +21,11 @@ from unisono._base.errors import (
 from unisono._cli.lock.statuses import UNAVAILABLE
 from unisono._client.discovery import (
     SYSTEM_MEMBER_SOCKET,
-    cpg_endpoint,
     find_instance,
     member_socket,
-    stream_endpoint,
 )
 from unisono._client.url import DAEMON, URL_VARIABLE, format_url, private_socket
 from unisono._linux.command import between
-from unisono._linux.qb.endpoint import Endpoint
 from unisono._runtime.cli_arguments import EXIT_USAGE, add_instance, report_error
 from unisono._runtime.printable import printable
 from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
@@ -53,7 +50,7 @@ def add_location(group: argparse._ArgumentGroup) -> None:
         "--url",
         metavar="URL",
         help=f"tls://HOST:PORT,..., unix:PATH or daemon: (default: ${URL_VARIABLE}, or the member "
-        "of $UNISONO_INSTANCE, the current user's own, the system-wide one, or that of shared())",
+        "of $UNISONO_INSTANCE, the current user's own, or the system-wide one)",
     )
     group.add_argument(
         "--credentials",
@@ -62,9 +59,6 @@ def add_location(group: argparse._ArgumentGroup) -> None:
         help="file from `unisono auth credentials`, for tls:// (default: $UNISONO_CREDENTIALS)",
     )
     add_instance(group)
-    group.add_argument(
-        "--shared", metavar="NAME", help="use the member that shared(NAME) runs for this user"
-    )
     group.add_argument(
         "--namespace",
         metavar="NAME",
@@ -88,75 +82,40 @@ def add_connection(parser: argparse.ArgumentParser, timeout: float = 10.0) -> No
 
 def has_location(options: argparse.Namespace) -> bool:
     """Return True if any of the options of `add_location` is given."""
-    names = "url", "credentials", "instance", "shared", "namespace"
+    names = "url", "credentials", "instance", "namespace"
     return any(getattr(options, name) for name in names)
 
 
-def find_url(options: argparse.Namespace, *, may_start: bool = False) -> str:
+def find_url(options: argparse.Namespace) -> str:
     """Return the URL that the options select. Raises UsageError if that is ambiguous."""
-    given = [name for name in ("url", "instance", "shared") if getattr(options, name)]
+    given = [name for name in ("url", "instance") if getattr(options, name)]
     if len(given) > 1:
         raise UsageError(f"pass either --{given[0]} or --{given[1]}, not both")
-    if options.shared:
-        from unisono.replicated._client.shared.directory import member_directory
-
-        return _shared_url(member_directory(options.shared))
     if url := options.url or (not options.instance and os.environ.get(URL_VARIABLE)):
         return str(url)
     if instance := find_instance(options.instance):
         return DAEMON + quote(str(instance))
-    return find_local_member(options, may_start=may_start) or DAEMON
+    return find_local_member(options) or DAEMON
 
 
-def find_local_member(options: argparse.Namespace, *, may_start: bool = False) -> str | None:
+def find_local_member(options: argparse.Namespace) -> str | None:
     """Return the URL of the member that this host offers by default, if there is one."""
     daemon = member_socket(None, options.namespace or DEFAULT_NAMESPACE)
     system = format_url([f"{UNIX}{SYSTEM_MEMBER_SOCKET}"])
     urls = {private_socket(): UNIX, daemon: DAEMON, SYSTEM_MEMBER_SOCKET: system}
     for path in filter(os.path.exists, urls):  # Path.exists would raise without permission
         return urls[path]
-    return _find_shared_member(may_start=may_start)
+    return None
 
 
-def _find_shared_member(*, may_start: bool) -> str | None:
-    from unisono._cli.local_config import configuration_file
-    from unisono.replicated._client.shared.directory import list_member_directories
-
-    found = [x for x in list_member_directories() if _is_listening(Endpoint("", x / "member.sock"))]
-    if not found or any(map(_is_listening, (stream_endpoint(None), cpg_endpoint(None)))):
-        return None
-    names = ", ".join(each.name.rpartition("-")[0] for each in found)
-    # A lock must not move to another cluster just because the daemon is down.
-    if may_start and os.access(configuration_file(), os.F_OK):
-        raise ConnectionLost(f"the daemon is not running; to use {names}, pass --shared NAME")
-    if len(found) > 1:
-        raise UsageError(f"several members of shared() are running ({names}): pass --shared NAME")
-    return _shared_url(found[0])
+def _describe_client(options: argparse.Namespace) -> dict[str, Any]:
+    url = find_url(options)
+    return {"url": url, "credentials": options.credentials, "namespace": options.namespace}
 
 
-def _shared_url(directory: Path) -> str:
-    return format_url([f"{UNIX}{directory}/member.sock"]) + f"?member_uid={os.geteuid()}"
-
-
-def _is_listening(endpoint: Endpoint) -> bool:
-    try:
-        endpoint.connect(1.0).close()
-    except OSError as error:
-        return isinstance(error, BlockingIOError | PermissionError)
-    return True
-
-
-def _describe_client(options: argparse.Namespace, *, may_start: bool) -> dict[str, Any]:
-    url = find_url(options, may_start=may_start)
-    more = {"start": False} if url.startswith((DAEMON, "/")) and not may_start else {}
-    return {"url": url, "credentials": options.credentials, "namespace": options.namespace, **more}
-
-
-def connect(
-    options: argparse.Namespace, *, may_start: bool = False, **more: Any
-) -> "unisono.Cluster":
-    """Return a client of the selected members. `may_start` lets it start a daemon's member."""
-    return unisono.connect(**_describe_client(options, may_start=may_start), **more)
+def connect(options: argparse.Namespace, **more: Any) -> "unisono.Cluster":
+    """Return a client of the selected members."""
+    return unisono.connect(**_describe_client(options), **more)
 
 
 @contextmanager
@@ -164,7 +123,7 @@ def connect_blocking(options: argparse.Namespace) -> "Iterator[blocking.Cluster]
     """Yield a blocking client once a member has answered, with or without a majority."""
     from unisono import blocking
 
-    arguments = _describe_client(options, may_start=False)
+    arguments = _describe_client(options)
     client = blocking.connect(**arguments, timeout=min(options.timeout, CONNECT_SECONDS))
     with _silence_library(), closing(client):
         client._session.start()

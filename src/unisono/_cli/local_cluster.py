@@ -6,7 +6,6 @@ the error includes the end of its log.
 
 import os
 import secrets
-import select
 import socket
 from collections.abc import Sequence
 from functools import partial
@@ -14,12 +13,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
 from unisono._base.errors import ClusterError, CsError, UnisonoError
-from unisono._cli.child_process import ChildProcess, stop_all
-from unisono._client.daemon_member import ON_DEMAND_BIT
+from unisono._cli.child_process import ChildProcess
 from unisono._client.daemon_status import read_status
 from unisono._client.discovery import ais_status_endpoint, member_socket
 from unisono._client.sync.node import connect
-from unisono._linux.listen_socket import UNIX, Listener
 from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
 
 if TYPE_CHECKING:
@@ -120,45 +117,17 @@ class AisDaemon(ChildProcess):
             return False
 
 
-class MembersOnDemand:
-    """A `unisono member` for each node. They all start when the first client connects to one.
+class StoreMember(ChildProcess):
+    """The `unisono member` of one node."""
 
-    Until then, a placeholder listens on each member's socket.
-    """
-
-    def __init__(self, nodes: Sequence[Daemon]) -> None:
-        self.started: list[ChildProcess] = []
-        self._nodes = nodes
-        paths = [member_socket(node.directory, DEFAULT_NAMESPACE) for node in nodes]
-        self._placeholders = [Listener(f"{UNIX}{x}", mode=0o600 | ON_DEMAND_BIT) for x in paths]
-
-    def poll(self, seconds: float) -> None:
-        """Wait for at most `seconds`, and start the members if a client has connected."""
-        sockets = [each.socket for each in self._placeholders]
-        if select.select(sockets, [], [], seconds)[0]:
-            self._close_placeholders()
-            for node in self._nodes:
-                command = [
-                    "unisono",
-                    "member",
-                    "--daemon",
-                    "--in-memory",
-                    "--instance",
-                    str(node.directory),
-                ]
-                log = node.directory / "member.log"
-                self.started.append(ChildProcess(f"the member of {node.name}", command, log))
-                self.started[-1].start()
-
-    def _close_placeholders(self) -> None:
-        """Stop listening. The paths remain, so that clients retry until the members take over."""
-        while self._placeholders:
-            self._placeholders.pop().socket.close()
-
-    def stop(self) -> None:
-        """Stop the members, if they have been started."""
-        self._close_placeholders()
-        stop_all(self.started)
+    def __init__(self, node: Daemon) -> None:
+        self.socket = member_socket(node.directory, DEFAULT_NAMESPACE)
+        options = "--instance", node.directory, "--data-dir", node.directory / "store"
+        super().__init__(
+            f"the member of {node.name}",
+            ["unisono", "member", "--daemon", *options],
+            node.directory / "member.log",
+        )
 
 
 def make_daemons(directory: Path, count: int, failover_ms: int = 0) -> list[Daemon]:

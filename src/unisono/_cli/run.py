@@ -16,9 +16,8 @@ from unisono._base.errors import UnisonoError
 from unisono._base.ids import MS
 from unisono._cli.child_process import ChildProcess, private_directory, stop_all
 from unisono._cli.local_cluster import (
-    AisDaemon,
     Daemon,
-    MembersOnDemand,
+    StoreMember,
     await_members,
     await_service,
     make_ais_daemons,
@@ -42,12 +41,10 @@ def parser() -> CommandParser:
     """Build the argument parser."""
     parser = CommandParser(
         "dev run",
-        "Start a cluster on this host, for experiments and tests. Each node runs unisonod and "
-        "unisono-aisd, and `unisono member` from the first use of an object or a lock. It needs "
-        "neither root nor a configuration file. The cluster runs until "
-        "Ctrl-C or until COMMAND exits, "
-        "and then removes all of its files. A daemon that exits or is killed is restarted after "
-        f"{RESTART_SECONDS:g} s.",
+        "Start a cluster on this host, for experiments and tests. Each node runs unisonod, "
+        "unisono-aisd and `unisono member`. It needs neither root nor a configuration file. The "
+        "cluster runs until Ctrl-C or until COMMAND exits, and then removes all of its files. A "
+        f"process that exits or is killed is restarted after {RESTART_SECONDS:g} s.",
         {
             0: "COMMAND succeeded; if it fails, its exit status is returned",
             1: "a daemon failed to start or refused the connection",
@@ -94,18 +91,21 @@ def run(arguments: Sequence[str]) -> int:
             ais_daemons = make_ais_daemons(directory, daemons)
             stack.callback(stop_all, daemons)
             stack.callback(stop_all, ais_daemons)
-            members = MembersOnDemand(daemons)
-            stack.callback(members.stop)
+            members = [StoreMember(daemon) for daemon in daemons]
+            stack.callback(stop_all, members)
             for daemon in daemons:
                 daemon.start()
             await_members(daemons)
-            for ais_daemon in ais_daemons:
-                ais_daemon.start()
+            services = [*ais_daemons, *members]
+            for service in services:
+                service.start()
             await_service(ais_daemons)
+            for member in members:
+                member.wait_until(member.socket.exists, "accept clients")
             if options.command:
-                return _run_command(options.command, daemons, ais_daemons, members)
+                return _run_command(options.command, daemons, services)
             print("\n".join(usage_hints(daemons)), flush=True)
-            _supervise(daemons, ais_daemons, members, lambda: False)
+            _supervise(daemons, services, lambda: False)
     except UnisonoError as error:
         print(f"unisono dev run: {error}", file=sys.stderr)
         return EXIT_FAILED
@@ -113,17 +113,14 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def _run_command(
-    command: Sequence[str],
-    daemons: Sequence[Daemon],
-    ais_daemons: Sequence[AisDaemon],
-    members: MembersOnDemand,
+    command: Sequence[str], daemons: Sequence[Daemon], services: Sequence[ChildProcess]
 ) -> int:
     """Run `command` against the cluster and return its exit status, as a shell would report it."""
     environment = {**os.environ, INSTANCE_VARIABLE: str(daemons[0].directory)}
 
     with subprocess.Popen(command, env=environment) as process:
         try:
-            _supervise(daemons, ais_daemons, members, lambda: process.poll() is not None)
+            _supervise(daemons, services, lambda: process.poll() is not None)
         finally:
             process.kill()
     status = process.returncode
@@ -163,15 +160,14 @@ def _is_on_default_path() -> bool:
 
 def _supervise(
     daemons: Sequence[Daemon],
-    ais_daemons: Sequence[AisDaemon],
-    members: MembersOnDemand,
+    services: Sequence[ChildProcess],
     is_done: Callable[[], bool],
 ) -> None:
     """Log membership changes and restart exited daemons until `is_done` returns True."""
     last_line = ""
     restart_at: dict[ChildProcess, float] = {}
-    while not _pause(members, is_done):
-        for daemon in (*daemons, *ais_daemons, *members.started):
+    while not _pause(is_done):
+        for daemon in (*daemons, *services):
             if daemon.pid:
                 continue
             if daemon not in restart_at:
@@ -191,10 +187,10 @@ def _supervise(
             last_line = line
 
 
-def _pause(members: MembersOnDemand, is_done: Callable[[], bool]) -> bool:
+def _pause(is_done: Callable[[], bool]) -> bool:
     """Wait for one polling interval. Return True as soon as `is_done` does."""
     for _ in range(EXIT_CHECKS_PER_POLL):
-        members.poll(POLL_INTERVAL_SECONDS / EXIT_CHECKS_PER_POLL)
+        time.sleep(POLL_INTERVAL_SECONDS / EXIT_CHECKS_PER_POLL)
         if is_done():
             return True
     return False

@@ -19,12 +19,18 @@ from unisono._base.errors import (
     UsageError,
 )
 from unisono._cli.client_command import add_location, connect, find_url
-from unisono._client.daemon_member import DaemonMember
-from unisono._client.discovery import connect_stream, cpg_endpoint, find_instance, stream_endpoint
+from unisono._client.discovery import (
+    connect_stream,
+    cpg_endpoint,
+    find_instance,
+    member_socket,
+    stream_endpoint,
+)
 from unisono._client.url import DAEMON, URL_VARIABLE, parse_url, private_socket
 from unisono._linux.command import between
 from unisono._linux.qb.endpoint import Endpoint
 from unisono._runtime.instance import Instance
+from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
 from unisono.replicated._client.remote.addresses import UNIX, is_tcp
 from unisono.replicated._server.admin.overview import Overview, decode_overview
 
@@ -87,7 +93,8 @@ class Target:
     def _find_member(self) -> str | None:
         with suppress(UnisonoError, OSError):
             parsed = parse_url(url := _select_url(self._options), {})
-            if parsed.addresses or DaemonMember(parsed).exists():
+            path = member_socket(self.instance, parsed.namespace or DEFAULT_NAMESPACE)
+            if parsed.addresses or os.access(path, os.F_OK):
                 return url
         return None
 
@@ -126,7 +133,7 @@ class Target:
     async def _ask(self, *, needs_ring: bool, diagnosis: bool) -> Reading:
         if self._client is None:
             logging.getLogger("unisono").addHandler(_SILENCE)  # the reading gives the reason
-            found = {"url": self.url, "instance": None, "shared": None}
+            found = {"url": self.url, "instance": None}
             self._client = connect(argparse.Namespace(**vars(self._options) | found), timeout=None)
         session = self._client._session
         if not any(map(is_tcp, session.addresses)):  # a local failure is certain
@@ -168,7 +175,7 @@ class Target:
 
 
 def _has_url(options: argparse.Namespace) -> bool:
-    return bool(options.url or options.shared or os.environ.get(URL_VARIABLE))
+    return bool(options.url or os.environ.get(URL_VARIABLE))
 
 
 def _select_url(options: argparse.Namespace) -> str:

@@ -23,7 +23,7 @@ FENCED_RUN_DIR: Final = Path("/run/unisono-fenced")
 AIS_RUN_DIR: Final = Path("/run/unisono-aisd")
 """The runtime directory of the system-wide unisono-aisd."""
 MEMBER_RUN_DIR: Final = Path("/run/unisono-member")
-"""The runtime directory of the members that run on top of the system-wide daemon."""
+"""The runtime directory of unisono-member.service."""
 SYSTEM_MEMBER_SOCKET: Final = MEMBER_RUN_DIR / "member.sock"
 """The socket of unisono-member.service, whether or not it runs on top of the daemon."""
 AIS_STATUS_SOCKET: Final = "ais-status.sock"
@@ -102,9 +102,7 @@ def member_socket(directory: Path | None, namespace: str) -> Path:
         from hashlib import blake2b
 
         suffix = "-" + blake2b(namespace.encode(), digest_size=6).hexdigest()
-    if directory is None:  # `SYSTEM_MEMBER_SOCKET` may belong to another cluster or namespace
-        return MEMBER_RUN_DIR / f"daemon{suffix}.sock"
-    return directory / f"member{suffix}.sock"
+    return (directory or MEMBER_RUN_DIR) / f"member{suffix}.sock"
 
 
 def cpg_endpoint(directory: Path | None) -> Endpoint:

@@ -12,8 +12,6 @@ from unisono.replicated._client.member_options import DEFAULT_NAMESPACE, parse_m
 from unisono.replicated._client.remote.addresses import UNIX, parse_address
 
 URL_VARIABLE: Final = "UNISONO_URL"
-TEST_URL_VARIABLE: Final = "UNISONO_TEST_URL"
-"""Set by the pytest plugin, so that `shared` uses the test's store and starts no member."""
 CREDENTIALS_VARIABLE: Final = "UNISONO_CREDENTIALS"
 DAEMON: Final = "daemon:"
 TLS: Final = "tls://"
@@ -26,9 +24,6 @@ class Options(TypedDict, total=False):
     member_uid: int | None
     protocol: str | None
     reconnect: bool | None
-    start: bool | None
-    voters: int | None
-    key_file: str | os.PathLike[str] | None
 
 
 class Url(NamedTuple):
@@ -40,9 +35,6 @@ class Url(NamedTuple):
     member_uid: int | None = None
     protocol: str = "auto"
     reconnect: bool = False
-    start: bool = True
-    voters: int | None = None
-    key_file: str | os.PathLike[str] | None = None
 
 
 _BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
@@ -54,9 +46,6 @@ _DAEMON_OPTIONS: Final[Mapping[str, Callable[[str], object]]] = {
     **_COMMON_OPTIONS,
     "protocol": str,
     "reconnect": _BOOLEANS.__getitem__,
-    "start": _BOOLEANS.__getitem__,
-    "voters": int,
-    "key_file": str,
 }
 
 
@@ -90,7 +79,7 @@ def parse_url(url: str | os.PathLike[str] | None, options: Mapping[str, Any]) ->
         parsed = _parse_location(location)
     parsed = parsed._replace(**_parse_options(query, options, is_daemon=not parsed.addresses))
     namespace = DEFAULT_NAMESPACE if parsed.namespace is None else parsed.namespace
-    parse_member_options(None, namespace, parsed.voters)
+    parse_member_options(None, namespace, None)
     return parsed
 
 

@@ -95,27 +95,26 @@ def explain_distrust(path: str | os.PathLike[str], role: Role, entries: Iterable
     return ""
 
 
-def find_own_directory(stem: Path, first_suffix: str = "", *, create: bool) -> Path:
+def find_own_directory(stem: Path, *, create: bool) -> Path:
     """Return this user's directory in a public one, skipping names that other users have taken.
 
-    The candidates end in `first_suffix`, `-1`, `-2` and so on. An existing one is preferred, so
+    The candidates are `stem`, `stem-1` and so on. An existing one is preferred, so
     that a squatter cannot split the user's processes by giving a name up.
     """
-    first = stem.with_name(stem.name + first_suffix)
-    if is_own_directory(first):
-        return first
-    for existing in filter(is_own_directory, sorted(stem.parent.glob(f"{stem.name}-*"))):
+    if _is_own_directory(stem):
+        return stem
+    for existing in filter(_is_own_directory, sorted(stem.parent.glob(f"{stem.name}-*"))):
         return existing
-    for candidate in chain([first], (stem.with_name(f"{stem.name}-{n}") for n in count(1))):
+    for candidate in chain([stem], (stem.with_name(f"{stem.name}-{n}") for n in count(1))):
         if create:
             with suppress(FileExistsError):
                 candidate.mkdir(0o700)
-        if not (create or os.path.lexists(candidate)) or is_own_directory(candidate):
+        if not (create or os.path.lexists(candidate)) or _is_own_directory(candidate):
             return candidate
     raise AssertionError("count() has ended")
 
 
-def is_own_directory(path: Path) -> bool:
+def _is_own_directory(path: Path) -> bool:
     """Return True for a directory of the current user that is neither public nor a link."""
     try:
         status = path.lstat()

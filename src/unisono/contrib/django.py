@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from math import inf
@@ -28,7 +28,6 @@ _DEFAULT_OPTIONS: Final[Mapping[str, Any]] = {
     "MAX_ENTRIES": None,
     "NAME": "django-cache",
     "REQUEST_TIMEOUT": 5.0,
-    "SHARED": None,
 }
 
 
@@ -61,9 +60,11 @@ class UnisonoCache(BaseCache):
     def __init__(self, location: str | Sequence[str], params: Mapping[str, Any]) -> None:
         super().__init__(params)
         self._options = options = _read_options(params.get("OPTIONS", {}))
-        self._create_client = _client_factory(location, options)
+        self._create_client = partial(
+            blocking.connect, to_url(location), credentials=options["CREDENTIALS"]
+        )
         self._limits = Limits(options["MAX_ENTRIES"], options["MAX_BYTES"], self._cull_frequency)
-        self._connection_key = repr((location, options["CREDENTIALS"], options["SHARED"]))
+        self._connection_key = repr((location, options["CREDENTIALS"]))
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
         """Return the value of `key`, or `default` if it is absent."""
@@ -193,13 +194,3 @@ def _read_options(given: Mapping[str, Any]) -> dict[str, Any]:
                 )
             options[name] = int(limit)
     return options
-
-
-def _client_factory(
-    location: str | Sequence[str], options: Mapping[str, Any]
-) -> Callable[[], blocking.Cluster]:
-    if options["SHARED"] is not None:
-        if location or options["CREDENTIALS"]:
-            raise ImproperlyConfigured("SHARED cannot be combined with LOCATION or CREDENTIALS")
-        return partial(blocking.shared, **options["SHARED"])
-    return partial(blocking.connect, to_url(location), credentials=options["CREDENTIALS"])

@@ -24,8 +24,7 @@ from unisono._base.errors import UsageError
 from unisono._base.ids import MS, SECOND, NodeId, Pid
 from unisono._base.inline_calls import run_inline
 from unisono._client.aio.backend import Connection, opener
-from unisono._client.daemon_member import daemon_dialer
-from unisono._client.url import Url
+from unisono._client.discovery import MEMBER_RUN_DIR, find_instance
 from unisono._engine.embedded.running_member import MemberSpec, starter
 from unisono._engine.embedded.settings import parse_failover
 from unisono._engine.services import ServiceManager
@@ -38,6 +37,7 @@ from unisono._os.watched_socket import Socket
 from unisono.ais._client.aio.backend import opener as ais_opener
 from unisono.replicated._client import fences
 from unisono.replicated._client.deadlines import context_without_deadline
+from unisono.replicated._client.remote.addresses import UNIX
 from unisono.replicated._client.remote.dial import dialer
 from unisono.replicated._log.store import store_factory
 from unisono.replicated._server.gateway.listeners import listener
@@ -715,10 +715,12 @@ class Cluster:
             owner.track(stream)
             return stream
 
-        async def dial_member(url: Url) -> Socket:
-            owner = find(url.instance or "")
-            await owner.block_if_killed()
-            return await self._clients.dial(owner, self._members.find(owner.node, url))
+        async def dial(address: str) -> Socket:
+            """Map the socket in an instance directory to that of the node's member."""
+            owner, path = process, Path(address.removeprefix(UNIX))
+            if str(path.parent) in self._processes or path.parent == find_instance(None):
+                owner, address = find(str(path.parent)), f"{UNIX}{MEMBER_RUN_DIR / path.name}"
+            return await self._clients.dial(owner, address)
 
         def wall_time() -> int:
             return self._world.now + (self._clocks[process.node] if process else EPOCH_NS)
@@ -735,8 +737,7 @@ class Cluster:
         context.run(opener.set, connect)
         context.run(starter.set, start)
         context.run(ais_opener.set, connect_ais)
-        context.run(dialer.set, partial(self._clients.dial, process))
-        context.run(daemon_dialer.set, dial_member)
+        context.run(dialer.set, dial)
         context.run(fences._fences.set, ())
         context.run(listener.set, partial(self._clients.listen, process))
         context.run(wall_clock.set, wall_time)

@@ -14,7 +14,7 @@ from typing import Final, TypeAlias
 
 import pytest
 
-from unisono._client.url import TEST_URL_VARIABLE, URL_VARIABLE, format_url
+from unisono._client.url import URL_VARIABLE, format_url
 from unisono.testing.cluster import Cluster
 from unisono.testing.store import Store
 
@@ -54,19 +54,14 @@ def pytest_configure(config: pytest.Config) -> None:
         config.add_cleanup(directory.cleanup)
         config.add_cleanup(patch.undo)
         path = config.stash[_SOCKET] = Path(directory.name, "store")
-        _redirect(patch, format_url([f"unix:{path}"]))
-
-
-def _redirect(patch: pytest.MonkeyPatch, url: str) -> None:
-    patch.setenv(URL_VARIABLE, url)
-    patch.setenv(TEST_URL_VARIABLE, url)
+        patch.setenv(URL_VARIABLE, format_url([f"unix:{path}"]))
 
 
 @pytest.fixture
 def unisono_store(pytestconfig: pytest.Config, monkeypatch: pytest.MonkeyPatch) -> Iterator[Store]:
-    """Provide an empty `Store`, which `shared()` and a plain `connect()` then use."""
+    """Provide an empty `Store`, which a plain `connect()` then uses."""
     with Store(pytestconfig.stash.get(_SOCKET, None)) as store:
-        _redirect(monkeypatch, store.url)
+        monkeypatch.setenv(URL_VARIABLE, store.url)
         yield store
 
 

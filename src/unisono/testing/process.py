@@ -87,6 +87,8 @@ class Process:
     def connect(self, **options: Any) -> "unisono.Cluster":
         """Return a connection from this process to the daemon on its node, and to its member.
 
+        Objects and locks need `Cluster.start_members`.
+
         Args:
             **options: Keyword arguments of `unisono.connect`. Times are in virtual seconds.
 

@@ -43,21 +43,6 @@ async def test_socket_and_record_of_leases_return_with_their_directory(tmp_path:
         assert run.stat().st_mode == mode
 
 
-async def test_second_member_cannot_take_a_deleted_socket(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(local_socket, "POLL_SECONDS", 1_000)
-    url = f"unix:{tmp_path}/m.sock"
-    async with (
-        unisono.embedded("shop", timeout=100) as first,
-        unisono.embedded("shop", timeout=100) as second,
-        first.admin.serve(url),
-    ):
-        (tmp_path / "m.sock").unlink()
-        with pytest.raises(ConfigError, match="another server"):
-            await second.admin.serve(url).__aenter__()
-
-
 @pytest.mark.parametrize("lost", ["data", "m.sock"])
 async def test_member_stops_and_keeps_its_successor_waiting_for_the_holders(
     tmp_path: Path, lost: str, caplog: pytest.LogCaptureFixture

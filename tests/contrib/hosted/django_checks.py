@@ -2,7 +2,6 @@
 
 import asyncio
 import multiprocessing
-import os
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from unittest.mock import patch
@@ -121,13 +120,12 @@ def test_write_under_a_lost_lock_is_rejected(cluster: Cluster) -> None:
     assert cache.get("step") == 1
 
 
-def test_workers_share_a_member() -> None:
-    cache = cache_on(
-        [], SHARED={"name": f"cache-{os.getpid()}", "idle_timeout": 5, "in_memory": True}
-    )
-    cache.set("count", 0)
-    count_in_children(cache, children=2, times=5)
-    assert cache.get("count") == 10
+def test_empty_location_means_the_default_url(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("UNISONO_URL", cluster.sockets[0])
+    cache_on([]).set("count", 7)
+    assert cache_on(cluster.sockets).get("count") == 7
 
 
 def test_misspelt_option_is_refused() -> None:

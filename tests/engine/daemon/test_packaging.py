@@ -231,10 +231,8 @@ def test_member_unit_matches_the_command_and_its_user():
     assert statuses_without_restart(service) == {EXIT_USAGE, EXIT_REFUSED}
     assert options.data_dir == Path("/var/lib", service["StateDirectory"])
     assert options.serve == [f"unix:{SYSTEM_MEMBER_SOCKET}"]
-    # The unit serves that socket whichever cluster and namespace its member belongs to.
-    socket = member_socket(None, options.namespace)
-    assert socket != SYSTEM_MEMBER_SOCKET
-    assert socket.parent == SYSTEM_MEMBER_SOCKET.parent == Path("/run", service["RuntimeDirectory"])
+    assert member_socket(None, options.namespace) == SYSTEM_MEMBER_SOCKET
+    assert SYSTEM_MEMBER_SOCKET.parent == Path("/run", service["RuntimeDirectory"])
     users = (PACKAGING / "sysusers" / "unisono-member.conf").read_text().splitlines()
     assert [line.split()[:2] for line in users if line[:1] != "#"] == [["u", service["User"]]]
 

@@ -58,10 +58,10 @@ async def test_member_waits_until_dns_lists_it(monkeypatch: pytest.MonkeyPatch) 
         assert next(answers, None) is None
 
 
-async def test_address_in_use_suggests_a_shared_member() -> None:
+async def test_address_in_use_suggests_a_standalone_member() -> None:
     (address,) = unique_addresses(1)
     async with unisono.embedded("shop", listen=address):
-        with pytest.raises(ConfigError, match=r"already in use.*unisono\.shared"):
+        with pytest.raises(ConfigError, match=r"already in use.*`unisono member`"):
             await unisono.embedded("shop", listen=address).__aenter__()
 
 

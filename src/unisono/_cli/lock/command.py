@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from unisono._base.limits import NODES_MAX
 from unisono._cli.client_command import add_location
 from unisono._cli.lock import statuses
 from unisono._linux.command import between
@@ -24,9 +23,8 @@ DESCRIPTION: Final = (
     "UNISONO_LOCK_NAME and UNISONO_LOCK_TOKEN hold the name and a fencing token that increases "
     "with each holder. If the lock is lost, COMMAND receives SIGTERM, and its process tree is "
     "killed before another holder starts. SIGTERM, SIGHUP, SIGINT and SIGQUIT stop COMMAND in the "
-    "same way; SIGUSR1 and SIGUSR2 are forwarded. On a daemon whose host has no `unisono member "
-    "--daemon`, the command starts a member that keeps the locks in memory. A member is needed on "
-    "every node to begin with, and on a majority after that."
+    "same way; SIGUSR1 and SIGUSR2 are forwarded. The lock is stored by `unisono member`, which "
+    "must be running."
 )
 
 
@@ -52,7 +50,7 @@ def parser() -> CommandParser:
     parser.add_argument("command", metavar="COMMAND", nargs="*", help="program and its arguments")
     _add_waiting(parser.add_argument_group("waiting"))
     _add_supervision(parser.add_argument_group("supervision"))
-    _add_cluster(parser.add_argument_group("cluster"))
+    add_location(parser.add_argument_group("cluster"))
     parser.add_argument(
         "-v", "--verbose", action="store_true", help="also report normal progress on stderr"
     )
@@ -111,17 +109,6 @@ def _add_supervision(group: argparse._ArgumentGroup) -> None:
         metavar="SECONDS",
         help="stop COMMAND unless it writes to descriptor $UNISONO_SAM_FD this often; the first "
         "write may take up to 30 seconds",
-    )
-
-
-def _add_cluster(group: argparse._ArgumentGroup) -> None:
-    add_location(group)
-    group.add_argument(
-        "--voters",
-        type=between(1, NODES_MAX, int),
-        metavar="N",
-        help="with a daemon: number of nodes that use the namespace (default: all); if more nodes "
-        "use it, a partition can produce two holders",
     )
 
 

@@ -32,7 +32,7 @@ _HINT_SECONDS: Final = 3.0
 _ROUNDING_SECONDS: Final = 0.001
 _MAJORITY_HINT: Final = (
     "locks are stored by members, not by the daemons, so keep `unisono member --daemon` running on "
-    "each node, or run this command on the other nodes too"
+    "each node"
 )
 
 
@@ -120,19 +120,16 @@ class _Holder:
             self._driver.stop(number)
 
     async def _connect_and_work(self) -> None:
-        cluster = self._connect(lease=await self._choose_lease())
-        guardian.become_subreaper()  # only now, so as not to adopt a member that was just started
+        cluster = connect(self._options, lease=await self._choose_lease())
+        guardian.become_subreaper()
         try:
             await self._work(cluster)
         finally:
             await cluster.close()
 
-    def _connect(self, **more: float) -> Cluster:
-        return connect(self._options, may_start=True, voters=self._options.voters, **more)
-
     async def _choose_lease(self) -> float:
         """Reach a member, and return a lease that leaves time for stopping the command."""
-        cluster = self._connect()
+        cluster = connect(self._options)
         try:
             await cluster._session.start()
             default = cluster._session.lease_seconds * _RUNNING_SHARE

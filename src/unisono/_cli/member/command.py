@@ -38,7 +38,7 @@ def parser() -> CommandParser:
         "member",
         DESCRIPTION,
         {
-            0: "stopped by SIGTERM, SIGINT or --exit-when-idle",
+            0: "stopped by SIGTERM or SIGINT",
             EXIT_FAILED: "the member could not start, or its replica has failed",
             EXIT_USAGE: "invalid arguments",
             EXIT_REFUSED: "the member cannot use its data directory or join its cluster until an "
@@ -54,9 +54,6 @@ def parser() -> CommandParser:
         help="use the ring of the local daemon, and serve the programs that connect to that daemon",
     )
     add_instance(daemon)
-    daemon.add_argument(
-        "--private", action="store_true", default=None, help="serve only the addresses in --serve"
-    )
     _add_data(parser.add_argument_group("data"))
     _add_clients(parser.add_argument_group("clients"))
     parser.add_argument(
@@ -169,12 +166,6 @@ def _add_clients(group: argparse._ArgumentGroup) -> None:
         metavar="ADDRESS:PORT",
         help="serve /metrics, /readyz and /livez over HTTP on this numeric address",
     )
-    group.add_argument(
-        "--exit-when-idle",
-        type=between(0.0, SECONDS_MAX, float),
-        metavar="SECONDS",
-        help="exit once no client has been connected to any member for this long",
-    )
 
 
 def _parse_class(text: str) -> tuple[str, str]:
@@ -207,8 +198,8 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> argparse.
                 "an access list needs --key-file with --daemon: without a key, any user of the "
                 "daemon can run a replica"
             )
-    elif options.instance or options.private:
-        command_parser.error(f"--{'private' if options.private else 'instance'} needs --daemon")
+    elif options.instance:
+        command_parser.error("--instance needs --daemon")
     elif (options.name or "").startswith(("daemon:", "/")):
         command_parser.error(f"--name {options.name} looks like a daemon's URL: use --daemon")
     elif (options.size or len(options.peers)) > 1 and not has_key:

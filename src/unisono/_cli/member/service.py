@@ -14,7 +14,6 @@ import unisono
 import unisono._client.cmap_settings  # now, because an upgrade may replace it before its first use
 from unisono._base.errors import StorageError, UnisonoError, UsageError
 from unisono._cli.http_server import Server
-from unisono._cli.member.demand import wait_until_unneeded
 from unisono._cli.member.health import Health, preload_metrics
 from unisono._cli.member.output import announce, start_logging
 from unisono._client.discovery import find_instance, member_socket
@@ -133,8 +132,6 @@ class _Service:
                 preload_metrics()
                 probe = stack.enter_context(closing(Listener(options.probe, is_public=True)))
             cluster = await stack.enter_async_context(self._cluster)
-            if options.daemon and options.data_dir and not options.private:
-                cluster._member.lasting_address = self._addresses[0]
             serving = cluster.admin.serve(
                 *self._addresses,
                 users=options.allow_user or (),
@@ -190,10 +187,7 @@ class _Service:
             if probe is not None:
                 stack.callback(Server(probe.socket, health.respond, tasks).close)
             stack.callback(tasks.create_task(self._supervise(gateway, health)).cancel)
-            if (seconds := self._options.exit_when_idle) is None:
-                await asyncio.Event().wait()
-            await wait_until_unneeded(self._cluster._node, gateway, seconds)
-            LOG.info("Exiting: no client has been connected for %g s", seconds)
+            await asyncio.Event().wait()
 
     async def _supervise(self, gateway: Gateway, health: Health) -> None:
         """Keep the service manager informed, and raise if the replica fails."""
@@ -224,7 +218,7 @@ def _is_local(address: str) -> bool:
 def _choose_addresses(options: argparse.Namespace) -> tuple[list[str], str]:
     """Return where to serve clients, and the Python expression that connects to the member."""
     addresses: list[str] = options.serve or []
-    if options.daemon and not options.private:
+    if options.daemon:
         instance = find_instance(options.instance)
         path = member_socket(instance, options.namespace)
         if instance is None:

@@ -13,6 +13,7 @@ from unisono.replicated._client.aio.session import Session
 if TYPE_CHECKING:
     from unisono._client.aio.node import Node
     from unisono._client.destination import Destination
+    from unisono.replicated._client.remote.dial import Dial
     from unisono.replicated._server.member import Member
     from unisono.replicated._server.serve_options import ServeOptions
 
@@ -27,30 +28,25 @@ class Route:
         """The member in this process, while there is one."""
         self.will_serve = False
         """Whether a new cluster should wait for the record of leases that `serve` will read."""
-        self._dialer = Dialer(destination.credentials, destination.member_uid)
         self.has_classes = False
         self.session = self._create_session()
 
     def _create_session(self) -> Session:
         to = self.destination
-        for address in to.addresses:
-            self._dialer.check(address)
-        dial = self._dialer if to.addresses else self._dial
-        addresses = to.addresses or (to.label,)
-        session = Session(
-            addresses, dial, timeout=to.timeout, lease=to.lease, namespace=to.namespace
+        return Session(
+            to.addresses or (to.label,),
+            self._create_dial(),
+            timeout=to.timeout,
+            lease=to.lease,
+            namespace=to.namespace,
         )
-        to.on_session(session)
-        return session
 
-    async def _dial(self, _label: str) -> Any:
-        from unisono._client.daemon_member import daemon_dialer
-
+    def _create_dial(self) -> Dial:
         to = self.destination
-        if to.daemon is not None and (simulated := daemon_dialer.get()) is not None:
-            return await simulated(to.daemon)
-        assert to.find is not None
-        return await self._dialer(to.find())
+        dialer = Dialer(to.credentials, to.member_uid)
+        for address in to.addresses:
+            dialer.check(address)
+        return dialer
 
     async def open(self) -> None:
         """Connect to the daemon, or else to a member."""

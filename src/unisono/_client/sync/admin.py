@@ -102,8 +102,8 @@ class Admin:
     def metrics(self) -> str:
         """Return the metrics of the ring and the store in the Prometheus text format.
 
-        This needs no majority, and starts no member. On a daemon, the store is therefore included
-        only if `unisono member --daemon` serves it, or this connection has used it.
+        This needs no majority. On a daemon, the store is included only if
+        `unisono member --daemon` serves it, or this connection has used it.
 
         Raises:
             UnisonoError: For the same reasons as `status`.

@@ -36,7 +36,7 @@ _BUILTINS: Final[dict[str, Any]] = {"Dict": Dict, "Set": Set, "Counter": Counter
 class Cluster:
     """A connection to a cluster, through which objects, locks and groups are used.
 
-    Create one with `connect`, `shared` or `embedded`. `with` connects immediately, without
+    Create one with `connect` or `embedded`. `with` connects immediately, without
     waiting for a majority, and closes the connection at the end of the block. Outside of a block,
     the first call connects; only an embedded member needs the block.
 
@@ -123,7 +123,6 @@ class Cluster:
             Diverged: If the replay fails as described above.
         """
         handle: T
-        self._route.destination.on_open()
         if (builtin := _find_builtin(kind)) is not None:
             _check_subclass(builtin)
             handle = builtin(self._session, name, _find_type_arguments(kind))
@@ -187,7 +186,6 @@ class Cluster:
             Diverged: If the replay fails as described above.
         """
         if writes != "majority" or _find_builtin(kind) is None:
-            self._route.destination.on_open()
             return self._route.open_mirror(
                 name, kind, max_staleness=max_staleness, writes=writes, verify_replay=verify_replay
             )

@@ -1,25 +1,16 @@
 # Generated from ../aio/connect.py by tools/generate_blocking.py.
-"""The two ways to become a client: `connect` and `shared`."""
+"""`connect`, which creates a client of the members or of a daemon."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
-from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Unpack
 
-from unisono._base.errors import UsageError
 from unisono._client.destination import TIMEOUT_SECONDS, Destination
 from unisono._client.sync.cluster import Cluster
 from unisono._client.sync.route import Route
-from unisono._client.url import CREDENTIALS_VARIABLE, TEST_URL_VARIABLE, Options, parse_url
-from unisono.replicated._client.member_options import (
-    DEFAULT_NAMESPACE,
-    IDLE_SECONDS,
-    check_storage,
-    parse_member_options,
-)
+from unisono._client.url import CREDENTIALS_VARIABLE, Options, parse_url
+from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -42,9 +33,7 @@ def connect(
       current user's `unisono member`.
     * `daemon:[INSTANCE]` is the local daemon, by default that of `UNISONO_INSTANCE` or else the
       system-wide one. It also offers process groups. Objects and locks come from `unisono member
-      --daemon`. If the host has no such member, their first use starts one that keeps its data in
-      memory, and exits a minute after the last client on any node. That member is meant for
-      locks: opening an object on it logs a warning.
+      --daemon`.
 
     Args:
         url: The cluster's URL, or the path of a daemon's instance directory. The default is the
@@ -58,10 +47,7 @@ def connect(
         **options: Settings that may also be given as the URL's query. `namespace` is the one that
             the members must serve, and `member_uid` the user that must own a Unix socket. The rest
             apply to a daemon. `protocol` is "stream", "qb" or "auto". With `reconnect=True`, groups
-            rejoin after the daemon restarts and deliver a `Gap`. `start=False` never starts a
-            member. One that is started waits for `voters` nodes to form a new cluster (default:
-            all), and admits only peers with the key in `key_file` (default: `UNISONO_KEY`, or
-            `/etc/unisono-member.key` if it is readable).
+            rejoin after the daemon restarts and deliver a `Gap`.
 
     Returns:
         The connection. This function performs no I/O.
@@ -79,111 +65,13 @@ def connect(
     if target.addresses:
         credentials = credentials or os.environ.get(CREDENTIALS_VARIABLE) or None
         return Cluster(Route(to._replace(credentials=credentials)))
-    from unisono._client.daemon_member import DaemonMember
+    from unisono._client.discovery import find_instance, member_socket
     from unisono._client.sync.node import Node
 
     seconds = timeout or TIMEOUT_SECONDS
     node = Node(
         target.instance, protocol=target.protocol, reconnect=target.reconnect, timeout=seconds
     )
-    member = DaemonMember(target)
-    to = to._replace(find=member.find, daemon=target, on_open=member.on_open)
+    path = member_socket(find_instance(target.instance), target.namespace or DEFAULT_NAMESPACE)
+    to = to._replace(addresses=(f"unix:{path.absolute()}",), daemon=target)
     return Cluster(Route(to, node))
-
-
-def shared(
-    name: str,
-    *,
-    listen: str | None = None,
-    advertise: str | None = None,
-    peers: Iterable[str] = (),
-    size: int | None = None,
-    key_file: str | os.PathLike[str] | None = None,
-    key: bytes | str | None = None,
-    data_dir: str | os.PathLike[str] | None = None,
-    in_memory: bool = False,
-    namespace: str = DEFAULT_NAMESPACE,
-    failover_timeout: float | None = None,
-    generation: int = 0,
-    idle_timeout: float = IDLE_SECONDS,
-    timeout: float | None = TIMEOUT_SECONDS,
-    lease: float | None = None,
-) -> Cluster:
-    """Create a client of the one member that this user's processes on this host share.
-
-    Connecting starts the member as a detached process, unless it is already running. The
-    member outlives restarts of the application, is restarted by its clients if it dies, and exits
-    some time after the last of them. With only a name, it is a single node that does not use the
-    network.
-
-    In a cluster of several hosts, the others need the member's vote even while this process makes
-    no calls. It is then started immediately, and a background thread keeps it running.
-
-    Connecting raises ConfigError if the member cannot start, or is running with other settings.
-
-    Args:
-        name: The cluster name, which must be the same on all hosts. All programs of this user on
-            this host that pass the same name share their data.
-        listen: The member's address, as `"HOST:PORT"`. It may be omitted if exactly one of `peers`
-            is an address of this host.
-        advertise: The address at which the other members reach this one, if it is not `listen`.
-        peers: The addresses of all members, including this host's, as `"HOST:PORT"`.
-        size: The number of members, if `peers` only names some of them.
-        key_file: The file that holds the cluster's key. It is created if it does not exist; copy it
-            to the other hosts. A cluster with several members needs this or `key`.
-        key: The key itself: 64 hexadecimal digits, or 128 to 4096 bytes. If neither this nor
-            `key_file` is given, the environment variable `UNISONO_KEY` is used.
-        data_dir: The directory in which the member stores the data. A single node defaults to one
-            in `~/.unisono`. Without a writable home, or with `UNISONO_RUNTIME_DIR`, it logs a
-            warning and uses memory instead. Several members need this or `in_memory`.
-        in_memory: Whether to keep the data in memory only. It is then at risk whenever a majority
-            of the members restarts.
-        namespace: Separates applications that share a cluster.
-        failover_timeout: How long a member may be silent before the others continue without it, in
-            seconds. See `embedded`.
-        generation: Raise this to roll out other settings or a new release of Unisono. A client
-            replaces a member of a lower generation, and accepts one of a higher generation
-            whatever its settings.
-        idle_timeout: How long the member keeps running without clients on any host, in seconds.
-        timeout: The deadline of each call, in seconds, including any start of the member.
-        lease: The time within which this process's locks, ephemeral keys and jobs move on if it
-            fails, in seconds. See `connect`.
-
-    Returns:
-        The connection.
-
-    Raises:
-        UsageError: If an argument is invalid. The member checks the addresses and the key.
-
-    Example::
-
-        with blocking.shared("shop") as cluster:
-            visits = cluster.open("visits", blocking.Counter)
-            visits.add()
-    """
-    from unisono.replicated._client.shared.launcher import Launcher, supervise
-    from unisono.replicated._client.shared.settings import create_settings
-
-    if isinstance(peers, str):
-        raise UsageError(f"peers must be a list of addresses, got the string {peers!r}")
-    peers = sorted(peers)
-    directory = parse_member_options(data_dir, namespace, None).data_dir
-    check_storage(size or len(peers), directory, in_memory=in_memory)
-    given = {
-        "listen": listen,
-        "advertise": advertise,
-        "peers": ",".join(peers) or None,
-        "size": size,
-        "key_file": None if key_file is None else Path(key_file).absolute(),
-        "data_dir": directory,
-        "in_memory": in_memory or None,
-        "namespace": namespace,
-        "failover_timeout": None if failover_timeout is None else float(failover_timeout),
-    }
-    settings = create_settings(name, given, key, generation, idle_timeout)
-    if url := os.environ.get(TEST_URL_VARIABLE):
-        return connect(url, timeout=timeout, lease=lease)
-    to = Destination(timeout, lease, member_uid=os.geteuid(), find=Launcher(settings).find)
-    if (size or len(peers)) > 1:
-        to = to._replace(on_session=partial(supervise, settings))
-    return Cluster(Route(to))

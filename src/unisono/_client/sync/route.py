@@ -16,26 +16,13 @@ from unisono.replicated._client.sync.dial import Dial, Dialer
 from unisono.replicated._client.sync.session import Session
 
 if TYPE_CHECKING:
-    import socket
-
     from unisono._client.aio.route import Route as AsyncRoute
     from unisono._client.destination import Destination
     from unisono._client.sync.node import Node
     from unisono._os.loop_thread import LoopThread
-    from unisono._os.watched_socket import RawSocket
     from unisono.replicated._client.aio.session import Session as AsyncSession
-    from unisono.replicated._client.remote.dial import Steps
     from unisono.replicated._server.member import Member
     from unisono.replicated._server.serve_options import ServeOptions
-
-
-class _FindingDialer(Dialer):
-    def __init__(self, find: Callable[[], str], member_uid: int | None) -> None:
-        super().__init__(None, member_uid)
-        self._find = find
-
-    def connect(self, address: str, turn: int, opened: list[socket.socket]) -> Steps[RawSocket]:
-        return (yield from super().connect(self._find(), turn, opened))
 
 
 class Route:
@@ -56,20 +43,16 @@ class Route:
     def _create_session(self) -> Session:
         to = self.destination
         addresses = to.addresses or (to.label,)
-        session = Session(
+        return Session(
             addresses,
             self._create_dial(),
             timeout=to.timeout,
             lease=to.lease,
             namespace=to.namespace,
         )
-        to.on_session(session)
-        return session
 
     def _create_dial(self) -> Dial:
         to = self.destination
-        if to.find is not None:
-            return _FindingDialer(to.find, to.member_uid)
         dialer = Dialer(to.credentials, to.member_uid)
         for address in to.addresses:
             dialer.check(address)

@@ -32,6 +32,7 @@ from unisono.replicated._client.member_options import MemberOptions, check_stora
 from unisono.replicated._server.serve_options import ServeOptions
 
 if TYPE_CHECKING:
+    from unisono.replicated._client.remote.dial import Dial
     from unisono.replicated._log.interfaces import MemberHost
     from unisono.replicated._server.gateway.server import Gateway
     from unisono.replicated._server.keyring import Keyring
@@ -122,7 +123,7 @@ class EmbeddedRoute(Route):
         if self.member is None:
             raise UsageError(self.destination.explain_missing_member())
         if self._owner_pid != os.getpid():
-            raise UsageError("the member belongs to the parent process: use shared() after fork()")
+            raise UsageError("the member belongs to the parent process: use connect() after fork()")
         return self.member
 
     async def _create_gateway(self, member: Member) -> Gateway:
@@ -141,6 +142,9 @@ class EmbeddedRoute(Route):
             raise StorageError(str(error)) from error
         if error is not None or session.has_ended:
             raise ConnectionLost(f"it has stopped: {error or 'its ring is closed'}") from error
+
+    def _create_dial(self) -> Dial:
+        return self._dial
 
     async def _dial(self, _label: str) -> Socket:
         self._check_member()

@@ -34,8 +34,8 @@ NO_KEY_FILE: Final = Path("/nonexistent")
 """Makes a single member without a key use an ephemeral one."""
 RESOLVE_RETRY_SECONDS: Final = 0.5
 SHARING_ADVICE: Final = (
-    "If that is another worker of this application, call unisono.shared() in place of embedded(), "
-    "so that the workers of a host share one member"
+    "If that is another worker of this application, run one `unisono member` on the host, and "
+    "call unisono.connect() in place of embedded()"
 )
 
 

@@ -1,4 +1,4 @@
-"""The arguments of `embedded` and `shared` that concern the replicated log."""
+"""The arguments of `embedded` that concern the replicated log."""
 
 import os
 from pathlib import Path
@@ -9,8 +9,6 @@ from unisono._base.limits import NODES_MAX
 
 DEFAULT_NAMESPACE: Final = "default"
 NAMESPACE_BYTES_MAX: Final = 64
-IDLE_SECONDS: Final = 60.0
-"""How long a member that its clients have started outlives them. It covers a deployment."""
 
 
 class MemberOptions(NamedTuple):

@@ -79,8 +79,6 @@ class Member:
         self.keyring = Keyring()
         self.hosts = Hosts()
         self.discards = Discards(self._erase_mergeable)
-        self.lasting_address = ""
-        """The Unix address whose socket stays behind, so that clients start no substitute."""
         self.failed_objects = self.hosts.failures
         self.downloads = Downloads()
         self.read_blackbox: Callable[[bool], bytes] | None = None

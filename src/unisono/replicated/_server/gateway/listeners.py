@@ -9,7 +9,6 @@ import socket
 from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, closing
 from contextvars import ContextVar
-from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
@@ -18,7 +17,6 @@ from unisono._base.permissions import Permissions
 from unisono._linux.acceptor import Acceptor
 from unisono._linux.credentials import peer_credentials, peer_groups
 from unisono._linux.listen_socket import Listener, ListenError, PathSocket
-from unisono._linux.socket_claim import claim, is_claimed
 from unisono._os import forks
 from unisono._os.watched_socket import WatchedSocket
 from unisono.replicated._client.remote.addresses import TcpAddress, parse_address
@@ -70,13 +68,11 @@ async def _listen_locally(
     door = await asyncio.to_thread(_UnixDoor, gateway, options)
     paths = {address: each for address, each in targets.items() if isinstance(each, str)}
     for number, (address, path) in enumerate(paths.items()):
-        await _claim(Path(path), stack)
         try:
             bound = await asyncio.to_thread(Listener, address, mode=door.mode)
         except ListenError as error:
             raise ConfigError(f"cannot listen on {error}") from error
-        release = bound.socket.close if address == gateway.member.lasting_address else bound.close
-        accepting = _Accepting(bound.socket, door.admit, release)
+        accepting = _Accepting(bound.socket, door.admit, bound.close)
         stack.callback(accepting.close)
         if not number and gateway.member.data_dir is None:  # no client has been accepted yet
             stack.enter_context(gateway.member.expiry.record_horizon(Path(f"{path}.leases")))
@@ -87,17 +83,6 @@ async def _listen_locally(
         stack.push_async_callback(asyncio.wait, [task])
         stack.callback(task.cancel)
     stack.push_async_callback(outlast_holders, gateway)
-
-
-async def _claim(path: Path, stack: AsyncExitStack) -> None:
-    if (held := await asyncio.to_thread(claim, path)) is not None:
-        stack.enter_context(held)
-        release = partial(held.shutdown, socket.SHUT_RDWR)  # even if a new child has a copy
-        stack.enter_context(closing(_Accepting(held, lambda probe, _: probe.close(), release)))
-    elif await asyncio.to_thread(is_claimed, path):
-        raise ConfigError(
-            f"cannot listen on unix:{path}: another server is listening on this socket"
-        )
 
 
 class _Accepting:

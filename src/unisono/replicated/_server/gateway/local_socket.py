@@ -1,13 +1,10 @@
 """Keeps a member's Unix socket, and the files beside it, in place.
 
-A client that finds no socket may start a second member, which would grant the same locks again.
-Three things prevent that: a shared lock on the directory, which systemd-tmpfiles honours; the claim
-to the path (see `socket_claim`); and the repair of whatever is deleted nevertheless.
+Without its socket, a healthy member is unreachable. A shared lock on the directory keeps
+systemd-tmpfiles away, and whatever is deleted nevertheless is created again.
 """
 
 import asyncio
-import fcntl
-import os
 import socket
 import stat
 from collections.abc import Callable
@@ -17,9 +14,8 @@ from typing import Final
 
 from unisono._base.errors import ConfigError
 from unisono._base.lease_timing import CLOCK_RATE_RATIO_MAX
-from unisono._base.limits import MIB
 from unisono._linux.listen_socket import PathSocket
-from unisono._linux.open_files import is_open_at, protect_from_cleaning
+from unisono._linux.open_files import protect_from_cleaning
 from unisono._os.exhaustion import EXHAUSTED
 from unisono._os.trusted_path import Role, check_path
 from unisono.replicated._log.driver import LOG
@@ -28,7 +24,6 @@ from unisono.replicated._server.gateway.server import Gateway
 from unisono.replicated._server.lease_horizon import may_outlive_table
 
 POLL_SECONDS: Final = 0.5
-_LOCK_DESCRIPTOR: Final = 0
 
 
 class SocketLost(ConfigError):
@@ -43,10 +38,6 @@ class SocketKeeper:
         self._listener = listener
         path = self._path = Path(listener.path)
         self._modes = {each: stat.S_IMODE(each.stat().st_mode) for each in reversed(path.parents)}
-        is_launched = is_open_at(_LOCK_DESCRIPTOR, path.with_suffix(".lock"))
-        suffixes = (".lock", ".log", ".log") if is_launched else ()
-        self._streams = dict(enumerate(map(path.with_suffix, suffixes)))
-        """The files that the launcher of `shared` has passed as the standard streams."""
         self._protection = ExitStack()
         self._protection.enter_context(protect_from_cleaning(path.parent))
 
@@ -73,25 +64,18 @@ class SocketKeeper:
             await asyncio.sleep(POLL_SECONDS)
 
     def _is_anything_lost(self) -> bool:
-        return (
-            self._listener.is_lost()
-            or self._gateway.member.expiry.is_horizon_lost
-            or not all(is_open_at(*each) for each in self._streams.items())
-        )
+        return self._listener.is_lost() or self._gateway.member.expiry.is_horizon_lost
 
     async def _repair(self, adopt: Callable[[socket.socket], None]) -> None:
         member = self._gateway.member
-        is_needed = bool(self._gateway.connections or member.catalog.leases.live)
-        await asyncio.to_thread(self._restore_files, is_needed=is_needed)
+        await asyncio.to_thread(self._restore_files)
         if await asyncio.to_thread(self._listener.is_lost):
             await self._listener.restore(adopt)
         member.expiry.restore_horizon()
         LOG.warning("The socket %s or a file beside it had gone, and is restored", self._path)
 
-    def _restore_files(self, *, is_needed: bool) -> None:
+    def _restore_files(self) -> None:
         directory = self._path.parent
-        if self._streams and not (is_needed or directory.exists()):
-            raise FileNotFoundError("its directory was removed, and the member has no clients")
         for each, mode in self._modes.items():
             if not each.exists():
                 each.mkdir(0o700, exist_ok=True)
@@ -102,9 +86,6 @@ class SocketKeeper:
             admin_directory.mkdir(0o700, parents=True, exist_ok=True)  # its socket follows
         self._protection.close()
         self._protection.enter_context(protect_from_cleaning(directory))
-        for number, file in self._streams.items():
-            if not is_open_at(number, file):
-                _reopen(number, file)
 
 
 async def outlast_holders(gateway: Gateway) -> None:
@@ -122,18 +103,3 @@ async def outlast_holders(gateway: Gateway) -> None:
     if seconds:
         LOG.warning("Files are lost: waiting %.0f s for the leases of lock holders to end", seconds)
         await asyncio.sleep(seconds)
-
-
-def _reopen(number: int, file: Path) -> None:
-    descriptor = os.open(file, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW, 0o600)
-    try:
-        if number == _LOCK_DESCRIPTOR:
-            try:
-                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                raise FileExistsError(f"another member holds {file}") from None
-            os.ftruncate(descriptor, 0)
-            os.write(descriptor, os.pread(number, MIB, 0))
-        os.dup2(descriptor, number)
-    finally:
-        os.close(descriptor)

@@ -62,7 +62,6 @@ class Gateway:
         self._cluster_name = cluster_name
         self._failure_detection_seconds = failure_detection_seconds
         self._loop = asyncio.get_running_loop()
-        self._last_closed_at = self._loop.time()
         self._identities: dict[str, Identity[Connection]] = {}
         self._own_identity: Identity[Connection] = Identity(
             EMBEDDED_NAME, Demand(), is_privileged=True
@@ -99,11 +98,6 @@ class Gateway:
         if isinstance(error, ClusterError) and error.code is CsError.ACCESS:
             return error.code, str(error)
         return CsError.TRY_AGAIN, _STOPPING
-
-    @property
-    def idle_seconds(self) -> float:
-        """For how long no client has been connected."""
-        return 0.0 if self.connections else self._loop.time() - self._last_closed_at
 
     @property
     def cluster_id(self) -> bytes:
@@ -209,7 +203,6 @@ class Gateway:
 
     def on_closed(self, connection: Connection) -> None:
         """Discard a connection."""
-        self._last_closed_at = self._loop.time()
         del self.connections[connection], connection.identity.connections[connection]
 
     def _check_liveness(self) -> None:

@@ -1,4 +1,4 @@
-"""A host with its own runtime directory, and the processes that a test starts on it."""
+"""A host with a member, and the processes that a test starts on it."""
 
 import os
 import signal
@@ -26,7 +26,7 @@ class Host:
     def __init__(self, directory: Path) -> None:
         directory.mkdir(exist_ok=True)
         self.directory = directory
-        self.environment = {**os.environ, "UNISONO_RUNTIME_DIR": str(directory / "run")}
+        self.environment = {**os.environ, "UNISONO_URL": f"unix:{directory}/member.sock"}
         self._processes: list[subprocess.Popen[str]] = []
 
     def start(self, *arguments: str, **options: Any) -> "subprocess.Popen[str]":
@@ -42,28 +42,16 @@ class Host:
         self._processes.append(process)
         return process
 
-    def members(self) -> list[int]:
-        """Return the IDs of all member processes that use this host's runtime directory."""
-        found = []
-        for process in Path("/proc").glob("[0-9]*"):
-            with suppress(OSError):
-                words = (process / "cmdline").read_text(errors="replace").split("\0")
-                if words[1:5] == ["-P", "-m", "unisono", "member"]:
-                    if any(f"{self.directory}/run/" in word for word in words):
-                        found.append(int(process.name))
-        return found
+    def start_member(self, *options: str) -> None:
+        """Run `unisono member` at the URL that this host's programs use."""
+        own = "--data-dir", "data", "--serve", self.environment["UNISONO_URL"]
+        self.start("-m", "unisono", "member", *own, *options)
+        wait_for((self.directory / "member.sock").exists)
 
     def close(self) -> None:
         for process in self._processes:
             with process, suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
-        wait_for(self._kill_members)
-
-    def _kill_members(self) -> bool:
-        for pid in (members := self.members()):
-            with suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
-        return not members
 
 
 @contextmanager

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.client.shared.host import SECONDS_MAX, Host, open_host, wait_for
+from tests.client.programs.host import SECONDS_MAX, Host, open_host, wait_for
 from tests.support.loopback import LOOP
 
 EXAMPLE = Path(__file__).parents[3] / "examples" / "web_service"
@@ -80,6 +80,7 @@ class Site:
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Site]:
     with open_host(tmp_path) as host:
+        host.start_member()
         yield Site(host)
 
 
@@ -110,7 +111,6 @@ def framework_site(site: Site, frameworks: str) -> Site:
 def test_gunicorn_keeps_the_count_across_a_reload_during_a_request(site: Site, options: str):
     site.start_gunicorn(*options.split())
     old = site.visit_workers(2)
-    [member] = site.host.members()
     with ThreadPoolExecutor() as pool:
         slow = site.begin_slow_visit(pool, 1)
         site.server.send_signal(signal.SIGHUP)
@@ -120,8 +120,6 @@ def test_gunicorn_keeps_the_count_across_a_reload_during_a_request(site: Site, o
     site.server.terminate()
     assert site.server.wait(SECONDS_MAX) == 0
     assert site.is_exact
-    assert site.host.members() == [member]
-    socket.create_server((site.ip, site.port)).close()  # the member has not inherited the port
 
 
 @pytest.mark.slow
@@ -132,7 +130,6 @@ def test_uvicorn_workers_share_one_member(framework_site: Site) -> None:
     site.visit_workers(4, "/?seconds=0.01")
     site.visit_workers(2, "/async")
     assert site.is_exact
-    assert len(site.host.members()) == 1
 
 
 @pytest.mark.slow
@@ -148,7 +145,6 @@ def test_development_server_keeps_the_count_across_an_edit(framework_site: Site,
     site = framework_site
     site.start(*command.format(site).split())
     [old] = site.visit_workers(1)
-    [member] = site.host.members()
 
     def edit() -> bool:
         (site.host.directory / "state.py").touch()
@@ -158,7 +154,6 @@ def test_development_server_keeps_the_count_across_an_edit(framework_site: Site,
     wait_for(site._is_listening)
     site.visit_workers(1, old=frozenset([old]))
     assert site.is_exact
-    assert site.host.members() == [member]
 
 
 @pytest.mark.slow
@@ -175,7 +170,6 @@ def test_celery_children_share_one_member(framework_site: Site) -> None:
     answers = json.loads(caller.communicate(timeout=SECONDS_MAX)[0])
     assert [each["visit"] for each in answers] == [*range(1, 21)]
     assert len({each["worker"] for each in answers}) >= 4
-    assert len(host.members()) == 1
 
 
 @pytest.mark.slow
@@ -186,12 +180,7 @@ def test_blocked_handler_stalls_neither_other_hosts_nor_other_workers(tmp_path: 
         sites = [Site(stack.enter_context(open_host(tmp_path / name))) for name in "abc"]
         for site, own in zip(sites, peers, strict=True):
             site.numbers = sites[0].numbers
-            site.host.environment |= {
-                "SHOP_PEERS": " ".join(peers),
-                "SHOP_LISTEN": own,
-                "SHOP_DATA_DIR": str(site.host.directory / "data"),
-                "SHOP_KEY_FILE": str(tmp_path / "shop.key"),
-            }
+            site.host.start_member("--peers", *peers, "--listen", own, f"--key-file={tmp_path}/key")
             site.start_gunicorn("--timeout=0")
         workers = [site.visit_workers(2) for site in sites]
         with ThreadPoolExecutor() as pool:
@@ -207,7 +196,6 @@ def test_blocked_handler_stalls_neither_other_hosts_nor_other_workers(tmp_path: 
         print(f"slowest request beside the blocked handler: {slowest:.3f} s")
         sites[0].visit_workers(2)
         assert sites[0].is_exact
-        assert [len(site.host.members()) for site in sites] == [1, 1, 1]
 
 
 def _visit_in_turn(sites: list[Site], seconds: float) -> float:

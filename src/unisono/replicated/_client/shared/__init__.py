@@ -1,1 +1,0 @@
-"""The one member that the processes of a host share, and that they start on demand."""
