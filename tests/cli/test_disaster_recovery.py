@@ -83,7 +83,7 @@ class Machines:
 
     def read_keys(self, machine: int) -> set[str]:
         data_dir, file = self.directory / f"m{machine}/var/lib/shop", self.directory / "check"
-        result = forked.run("-m", "unisono._cli.main", "store", "backup", data_dir, file)
+        result = forked.run("-m", "unisono._cli.main", "admin", "backup", data_dir, file)
         assert result.returncode == 0, result.stderr
         return {*admin.read_object(file, "load")}
 

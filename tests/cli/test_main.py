@@ -37,14 +37,9 @@ def test_group_lists_its_commands(name: str, capsys: pytest.CaptureFixture[str])
     assert f"  {word} " in capsys.readouterr().out
 
 
-@in_one_test(
-    ("old", "new"),
-    [("store backup", "admin backup"), ("ready", "admin ready"), ("cmapctl", "corosync cmapctl")],
-)
-def test_earlier_spellings_work(old: str, new: str, capsys: pytest.CaptureFixture[str]) -> None:
-    with pytest.raises(SystemExit):
-        umbrella.main([*old.split(), "--help"])
-    assert capsys.readouterr().out.startswith(f"usage: unisono {new} ")
+def test_command_without_its_group_gets_suggestion(capsys: pytest.CaptureFixture[str]) -> None:
+    assert umbrella.main(["ready"]) == 2
+    assert "did you mean 'admin ready'?" in capsys.readouterr().err
 
 
 def test_command_of_another_group_gets_suggestion(capsys: pytest.CaptureFixture[str]) -> None:
@@ -139,8 +134,8 @@ def test_empty_or_missing_demo_input_is_rejected(tmp_path: Path) -> None:
 @in_one_test(
     "command",
     [
-        "ais list", "blackbox", "cfgtool -s", "cmapctl totem", "cpgtool", "keyring show",
-        "quorumtool", "reload", "status",
+        "ais list", "blackbox", "corosync cfgtool -s", "corosync cmapctl totem",
+        "corosync cpgtool", "auth keyring show", "corosync quorumtool", "admin reload", "status",
     ],
 )  # fmt: skip
 def test_missing_daemon_error_is_also_printed_as_json(

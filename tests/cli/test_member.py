@@ -118,7 +118,7 @@ def test_development_member_is_found_without_an_address(tmp_path: Path) -> None:
         assert stat.S_IMODE(directory.stat().st_mode) == 0o700
         with blocking.connect("unix:") as client, client.lock("job"):
             client.open("config", Dict).set("a", 1)
-        assert "config" in command("store", "objects", running.info["store"]).stdout
+        assert "config" in command("admin", "objects", running.info["store"]).stdout
         assert "another server is listening" in command("member").stderr
         soft, hard = resource.prlimit(running.process.pid, resource.RLIMIT_NOFILE)
         assert soft == hard
@@ -212,7 +212,7 @@ def test_rejection_by_the_cluster_is_a_permanent_failure(tmp_path: Path) -> None
 
     with ExitStack() as stack:
         first, _ = start(0, "--in-memory"), start(1, "--in-memory")
-        assert command("ready", "--url", first.address, "--timeout", "60").returncode == 0
+        assert command("admin", "ready", "--url", first.address, "--timeout", "60").returncode == 0
         status, log = start(2, "--data-dir", tmp_path / "data").wait()
     assert status == EXIT_REFUSED
     assert "the cluster keeps its data in memory" in log
@@ -224,7 +224,7 @@ def test_hosted_class_is_stored_and_a_mismatch_fails_only_its_object(tmp_path: P
     arguments = ("--data-dir", "data", "--probe", "127.0.0.1:0", "--class")
     with member(*arguments, "stock=shop:Stock", cwd=tmp_path) as running:
         wait_until(lambda: running.probe("/readyz")[0] == 200)
-        assert "Stock" in command("store", "objects", tmp_path / "data").stdout
+        assert "Stock" in command("admin", "objects", tmp_path / "data").stdout
         with blocking.connect("unix:") as client:
             client.open("visits", Counter).add()
         assert running.stop()[0] == 0
@@ -283,13 +283,17 @@ def test_member_without_a_majority_is_live_but_not_ready(tmp_path: Path) -> None
             members.append(stack.enter_context(member(*arguments, *serve, env=environment)))
         first, second = members
         target = ("--url", first.address)
-        assert command("ready", *target, "--timeout", "60").stdout == "ready\n"
+        assert command("admin", "ready", *target, "--timeout", "60").stdout == "ready\n"
         second.process.kill()
         second.process.wait()
         assert (first.probe("/readyz")[0], first.probe("/livez")[0]) == (503, 200)
-        assert command("ready", *target, "--timeout", "0.3").returncode == 1
-        assert command("ready", *target, "--timeout", "60", "--live").returncode == 0
-        for arguments in (("get", "config"), ("set", "config", "a", "1"), ("watch", "config")):
+        assert command("admin", "ready", *target, "--timeout", "0.3").returncode == 1
+        assert command("admin", "ready", *target, "--timeout", "60", "--live").returncode == 0
+        for arguments in (
+            ("data", "get", "config"),
+            ("data", "set", "config", "a", "1"),
+            ("data", "watch", "config"),
+        ):
             assert command(*arguments, *target, "--timeout", "0.2").returncode == 69
 
 
@@ -307,14 +311,14 @@ def test_programs_become_clients_of_the_member_on_their_daemon(instance: Path) -
             ]
             assert command("lock", "job", "-n", *selection, "--", "true").returncode == 1
         assert command("lock", "job", "-w", "60", *selection, "--", "true").returncode == 0
-        assert command("get", "config", "a", *selection).stdout == "1\n"
+        assert command("data", "get", "config", "a", *selection).stdout == "1\n"
 
 
 @pytest.mark.long
 def test_client_waits_for_a_stopped_member(instance: Path, tmp_path: Path) -> None:
     arguments = "--daemon", "--instance", instance, "--data-dir", tmp_path / "data"
     with member(*arguments) as running:
-        assert command("set", "config", "a", "1", "--instance", instance).returncode == 0
+        assert command("data", "set", "config", "a", "1", "--instance", instance).returncode == 0
         running.process.terminate()
         assert running.process.wait(60) == 0
     with blocking.connect(instance, timeout=60) as client:
@@ -342,7 +346,7 @@ def test_key_keeps_the_daemons_users_out_of_the_log(
             messages = (bytes(each.data) for each in group if isinstance(each, unisono.Message))
             overheard = b"".join(iter(messages.__next__, b"end"))
         assert overheard and b"secret" not in overheard
-        assert command("get", "config", "a", "--instance", instance).stdout == "secret\n"
+        assert command("data", "get", "config", "a", "--instance", instance).stdout == "secret\n"
 
 
 @pytest.mark.parametrize("key", [None, b"other"])
@@ -392,5 +396,5 @@ def test_lock_without_the_key_is_lost_before_members_with_one_grant_it(role: str
 @pytest.mark.long
 def test_run_starts_members_for_short_scripts() -> None:
     tool = f"{sys.executable} -m unisono"
-    script = f"{tool} set config a 1 --timeout 60 && {tool} get config a --timeout 60"
-    assert command("run", "--tolerant", "2", "sh", "-c", script).stdout == "1\n"
+    script = f"{tool} data set config a 1 --timeout 60 && {tool} data get config a --timeout 60"
+    assert command("dev", "run", "--tolerant", "2", "sh", "-c", script).stdout == "1\n"

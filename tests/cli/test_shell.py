@@ -52,14 +52,14 @@ def _expect(process: "subprocess.Popen[str]", expected: str) -> str:
 
 
 def test_listen_prints_messages_in_order(instance: Path) -> None:
-    with _command("listen", "chat", "--instance", instance, "--count", "4") as listener:
+    with _command("group", "listen", "chat", "--instance", instance, "--count", "4") as listener:
         _expect(listener, "* members: ")
-        with _command("send", "chat", "hello", "world", "--instance", instance) as sender:
+        with _command("group", "send", "chat", "hello", "world", "--instance", instance) as sender:
             assert sender.communicate(timeout=SECONDS_MAX) == ("", "")
             assert sender.returncode == 0
         assert _expect(listener, "hello") == f"1:{sender.pid}  hello world\n"
         _expect(listener, f"* 1:{sender.pid} left (leave)")
-        with _command("send", "chat", "--instance", instance) as sender:
+        with _command("group", "send", "chat", "--instance", instance) as sender:
             assert sender.communicate("one\ntwo\x1b[2J\nthree", timeout=SECONDS_MAX) == ("", "")
             assert sender.returncode == 0
         output, errors = listener.communicate(timeout=SECONDS_MAX)
@@ -71,11 +71,11 @@ def test_listen_prints_messages_in_order(instance: Path) -> None:
 
 def test_listen_prints_one_json_object_per_event(instance: Path) -> None:
     group = "chat\udcff"  # a Latin-1 argument, as Python decodes it
-    with _command("listen", group, "--instance", instance, "--json") as listener:
+    with _command("group", "listen", group, "--instance", instance, "--json") as listener:
         seen = json.loads(_expect(listener, "members"))
         assert seen["members"] == seen["joined"] == [f"1:{listener.pid}"]
         for typed, content in (("grüße", {"text": "grüße"}), ("gr\udcfc", {"base64": "Z3L8"})):
-            with _command("send", group, typed, "--instance", instance) as sender:
+            with _command("group", "send", group, typed, "--instance", instance) as sender:
                 assert sender.communicate(timeout=SECONDS_MAX) == ("", "")
             message = json.loads(_expect(listener, "message"))
             assert message == {"event": "message", "sender": f"1:{sender.pid}", **content}
@@ -83,9 +83,9 @@ def test_listen_prints_one_json_object_per_event(instance: Path) -> None:
 
 @in_one_test("name", ["listen", "send"])
 def test_interrupted_command_exits_quietly(name: str, instance: Path) -> None:
-    with _command("listen", "chat", "--instance", instance) as listener:
+    with _command("group", "listen", "chat", "--instance", instance) as listener:
         _expect(listener, "* members: ")
-        with _command(name, "chat", "--instance", instance) as process:
+        with _command("group", name, "chat", "--instance", instance) as process:
             _expect(listener, f"* 1:{process.pid} joined")
             interrupt_when_idle(process)
             _, errors = process.communicate(timeout=SECONDS_MAX)
@@ -94,11 +94,11 @@ def test_interrupted_command_exits_quietly(name: str, instance: Path) -> None:
 
 
 def test_listen_exits_quietly_on_broken_pipe(instance: Path) -> None:
-    with _command("listen", "chat", "--instance", instance) as listener:
+    with _command("group", "listen", "chat", "--instance", instance) as listener:
         _expect(listener, "* members: ")
         assert listener.stdout is not None
         listener.stdout.close()
-        with _command("send", "chat", "hello", "--instance", instance) as sender:
+        with _command("group", "send", "chat", "hello", "--instance", instance) as sender:
             sender.communicate(timeout=SECONDS_MAX)
         listener.wait(SECONDS_MAX)
         assert listener.stderr is not None
@@ -107,7 +107,7 @@ def test_listen_exits_quietly_on_broken_pipe(instance: Path) -> None:
 
 @pytest.mark.parametrize("name", ["listen", "send"])
 def test_missing_daemon_prints_one_line_error(name: str, tmp_path: Path) -> None:
-    with _command(name, "chat", "--instance", tmp_path) as process:
+    with _command("group", name, "chat", "--instance", tmp_path) as process:
         output, errors = process.communicate("", timeout=SECONDS_MAX)
         assert (process.returncode, output) == (1, "")
         assert errors.startswith(f"unisono group {name}: ")
@@ -116,7 +116,7 @@ def test_missing_daemon_prints_one_line_error(name: str, tmp_path: Path) -> None
 
 @pytest.mark.slow
 def test_run_restarts_killed_daemon_and_cleans_up() -> None:
-    with _command("run", "2") as cluster:
+    with _command("dev", "run", "2") as cluster:
         directory = Path(_expect(cluster, "starting 2 nodes in").split()[-1])
         pid = int(_expect(cluster, "kill -KILL").split()[-1])
         _expect(cluster, "members: 1 2")
@@ -133,7 +133,7 @@ def test_run_restarts_killed_daemon_and_cleans_up() -> None:
 @pytest.mark.long
 def test_run_passes_instance_to_command_and_returns_its_status() -> None:
     script = 'test -S "$UNISONO_INSTANCE/unisono.sock" && echo "$UNISONO_INSTANCE" && exit 3'
-    with _command("run", "1", "sh", "-c", script) as cluster:
+    with _command("dev", "run", "1", "sh", "-c", script) as cluster:
         output, errors = cluster.communicate(timeout=SECONDS_MAX)
     assert (cluster.returncode, errors.count("\n")) == (3, 1)
     assert not Path(output.strip()).exists()
@@ -141,7 +141,7 @@ def test_run_passes_instance_to_command_and_returns_its_status() -> None:
 
 @pytest.mark.slow
 def test_run_serves_ais_and_restarts_its_killed_daemon() -> None:
-    with _command("run", "1") as cluster:
+    with _command("dev", "run", "1") as cluster:
         instance = Path(_expect(cluster, "export UNISONO_INSTANCE=").partition("=")[2].strip())
         with (
             ais.blocking.connect(instance, timeout=SECONDS_MAX) as session,

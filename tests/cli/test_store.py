@@ -192,7 +192,7 @@ def test_level_is_shown_and_raised_after_confirmation(
     node.close()
     assert "no member is running" in store("raise-level", data_dir, "--yes").err
     monkeypatch.setattr(member, "LEVELS", Levels(level, level + 1))
-    monkeypatch.setattr(records, "READABLE_LEVELS", member.LEVELS)
+    monkeypatch.setattr(records, "LEVELS", member.LEVELS)
     with blocking.embedded("shop", listen=LISTEN, data_dir=data_dir) as upgraded:
         upgraded.ready()
         status = store("status", data_dir).out

@@ -24,7 +24,7 @@ from unisono._base.levels import Levels
 from unisono._base.log_events import LogEvent
 from unisono._base.wire import batch, relay
 from unisono._base.wire import stream_protocol as stream
-from unisono._base.wire.announcement import Announcement
+from unisono._base.wire.announcement import RING_LEVELS, Announcement
 from unisono._base.wire.service import extension, keyring, reload
 from unisono._client.metrics import metric_table
 from unisono._engine.daemon import nodelist_check
@@ -74,7 +74,7 @@ def _reload_report() -> bytes:
     crypto = KnetSettings(cipher="aes256", hash="sha256", secret=bytes(128))
     running = replace(running, transport=replace(running.transport, knet=crypto))
     changes = Changes(running, (Change("totem.token", "1", "2"),), (Change("totem.x", "", "3"),))
-    report = make_report(TWO, 5, ConfigurationRead(1, changes, unknown=("totem.y",)), (ONE,), 1)
+    report = make_report(TWO, 5, ConfigurationRead(1, changes, unknown=("totem.y",)), (ONE,))
     report.body["release"] = RELEASE.release
     return reload.encode_report(report)
 
@@ -153,7 +153,6 @@ def _control_messages() -> dict[str, bytes]:
 def describe_ring_protocol() -> Iterator[str]:
     yield from _hex(_ring_messages() | _transport_packets() | _control_messages())
     yield from _fingerprints()
-    yield f"topics: {_numbers(topic for topic in Topic if topic is not Topic.LEASE)}"
     kinds = (str(value) for name, value in vars(extension).items() if name.startswith("KIND_"))
     yield f"extension kinds: {','.join(kinds)}"
     modules = {
@@ -162,10 +161,6 @@ def describe_ring_protocol() -> Iterator[str]:
         "ust handshake": handshake, "ust records": records, "ust fragments": fragments,
     }  # fmt: skip
     yield from (_definitions(name, module) for name, module in modules.items())
-
-
-def describe_ring_level_2() -> Iterator[str]:
-    """Describe what level 2 adds to level 1."""
     message = srp.Mcast(ONE, ONE, 5, 6, RING, 0, False, b"datagram")
     token = srp.Token(ONE, RING, 5, 7, 4, THREE, 8, 9, 0, [], TWO, [message, message])
     (part,) = srp.encode_slices(message, TWO)
@@ -237,8 +232,7 @@ def list_events() -> Iterator[str]:
 
 Describe = Callable[[], Iterator[str]]
 LAYOUTS: dict[str, Describe] = {
-    "ring-level-1.txt": describe_ring_protocol,
-    "ring-level-2.txt": describe_ring_level_2,
+    f"ring-level-{RING_LEVELS.high}.txt": describe_ring_protocol,
     f"stream-level-{stream.STREAM_LEVELS.high}.txt": describe_stream_protocol,
     f"blackbox-{ring.VERSION}-dump-{dump_file.VERSION}.txt": describe_blackbox,
 }

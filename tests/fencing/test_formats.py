@@ -85,15 +85,13 @@ async def test_state_directory_is_unchanged(tmp_path: Path) -> None:
         lines = (f"{path.relative_to(tmp_path)} {path.read_bytes()!r}" for path in files)
         compare(f"state-level-{STATE_LEVELS.low}.txt", (x.replace(VERSION, "X") for x in lines))
 
-    def load_earlier_release() -> OwnersFile:
-        (tmp_path / "placement.json").write_text(json.dumps({WEB.uuid: 3}))
+    def load() -> OwnersFile:
         disk, cluster = StateDirectory(tmp_path), Cluster(7, Nanos(5))
         disk.boot = "boot"
         cluster.records.apply(OPERATIONS[0], 1)
         return OwnersFile(disk, cluster, Nanos(5), pytest.fail)
 
-    owners = await asyncio.to_thread(load_earlier_release)
-    assert owners.placement == {WEB.uuid: 3}
+    owners = await asyncio.to_thread(load)
     assert await owners.save()
     replays = replay_file.ReplayFile(tmp_path / replay_file.FILE_NAME, print)
     replays.add(b"f" * FINGERPRINT_BYTES)

@@ -31,7 +31,9 @@ class Agents:
         self.is_outside = False
         """Whether agents run in the test's own network namespace, where a VM channel ends."""
         program = Path(sys.executable).with_name("unisono")
-        subprocess.run([program, "link-tools", self.links], check=True, capture_output=True)
+        subprocess.run(
+            [program, "corosync", "link-tools", self.links], check=True, capture_output=True
+        )
 
     def ask(self, name: str, *arguments: str, text: str = "") -> tuple[int, str, str]:
         """Run an agent (ours unless `name` is a path) and return (status, stdout, stderr)."""

@@ -266,7 +266,7 @@ def test_transport_defaults_to_knet_when_invoked_as_corosync(
     path = lab.network.host(1).path(CONF_PATH)
     text = re.sub(r" *(transport|ip_version): .*\n", "", path.read_text())
     path.write_text(text)
-    command = lab.run(1, UNISONO, "link-tools", "/run", "corosync")
+    command = lab.run(1, UNISONO, "corosync", "link-tools", "/run", "corosync")
     assert command.returncode == 0, command.stderr
     assert (
         "transport knet: no totem.transport, and started"

@@ -13,7 +13,7 @@ from tests.interop.two_links import CUT, filter_packets, form_with_all_links
 from unisono._client.metrics.metric_table import measure_status
 
 SLOW = pytest.mark.slow
-NOTIFIERS = (("corosync-notifyd",), (UNISONO, "notifyd"))
+NOTIFIERS = (("corosync-notifyd",), (UNISONO, "corosync", "notifyd"))
 
 
 def read_links(lab: Lab) -> dict[str, list[bool]]:
@@ -125,7 +125,7 @@ def test_only_link_without_heartbeats_follows_the_ring(
     assert "peers" not in status(lab, 1)["daemon"]["transport"]
     for n in lab.nodes:
         assert ".connected" not in lab.run(n, "corosync-cmapctl", "-m", "stats").stdout
-    with monitoring(lab, UNISONO, "notifyd", "-f", "-o") as notifier:
+    with monitoring(lab, UNISONO, "corosync", "notifyd", "-f", "-o") as notifier:
         read_until(notifier, "has no link events", "is now quorate")
         lab.network.partition(2)
         read_until(notifier, " left")

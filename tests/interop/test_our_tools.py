@@ -52,7 +52,7 @@ def run_tool(lab: Lab, *program: str) -> tuple[str, str, int]:
 def compare_link_reports(lab: Lab) -> None:
     for arguments in (["-s"], ["-s", "-b"], ["-n"]):
         before = run_tool(lab, "corosync-cfgtool", *arguments)
-        ours = run_tool(lab, UNISONO, "cfgtool", *arguments)
+        ours = run_tool(lab, UNISONO, "corosync", "cfgtool", *arguments)
         # Path MTU discovery may finish in between.
         assert ours in (before, run_tool(lab, "corosync-cfgtool", *arguments))
 
@@ -68,7 +68,7 @@ def test_tool_output_matches_corosync_tools(
         theirs = run_tool(lab, f"corosync-{name}", *arguments)
         if name == "cmapctl" and "-d" in arguments:
             lab.run(1, "corosync-cmapctl", "-s", "my.text", "str", "words")
-        assert run_tool(lab, UNISONO, name, *arguments) == theirs, command
+        assert run_tool(lab, UNISONO, "corosync", name, *arguments) == theirs, command
     compare_link_reports(lab)
     lab.network.drop(2, "ip saddr 10.77.0.1")
     lab.network.drop(1, "ip saddr 10.77.0.2")
@@ -82,7 +82,7 @@ def test_cfgtool_shows_local_address_where_corosync_shows_peer(
     lab = make_lab("cc")
     lab.form()
     assert "addr\t= 10.77.0.2" in run_tool(lab, "corosync-cfgtool", "-s")[0]
-    assert "addr\t= 10.77.0.1" in run_tool(lab, UNISONO, "cfgtool", "-s")[0]
+    assert "addr\t= 10.77.0.1" in run_tool(lab, UNISONO, "corosync", "cfgtool", "-s")[0]
 
 
 @pytest.mark.parametrize(
@@ -104,19 +104,19 @@ def test_quorumtool_output_matches_corosync_quorumtool(
     ):  # fmt: skip
         arguments = command.split()
         theirs = run_tool(lab, "corosync-quorumtool", *arguments)
-        assert run_tool(lab, UNISONO, "quorumtool", *arguments) == theirs, command
+        assert run_tool(lab, UNISONO, "corosync", "quorumtool", *arguments) == theirs, command
     lab.kill(2)
     lab.wait_views([1])
     theirs = run_tool(lab, "corosync-quorumtool")
     assert theirs[2] == 2
-    assert run_tool(lab, UNISONO, "quorumtool") == theirs
+    assert run_tool(lab, UNISONO, "corosync", "quorumtool") == theirs
 
 
 @BOTH_DAEMONS
 def test_cmapctl_tracks_changes_until_quit(make_lab: Callable[..., Lab], kind: str) -> None:
     lab = make_lab(kind)
     lab.form()
-    with monitoring(lab, UNISONO, "cmapctl", "-T", "my.") as tracker:
+    with monitoring(lab, UNISONO, "corosync", "cmapctl", "-T", "my.") as tracker:
         read_until(tracker, "to finish")
         for command in ("-s my.key u8 1", "-s my.key u8 2", "-d my.key"):
             assert lab.run(1, "corosync-cmapctl", *command.split()).returncode == 0
@@ -134,7 +134,7 @@ def test_cmapctl_tracks_changes_until_quit(make_lab: Callable[..., Lab], kind: s
 def test_quorumtool_monitor_reports_quorum_loss(make_lab: Callable[..., Lab], kind: str) -> None:
     lab = make_lab(kind * 2)
     lab.form()
-    with monitoring(lab, UNISONO, "quorumtool", "-m") as monitor:
+    with monitoring(lab, UNISONO, "corosync", "quorumtool", "-m") as monitor:
         read_until(monitor, "Quorate:          Yes")
         lab.kill(2)
         read_until(monitor, "Quorate:          No")
@@ -145,7 +145,7 @@ def test_quorumtool_monitor_reports_quorum_loss(make_lab: Callable[..., Lab], ki
 def test_cmapctl_tracker_fails_when_daemon_exits(make_lab: Callable[..., Lab], kind: str) -> None:
     lab = make_lab(kind)
     lab.form()
-    with monitoring(lab, UNISONO, "cmapctl", "-T", "my.") as tracker:
+    with monitoring(lab, UNISONO, "corosync", "cmapctl", "-T", "my.") as tracker:
         read_until(tracker, "to finish")
         lab.stop(1)
         assert tracker.wait(SECONDS_MAX) == 1
@@ -158,7 +158,7 @@ def test_notifyd_reports_failed_node_by_nodelist_name(
 ) -> None:
     lab = make_lab(kind * 2)
     lab.form()
-    with monitoring(lab, UNISONO, "notifyd", "-f", "-o") as notifier:
+    with monitoring(lab, UNISONO, "corosync", "notifyd", "-f", "-o") as notifier:
         read_until(notifier, "is now quorate")
         lab.kill(2)
         lines = read_until(notifier, "has lost quorum")
@@ -173,7 +173,11 @@ def test_cfgtool_shuts_down_daemon_cleanly(make_lab: Callable[..., Lab], kind: s
     lab = make_lab(kind)
     lab.form()
     lab.clients.pop(1).close()
-    assert run_tool(lab, UNISONO, "cfgtool", "-H") == ("Shutting down corosync\n", "", 0)
+    assert run_tool(lab, UNISONO, "corosync", "cfgtool", "-H") == (
+        "Shutting down corosync\n",
+        "",
+        0,
+    )
     assert lab.daemons.pop(1).wait(SECONDS_MAX) == 0
 
 
@@ -183,7 +187,7 @@ def test_blackbox_tool_prints_new_dump(make_lab: Callable[..., Lab], kind: str) 
     lab.form()
     host = "/run/tools"
     assert lab.run(1, "mkdir", host).returncode == 0
-    assert lab.run(1, UNISONO, "link-tools", host).returncode == 0
+    assert lab.run(1, UNISONO, "corosync", "link-tools", host).returncode == 0
     output, errors, status = run_tool(lab, f"{host}/corosync-blackbox")
     assert (errors, status) == ("", 0)
     assert len(output.splitlines()) > 10

@@ -25,7 +25,7 @@ mkdir -p /run/sbin /run/crm /run/pacemaker /var/log/pacemaker
 mount --bind /run/pacemaker /var/lib/pacemaker
 mkdir /var/lib/pacemaker/cib /var/lib/pacemaker/cores /var/lib/pacemaker/blackbox
 chown -R hacluster:haclient /run/crm /var/log/pacemaker /var/lib/pacemaker
-{UNISONO} link-tools /run/sbin fence_xvm
+{UNISONO} corosync link-tools /run/sbin fence_xvm
 mount -t overlay overlay -o lowerdir=/run/sbin:/usr/sbin /usr/sbin
 """
 """Installs our agent in place of Debian's and gives the host private Pacemaker directories."""

@@ -49,7 +49,7 @@ def prepare(lab: DeviceLab) -> None:
     if lab.kinds[1] == "u":
         unisono = str(Path(sys.executable).with_name("unisono"))
         host.path("/run/tools").mkdir()
-        assert lab.run(1, unisono, "link-tools", "/run/tools").returncode == 0
+        assert lab.run(1, unisono, "corosync", "link-tools", "/run/tools").returncode == 0
         mounts |= {tool: f"/run/tools/{tool}" for tool in TOOLS}
     for tool, ours in mounts.items():
         done = lab.run(1, "mount", "--bind", ours, str(Path(str(shutil.which(tool))).resolve()))

@@ -148,7 +148,7 @@ class Site:
     def store_status(self, n: int) -> str:
         in_memory = self.path(n, "unisono-member").glob("*.store")
         store = next((f"/run/unisono-member/{each.name}" for each in in_memory), "/run/store")
-        return self.run(n, UNISONO, "store", "status", store)
+        return self.run(n, UNISONO, "admin", "status", store)
 
     def expect_pair(self, n: int) -> None:
         """Wait until node `n` is in sync, and ready to take over."""
@@ -194,7 +194,7 @@ def test_either_node_survives_with_a_device(
     site.power_off(1)
     site.boot(2)
     site.expect_refusal(2, "may be stale")
-    assert "the quorum device decides" in site.run(2, UNISONO, "pair", "confirm", "--yes")
+    assert "the quorum device decides" in site.run(2, UNISONO, "admin", "pair", "confirm", "--yes")
     site.boot(1)
     site.expect_pair(2)
     site.power_off(1)
@@ -232,10 +232,10 @@ def test_two_node_continues_after_fencing(
     make_site: MakeSite, kinds: str, is_durable: bool
 ) -> None:
     site = make_site(kinds, is_durable=is_durable)
-    assert "still on the ring" in site.run(1, UNISONO, "pair", "confirm", "--yes")
+    assert "still on the ring" in site.run(1, UNISONO, "admin", "pair", "confirm", "--yes")
     site.power_off(2)
     site.expect_refusal(1, "to be fenced")
-    assert "confirmed as off" in site.run(1, UNISONO, "pair", "confirm", "--yes")
+    assert "confirmed as off" in site.run(1, UNISONO, "admin", "pair", "confirm", "--yes")
     site.expect_service(1)
     for directory in ("state", "store") * is_durable:
         shutil.rmtree(site.path(2, directory))
@@ -243,7 +243,7 @@ def test_two_node_continues_after_fencing(
     site.expect_pair(2)
     site.power_off(2)
     site.expect_refusal(1, "to be fenced")  # the first confirmation no longer counts
-    site.spawn(1, "watch", UNISONO, "pair", "watch", "--command", "sh -c 'date +%s'")
+    site.spawn(1, "watch", UNISONO, "admin", "pair", "watch", "--command", "sh -c 'date +%s'")
     site.expect_service(1)
 
 

@@ -70,7 +70,16 @@ def test_distribution_installs_and_runs(
     assert "<resource-agent" in run(
         prefix / "bin/unisono-fence-virt", "-o", "metadata", cwd=tmp_path
     )
-    run(prefix / "bin/unisono", "run", "3", "--", prefix / "bin/unisono", "status", cwd=tmp_path)
+    run(
+        prefix / "bin/unisono",
+        "dev",
+        "run",
+        "3",
+        "--",
+        prefix / "bin/unisono",
+        "status",
+        cwd=tmp_path,
+    )
     for kind in ("prometheus", "systemd", "sysusers"):
         installed = {path.name for path in (prefix / "share/unisono" / kind).iterdir()}
         assert installed == {path.name for path in (ROOT / "packaging" / kind).iterdir()}

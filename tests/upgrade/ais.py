@@ -5,7 +5,7 @@ from typing import Any, Final
 from tests.upgrade.deployment import OnRing
 from tests.upgrade.hosts import NODES, Hosts
 from tests.upgrade.load import AIS_INSTANCE, KEY_FILE
-from tests.upgrade.releases import PINNED, Release
+from tests.upgrade.releases import Release
 
 CONFIGURATION: Final = "/run/aisd.conf"
 
@@ -27,8 +27,8 @@ class Ais(OnRing):
         self._level_max = level_max
         # The last daemon to stop has no majority, so its clients' locks wait for their leases. With
         # these tests' token timeout, the default lease is over two minutes.
-        lease = "" if PINNED.startswith(self.old.name) else "  lease_seconds: 30\n"
-        text = f"ais {{\n  key_file: {KEY_FILE}\n  max_format_level: {level_max}\n{lease}}}\n"
+        options = f"key_file: {KEY_FILE}", f"max_format_level: {level_max}", "lease_seconds: 30"
+        text = "\n".join(["ais {", *options, "}\n"])
         for n in NODES:
             self.hosts.path(n, CONFIGURATION).write_text(text)
 

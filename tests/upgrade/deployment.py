@@ -25,7 +25,6 @@ class Deployment(ABC):
         self.hosts = hosts
         self.old, self.new = old, new
         self.client_releases = tuple(dict.fromkeys((old, new)))
-        self._client_names: list[str] = []
         self.installed: dict[int, Release] = {}
 
     @abstractmethod
@@ -71,7 +70,7 @@ class Deployment(ABC):
         with self.hosts.outage(*self.outage_of(*NODES)):
             self._install(self.old, *NODES)
             for release in self.client_releases:
-                self._client_names += self.start_clients(release)
+                self.start_clients(release)
         self.check_cluster()
 
     def replace(self, n: int, release: Release) -> None:
@@ -88,20 +87,6 @@ class Deployment(ABC):
             for n in NODES:
                 self.stop(n)
             self._install(release, *NODES)
-        self.check_cluster()
-
-    def upgrade_with_full_stop(self) -> None:
-        """Run the old release and then the new one, so that they share nothing but the disks."""
-        self.client_releases = (self.old,)
-        self.boot()
-        with self.hosts.outage(*self.outage_of(*NODES)):
-            for name in self._client_names:
-                self.hosts.stop(name)
-            for n in NODES:
-                self.stop(n)
-            self.client_releases = (self.new,)
-            self._install(self.new, *NODES)
-            self._client_names = self.start_clients(self.new)
         self.check_cluster()
 
     def _install(self, release: Release, *nodes: int) -> None:

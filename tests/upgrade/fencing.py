@@ -95,9 +95,3 @@ class Fencing(OnRing):
         before, self._served[n] = self._served[n], path.read_bytes() if path.exists() else b""
         assert self._served[n].startswith(before), f"host {n} has lost its replay cache"
         return self._served[n] != before
-
-    def upgrade_with_full_stop(self) -> None:
-        """Go on until the host that served the old release's request has served another."""
-        super().upgrade_with_full_stop()
-        for _ in NODES[1:]:
-            self.check_cluster()

@@ -20,7 +20,7 @@ from contextlib import ExitStack, suppress
 from typing import Any
 
 import unisono
-from unisono import ais, blocking, replicated
+from unisono import ais, blocking
 
 KEY_FILE = "/etc/corosync/authkey"
 CREDENTIALS = "/run/client.pem"
@@ -30,14 +30,8 @@ PAUSE_SECONDS = 0.1
 HOLD_SECONDS = 0.02
 TIMEOUT_SECONDS = 120
 LEASE_SECONDS = 60
-"""Long enough that a slow machine loses no lock. The upgrade from 0.2 suspends grants as long."""
+"""Long enough that a slow machine loses no lock."""
 LIFETIME_SECONDS_MAX = 1800
-
-HAS_OLD_API = not hasattr(unisono, "Cluster")
-"""Whether this is release 0.2, whose clients mirror the objects and give each lock a lease."""
-CONNECTION_OPTIONS = {} if HAS_OLD_API else {"lease": LEASE_SECONDS}
-LOCK_OPTIONS = {"lease": LEASE_SECONDS} if HAS_OLD_API else {}
-LeaseLost = unisono.LockLost if HAS_OLD_API else unisono.LeaseLost
 
 
 class Client:
@@ -125,13 +119,9 @@ class Client:
         self.repeat(self.commit, group)
 
     def use_objects(self, node: Any) -> None:
-        if HAS_OLD_API:
-            table = node.replicated("counters", replicated.Dict)
-            self.repeat(self.read_and_write, lambda: dict(table.latest().items()), table.set)
-        else:
-            table = node.open("counters", blocking.Dict)  # one page, so a scan is atomic
-            self.repeat(self.read_and_write, lambda: dict(table.items()), table.set)
-        self.repeat(lambda: self.take_lock(node.lock("turns", **LOCK_OPTIONS)))
+        table = node.open("counters", blocking.Dict)  # one page, so a scan is atomic
+        self.repeat(self.read_and_write, lambda: dict(table.items()), table.set)
+        self.repeat(lambda: self.take_lock(node.lock("turns")))
 
     def use_ais(self) -> None:
         """Work until the session fails."""
@@ -146,7 +136,7 @@ class Client:
                         lambda key, number: table.set(key, b"%d" % number),
                     )
                     self.take_lock(session.lock("turns"))
-        except (unisono.ClusterError, LeaseLost) as error:
+        except (unisono.ClusterError, unisono.LeaseLost) as error:
             if isinstance(error, unisono.ClusterError) and error.code is unisono.CsError.VERSION:
                 raise
             self.record("interrupted", value=repr(error))
@@ -175,10 +165,8 @@ def _connect(stack: ExitStack, connect: Callable[..., Any], *arguments: str, **o
 
 
 def _connect_remotely(stack: ExitStack, addresses: tuple[str, ...]) -> Any:
-    if HAS_OLD_API:
-        return _connect(stack, blocking.client, *addresses, credentials=CREDENTIALS)
     url = f"tls://{','.join(addresses)}"
-    return _connect(stack, blocking.connect, url, credentials=CREDENTIALS, **CONNECTION_OPTIONS)
+    return _connect(stack, blocking.connect, url, credentials=CREDENTIALS, lease=LEASE_SECONDS)
 
 
 def _start(client: Client, stack: ExitStack, kind: str, arguments: tuple[str, ...]) -> None:
@@ -192,7 +180,7 @@ def _start(client: Client, stack: ExitStack, kind: str, arguments: tuple[str, ..
         case "embedded":
             options = {"key_file": KEY_FILE, "data_dir": DATA_DIR, "failover_timeout": 0}
             node = _connect(
-                stack, blocking.embedded, "load", peers=arguments, **options, **CONNECTION_OPTIONS
+                stack, blocking.embedded, "load", peers=arguments, **options, lease=LEASE_SECONDS
             )
             client.use_group(node)
             client.use_objects(node)
@@ -200,7 +188,7 @@ def _start(client: Client, stack: ExitStack, kind: str, arguments: tuple[str, ..
             client.use_objects(_connect_remotely(stack, arguments))
         case "holder":
             remote = _connect_remotely(stack, arguments)
-            lock = remote.lock("kept", **LOCK_OPTIONS)
+            lock = remote.lock("kept")
             lock.acquire()
             client.repeat(client.keep_lock, lock)
 

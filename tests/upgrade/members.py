@@ -21,10 +21,7 @@ class Members(Deployment):
         self._ids: dict[int, tuple[str, str]] = {}
 
     def _status(self, n: int) -> Any:
-        release = self.other_release(n)
-        if self.old.version == "0.2.0":  # its members have another control protocol
-            release = self.installed[n]
-        return self.hosts.query(n, release, "store", "status", DATA_DIR)
+        return self.hosts.query(n, self.other_release(n), "admin", "status", DATA_DIR)
 
     def _complete_status(self, n: int) -> Any:
         """Return a member's status, or None unless it shows all voters as present."""
@@ -41,7 +38,7 @@ class Members(Deployment):
 
     def finish_upgrade(self) -> None:
         before = self._status(1)["level"]
-        outcome = self.hosts.query(1, self.new, "store", "raise-level", "--yes", DATA_DIR)
+        outcome = self.hosts.query(1, self.new, "admin", "raise-level", "--yes", DATA_DIR)
         assert outcome.get("previous_level") == before, outcome
         self.hosts.wait(
             "a higher level", lambda: all(self._status(n)["level"] > before for n in NODES)
@@ -82,7 +79,7 @@ class StandaloneMembers(Members):
     def start_clients(self, release: Release) -> list[str]:
         """All clients use credentials that the old release has issued."""
         if not self.hosts.path(CLIENT_HOST, CREDENTIALS).exists():
-            argv = ("credentials", "load", "--key-file", KEY_FILE, "-o", CREDENTIALS)
+            argv = ("auth", "credentials", "load", "--key-file", KEY_FILE, "-o", CREDENTIALS)
             self.hosts.query(CLIENT_HOST, self.old, *argv)
         start = partial(self.hosts.start_client, CLIENT_HOST, release)
         addresses = SERVED if release is self.old else [*SERVED[1:], SERVED[0]]

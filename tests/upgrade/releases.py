@@ -15,7 +15,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-PINNED: Final = "a125ea7cd501b9e19ea069916b77f23318de1586"
+PINNED: Final = "dd8eaf24b45270b2a25badd19f4bf052ce98360b"
 """The commit of the previous release. See "Making a release" in CONTRIBUTING.md."""
 
 ROOT: Final = Path(__file__).resolve().parents[2]

@@ -96,7 +96,9 @@ class SecureRing(Deployment):
         for n in NODES:
             self.hosts.path(n, CONF_PATH).write_text(text)
         release = (self.old, self.new)[number % 2]
-        done = self._lab.run(NODES[number % len(NODES)], release.command("unisono"), "reload")
+        done = self._lab.run(
+            NODES[number % len(NODES)], release.command("unisono"), "admin", "reload"
+        )
         assert done.returncode == 0, done
 
 

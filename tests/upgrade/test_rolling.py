@@ -17,7 +17,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.interop, pytest.mark.timeout(1200)]
 
 RINGS = (SecureRing, KnetRing)
 SERVICES = (Ais, Fencing, EmbeddedMembers, StandaloneMembers)
-"""test_full_stop.py upgrades these from the pinned release."""
 
 
 @pytest.mark.parametrize(

@@ -15,8 +15,6 @@ from unisono._base.version import VERSION
 
 LEVELS: Final = Levels(1, 1)
 HEADER: Final = {"release": VERSION, "levels": [*LEVELS]}
-UNSTATED_HEADER: Final = {"release": "0.2.0", "levels": [1, 1]}
-"""What a response without a header implies."""
 REQUEST_BYTES_MAX: Final = 16 * KIB
 RESPONSE_BYTES_MAX: Final = 64 * MIB
 

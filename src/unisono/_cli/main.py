@@ -68,8 +68,6 @@ COMMANDS: Final[dict[str, Command]] = {
     ),
 }
 """The subcommands by their full names, in the order of the help text."""
-_ALIASES: Final = {name.split()[-1]: name for name in COMMANDS} | {"store": "admin"}
-"""A group's name may be left out, as in the scripts, units and probes written for release 0.2."""
 TOOLS: Final = {
     "corosync": "cluster_daemon",
     "corosync-blackbox": "recorder",
@@ -134,8 +132,9 @@ def _explain(group: str, word: str | None) -> int:
 
     program = f"unisono {group}".strip()
     hint = f"`{program} --help` lists all commands"
-    if matches := get_close_matches(word, _ALIASES, n=1):
-        hint = f"did you mean {_ALIASES[matches[0]]!r}?"
+    full_names = {name.split()[-1]: name for name in COMMANDS}
+    if matches := get_close_matches(word, full_names, n=1):
+        hint = f"did you mean {full_names[matches[0]]!r}?"
     print(f"{program}: unknown command {word!r}; {hint}", file=sys.stderr)
     return EXIT_USAGE
 
@@ -145,7 +144,7 @@ def _run(argv: Sequence[str]) -> int:
     if words and words[0] in {"-V", "--version", "version"}:
         print(f"unisono {VERSION}")
         return 0
-    name = _ALIASES[words.pop(0)] if words and words[0] in _ALIASES else ""
+    name = words.pop(0) if words and words[0] in list_commands() else ""
     if words and f"{name} {words[0]}" in COMMANDS:
         name += f" {words.pop(0)}"
     if name and (module := COMMANDS[name].module):

@@ -90,9 +90,7 @@ def describe(outcome: Outcome) -> Iterator[str]:
             continue
         yield from (f"node {node}: invalid configuration: {text}" for text in report["problems"])
         yield from (f"node {node}: {verb} {_format_change(change)}" for change in report["applied"])
-        for change in report["refused"]:  # only members at ring level 1 apply part of a file
-            yield f"node {node}: needs a restart: {_format_change(change)}"
-        if not any(report[name] for name in ("problems", "applied", "refused")):
+        if not (report["problems"] or report["applied"]):
             yield f"node {node}: nothing to change"
         if report.get("is_cut"):
             yield f"node {node}: report truncated, see that node's log"

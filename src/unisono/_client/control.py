@@ -5,7 +5,7 @@ import socket
 from contextlib import suppress
 from typing import Any
 
-from unisono._base.control import HEADER, RESPONSE_BYTES_MAX, UNSTATED_HEADER, find_mismatch
+from unisono._base.control import HEADER, RESPONSE_BYTES_MAX, find_mismatch
 from unisono._base.errors import ClusterError, ClusterTimeout, CsError, UnisonoError, WireError
 from unisono._base.limits import MIB
 from unisono._linux.qb.endpoint import Endpoint, shorten_path
@@ -58,15 +58,12 @@ def read_response(stream: socket.socket, name: str, seconds: float) -> dict[str,
     except TimeoutError:
         raise ClusterTimeout(f"{name} did not respond within {seconds:g} s") from None
     if not data:
-        raise WireError(
-            f"{name} closed the connection: it has stopped, does not admit this user, or still "
-            "runs an earlier release, whose own commands can reach it"
-        )
+        raise WireError(f"{name} closed the connection: it has stopped or does not admit this user")
     with suppress(ValueError, RecursionError):
         response = json.loads(data)
     if not isinstance(response, dict):
         raise WireError(f"invalid response from {name}: expected a JSON object")
-    header = response.pop("control", UNSTATED_HEADER)
+    header = response.pop("control", None)
     if mismatch := find_mismatch(name, client=HEADER, server=header):
         raise ClusterError(CsError.VERSION, mismatch)
     return response

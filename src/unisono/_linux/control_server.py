@@ -126,7 +126,7 @@ class ControlServer:
                 response = await self._respond(stream, peer)
             else:
                 self.counters["rejected_peers"] += 1
-                if self._execute is None:  # older clients would take an error for the status
+                if self._execute is None:  # a status socket sends nothing but the status
                     return
                 response = {"error": f"permission denied for user {peer.uid}: run this as root"}
             async with asyncio.timeout(TRANSFER_SECONDS_MAX):

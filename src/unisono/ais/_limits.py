@@ -39,8 +39,6 @@ AIS_REQUEST_WINDOW: Final = AIS_REQUESTS_PER_CONNECTION_MAX // 2
 AIS_LOST_CONNECTIONS_MAX: Final = 1_024
 AIS_LOST_CONNECTION_TTL_NS: Final = 60 * SECOND
 """How long the responses of a lost connection are kept for its client to query."""
-AIS_LOCK_DELAY_NS: Final = 5 * SECOND
-"""How long the locks of an excluded node stay in force at format level 2."""
 AIS_LEASE_SECONDS: Final = 8
 """The shortest default for the lease of a client that uses locks."""
 AIS_LEASE_SECONDS_MAX: Final = 3_600

@@ -116,7 +116,7 @@ TTL_SECONDS_MAX: Final = 100 * 365 * 24 * 3600
 WATCH_HISTORY_BYTES_MAX: Final = 4 * MIB
 """Size of the latest changes that a Dict keeps for watches."""
 WATCH_HISTORY_BYTES_MIN: Final = 64 * KIB
-"""The least that watches expect it to keep. At level 1, it kept only that at the quota."""
+"""The least that watches expect it to keep."""
 WATCH_HISTORIES_BYTES_MIN: Final = 8 * MIB
 """What all Dicts keep together, besides the quota. It is an eighth of the quota if that is more."""
 CLOCK_CHECKPOINT_SECONDS: Final = 300.0

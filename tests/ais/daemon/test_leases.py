@@ -95,15 +95,8 @@ def test_holder_that_hears_nothing_gives_up_first(fault: str) -> None:
     assert times["lost"] + 1 < times["acquired"]
 
 
-def test_lease_fits_in_the_lock_delay_of_level_2() -> None:
-    times = hand_over(
-        "hung", 7, failover_timeout=0.4, is_frozen=True, setting="max_format_level: 2"
-    )
-    assert times["lost"] + 1 < times["acquired"]
-
-
 def test_client_without_a_lease_is_told_by_its_daemon(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(core, "CLIENT_LEASE_LEVEL", 99)
+    monkeypatch.setattr(core.Keeper, "on_request", lambda *_: None)
     times = hand_over("hung", 70)
     assert times["lost"] + 1 < times["acquired"]
 

@@ -145,6 +145,13 @@ class Cluster:
         self.order(OperationType.TICK)
 
     def lose(self, *gone: int) -> None:
+        """Remove nodes from the membership, and let the leases of their clients run out."""
+        self.exclude(*gone)
+        leases = self.states[0].locks.leases
+        if renewals := {each: lease.renewal for each, lease in leases.items() if each.node in gone}:
+            self.order(OperationType.EXPIRE, encode(dict[ConnectionId, int], renewals))
+
+    def exclude(self, *gone: int) -> None:
         """Remove nodes from the membership."""
         nodes = sorted({ident.node for ident in self.clients}.difference(gone))
         self._start_view(tuple(nodes), ConnectionId(nodes[0], 1, 0))

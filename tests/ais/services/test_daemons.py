@@ -19,7 +19,7 @@ from unisono.ais._wire.messages import (
 )
 from unisono.ais._wire.objects import Close, GetOutcome, RequestState
 from unisono.ais._wire.records import encode
-from unisono.ais._wire.versions import UnsupportedLevel
+from unisono.ais._wire.versions import LEVELS, UnsupportedLevel
 
 OPEN_REQUESTS = (
     ckpt.OpenCheckpoint(b"x", 7, ckpt.CheckpointAttributes(1, 9, 0, 1, 9, 0)),
@@ -96,20 +96,23 @@ def test_request_on_an_unannounced_connection_was_not_executed(cluster: Cluster)
         assert client.ask(GetOutcome(unknown, 1)) == CsError.NOT_EXIST
 
 
-def announce(state: State, node: int, high: int, rules: tuple[NodeRule, ...] = ()) -> int:
-    body = encode(Announcement, Announcement(Levels(1, high), rules, b"", START_TIME))
+def announce(state: State, node: int, newer: int, rules: tuple[NodeRule, ...] = ()) -> int:
+    """Announce `newer` levels beyond the lowest, and return how far the state is beyond it."""
+    body = encode(
+        Announcement, Announcement(Levels(LEVELS.low, LEVELS.low + newer), rules, b"", START_TIME)
+    )
     operation = Operation(OperationType.JOINED, ConnectionId(node, 1, 0), START_TIME, body=body)
     state.apply(encode_operation(operation), node)
-    return state.level
+    return state.level - LEVELS.low
 
 
 def test_level_rises_only_when_all_voters_support_it() -> None:
     state = State()
     state.start_view(Daemons(daemons_on(1, 2).processes, (1, 2, 3), {}))
-    assert [announce(state, node, 2) for node in (1, 2)] == [1, 1]
+    assert [announce(state, node, 1) for node in (1, 2)] == [0, 0]
     state.start_view(daemons_on(1, 2, 3))
-    assert [announce(state, node, high) for node, high in ((1, 2), (2, 3), (3, 2))] == [1, 1, 2]
-    assert announce(state, 2, 1) == 1
+    assert [announce(state, *each) for each in ((1, 1), (2, 2), (3, 1))] == [0, 0, 1]
+    assert announce(state, 2, 0) == 0
 
 
 def test_snapshot_of_a_newer_level_is_refused_before_it_is_decoded() -> None:
@@ -119,7 +122,7 @@ def test_snapshot_of_a_newer_level_is_refused_before_it_is_decoded() -> None:
 
 def test_replay_uses_the_node_rules_in_the_log() -> None:
     state = State(rules=(NodeRule(1, trust=Trust.DENY),))
-    announce(state, 1, 1, (NodeRule(1, realm=5),))
+    announce(state, 1, 0, (NodeRule(1, realm=5),))
     state, client = restored(state), ConnectionId(1, 1, 1)
     body = encode(Principal, Principal(1, 1001, 1001))
     state.apply(encode_operation(Operation(OperationType.CONNECT, client, START_TIME, body=body)))

@@ -9,7 +9,6 @@ from tests.ais.services.cluster import Client, Cluster
 from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
-from unisono._base.levels import Levels
 from unisono.ais._services.lck import FORGOTTEN
 from unisono.ais._wire.identity import ALL_RIGHTS, EVERYBODY, ConnectionId, Entry, Right
 from unisono.ais._wire.lck import (
@@ -37,6 +36,7 @@ from unisono.ais._wire.objects import (
     Unlink,
 )
 from unisono.ais._wire.records import encode
+from unisono.ais._wire.versions import LEVELS
 
 PR, EX = LockMode.SHARED, LockMode.EXCLUSIVE
 NO_QUEUE, ORPHAN = LockFlag.NO_QUEUE, LockFlag.ORPHAN
@@ -299,48 +299,6 @@ def test_unused_resource_is_deleted(cluster: Cluster) -> None:
     assert two.ask(OpenResource(b"x")) == CsError.NOT_EXIST
 
 
-def announce(cluster: Cluster, level: int) -> None:
-    body = encode(Announcement, Announcement(Levels(1, level), (), b"", cluster.now))
-    cluster.order(OperationType.JOINED, body)
-
-
-def contend(cluster: Cluster, flags: int = 0) -> tuple[Client, int, int]:
-    """Let node 2 hold a lock at level 2, and return a waiter with its handle and its request."""
-    announce(cluster, 2)
-    holder, waiter = cluster.connect(2), cluster.connect(1)
-    lock(holder, resource(holder), flags=flags)
-    handle = resource(waiter)
-    return waiter, handle, waiter.send(Lock(handle, EX, 0))
-
-
-@pytest.mark.parametrize("flags", [0, ORPHAN])
-def test_lock_delay_survives_a_purge_and_a_state_transfer(cluster: Cluster, flags: int) -> None:
-    waiter, handle, request = contend(cluster, flags)
-    cluster.lose(2)
-    assert waiter.ask(Purge(handle)) == Done(int(flags == ORPHAN))
-    cluster.join()
-    cluster.wait(4.9)
-    assert status(waiter, request) is None
-    cluster.wait(0.1)
-    assert status(waiter, request) == LockStatus.GRANTED
-
-
-def test_orphan_outlasts_its_lock_delay(cluster: Cluster) -> None:
-    waiter, handle, request = contend(cluster, ORPHAN)
-    cluster.lose(2)
-    cluster.wait(60)
-    assert status(waiter, request) is None
-    waiter.ask(Purge(handle))
-    assert status(waiter, request) == LockStatus.GRANTED
-
-
-def test_lock_delay_ends_when_the_format_level_is_lowered(cluster: Cluster) -> None:
-    waiter, _, request = contend(cluster)
-    cluster.lose(2)
-    announce(cluster, 1)
-    assert status(waiter, request) == LockStatus.GRANTED
-
-
 def renew(client: Client, number: int = 1, seconds: int = 8) -> None:
     client.cluster.order(OperationType.LEASE, encode(int, seconds * SECOND), client.ident, number)
 
@@ -350,7 +308,6 @@ def expire(cluster: Cluster, ident: ConnectionId, renewal: int = 1) -> None:
 
 
 def lease_holder(cluster: Cluster, mode: LockMode = EX, flags: int = 0) -> Client:
-    announce(cluster, 3)
     holder = cluster.connect(2, pid=7, process=7)
     renew(holder)
     assert holder.ask(Lock(resource(holder), mode, flags)).lock
@@ -359,6 +316,33 @@ def lease_holder(cluster: Cluster, mode: LockMode = EX, flags: int = 0) -> Clien
 
 def is_free(client: Client) -> bool:
     return bool(client.ask(Lock(resource(client), EX, LockFlag.NO_QUEUE)).lock)
+
+
+def contend(cluster: Cluster, flags: int) -> tuple[Client, Client, int, int]:
+    """Return a holder on node 2, and a waiter with its handle and its request."""
+    holder, waiter = lease_holder(cluster, flags=flags), cluster.connect(1)
+    handle = resource(waiter)
+    return holder, waiter, handle, waiter.send(Lock(handle, EX, 0))
+
+
+@pytest.mark.parametrize("flags", [0, ORPHAN])
+def test_lock_delay_survives_a_purge_and_a_state_transfer(cluster: Cluster, flags: int) -> None:
+    holder, waiter, handle, request = contend(cluster, flags)
+    cluster.exclude(2)
+    assert waiter.ask(Purge(handle)) == Done(int(flags == ORPHAN))
+    cluster.join()
+    assert status(waiter, request) is None
+    expire(cluster, holder.ident)
+    assert status(waiter, request) == LockStatus.GRANTED
+
+
+def test_orphan_outlasts_its_lock_delay(cluster: Cluster) -> None:
+    holder, waiter, handle, request = contend(cluster, ORPHAN)
+    cluster.exclude(2)
+    expire(cluster, holder.ident)
+    assert status(waiter, request) is None
+    waiter.ask(Purge(handle))
+    assert status(waiter, request) == LockStatus.GRANTED
 
 
 def test_writer_waits_for_the_last_renewal_of_every_reader(cluster: Cluster) -> None:
@@ -396,7 +380,9 @@ def test_unlinked_resource_holds_up_its_successor(cluster: Cluster, holder_exits
 
 
 def test_nothing_is_granted_for_a_lease_after_operations_were_lost(cluster: Cluster) -> None:
-    announce(cluster, 3)
+    cluster.order(
+        OperationType.JOINED, encode(Announcement, Announcement(LEVELS, (), b"", cluster.now))
+    )
     for state in cluster.states:
         state.start_view(state.daemons, token_base=10**9)
     client = cluster.connect()
@@ -404,14 +390,3 @@ def test_nothing_is_granted_for_a_lease_after_operations_were_lost(cluster: Clus
     assert status(client, request) is None
     expire(cluster, FORGOTTEN, cluster.states[0].locks.leases[FORGOTTEN].renewal)
     assert status(client, request) == LockStatus.GRANTED
-
-
-def test_lease_becomes_a_delay_at_level_2(cluster: Cluster) -> None:
-    lease_holder(cluster)
-    waiter = cluster.connect(1)
-    cluster.lose(2)
-    announce(cluster, 2)
-    cluster.wait(8.7)
-    assert not is_free(waiter)
-    cluster.wait(0.2)
-    assert is_free(waiter)

@@ -53,7 +53,7 @@ class UnisonoController(AbstractDcsController):
         KEY_FILE.touch(0o600)
         KEY_FILE.write_bytes(os.urandom(256))
         CREDENTIALS.unlink(missing_ok=True)
-        issue = ["credentials", "patroni", "--key-file", KEY_FILE, "--output", CREDENTIALS]
+        issue = ["auth", "credentials", "patroni", "--key-file", KEY_FILE, "--output", CREDENTIALS]
         subprocess.run([*UNISONO, *issue], check=True)
         Path("patronictl.yaml").write_text(json.dumps(SECTION))
         os.environ["PATRONICTL_CONFIG_FILE"] = str(Path("patronictl.yaml").absolute())

@@ -44,7 +44,7 @@ async def ring(tmp_path: Path) -> AsyncIterator[SecureRing]:
 async def keyring(ring: SecureRing, node: int, *arguments: str) -> tuple[int, str, str]:
     """Run `unisono auth keyring` against a node and return its exit status, stdout and stderr."""
     verb, *rest = arguments
-    return await run_cli("keyring", verb, "--instance", str(ring.path(node)), *rest)
+    return await run_cli("auth", "keyring", verb, "--instance", str(ring.path(node)), *rest)
 
 
 def key_file(ring: SecureRing, node: int, suffix: str = "") -> Path:

@@ -103,11 +103,14 @@ async def test_daemon_loop_does_no_io(tmp_path, transport):
                 await group.send(b"message")
         for directory in (one, two):
             configure(directory, transport, "on")
-        commands = [("reload",), ("status",), ("blackbox", "--request")]
+        commands = [("admin", "reload"), ("status",), ("blackbox", "--request")]
         if transport == "ust":
             (tmp_path / "new").write_bytes(KEY[::-1])
             (tmp_path / "new").chmod(0o400)
-            commands += [("keyring", "install", str(tmp_path / "new")), ("keyring", "use")]
+            commands += [
+                ("auth", "keyring", "install", str(tmp_path / "new")),
+                ("auth", "keyring", "use"),
+            ]
         for command in commands:
             status, output, errors = await run_cli(*command, "--instance", str(one))
             assert status == 0, output + errors
@@ -180,7 +183,7 @@ async def test_key_is_not_reported_installed_until_it_is_durable(tmp_path, disk)
         ring.start(1, ring=LONG_TIMEOUTS)
         await ring.until_agreed(1)
         disk.clear()
-        command = run_cli("keyring", "install", str(new), "--instance", str(ring.path(1)))
+        command = run_cli("auth", "keyring", "install", str(new), "--instance", str(ring.path(1)))
         install, node = asyncio.create_task(command), ring.nodes[1]
         path = str(ring.path(1) / "authkey")
         await node.until(lambda: node.texts(LogEvent.DISK_WRITE_PENDING).count(path) > 2)

@@ -172,7 +172,14 @@ def test_other_signals_do_not_kill_the_daemon(host):
 def test_tracking_tool_on_datagram_ipc_exits_with_the_daemon(host, tool, waits):
     host.config.write_text(host.config.read_text() + "system {\n    qb_ipc_type: socket\n}\n")
     daemon, _ = start(host)
-    command = ["-m", "unisono._cli.main", *tool.split(), "--instance", str(host.instance)]
+    command = [
+        "-m",
+        "unisono._cli.main",
+        "corosync",
+        *tool.split(),
+        "--instance",
+        str(host.instance),
+    ]
     pipe = subprocess.PIPE
     with forked.start(*command, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as process:
         try:

@@ -89,7 +89,7 @@ async def test_removed_node_answers_the_reload_and_leaves(ring):
     ring.start(1, 2, 3, ring=LONG_TIMEOUTS)
     await ring.until_agreed(1, 2, 3)
     ring.files = {1: without_node_3, 2: without_node_3, 3: unlisted}
-    status, output, _ = await run_cli("reload", "--instance", str(ring.path(3)))
+    status, output, _ = await run_cli("admin", "reload", "--instance", str(ring.path(3)))
     assert status == 0
     assert "node 3: removed from the nodelist" in output
     assert await asyncio.wait_for(ring.nodes[3].stopped, SECONDS_MAX) == 0
@@ -130,12 +130,12 @@ async def test_reload_command_reports_each_node(ring):
     ring.start(1, 2)
     await ring.until_agreed(1, 2)
     ring.files = {1: with_ring(LONG_TIMEOUTS), 2: with_ring(LONG_TIMEOUTS)}
-    status, output, errors = await run_cli("reload", "--instance", str(ring.path(2)))
+    status, output, errors = await run_cli("admin", "reload", "--instance", str(ring.path(2)))
     assert (status, errors) == (0, "")
     assert "node 1: changed totem.token: 1000 ms -> 60000 ms" in output
     assert "node 2: changed totem.token: 1000 ms -> 60000 ms" in output
     ring.files = {1: lambda settings: replace(settings, cluster_name="other"), 2: broken}
-    status, output, errors = await run_cli("reload", "--instance", str(ring.path(2)))
+    status, output, errors = await run_cli("admin", "reload", "--instance", str(ring.path(2)))
     assert status == 1
     assert "totem.cluster_name: (unset) -> other needs a restart" in output
     assert "stop unisonod on all nodes" in output
@@ -144,7 +144,7 @@ async def test_reload_command_reports_each_node(ring):
         errors
         == "unisono admin reload: vetoed by node 1, node 2; nothing was changed on any node\n"
     )
-    status, output, _ = await run_cli("reload", "--json", "--instance", str(ring.path(1)))
+    status, output, _ = await run_cli("admin", "reload", "--json", "--instance", str(ring.path(1)))
     assert status == 1
     assert json.loads(output)["nodes"]["2"]["problems"] == ["f:3: totem.token: found x"]
 
@@ -232,7 +232,7 @@ async def test_renumbering_running_nodes_is_refused(ring_class, tmp_path):
     async with two_node_ring(ring_class, tmp_path) as ring:
         ring.files = {1: renamed, 2: renamed}
         before = ring.nodes[1].status_report()["ring"]
-        status, output, errors = await run_cli("reload", "--instance", str(ring.path(1)))
+        status, output, errors = await run_cli("admin", "reload", "--instance", str(ring.path(1)))
         assert (status, errors) == (
             1,
             "unisono admin reload: vetoed by node 1, node 2; nothing was changed on any node\n",
@@ -242,7 +242,7 @@ async def test_renumbering_running_nodes_is_refused(ring_class, tmp_path):
         ring.files = dict.fromkeys(
             (1, 2), with_ring(LONG_TIMEOUTS)
         )  # a reload that both nodes accept
-        assert (await run_cli("reload", "--instance", str(ring.path(1))))[0] == 0
+        assert (await run_cli("admin", "reload", "--instance", str(ring.path(1))))[0] == 0
         assert ring.nodes[1].status_report()["ring"] == before
 
 
@@ -282,7 +282,9 @@ async def test_replaced_ust_key_file_is_refused(tmp_path):
         key_file = Path(ring.settings(2).transport.secure.key_file)
         await asyncio.to_thread(key_file.chmod, 0o600)
         await asyncio.to_thread(key_file.write_bytes, bytes(range(1, 200)))
-        status, _, errors = await run_cli("cfgtool", "-R", "--instance", str(ring.path(1)))
+        status, _, errors = await run_cli(
+            "corosync", "cfgtool", "-R", "--instance", str(ring.path(1))
+        )
         assert status == CsError.INVALID_PARAM
         assert "node 2: invalid configuration: the key in" in errors
 

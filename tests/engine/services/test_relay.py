@@ -66,10 +66,9 @@ def test_datagram_reaches_only_a_replica_in_the_senders_group() -> None:
     assert net.delivered == [(11, frame(net.ann, b"x")), (20, frame(net.ann, b"x"))]
 
 
-@pytest.mark.parametrize("level", [0, 1])
-def test_nothing_is_sent_to_corosync_or_an_older_daemon(level: int) -> None:
+def test_nothing_is_sent_to_corosync() -> None:
     net = Relays()
-    net.ann.node.engine._context.level = level
+    net.ann.node.engine._context.all_unisono = False
     net.send(net.ann, net.bob)
     assert not net.packets
     assert net.ann.node.engine.status()["relayed"]["dropped"] == 1

@@ -23,9 +23,7 @@ from unisono._base.config.reload_interface import ConfigurationRead
 from unisono._base.config.settings import Settings
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND, NodeId
-from unisono._base.levels import Levels
 from unisono._base.ring_interface import Multicast
-from unisono._base.wire.announcement import Announcement
 from unisono._base.wire.ipc import votequorum as ipc
 from unisono._base.wire.service.cfg import encode_reload_config
 from unisono._base.wire.service.header import GROUP_SERVICES
@@ -71,12 +69,10 @@ def add(bus: Bus, text: str) -> None:
 
 
 def start(text: str, *, peer: str = "") -> Bus:
-    """Start a cluster whose node 2 may be `corosync` or an `earlier` release."""
+    """Start a cluster whose node 2 may be `corosync`."""
     bus = Bus([])
     add(bus, text)
     node_of(bus, 2).is_corosync = peer == "corosync"
-    if peer == "earlier":
-        node_of(bus, 2).engine._context.announcement = Announcement(Levels(1, 1))
     split(bus, listed(text))
     return bus
 
@@ -233,9 +229,8 @@ def test_quorum_rules_keep_the_format_of_ring_level_2() -> None:
         ("", file("111", TIE, "netmtu: 1400"), "totem.netmtu: 1500 -> 1400 needs a restart"),
         ("corosync", file("111", TIE, "netmtu: 1400"), "needs a restart"),
         ("corosync", file("11", HIGHEST), "ignored by the members that run Corosync"),
-        ("earlier", file("111", TIE), "upgrade all nodes first"),
     ],
-    ids=["restart", "restart beside Corosync", "fixed in Corosync", "fixed at level 1"],
+    ids=["restart", "restart beside Corosync", "fixed in Corosync"],
 )
 def test_refused_file_changes_no_node(peer: str, text: str, problem: str) -> None:
     bus = start(file("11", TIE), peer=peer)
@@ -245,9 +240,9 @@ def test_refused_file_changes_no_node(peer: str, text: str, problem: str) -> Non
     assert split(bus, [1], [2]) == [1]
 
 
-@in_one_test(("peer", "options"), [("corosync", TIE), ("corosync", PAIR), ("earlier", PAIR)])
-def test_mixed_ring_gains_a_node_and_a_device(peer: str, options: str) -> None:
-    bus = start(file("11", options), peer=peer)
+@in_one_test("options", [TIE, PAIR])
+def test_mixed_ring_gains_a_node_and_a_device(options: str) -> None:
+    bus = start(file("11", options), peer="corosync")
     for text in (file("111", options), file("111"), file("11", DEVICE), file("11", PAIR)):
         assert reload(bus, text)["is_applied"]
 

@@ -22,7 +22,6 @@ from unisono._base.ring_interface import (
     SubmitResult,
     SyncFinished,
 )
-from unisono._base.wire.announcement import RING_LEVELS
 from unisono._engine.totem import Start, Totem
 from unisono._engine.totem.ring_sequence import next_incarnation
 from unisono._engine.totem.wire.srp import RingMessage, decode
@@ -47,7 +46,6 @@ class Ring(Harness[Totem]):
     ) -> None:
         super().__init__()
         self.all_unisono = all_unisono
-        self.level = RING_LEVELS.high if all_unisono else 0
         self.stored: dict[int, int] = {}
         self.deliveries: dict[int, list[tuple[int, bytes]]] = {}
         self.views: dict[int, list[ConfigurationChanged]] = {}
@@ -98,7 +96,7 @@ class Ring(Harness[Totem]):
                 self.views[number].append(effect)
                 self.events[number].append(effect)
                 if effect.kind is ConfigurationKind.REGULAR and self.auto_sync:
-                    finished = SyncFinished(self.all_unisono, effect.ring, self.level)
+                    finished = SyncFinished(self.all_unisono, effect.ring)
                     self.machines[number].submit(finished, self.now)
             case Log():
                 self.log_events[number].append(effect)

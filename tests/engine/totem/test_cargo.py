@@ -1,4 +1,4 @@
-"""Tests of messages that travel with the token, and of the other format of ring level 2."""
+"""Tests of messages that travel with the token, and of frames that are retransmitted in slices."""
 
 from collections import Counter
 from dataclasses import replace
@@ -19,9 +19,11 @@ RING = RingId(ONE, RingSeq(4))
 class TalkingRing(Ring):
     """A ring on which every node sends a message whenever its previous one has been delivered."""
 
-    def __init__(self, count: int = 3, level: int = 2, size: int = 250) -> None:
-        super().__init__(count, settings=replace(SETTINGS, merge_ns=30 * MS), all_unisono=True)
-        self.level, self.size = level, size
+    def __init__(self, count: int = 3, size: int = 250, *, all_unisono: bool = True) -> None:
+        super().__init__(
+            count, settings=replace(SETTINGS, merge_ns=30 * MS), all_unisono=all_unisono
+        )
+        self.size = size
         self.offered: Counter[int] = Counter()
         self.seen: list[srp.RingMessage] = []
         self.form()
@@ -68,9 +70,9 @@ def test_each_message_costs_one_datagram(count: int) -> None:
     ring.finish()
 
 
-@pytest.mark.parametrize(("level", "size"), [(1, 250), (2, 1_100)])
-def test_older_members_and_large_messages_need_multicasts(level: int, size: int) -> None:
-    ring = TalkingRing(level=level, size=size)
+@pytest.mark.parametrize(("all_unisono", "size"), [(False, 250), (True, 1_100)])
+def test_corosync_and_large_messages_need_multicasts(all_unisono: bool, size: int) -> None:
+    ring = TalkingRing(size=size, all_unisono=all_unisono)
     ring.talk(5)
     assert not any(map(is_loaded, ring.seen))
     ring.finish()

@@ -149,7 +149,7 @@ def test_restarted_node_keeps_the_promises_that_it_has_forgotten() -> None:
 def test_member_without_leases_selects_corosync_timers(
     old: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Like Corosync and release 0.2.0, the member drops the end of the commit token."""
+    """Like Corosync, the member drops the end of the commit token."""
     monkeypatch.setattr(
         ring,
         "encode_commit",

@@ -1202,15 +1202,14 @@ def test_relayed_leave_of_an_earlier_incarnation_is_ignored(node: int) -> None:
     assert not ring.logged(node, LogEvent.SOURCE_DIFFERS)
 
 
-@pytest.mark.parametrize(("level", "is_relayed"), [(0, False), (1, False), (2, True)])
-def test_leave_is_relayed_from_ring_level_2(level: int, is_relayed: bool) -> None:
-    ring = Ring(3, all_unisono=level > 0)
-    ring.level = level
+@pytest.mark.parametrize("all_unisono", [False, True])
+def test_leave_is_relayed_except_beside_corosync(all_unisono: bool) -> None:
+    ring = Ring(3, all_unisono=all_unisono)
     ring.form()
     machine = ring.machines[1]
     leave = leave_of_node_3(machine.ring.seq)
     machine.receive(leave, NodeId(3), ring.now)
-    assert (SendAll([leave]) in ring.drain(machine)) == is_relayed
+    assert (SendAll([leave]) in ring.drain(machine)) == all_unisono
 
 
 def test_implausible_ring_seq_is_approached_in_steps() -> None:

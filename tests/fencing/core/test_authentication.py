@@ -110,7 +110,7 @@ def test_hook_of_host_with_wrong_key_lets_no_vm_start() -> None:
 
 
 async def sit_in_groups(instance: Process, message: bytes, received: list[bytes]) -> None:
-    """Join both groups and announce a version in the clear, as release 0.2.0 does."""
+    """Join both groups and announce a version in the clear, without authenticating."""
     async with (
         unisono.connect(instance) as node,
         node.group(RECORDS),

@@ -1,7 +1,6 @@
 """Ownership when hosts die, restart or lose their disks. Both VMs start on host 2."""
 
 import asyncio
-import json
 from collections.abc import Awaitable, Callable, Collection
 from unittest.mock import patch
 
@@ -285,18 +284,6 @@ def test_running_vm_is_fenced_without_a_disk(fault: str) -> None:
         assert await s.ask(REBOOT) is Outcome.DONE
 
     play(script)
-
-
-def test_placement_of_an_earlier_release_is_kept() -> None:
-    async def script(s: Script) -> None:
-        assert await s.ask(OFF) is Outcome.DONE
-        for number, host in s.hosts.items():
-            host.disk.files = {"placement.json": json.dumps({s.vm.uuid: number}).encode()}
-        await restart(s, *ALL)
-        assert await s.ask(ON) is Outcome.DONE
-        assert s.places == [3]
-
-    play(script, ALL, 3)
 
 
 @pytest.mark.parametrize("is_full", [False, True])

@@ -1,4 +1,4 @@
-"""Tests for the libvirt hook's script, its verification, and the placement file."""
+"""Tests for the libvirt hook's script and its verification."""
 
 import asyncio
 import json

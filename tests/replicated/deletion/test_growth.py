@@ -8,7 +8,7 @@ from itertools import islice
 
 import pytest
 
-from tests.replicated.keys.lab import CLIENT, MEMBER, NAME, Requests, encode_calls, restore
+from tests.replicated.keys.lab import CLIENT, MEMBER, NAME, Requests, restore
 from tests.replicated.keys.test_quota import Notes
 from unisono._base.limits import KIB, MIB
 from unisono.replicated import _limits as limits
@@ -16,8 +16,7 @@ from unisono.replicated._log.protocol.snapshot import RecordAssembler, cut_into_
 from unisono.replicated._server.key_watches import read_changes
 from unisono.replicated._state import object_table
 from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.level1.keys import Level1Dict
-from unisono.replicated._state.operations import Batch, Evict, Expire, Open, SetQuota
+from unisono.replicated._state.operations import Evict, Expire, Open, SetQuota
 from unisono.replicated._state.program import describe_program
 
 
@@ -157,16 +156,3 @@ def test_abandoned_snapshot_preserves_nothing() -> None:
     for count in 0, 2:
         [*islice(log.catalogs[0].snapshot(), count)]
         assert not log.catalogs[0].objects._images
-
-
-def test_writes_that_level_1_refused_stay_refused() -> None:
-    """It charged 64 KiB for an object, and also its history."""
-    log = Requests(level=1)
-    log.append(SetQuota(MIB))
-    log.append(Open(NAME, describe_program(Level1Dict), True, ()))
-    for number in range(1, 9):
-        runs = encode_calls(("_set", str(number), bytes(100_000)))
-        log.append(Batch(NAME, 2, number, number - 1, 0, 0, runs))
-    log.view()
-    assert [*log.items._items] == [*"12345"]
-    assert log.catalogs[0].used_bytes < 500_000 + 2 * KIB

@@ -46,7 +46,7 @@ from unisono.replicated._state import (
     requests,
     results,
 )
-from unisono.replicated._state.builtin_types import BUILTIN_TYPES, describe_commands, find_type
+from unisono.replicated._state.builtin_types import BUILTIN_TYPES, describe_commands
 from unisono.replicated._state.catalog import Catalog
 from unisono.replicated._state.history import Step
 from unisono.replicated._state.key_encoding import encode_key
@@ -96,8 +96,7 @@ def describe_encodings(level: int) -> list[str]:
     """Return what must stay the same for as long as `level` is supported."""
     fingerprints = [
         f"{name} version {cls._version}: {command}({', '.join(map(str, parameters))})"
-        for name in BUILTIN_TYPES
-        if (cls := find_type(name, level))
+        for name, cls in BUILTIN_TYPES.items()
         for command, parameters in describe_commands(name, level).items()
     ]
     return [

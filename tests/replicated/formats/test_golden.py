@@ -10,7 +10,7 @@ from tests.replicated.formats import recorder
 from tests.replicated.formats.recorder import CONTENTS, GOLDEN
 from unisono import admin
 from unisono.replicated._client.remote import wire
-from unisono.replicated._levels import LEVELS, READABLE_LEVELS
+from unisono.replicated._levels import LEVELS
 from unisono.replicated._log.protocol.log import Entry, decode_view_record
 from unisono.replicated._log.protocol.messages import decode_message, encode_message
 from unisono.replicated._log.storage.backup_file import read_backup_file, write_backup_file
@@ -25,7 +25,6 @@ ADVICE = (
     "release has used the current level"
 )
 SUPPORTED = range(LEVELS.low, LEVELS.high + 1)
-READABLE = range(READABLE_LEVELS.low, READABLE_LEVELS.high + 1)
 
 
 @pytest.fixture(scope="module", params=SUPPORTED)
@@ -38,7 +37,7 @@ def test_layouts_are_unchanged() -> None:
     assert recorder.describe_layouts() == recorded, ADVICE
 
 
-@pytest.mark.parametrize("level", READABLE)
+@pytest.mark.parametrize("level", SUPPORTED)
 def test_values_and_signatures_are_unchanged(level: int) -> None:
     recorded = (GOLDEN / f"encodings-{level}.txt").read_text().splitlines()
     assert recorder.describe_encodings(level) == recorded, ADVICE
@@ -73,7 +72,6 @@ def test_recorded_messages_are_encoded_as_before(samples: dict[str, Any]) -> Non
         assert wire.encode_frame(message) == frame, ADVICE
 
 
-@pytest.mark.parametrize("samples", READABLE, indirect=True)
 def test_recorded_files_are_read_and_encoded_as_before(
     samples: dict[str, Any], tmp_path: Path
 ) -> None:
@@ -94,14 +92,4 @@ def test_recorded_files_are_read_and_encoded_as_before(
     views = [each.data for log in logs.values() for each in log.entries if not each.client]
     assert views
     encoded = [msgpack.encode(decode_view_record(each)) for each in views]
-    assert encoded == [*map(add_later_fields, views)], ADVICE
-
-
-def add_later_fields(view: bytes) -> bytes:
-    """Extend a view record of level 1, which is only ever read, by the defaults of level 2."""
-    if decode_view_record(view).configuration.level > 1:
-        return view
-    fields = msgpack.decode(view)
-    for configuration in (fields[1], *fields[5]):
-        configuration.extend((0, b"", False))
-    return msgpack.encode(fields)
+    assert encoded == views, ADVICE

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -33,18 +34,10 @@ def install(monkeypatch: pytest.MonkeyPatch) -> Install:
     """Return a function that sets the release of the members and clients that start next."""
 
     def set_release(release: str) -> None:
-        for module in (maintenance, offline, records):
-            monkeypatch.setattr(module, "READABLE_LEVELS", LEVELS[release])
-        for module in (member, channel):
+        for module in (maintenance, offline, records, member, channel):
             monkeypatch.setattr(module, "LEVELS", LEVELS[release])
         monkeypatch.setattr(channel, "VERSION", release)
-        monkeypatch.setattr(
-            member,
-            "ReplicaSettings",
-            lambda *arguments, **options: ReplicaSettings(
-                *arguments, **options | {"oldest_level": None}, release=release
-            ),
-        )
+        monkeypatch.setattr(member, "ReplicaSettings", partial(ReplicaSettings, release=release))
 
     set_release(OLD)
     return set_release

@@ -8,6 +8,7 @@ from typing import Any
 
 import unisono
 from unisono import Dict
+from unisono.replicated._levels import LEVELS
 from unisono.replicated._log.protocol.configuration import Configuration
 from unisono.replicated._log.protocol.log import Entry, ViewRecord
 from unisono.replicated._state.catalog import Catalog
@@ -107,21 +108,20 @@ def restore(recipient: Catalog, donor: Catalog) -> None:
 class Requests:
     """Feeds the same entries to several catalogs."""
 
-    def __init__(self, count: int = 1, level: int = 2) -> None:
+    def __init__(self, count: int = 1) -> None:
         self.catalogs = [Catalog() for _ in range(count)]
         self.index = self._number = 0
         self.has_yielded = False
-        self.view(level=level)
-        if level > 1:
-            self.append(Connect(CLIENT, 0, 1, 8.0))
+        self.view()
+        self.append(Connect(CLIENT, 0, 1, 8.0))
 
     @property
     def items(self) -> Any:
         return self.catalogs[0].read_builtin("Dict", NAME)
 
-    def view(self, *, level: int = 2, token_base: int = 0) -> None:
+    def view(self, *, token_base: int = 0) -> None:
         self.index += 1
-        configuration = Configuration(b"cluster", (), 3, 3, False, token_base, level=level)
+        configuration = Configuration(b"cluster", (), 3, 3, False, token_base, level=LEVELS.high)
         for catalog in self.catalogs:
             catalog.start_view(self.index, ViewRecord(self.index, configuration, (), (), False))
 

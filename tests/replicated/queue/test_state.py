@@ -11,7 +11,6 @@ from unisono.replicated._state.history import Enable
 from unisono.replicated._state.job_queue import QueueState
 from unisono.replicated._state.keys import sorted_list
 from unisono.replicated._state.leases import LeaseTable, ObjectLeases
-from unisono.replicated._state.level1 import job_queue as level1
 from unisono.replicated._state.operations import Tick
 from unisono.replicated._state.outcomes import Failure
 from unisono.replicated._state.replicated_object import CommandContext
@@ -109,13 +108,3 @@ def test_restore_neither_reuses_ids_nor_restarts_delays() -> None:
     replica.advance(200, token_base=1000)
     assert replica.run(1, "_put", (b"new", 0, 5, 0), token_base=1000) == [1001]
     assert replica.run(1, "_reserve", (1, None))[0][1] == b"delayed"
-
-
-def test_conversion_from_level_1_requeues_reserved_items() -> None:
-    old, new = level1.Queue(), Replica()
-    old._link.context = CommandContext((1, 1), "writer", 0, 0, 1, 0)
-    old._put_all([b"a", b"b", b"c"])
-    old._reserve_all([1, 2])
-    new.machine.run_hook(1, 0, [], lambda queue: level1.convert(old, queue))
-    rows = new.run(1, "_reserve", (1, None), (2, None), (3, None))
-    assert [row[1:3] for row in rows] == [[b"a", 1], [b"b", 1], [b"c", 1]]

@@ -97,7 +97,7 @@ def test_bb3_read_only_commands_have_no_side_effects() -> None:
 
 def test_bb3_audit_hook_detects_file_creation(tmp_path) -> None:
     key = tmp_path / "key"
-    status, results = _audit(COMMAND, "keygen", "-k", str(key))
+    status, results = _audit(COMMAND, "auth", "keygen", "-k", str(key))
     assert status == 0
     assert any(str(key.parent) in item for item in results)
     assert os.path.exists(key)

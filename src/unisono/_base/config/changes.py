@@ -34,7 +34,7 @@ FINGERPRINTED: Final = {
         "device_timeout_ns", "device_sync_timeout_ns",
     ),
 }  # fmt: skip
-"""The fields that `fingerprint` covers. Their names and order are part of ring level 1.
+"""The fields that `fingerprint` covers. Their names and order are part of the ring level.
 
 Do not add to them: an older release ignores a new setting, so identical files would look different.
 A later level can append a second fingerprint to the hello.
@@ -112,7 +112,7 @@ def compare(running: Settings, reloaded: Settings) -> Changes:
 def quorum_rules(settings: Settings) -> tuple[object, ...]:
     """Return the settings on which members must agree in order to agree on quorum.
 
-    Their order and their repr are part of ring level 2, and the first four of level 1.
+    Their order and their repr are part of the ring level.
     """
     quorum = settings.quorum
     return (

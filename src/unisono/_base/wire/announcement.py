@@ -11,12 +11,10 @@ from unisono._base.levels import Levels, clean_release, common, describe_mismatc
 from unisono._base.ring_interface import Buffer
 from unisono._base.version import VERSION
 
-RING_LEVELS: Final = Levels(1, 2)
+RING_LEVELS: Final = Levels(2, 2)
 """The levels of everything that nodes send to each other, beyond what Corosync defines."""
 COROSYNC_LEVEL: Final = 0
 """The level of a ring whose members have only Corosync's protocol in common."""
-CARGO_LEVEL: Final = 2
-"""The level from which the token may carry messages."""
 RING_PROTOCOL: Final = "ring protocol"
 _LAYOUT: Final = Struct("BB30s")
 ANNOUNCEMENT_BYTES: Final = 32

@@ -7,8 +7,6 @@ the answer. Only then does either send a DATAGRAM frame, so older releases never
 from struct import Struct
 from typing import Final
 
-RELAY_LEVEL: Final = 2
-"""The ring level from which daemons send relayed datagrams to each other."""
 OFFER: Final = b"relay"
 PAYLOAD_BYTES_MAX: Final = 61_000
 

@@ -24,7 +24,6 @@ from unisono._base.ids import (
 )
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log, SendAll, SyncFinished
-from unisono._base.wire.announcement import CARGO_LEVEL
 from unisono._engine.limits import STORED_MESSAGES_MAX
 from unisono._engine.totem.congestion import Congestion
 from unisono._engine.totem.context import Context
@@ -136,7 +135,7 @@ class Ordering:
         # Ordinary messages submitted during sync go after those that were queued before it.
         self.queue.append_from(self.sync_queue)
         self._set_all_unisono(all_unisono=result.all_unisono)
-        self.may_carry = result.level >= CARGO_LEVEL
+        self.may_carry = result.all_unisono
         if result.all_unisono:
             # New members missed the first fragments, so resend the whole message. Corosync members
             # expect the remaining fragments instead, which new members drop.

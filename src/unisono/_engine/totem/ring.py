@@ -341,8 +341,8 @@ class Ring:
         node = leave.system_from
         is_new = self.leases.gate.release(node, leave.ring_seq) and node in self.members
         if is_new and self._ordering.may_carry:
-            # A member that has missed it would wait a whole term. Below ring level 2, a member
-            # might take the copy for a new event, or for a misconfigured address.
+            # A member that has missed it would wait a whole term. Corosync might take the copy
+            # for a new event, or for a misconfigured address.
             self._effects.append(SendAll([encode_join(leave)]))
         self._review_gate(now)
         if self._exclude.standby and node in self.members and leave.ring_seq >= self.id.seq:

@@ -4,8 +4,8 @@ An agent takes the first response, so a host that shares its group stays silent 
 otherwise report a failure. An announcement can only make a host more cautious, which is why a
 replay of one is harmless. fence_virtd ignores it.
 
-Every release must send and accept this datagram as it is, because release 0.2.0 reports false
-states without it. Anything new belongs in another datagram, with another number in its magic.
+Every release must send and accept this datagram as it is, because a host reports false states
+without it. Anything new belongs in another datagram, with another number in its magic.
 """
 
 import hmac

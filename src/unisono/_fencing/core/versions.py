@@ -19,7 +19,7 @@ from unisono._base.levels import Levels, clean_release, common, describe_mismatc
 from unisono._base.version import VERSION
 
 GROUP_LEVELS: Final = Levels(3, 3)
-"""The levels of the operations and snapshots. Level 2 did not authenticate the daemons."""
+"""The levels of the operations and snapshots."""
 STATE_LEVELS: Final = Levels(1, 1)
 """The levels of the files in the state directory."""
 

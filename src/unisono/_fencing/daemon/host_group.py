@@ -26,7 +26,6 @@ from unisono._client.quorum_watch import QuorumWatch
 from unisono._fencing.core.backend import DISCARD, Outcome
 from unisono._fencing.core.cluster import Cluster, Job, PowerJob, QueryJob, RejectJob
 from unisono._fencing.core.decision import PowerState
-from unisono._fencing.core.machine_records import MachineRecord
 from unisono._fencing.core.operations import (
     CommandResult,
     Heartbeat,
@@ -359,9 +358,6 @@ class HostGroup:
         """Empty the records for a new replica. Their table returns to them through the log."""
         cluster = self.cluster
         records, cluster.records = cluster.records, Records()
-        while self.file.placement:
-            identity, run = self.file.placement.popitem()
-            records.machines.records[identity] = MachineRecord("", owners=[cluster.node], run=run)
         if own := records.hosts.get(cluster.node):  # the clock may have been set back
             self._version = max(self._version, own.version + VERSION_GAP)
         self._table = self._table or records.split_table()

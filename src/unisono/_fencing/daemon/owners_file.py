@@ -24,8 +24,6 @@ from unisono._os.process_identity import boot_id, start_ticks
 
 FILE_NAME: Final = "owners.json"
 COPY_NAME: Final = "owners-copy.json"
-PLACEMENT_FILE_NAME: Final = "placement.json"
-"""Where earlier releases stored the run number of each VM that last ran on this host."""
 _READ_ERRORS: Final = (OSError, ValueError, RecursionError, WireError, StorageError)
 
 
@@ -89,18 +87,14 @@ class OwnersFile:
     ) -> None:
         self.error = ""
         """The reason why the latest write failed, or ""."""
-        self.placement: dict[str, int] = {}
-        """The contents of an earlier release's file, if there is no table yet."""
         self._disk = disk
         self._cluster = cluster
         self._log = log
         self._writing: asyncio.Task[bool] | None = None
         self._pending: bytes | None = None
         try:
-            self._load(wall)
-        except FileNotFoundError:
-            with suppress(OSError, ValueError):
-                self.placement = convert(json.loads(disk.read(PLACEMENT_FILE_NAME)), dict[str, int])
+            with suppress(FileNotFoundError):
+                self._load(wall)
         except _READ_ERRORS as reason:
             log(f"cannot read {FILE_NAME}, so this host relies on the others' tables: {reason}")
 

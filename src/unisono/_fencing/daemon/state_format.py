@@ -15,15 +15,15 @@ from unisono._linux.atomic_file import write_atomically
 from unisono._linux.unknown_files import refuse_unknown_files
 
 FILE_NAME: Final = "format.json"
-_LEVEL_1_FILES: Final = (
-    "owners.json", "served-requests", "placement.json",
+_DATA_FILES: Final = (
+    "owners.json", "served-requests",
     "other-hosts", "saved-domains-*", "discarded-images-*",
     "hook-unused",
     "owners-copy.json",
     "last-runs.json",
 )  # fmt: skip
 """What a daemon may have stored after it had failed to write `FILE_NAME`."""
-STATE_FILES: Final = (FILE_NAME, *_LEVEL_1_FILES)
+STATE_FILES: Final = (FILE_NAME, *_DATA_FILES)
 
 
 class _Format(Struct):
@@ -61,7 +61,7 @@ def check_state_format(state_dir: Path, *, is_shared: bool = False) -> None:
 def _mark(state_dir: Path, *, is_shared: bool) -> None:
     try:
         if not is_shared:
-            refuse_unknown_files(state_dir, _LEVEL_1_FILES)
+            refuse_unknown_files(state_dir, _DATA_FILES)
     except OSError as reason:
         raise StorageError(f"cannot read {state_dir}: {reason}") from reason
     data = json.dumps({"level": STATE_LEVELS.low, "release": VERSION}).encode()

@@ -224,9 +224,6 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
         "set totem.failover_timeout",
     ),
     LogEvent.FAILOVER_RESUMED: LogMessage(_NOTICE, "CFG", "Fast failover is on again"),
-    LogEvent.SETTING_KEPT: LogMessage(
-        _WARNING, "CFG", "Change requires a restart: {text}", per_subject=True
-    ),
     LogEvent.LOGS_REOPENED: LogMessage(_NOTICE, "MAIN", "Reopened log files"),
     LogEvent.RELOAD_ENDED: LogMessage(_NOTICE, "CFG", "Config reload: {text}"),
     LogEvent.STATE_RECORDED: LogMessage(Level.DEBUG, "MAIN", "State: {text}"),

@@ -94,10 +94,7 @@ class SealedMembers:
         self._seal.rekey(secrets)
 
     def rotate(self, secrets: Sequence[bytes]) -> None:
-        """Like `rekey`, but also encrypt with the first key as soon as all members use it.
-
-        Peers of release 0.2.0 cannot follow that.
-        """
+        """Like `rekey`, but also encrypt with the first key as soon as all members use it."""
         self.rekey(secrets)
         self._renews, self._covered = True, None
         if self.unauthenticated:  # a member may have been excluded for want of its key

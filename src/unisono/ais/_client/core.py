@@ -50,7 +50,7 @@ from unisono.ais._wire.stream import (
     decode_frame,
     encode_frame,
 )
-from unisono.ais._wire.versions import CLIENT_LEASE_LEVEL, CLIENT_LEVELS
+from unisono.ais._wire.versions import CLIENT_LEVELS
 
 _UNCONFIRMED_MAX: Final = AIS_REQUESTS_PER_CONNECTION_MAX // 2
 BLOCKING_REQUESTS: Final = frozenset((Lock, Get, Send))
@@ -134,8 +134,6 @@ class Core:
         self._requeued: dict[int, deque[Received]] = {}
         """Messages that arrived for an abandoned request, by queue handle."""
         self.keeper = Keeper(now, self._output.extend)
-        self.has_leases = False
-        """Whether the daemon is recent enough to renew leases."""
         self._withheld: dict[int, Response] = {}
         """The grants that are waiting for a renewal, by request number."""
         self._withheld_notices: deque[LockWanted] = deque(maxlen=AIS_NOTIFICATIONS_UNREAD_MAX)
@@ -179,7 +177,7 @@ class Core:
         number = self._last_number + 1
         translated = self.handles.to_daemon(request)
         frame = encode_frame(FrameKind.REQUEST, translated, number)  # may raise, so do it first
-        if type(request) is Lock and self.has_leases:
+        if type(request) is Lock:
             self.keeper.on_request(number)
         self._output += frame
         if isinstance(request, Close):
@@ -425,7 +423,6 @@ class Core:
         if not CLIENT_LEVELS.supports(welcome.version):
             self.fail(_version_error(Levels(welcome.version, welcome.version)))
         self.welcome = welcome
-        self.has_leases = welcome.version >= CLIENT_LEASE_LEVEL
 
     def _on_response(self, number: int, response: Response) -> None:
         if number not in self._pending or number in self._withheld:

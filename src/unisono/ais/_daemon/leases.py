@@ -20,7 +20,7 @@ from unisono._base.lease_timing import (
     default_lease,
 )
 from unisono._linux.process_table import process_table
-from unisono.ais._limits import AIS_LEASE_SECONDS, AIS_LEASE_SECONDS_MAX, AIS_LOCK_DELAY_NS
+from unisono.ais._limits import AIS_LEASE_SECONDS, AIS_LEASE_SECONDS_MAX
 from unisono.ais._services.lck import FORGOTTEN, Lease
 from unisono.ais._services.state import State
 from unisono.ais._wire.identity import ConnectionId
@@ -28,7 +28,6 @@ from unisono.ais._wire.lck import Recalled, Renewed
 from unisono.ais._wire.messages import Operation, OperationType, encode_operation
 from unisono.ais._wire.objects import Notification
 from unisono.ais._wire.records import encode
-from unisono.ais._wire.versions import LEASE_LEVEL
 
 CHECK_SECONDS: Final = 0.2
 READING_SECONDS: Final = 5.0
@@ -83,10 +82,9 @@ class Leases:
     def take_renewals(self, time: int) -> list[bytes]:
         """Return the operations for the next batch. Call `confirm` once that has finished."""
         self._in_flight, self.requested = self.requested, {}
-        kind = OperationType.LEASE if self._state.level >= LEASE_LEVEL else OperationType.TICK
         body = encode(int, self.seconds * SECOND)
         return [
-            encode_operation(Operation(kind, connection, time, number, body=body))
+            encode_operation(Operation(OperationType.LEASE, connection, time, number, body=body))
             for connection, number in self._in_flight.items()
         ]
 
@@ -102,8 +100,6 @@ class Leases:
         locks = self._state.locks
         if not locks.is_renewable(connection):
             return 0
-        if self._state.level < LEASE_LEVEL:  # the fixed delay has not begun yet
-            return int(AIS_LOCK_DELAY_NS / CLOCK_RATE_RATIO_MAX)
         lease = locks.leases.get(connection)
         return lease.duration if lease and lease.renewal == number else 0
 
@@ -123,8 +119,6 @@ class Leases:
     def encode_final_leases(self, time: int) -> list[bytes]:
         """Return short leases for the local holders without one, which are about to be told."""
         locks, body = self._state.locks, encode(int, int(RECALL_SECONDS * SECOND))
-        if self._state.level < LEASE_LEVEL:
-            return []
         return [
             encode_operation(Operation(OperationType.LEASE, each, time, 1, body=body))
             for each in self._state.connections

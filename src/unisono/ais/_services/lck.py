@@ -5,19 +5,18 @@ another. A lock is released with its connection, or becomes an orphan that only 
 
 Locks are covered by their connection's lease (see `unisono._base.holds`). If a lock's handle is
 closed without its holder, it is *delayed*: it stays in force until the holder lets go or the
-lease expires, and the lease cannot be renewed meanwhile. Format level 2 has a fixed delay instead.
+lease expires, and the lease cannot be renewed meanwhile.
 
 Timeouts and grants are totally ordered. The requests are defined in `unisono.ais._wire.lck`.
 """
 
-from collections.abc import Container, ValuesView
+from collections.abc import ValuesView
 from itertools import takewhile
 from typing import Final, NamedTuple
 
 from unisono._base.errors import CsError
 from unisono._base.event import event
-from unisono._base.lease_timing import CLOCK_RATE_RATIO_MAX
-from unisono.ais._limits import AIS_DEADLOCK_STEPS_MAX, AIS_LOCK_DELAY_NS
+from unisono.ais._limits import AIS_DEADLOCK_STEPS_MAX
 from unisono.ais._services.arguments import check_lock_flags
 from unisono.ais._services.collection import Collection, Handlers, Object
 from unisono.ais._services.context import Context, Pending, RequestError
@@ -247,39 +246,13 @@ class Resources(Collection[Resource]):
             for resource in self.objects.values():
                 self._grant(resource)
 
-    def replace_leases_with_delays(self) -> None:
-        """Convert the state for a format level that has no leases."""
-        self.end_lease(FORGOTTEN)
-        for connection, lease in self.list_leases_in_use().items():
-            delay = max(int(lease.duration * CLOCK_RATE_RATIO_MAX), AIS_LOCK_DELAY_NS)
-            for ident, lock in self._holdings[connection].items():
-                if not lock.handle:
-                    lock.deadline = add_duration(self.context.now, delay)
-                    self._set_deadline(self._by_lock[ident], ident, lock)
-        self.leases.clear()
-
     # -- Implicit release and cancellation ---------------------------------------------------------
-
-    def delay_release(self, connections: Container[ConnectionId], until: int) -> None:
-        """Detach the connections' locks from their handles, and keep them in force until then."""
-        for resource in self.objects.values():
-            for ident, lock in resource.held.items():
-                if lock.handle and lock.connection in connections:
-                    lock.handle, lock.flags, lock.deadline = 0, lock.flags | _DELAYED, until
-                    self._set_deadline(resource, ident, lock)
-
-    def end_delays(self) -> None:
-        """End all lock delays now."""
-        for resource in list(self.objects.values()):
-            for ident in [ident for ident, lock in resource.held.items() if lock.flags & _DELAYED]:
-                self._end_delay(resource, ident)
 
     def _end_delay(self, resource: Resource, ident: int) -> None:
         lock = resource.held[ident]
         if lock.flags & LockFlag.ORPHAN:
             lock.flags &= ~_DELAYED
             self._remove_holding(ident, lock)
-            self.context.deadlines.cancel(self._deadline_key(resource, ident))
         else:
             self._drop(resource, ident)
             self._grant(resource)
@@ -343,10 +316,7 @@ class Resources(Collection[Resource]):
                 self._grant(self.names[name])
 
     def expire(self, resource: Resource, deadline_type: int, name: bytes) -> None:
-        """Fail a waiting request whose timeout has expired, or end a lock delay."""
-        if int(name) in resource.held:
-            self._end_delay(resource, int(name))
-            return
+        """Fail a waiting request whose timeout has expired."""
         self.cancel(resource, int(name), CsError.TIMEOUT)
         self._grant(resource)
 
@@ -454,18 +424,14 @@ class Resources(Collection[Resource]):
         self.context.use(lock.principal, Quota.LOCKS)
         if ident in resource.waiting:
             self._waits.setdefault(lock.connection, {})[ident] = resource
+            self.context.deadlines.set(self._deadline_key(resource, ident), lock.deadline)
         elif lock.handle or lock.flags & _DELAYED:
             self._holdings.setdefault(lock.connection, {})[ident] = lock
-        if ident in resource.waiting or lock.flags & _DELAYED:
-            self._set_deadline(resource, ident, lock)
 
     def _remove_holding(self, ident: int, lock: Lock) -> None:
         holdings = self._holdings.get(lock.connection, {})
         if holdings.pop(ident, None) and not holdings:
             del self._holdings[lock.connection]
-
-    def _set_deadline(self, resource: Resource, ident: int, lock: Lock) -> None:
-        self.context.deadlines.set(self._deadline_key(resource, ident), lock.deadline)
 
     def _deadline_key(self, resource: Resource, ident: int) -> Key:
         return self.kind, resource.ident, _TIMEOUT, b"%d" % ident

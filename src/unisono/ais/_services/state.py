@@ -21,7 +21,6 @@ from unisono._base.limits import AIS_GROUPS_MAX
 from unisono.ais._limits import (
     AIS_FAULTS_MAX,
     AIS_LEASE_SECONDS_MAX,
-    AIS_LOCK_DELAY_NS,
     AIS_LOST_CONNECTION_TTL_NS,
     AIS_LOST_CONNECTIONS_MAX,
     AIS_REQUEST_BYTES_MAX,
@@ -95,7 +94,7 @@ from unisono.ais._wire.objects import (
 )
 from unisono.ais._wire.records import NUMBER, decode, encode
 from unisono.ais._wire.series import Series, decode_run
-from unisono.ais._wire.versions import LEASE_LEVEL, LEVELS, LOCK_DELAY_LEVEL, NO_LEVEL, check_level
+from unisono.ais._wire.versions import LEVELS, NO_LEVEL, check_level
 
 COLLECTIONS: Final = (Checkpoints, Channels, Queues, Groups, Resources)
 FAULT: Final = b"internal service error; see the daemon's log"
@@ -234,7 +233,7 @@ class State:
             self._token_base = token_base
             is_ahead = token_base > context.last_id
             context.last_id = token_base if is_ahead else context.last_id + _ID_GAP
-            if self.level >= LEASE_LEVEL:
+            if self.level != NO_LEVEL:  # a new cluster has granted nothing
                 self.locks.await_forgotten_leases()
         # Without this, a message or lock could go to a dead client before its daemon's JOINED.
         self._disconnect(
@@ -290,7 +289,7 @@ class State:
                 for process in decode(tuple[ClientProcess, ...], operation.body):
                     if process.node == origin.node:
                         self.context.absent_holders.renew(process, self._grace_deadline())
-            case OperationType.EXITED | OperationType.LEASE | OperationType.EXPIRE:
+            case OperationType.LEASE | OperationType.EXPIRE:
                 self._on_lock_operation(operation)
             case OperationType.SETTINGS:
                 if find_rule(origin.node, self._rules).trust != Trust.FULL:
@@ -307,18 +306,16 @@ class State:
 
     def _on_lock_operation(self, operation: Operation) -> None:
         match operation.input:
-            case OperationType.EXITED if self.level == LOCK_DELAY_LEVEL:
-                self._on_exited(decode(tuple[int, ...], operation.body))
-            case OperationType.LEASE if self.level >= LEASE_LEVEL:
+            case OperationType.LEASE:
                 lease = Lease(operation.sequence, decode(int, operation.body))
                 if lease.renewal > END or not 0 < lease.duration <= AIS_LEASE_SECONDS_MAX * SECOND:
                     raise WireError(f"invalid renewal: {lease}")
                 self.locks.renew(operation.connection, lease)
-            case OperationType.EXPIRE if self.level >= LEASE_LEVEL:
+            case OperationType.EXPIRE:
                 if self.may_expire(operation.connection.node):
                     self._on_expiry(decode(dict[ConnectionId, int], operation.body))
             case _:
-                raise WireError(f"unknown operation type {operation.input} at level {self.level}")
+                raise WireError(f"unknown operation type {operation.input}")
 
     def may_expire(self, node: int) -> bool:
         """Return True if a daemon may end leases: a fully trusted one, unless none is present."""
@@ -349,10 +346,6 @@ class State:
         self._rules = announcement.rules  # daemons with different rules exclude each other
         self.daemons.announcements[node] = announcement
         self.level = self.daemons.choose_level(self.level)
-        if self.level < LEASE_LEVEL:
-            self.locks.replace_leases_with_delays()
-        if self.level < LOCK_DELAY_LEVEL:
-            self.locks.end_delays()  # an older release would take them for orphans
         if not self.daemons.has_majority_announced:
             return
         self._count_outage()
@@ -402,22 +395,12 @@ class State:
             or (connection.node == daemon.node and connection.incarnation < daemon.incarnation)
         ]
         excluded = {connection for connection in departed if connection.node not in members}
-        if self.level >= LEASE_LEVEL:
-            for connection in sorted(excluded):
-                self.locks.await_lease(connection)
-        elif excluded and self.level == LOCK_DELAY_LEVEL:
-            self.locks.delay_release(excluded, add_duration(self.context.now, AIS_LOCK_DELAY_NS))
+        for connection in sorted(excluded):
+            self.locks.await_lease(connection)
         self._disconnect(departed, may_return=True)
         for connection, lease in list(self.locks.leases.items()):
             if connection.node == daemon.node and not lease.duration:  # its daemon has told it
                 self.locks.end_lease(connection)
-
-    def _on_exited(self, nodes: Iterable[int]) -> None:
-        """Release clients without a lock delay, because they have seen their daemon exit."""
-        absent = set(nodes) - self.daemons.nodes
-        self._disconnect(
-            (each for each in self.connections if each.node in absent), may_return=True
-        )
 
     @property
     def locks(self) -> Resources:

@@ -60,8 +60,6 @@ class OperationType(IntEnum):
     """A daemon's response to COMPARE. The body is `Digest`."""
     RENEW = 10
     """A new grace period for clients that have not reconnected. The body lists `ClientProcess`."""
-    EXITED = 11
-    """A list of nodes whose daemons have exited. It occurs only in the logs of older releases."""
     LEASE = 12
     """A renewal of a connection's lease, with the client's number. The body is the duration."""
     EXPIRE = 13

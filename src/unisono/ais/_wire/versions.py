@@ -18,19 +18,13 @@ from unisono._base.errors import StorageError
 from unisono._base.levels import Levels, clean_release, common, describe_mismatch
 from unisono._base.version import VERSION
 
-CLIENT_LEVELS: Final = Levels(3, 4)
+CLIENT_LEVELS: Final = Levels(4, 4)
 """The levels of the client protocol."""
-CLIENT_LEASE_LEVEL: Final = 4
-"""The first level of the client protocol that has the RENEW frame and `EndLease`."""
 GROUP_PROTOCOL: Final = 3
 NO_LEVEL: Final = 0
 """The format level of a state that is still empty. Every release supports it."""
-LEVELS: Final = Levels(1, 3)
+LEVELS: Final = Levels(3, 3)
 """The format levels that this release supports."""
-LOCK_DELAY_LEVEL: Final = 2
-"""The level that has a fixed lock delay and the EXITED operation."""
-LEASE_LEVEL: Final = 3
-"""The first level at which locks are leases."""
 _VERSIONS: Final = Struct("<III")
 
 

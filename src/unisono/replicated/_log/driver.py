@@ -474,7 +474,7 @@ class ReplicaDriver:
     async def _load(self, store: Store, contents: Contents) -> None:
         if metadata := contents.metadata:
             self.stored_release = metadata.release
-            levels = self.core.settings.readable_levels
+            levels = self.core.settings.levels
             check_level(metadata.level, levels, store.location, metadata.release)
         await run_in_slices(self.core.state.load(contents))
         self._check_contents(contents, store.location)

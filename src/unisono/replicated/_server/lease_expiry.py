@@ -99,7 +99,6 @@ class LeaseExpiry(Observer):
         self._is_closed = False
         self._table.observer = self
         session.on_synced.append(self._poll_neighbours)
-        session.on_synced.append(self._pass_on_bequest)
         session.on_ended.append(self.close)
         session.subscribe(self)
 
@@ -298,12 +297,6 @@ class LeaseExpiry(Observer):
         self._tick_soon()
 
     # -- the lock delay ----------------------------------------------------------------------------
-
-    def _pass_on_bequest(self) -> None:
-        """Log what this member knows of the locks of level 1, while their delay lasts."""
-        bequest, self._catalog.bequest = self._catalog.bequest, None
-        if bequest is not None and self._catalog.locks.counters.delayed_at:
-            self._submit(bequest)
 
     def _check_delay_soon(self, _unknown: CommitUnknown | None) -> None:
         self._set_timer("delay", 0, self._check_delay)

@@ -19,7 +19,7 @@ from unisono._base.lease_timing import (
     default_lease,
 )
 from unisono._base.limits import GROUP_NAME_BYTES_MAX, REPLICA_GROUP_PREFIX
-from unisono.replicated._levels import FIRST_LEVEL, LEVELS, NO_LEVEL
+from unisono.replicated._levels import LEVELS
 from unisono.replicated._limits import REMOTE_LEASE_SECONDS_MAX
 from unisono.replicated._log.driver import LOG, ReplicaDriver
 from unisono.replicated._log.interfaces import MemberHost
@@ -110,7 +110,7 @@ class Member:
     @property
     def level(self) -> int:
         """The format level that clients must support, once that is known."""
-        return self.catalog.level if self.catalog.level > FIRST_LEVEL else NO_LEVEL
+        return self.catalog.level
 
     @property
     def lacks_majority(self) -> bool:
@@ -231,7 +231,6 @@ class Member:
             is_durable=store is not None,
             is_mergeable=mergeable_class is not None,
             levels=LEVELS,
-            oldest_level=FIRST_LEVEL,
         )
         return MemberSession(settings, Catalog(mergeable_class), store)
 

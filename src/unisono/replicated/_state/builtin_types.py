@@ -7,11 +7,9 @@ have it, as it is for an application's class.
 from functools import cache
 from typing import Any, Final, cast
 
-from unisono.replicated._levels import FIRST_LEVEL
 from unisono.replicated._state.collection_types import CounterState, SetState
 from unisono.replicated._state.job_queue import QueueState
 from unisono.replicated._state.keys.dictionary import DictState
-from unisono.replicated._state.level1 import job_queue, keys
 from unisono.replicated._state.program import Parameter, Program, decode_program, describe_program
 from unisono.replicated._state.replicated_object import Replicated
 
@@ -19,15 +17,6 @@ BUILTIN_TYPES: Final[dict[str, type[Replicated]]] = {
     cls._stored_name: cls for cls in (CounterState, DictState, QueueState, SetState)
 }
 COMMANDS_ADDED: Final[dict[int, dict[str, str]]] = {
-    1: {
-        "Counter": "add",
-        "Dict": (
-            "_clear _delete _delete_prefix _evict _expire _grant_lease _increment _pop "
-            "_renew_lease _replace _revoke_lease _set _set_limits _setdefault _transaction _update"
-        ),
-        "Queue": "_finish_taken _put _release_taken _reserve _take finish release",
-        "Set": "_add _discard clear",
-    },
     2: {
         "Counter": "add",
         "Dict": (
@@ -38,30 +27,18 @@ COMMANDS_ADDED: Final[dict[int, dict[str, str]]] = {
         "Set": "_add _discard clear",
     },
 }
-"""The commands that each level adds to each type. One that is not listed is never executed.
-
-Level 2 starts afresh: it has none of the commands of level 1 that it does not list.
-"""
-_LEVEL_1_TYPES: Final[dict[str, type[Replicated]]] = {**keys.TYPES, **job_queue.TYPES}
-
-
-def find_type(type_name: str, level: int) -> type[Replicated] | None:
-    """Return the class that executes a type at `level`."""
-    former = _LEVEL_1_TYPES.get(type_name) if level == FIRST_LEVEL else None
-    return former or BUILTIN_TYPES.get(type_name)
+"""The commands that each level adds to each type. One that is not listed is never executed."""
 
 
 def list_commands(type_name: str, level: int) -> tuple[str, ...]:
     """Return a type's commands at `level`, sorted. There are none if the type is newer."""
-    first = min(level, FIRST_LEVEL + 1)
-    levels = (added for since, added in COMMANDS_ADDED.items() if first <= since <= level)
+    levels = (added for since, added in COMMANDS_ADDED.items() if since <= level)
     return tuple(sorted(" ".join(added.get(type_name, "") for added in levels).split()))
 
 
 def describe_commands(type_name: str, level: int) -> dict[str, tuple[Parameter, ...]]:
     """Return the signatures of a type's commands at `level`."""
-    cls = find_type(type_name, level)
-    assert cls is not None
+    cls = BUILTIN_TYPES[type_name]
     return _describe_commands(cast("Any", cls), list_commands(type_name, level))
 
 

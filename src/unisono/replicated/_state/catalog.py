@@ -7,7 +7,6 @@ from typing import Any, Final, NamedTuple
 from msgspec import DecodeError, msgpack
 
 from unisono._base.errors import Diverged, StorageError, UsageError, WireError
-from unisono.replicated._levels import FIRST_LEVEL
 from unisono.replicated._limits import (
     ADDED_BYTES_PER_TURN,
     FREED_BYTES_PER_TURN,
@@ -31,17 +30,12 @@ from unisono.replicated._state.command_machine import (
     read_attributes,
 )
 from unisono.replicated._state.history import Calls
-from unisono.replicated._state.leases import is_remote
-from unisono.replicated._state.level1 import subclasses
-from unisono.replicated._state.level1.clients import Detach, Level1Clients
-from unisono.replicated._state.level1.objects import convert_object
 from unisono.replicated._state.operations import (
     Delete,
     Discard,
     Discarded,
     Evict,
     Expire,
-    Inherit,
     LeaseOperation,
     Operation,
     Request,
@@ -100,12 +94,9 @@ class Catalog(Tables):
         self.requests = Requests(self)
         self.execute_request: Callable[[Entry, Request], object] = self.requests.execute
         """A member wraps this in order to learn the outcomes and the costs of its own requests."""
-        self.bequest: Inherit | None = None
-        """What this replica has yet to report about the locks of level 1. It is not replicated."""
         self.on_merge_mismatch: Callable[[Diverged], object] | None = None
         """If set, it is called instead of raising Diverged when a merge replays a history."""
         self.on_discard: Callable[[bytes, Discard | Discarded], object] = lambda client, _: None
-        self._level1 = Level1Clients({})
         self._mergeable_class = mergeable_class
 
     # -- execution ---------------------------------------------------------------------------------
@@ -116,12 +107,8 @@ class Catalog(Tables):
         Return True if it may have taken so long that the caller should let other work run first.
         """
         used_bytes, self.leases.index = self.used_bytes, entry.index
-        operation: object
         try:
-            if self.level == FIRST_LEVEL:
-                entry, operation = self._level1.unwrap(entry)
-            else:
-                operation = decode_entry(entry.data)
+            operation = decode_entry(entry.data)
             if type(operation) is Request:
                 self.execute_request(entry, operation)
                 if operation.kind == "leases":  # it may have removed thousands of holdings
@@ -144,9 +131,6 @@ class Catalog(Tables):
             self.delete_object(operation.name)
         elif isinstance(operation, Discard | Discarded):
             self.on_discard(entry.client, operation)
-        elif isinstance(operation, Detach):
-            for name in self.objects:
-                self.close_object(name, operation.client)
         return isinstance(operation, Tick | Expire | Evict)
 
     def start_view(self, index: int, view: ViewRecord) -> None:
@@ -154,15 +138,12 @@ class Catalog(Tables):
         self.view_index = self.leases.index = index
         level, token_base = self.level, self.token_base
         self.leases.token_base = view.configuration.token_base
-        if self.level == FIRST_LEVEL < view.configuration.level:
-            self._leave_first_level()
         self.level = view.configuration.level
         self.participants = tuple(each.client for each in view.participants)
         lagging = {key: each for key, each in self._clients.items() if each in view.lagging}
         self._clients = lagging | {each.client: each.process for each in view.participants}
-        if self.level != FIRST_LEVEL:
-            self.locks.start_view(index, view)
-        if level != self.level or level == FIRST_LEVEL or self._mergeable_class is not None:
+        self.locks.start_view(index, view)
+        if level != self.level or self._mergeable_class is not None:
             self._visit_all(index, view)
         else:
             for name in self.objects.running if token_base != self.token_base else ():
@@ -184,17 +165,6 @@ class Catalog(Tables):
             self.objects.lend_leases(target)
             self._remove_absent(target)
 
-    def _leave_first_level(self) -> None:
-        """Convert the objects, and delay grants until the old release's clients have stopped."""
-        index = self.leases.index
-        self.bequest = self._level1.bequeath(self.token_base + index)
-        self._level1, self.locks.counters.delayed_at = Level1Clients({}), index
-        for target in self.objects.values():
-            convert_object(target, index, self.token_base)
-            state = target.state
-            users = chain(state.holders, state.writers, state.footprint.uploads)
-            target.remove({*filter(is_remote, users)}, index, self.token_base)
-
     def _notify_all(self) -> None:
         self.leases.observer.on_reset()
         self.on_wake(None)
@@ -208,7 +178,6 @@ class Catalog(Tables):
             self.token_base,
             self._clients,
             self.participants,
-            self._level1.rows,
             self.quota_bytes,
             self.level,
             self.view_index,
@@ -217,14 +186,11 @@ class Catalog(Tables):
             self.objects.history_growth,
             self.unswept,
         )
-        locks = self.locks.snapshot()
-        if self.level == FIRST_LEVEL:
-            locks = self._level1.snapshot_locks(self.token_base + self.leases.index)
         return chain(
             [HEADER_TAG + msgpack.encode(header)],
             self.objects.snapshot(),
             (LEASE_TAG + record for record in self.leases.snapshot()),
-            (LOCKS_TAG + record for record in locks),
+            (LOCKS_TAG + record for record in self.locks.snapshot()),
         )
 
     def begin_restore(self) -> CatalogReceiver:
@@ -232,7 +198,7 @@ class Catalog(Tables):
         return CatalogReceiver(self._restore, self.leases, self.objects.running)
 
     def _restore(self, snapshot: CatalogReceiver) -> None:
-        header, objects, self._level1 = snapshot.header, snapshot.objects, snapshot.level1
+        header, objects = snapshot.header, snapshot.objects
         is_same_log = self.token_base == header.token_base
         self.leases.token_base, self._clients = header.token_base, header.clients
         self.participants, self.quota_bytes = header.participants, header.quota_bytes
@@ -281,8 +247,6 @@ class Catalog(Tables):
     def _merge(self, snapshot: CatalogReceiver) -> None:
         assert self._mergeable_class is not None
         self._clients = snapshot.header.clients | self._clients
-        for each in chain(self.objects.values(), snapshot.objects.values()):
-            convert_object(each, 0, 0)
         for name, other in snapshot.objects.items():
             target = self.objects.setdefault(name, other)
             if not target.has_class_of(other):
@@ -336,10 +300,7 @@ class Catalog(Tables):
             is_lazy = isinstance(contents, Iterator)
             return copy_plain([*contents] if is_lazy else contents, PLAIN_DEPTH_MAX + 1)
         assert target.history is not None
-        if subclasses.find_base(target.state.program):
-            attributes, steps = subclasses.export(target.state.program, target.history)
-        else:
-            attributes, steps = read_attributes(target.history.read_image()), target.history.steps
+        attributes, steps = read_attributes(target.history.read_image()), target.history.steps
         pending = [
             [command, [*arguments]]
             for step in steps

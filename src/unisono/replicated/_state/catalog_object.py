@@ -13,7 +13,6 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from unisono._base.errors import Diverged, ObjectDeleted, UsageError, WireError
-from unisono.replicated._levels import FIRST_LEVEL
 from unisono.replicated._limits import OBJECT_BYTES, PACKED_BYTES_MAX
 from unisono.replicated._log.protocol.log import Entry
 from unisono.replicated._log.protocol.snapshot import RecordAssembler
@@ -27,8 +26,6 @@ from unisono.replicated._state.replicated_object import Replicated
 
 STEP_OVERHEAD_BYTES: Final = 400
 """The approximate memory that a step occupies besides its commands."""
-LEVEL_1_OBJECT_BYTES: Final = 65_536
-"""The charge that decided which writes of level 1 were refused, and so does in their replay."""
 
 
 class Observer(Protocol):
@@ -74,8 +71,7 @@ class CatalogObject:
         """Return the approximate memory of the object, which is the same on every member."""
         state = self.state
         footprint, size = state.footprint, state.program_bytes
-        is_old = state.level == FIRST_LEVEL
-        size += LEVEL_1_OBJECT_BYTES if is_old else OBJECT_BYTES + 2 * len(state.name)
+        size += OBJECT_BYTES + 2 * len(state.name)
         if self.history is not None:
             return size + footprint.image_bytes + footprint.step_bytes + footprint.upload_bytes
         assert self.machine is not None
@@ -85,7 +81,7 @@ class CatalogObject:
     def is_passive(self) -> bool:
         """Whether this is a built-in object whose machine no handle or clock refers to."""
         state, machine = self.state, self.machine
-        if machine is None or self.history is not None or state.level == FIRST_LEVEL:
+        if machine is None or self.history is not None:
             return False
         has_timers = vars(machine.object).get("_key_timers")
         return not (has_timers or state.program.is_merged or state.holders or state.writers)
@@ -97,7 +93,7 @@ class CatalogObject:
 
     def count_change(self) -> None:
         """Record an operation or a view, of which mirrors have to learn."""
-        if self.history is not None and self.state.level > FIRST_LEVEL:
+        if self.history is not None:
             self.state.changes += 1
 
     def claim_reserve(self, size: int) -> bool:
@@ -138,7 +134,7 @@ class CatalogObject:
             return
         if is_full and not self.claim_reserve(len(batch.runs)):
             return
-        is_session = state.level > FIRST_LEVEL and is_remote(entry.client)
+        is_session = is_remote(entry.client)
         if not is_session and entry.client not in state.writers:
             state.writers.append(entry.client)
         state.position = state.written = state.position + 1

@@ -8,7 +8,7 @@ from msgspec import DecodeError, Struct, msgpack
 
 from unisono._base.errors import StorageError, WireError
 from unisono._base.levels import Levels, describe_mismatch
-from unisono.replicated._levels import FIRST_LEVEL
+from unisono.replicated._levels import NO_LEVEL
 from unisono.replicated._log.protocol.configuration import ProcessId
 from unisono.replicated._state.catalog_object import CatalogObject
 from unisono.replicated._state.command_machine import (
@@ -17,7 +17,6 @@ from unisono.replicated._state.command_machine import (
 )
 from unisono.replicated._state.history import History, Step, decode_step
 from unisono.replicated._state.leases import LeaseRecord, LeaseTable, decode_lease
-from unisono.replicated._state.level1.clients import ClientRow, Level1Clients
 from unisono.replicated._state.lock_table import Row, decode_rows
 from unisono.replicated._state.object_table import (
     IMAGE_TAG,
@@ -46,9 +45,8 @@ class Header(_Format, frozen=True):
     token_base: int
     clients: dict[bytes, ProcessId]
     participants: tuple[bytes, ...]
-    level1_clients: dict[bytes, ClientRow] = {}
     quota_bytes: int | None = None
-    level: int = FIRST_LEVEL
+    level: int = NO_LEVEL
     view_index: int = 0
     last_lease: int = 0
     floor: int = 0
@@ -79,7 +77,6 @@ class CatalogReceiver:
         self._packed: list[bytes] = []
         self.locks: list[Row] = []
         self.leases: list[LeaseRecord] = []
-        self.level1 = Level1Clients({})
         self._history: History | None = None
         self._image: Loader | list[bytes] = []
 
@@ -109,14 +106,11 @@ class CatalogReceiver:
     def _add_table(self, tag: bytes, body: bytes) -> None:
         if tag == LEASE_TAG:
             self.leases.append(decode_lease(body))
-        elif tag == LOCKS_TAG and self.header.level == FIRST_LEVEL:
-            self.level1.load_locks(body)
         elif tag == LOCKS_TAG:
             self.locks += decode_rows(body)
         elif tag == HEADER_TAG:
             _check_format(msgpack.decode(body, type=_Format).format)
             self.header = msgpack.decode(body, type=Header)
-            self.level1.rows = self.header.level1_clients
         else:
             raise WireError(f"unexpected snapshot record of type {tag!r}")
 

@@ -10,7 +10,7 @@ from msgspec import Struct, field, msgpack
 from msgspec.structs import replace
 
 from unisono._base.errors import UsageError
-from unisono.replicated._levels import FIRST_LEVEL
+from unisono.replicated._levels import NO_LEVEL
 from unisono.replicated._limits import (
     HISTORY_BYTES_MIN,
     IDLE_HISTORY_BYTES,
@@ -59,10 +59,10 @@ class ObjectState(Struct, array_like=True):
     footprint: Footprint = field(default_factory=Footprint)
     program_bytes: int = 0
     """The size of `program` and of the holders' fingerprints."""
-    level: int = FIRST_LEVEL
+    level: int = NO_LEVEL
     """The format level, which determines the commands of a built-in type."""
     changes: int = 0
-    """The number of operations and views that a user class has seen since level 2."""
+    """The number of operations and views that a user class has seen."""
     origin: int = 0
     """The position at which a user class began. It tells apart successive objects of one name."""
     history_bytes: int = 0

@@ -17,7 +17,7 @@ from msgspec import Struct, msgpack
 from unisono._base.limits import KIB
 from unisono.replicated import _limits as limits
 from unisono.replicated._log.protocol.snapshot import LastInChunk
-from unisono.replicated._state.builtin_types import describe_commands, find_type
+from unisono.replicated._state.builtin_types import BUILTIN_TYPES, describe_commands
 from unisono.replicated._state.catalog_object import CatalogObject
 from unisono.replicated._state.command_machine import CommandMachine
 from unisono.replicated._state.keys.history import Revisioned
@@ -276,7 +276,7 @@ def _pack(records: list[bytes]) -> bytes:
 
 def create_builtin(state: ObjectState) -> CommandMachine[Any] | None:
     """Return an empty machine for a row, unless that is of a user class."""
-    cls = find_type(state.program.name, state.level) if state.is_builtin else None
+    cls = BUILTIN_TYPES.get(state.program.name) if state.is_builtin else None
     if cls is None:
         return None
     machine = CommandMachine(cls, is_verified=False, is_mergeable=state.program.is_merged)

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from unisono._base.errors import QuotaExceeded, UsageError
 from unisono.replicated import _limits as limits
-from unisono.replicated._levels import FIRST_LEVEL, NO_LEVEL
+from unisono.replicated._levels import NO_LEVEL
 from unisono.replicated._log.protocol.configuration import ProcessId
 from unisono.replicated._log.protocol.log import Entry
 from unisono.replicated._state.builtin_types import describe_builtin, list_commands
@@ -142,7 +142,7 @@ class Tables:
 
     def _limit_steps(self, state: ObjectState) -> None:
         """Ask for images more often as the quota fills, so that histories do not use it up."""
-        if self.quota_bytes is None or self.level == FIRST_LEVEL:
+        if self.quota_bytes is None:
             return
         if state.step_bytes > (self.quota_bytes - self.used_bytes) // _ROOM_SHARE:
             state.is_image_requested |= state.has_long_history
@@ -166,8 +166,7 @@ class Tables:
         history_bytes = 0
         if machine and target.history is None and issubclass(machine.cls, Clocked):
             self.on_dict_changed(target)
-            if self.level != FIRST_LEVEL:
-                history_bytes = machine.object.__dict__.get("_history_bytes", 0)
+            history_bytes = machine.object.__dict__.get("_history_bytes", 0)
         self.objects.on_changed(target, history_bytes)
         self.on_wake(name)
         if history_bytes and self.objects.history_bytes > limits.WATCH_HISTORIES_BYTES_MIN:
@@ -304,10 +303,7 @@ class Tables:
         if target is not None and (target.history is not None or target.state.program.name != kind):
             origin = "a" if target.history is None else "an application's own"
             found = f"{origin} {target.state.program.name}"
-            remedy = "choose another name"
-            if target.history is not None:  # perhaps a subclass of `kind` from level 1
-                remedy += ", and copy the data from `unisono admin show` if it is needed"
-            raise UsageError(f"this name is used for {found}, not a {kind}: {remedy}")
+            raise UsageError(f"this name is used for {found}, not a {kind}: choose another name")
         return target
 
     def read_builtin(self, kind: str, name: bytes) -> Any:

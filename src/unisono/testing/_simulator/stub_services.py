@@ -17,7 +17,6 @@ from unisono._base.ring_interface import (
     Multicast,
     SyncFinished,
 )
-from unisono._base.wire.announcement import COROSYNC_LEVEL, RING_LEVELS
 
 APPLICATION: Final = b"app"
 HELLO: Final = b"hello"
@@ -80,8 +79,7 @@ class StubServices:
         self._hellos_from.add(event.origin)
         if self._hellos_from >= self._members and not self.accepting:
             self.accepting = True
-            level = RING_LEVELS.high if self._is_stream else COROSYNC_LEVEL
-            self._effects.append(SyncFinished(self._is_stream, self._ring, level))
+            self._effects.append(SyncFinished(self._is_stream, self._ring))
 
     @property
     def agreed(self) -> bool:

@@ -44,7 +44,11 @@ from unisono._base.wire.service.header import GROUP_EXTENSION
 from unisono._base.wire.service.reload import Report, decode_reload, encode_proposal, encode_report
 from unisono._engine.agreement import Agreement, select_version
 from unisono._engine.limits import RELOAD_ATTEMPTS_MAX
-from unisono._engine.services.cfg.reload_checks import LOST_QUORUM, peer_problems, restart_problems
+from unisono._engine.services.cfg.reload_checks import (
+    LOST_QUORUM,
+    corosync_problems,
+    restart_problems,
+)
 from unisono._engine.services.cfg.reload_reports import (
     Decision,
     Reports,
@@ -420,8 +424,8 @@ class Reload:
         context, changes = self._context, result.changes
         if changes is not None:
             problems = list(restart_problems(changes))
-            if not is_write:
-                problems += peer_problems(context.settings, changes, context.level)
+            if not (is_write or context.all_unisono):
+                problems += corosync_problems(context.settings, changes)
             has_lost_quorum = request is not None and request.was_quorate and not context.is_quorate
             if has_lost_quorum and self._changes_quorum(changes.settings):
                 problems.append(LOST_QUORUM)
@@ -441,7 +445,7 @@ class Reload:
         if result.changes and (knet := result.changes.settings.transport.knet):
             self._context.effects.append(CryptoProposed(knet))
         proposal.changes = result.changes
-        report = make_report(leader, proposal.number, result, proposal.members, self._context.level)
+        report = make_report(leader, proposal.number, result, proposal.members)
         self._multicast(encode_report(report))
 
     def _order_uncoordinated(self, request: _ReloadRequest, result: ConfigurationRead) -> None:
@@ -475,8 +479,8 @@ class Reload:
         self, request: _ReloadRequest, result: ConfigurationRead, text: str
     ) -> None:
         """Complete a local request in a mixed ring, where only this node's result is known."""
-        node_id, level = self._context.node_id, self._context.level
-        request.reports = {node_id: make_report(node_id, request.number, result, (), level)}
+        node_id = self._context.node_id
+        request.reports = {node_id: make_report(node_id, request.number, result, ())}
         valid = result.changes is not None or result.is_unlisted
         removed = frozenset((node_id,) if result.is_unlisted else ())
         self._finish(

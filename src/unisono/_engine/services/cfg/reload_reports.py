@@ -18,9 +18,7 @@ from unisono._base.ids import MS, NodeId
 from unisono._base.levels import clean_release
 from unisono._base.version import VERSION
 from unisono._base.wire.service.reload import Report
-from unisono._engine.services.cfg.reload_checks import COMPLETE_RELOAD_LEVEL
 
-_LEVEL_1_RULES: Final = 4
 _CRYPTO_SALT: Final = b"unisono/reload/knet"
 _CRYPTO_BYTES: Final = 8
 _LISTED_NODES_MAX: Final = 16
@@ -38,9 +36,9 @@ class Decision(NamedTuple):
 
 
 def make_report(
-    leader: NodeId, number: int, result: ConfigurationRead, members: Collection[NodeId], level: int
+    leader: NodeId, number: int, result: ConfigurationRead, members: Collection[NodeId]
 ) -> Report:
-    """Build this node's report on reload `number` of node `leader`, at ring level `level`."""
+    """Build this node's report on reload `number` of node `leader`."""
     body: dict[str, Any] = {
         "applied": [],
         "refused": [],
@@ -56,7 +54,7 @@ def make_report(
             "refused": [list(change) for change in result.changes.refused],
             "settings": fingerprint(settings),
             "crypto": _crypto_fingerprint(settings),
-            "votes": _votes_fingerprint(settings, level),
+            "votes": _votes_fingerprint(settings),
             "votes_summary": _summarize_votes(settings),
             "config_version": settings.config_version,
             "removes": sorted(set(members) - {node.node_id for node in settings.nodes}),
@@ -156,11 +154,9 @@ def _different_crypto(reports: Reports) -> Iterator[tuple[NodeId, str]]:
     return ((node, reason) for node, value in crypto.items() if value != most_common)
 
 
-def _votes_fingerprint(settings: Settings, level: int) -> int:
+def _votes_fingerprint(settings: Settings) -> int:
     """Return a non-zero checksum of the reloadable settings that determine quorum."""
-    rules = quorum_rules(settings)
-    shared = rules if level >= COMPLETE_RELOAD_LEVEL else rules[:_LEVEL_1_RULES]
-    return crc32(repr(shared).encode()) or 1
+    return crc32(repr(quorum_rules(settings)).encode()) or 1
 
 
 def _summarize_votes(settings: Settings) -> str:

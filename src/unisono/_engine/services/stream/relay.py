@@ -23,7 +23,6 @@ from unisono._base.wire.relay import (
     PACKET,
     PAYLOAD_BYTES_MAX,
     POLL,
-    RELAY_LEVEL,
 )
 from unisono._engine.services.cpg import Cpg
 from unisono._engine.services.service import ServiceContext
@@ -92,7 +91,7 @@ class Relay:
             self._counts["dropped"] += 1
         elif node == context.node_id:
             self._pass_to_client(group.name, pid, node, sender.pid, payload)
-        elif context.is_synced and context.level >= RELAY_LEVEL:
+        elif context.is_synced and context.all_unisono:
             self._send(sender, node, pid, payload)
         else:
             self._counts["dropped"] += 1

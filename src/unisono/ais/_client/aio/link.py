@@ -239,7 +239,7 @@ class Link:
             messages = new_connection.core.resume_from(lost.core)
             await self._restore(new_connection, deadline)
             assert lost.core.welcome is not None
-            if lost.core.keeper.is_used and new_connection.core.has_leases:
+            if lost.core.keeper.is_used:
                 release = EndLease(lost.core.welcome.connection)
                 await self._request_with_retry(new_connection, release, deadline)
             for number, queue in messages.items():

@@ -15,7 +15,6 @@ from unisono.ais._client.values import nanoseconds
 from unisono.ais._wire import lck as wire
 from unisono.ais._wire.identity import Entry
 from unisono.ais._wire.lck import LockFlag, LockMode, LockStatus
-from unisono.ais._wire.objects import Close
 
 _REFUSAL_ERRORS: Final = {
     LockStatus.DEADLOCK: (
@@ -283,24 +282,7 @@ class Lock:
             UsageError: If the lock has not been acquired.
         """
         self._require_acquired()
-        link = self._link
-        connection = link.connection
-        if connection.core.has_leases:
-            await self._confirm_lease()
-        elif connection.core.loss_reason is None:
-            # A lock lasts as long as its connection. Opening the resource is a totally ordered
-            # request, so its success proves that the cluster still knows this connection.
-            resource = self._resource
-            request = resource._request._replace(incarnation=resource.incarnation)
-            try:
-                opened = await link.request_on(connection, request, now() + link.timeout)
-                await link.release(Close(opened.handle))
-            except ClusterError as error:
-                # A loss that was reported in the meantime explains more than the request's error.
-                if connection.core.loss_reason is None:
-                    if error.code in (CsError.TRY_AGAIN, CsError.TIMEOUT, CsError.BAD_HANDLE):
-                        raise self._lost_error(error) from error
-                    raise
+        await self._confirm_lease()
         if (reason := self._find_loss()) is not None:
             raise self._lost_error(reason)
 

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
-from unisono.replicated._levels import FIRST_LEVEL
+from unisono.replicated._levels import DEFAULT_LEVEL
 
 TOKEN_GAP: Final = 2**32
 """How far fencing tokens jump to pass any that lost entries may have granted."""
@@ -57,7 +57,7 @@ class Configuration(Struct, frozen=True, array_like=True):
     """The names that an operator has removed, oldest first. They are not promoted automatically."""
     is_unanimous: bool = False
     """Whether a quorum takes all voters. This holds only until a bootstrap has committed."""
-    level: int = FIRST_LEVEL
+    level: int = DEFAULT_LEVEL
     """The format level of the operations that follow, and of the snapshots that include them."""
     authority: Authority = Authority.NONE
     """Unless this is NONE, there are two voters, and either may take over (see `pair`)."""

@@ -170,7 +170,7 @@ class LocalState:
     def check_configuration(self, configuration: Configuration | None) -> None:
         """Raise StorageError if part of the log has a format level that this replica lacks."""
         if configuration is not None:
-            check_level(configuration.level, self._settings.readable_levels, "a part of the log")
+            check_level(configuration.level, self._settings.levels, "a part of the log")
 
     def adopt(self, entries: Iterable[Entry]) -> None:
         """Add another replica's entries, and keep the rest of the log unless it conflicts.
@@ -266,11 +266,8 @@ class LocalState:
             self.writes.replace(header, cut_into_chunks(records, self._tuning.chunk_bytes))
 
     def begin_checkpoint(self) -> None:
-        """Start replacing the stored log with a snapshot, a few chunks per transaction.
-
-        A log that has yet to be converted is left as the previous release can read it.
-        """
-        if not (self.is_damaged or NO_LEVEL < self.level < self._settings.levels.low):
+        """Start replacing the stored log with a snapshot, a few chunks per transaction."""
+        if not self.is_damaged:
             header, records = self.executor.snapshot()
             self.writes.begin_checkpoint(header, cut_into_chunks(records, self._tuning.chunk_bytes))
 

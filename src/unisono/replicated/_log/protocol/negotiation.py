@@ -2,8 +2,7 @@
 
 The level of an existing cluster rises only at an operator's request. It can never be lowered, so
 raising it automatically would end the chance of a rollback when the last member is upgraded, and
-would lock out remote clients that happen not to be connected. The exception is a level that all
-replicas that are present can only convert, after a full stop.
+would lock out remote clients that happen not to be connected.
 """
 
 from collections.abc import Collection
@@ -12,7 +11,7 @@ from msgspec.structs import replace
 
 from unisono._base.errors import StorageError
 from unisono._base.levels import Levels, clean_release, describe_mismatch
-from unisono.replicated._levels import FIRST_LEVEL, NO_LEVEL
+from unisono.replicated._levels import DEFAULT_LEVEL, NO_LEVEL
 from unisono.replicated._log.protocol.configuration import Configuration, ProcessId, Reconfiguration
 from unisono.replicated._log.protocol.messages import DoViewChange
 from unisono.replicated._log.protocol.planning import Reports, has_history, rank
@@ -44,22 +43,14 @@ def choose_level(reports: Reports, *, is_mergeable: bool) -> int:
     """
     histories = [each for each in reports.values() if each.configurations and has_history(each)]
     if histories and not is_mergeable:
-        return carry_over(max(histories, key=rank).configurations[-1].level, reports)
+        return max(histories, key=rank).configurations[-1].level
     ranges = [_usable_levels(report) for report in reports.values()]
     candidates = sorted({level for each in ranges for level in each}, reverse=not is_mergeable)
     return max(
         candidates,
         key=lambda level: sum(each.supports(level) for each in ranges),
-        default=FIRST_LEVEL,
+        default=DEFAULT_LEVEL,
     )
-
-
-def carry_over(level: int, reports: Reports) -> int:
-    """Return the level at which a log continues, which is higher if no replica supports its own.
-
-    The replica that has reported that log has loaded it, and so can convert it.
-    """
-    return max(level, min(report.levels.low for report in reports.values()))
 
 
 def _usable_levels(report: DoViewChange) -> Levels:
@@ -83,8 +74,6 @@ def find_incompatible(reports: Reports, level: int) -> dict[ProcessId, str]:
             + (
                 f"Upgrade {report.name}"
                 if report.levels.high < level
-                else "Stop and upgrade the other members"
-                if level == FIRST_LEVEL
                 else "Upgrade the other members first, and run `unisono admin raise-level`"
             )
         )

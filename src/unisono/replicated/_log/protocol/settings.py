@@ -6,7 +6,7 @@ from typing import Final
 from unisono._base.levels import Levels
 from unisono._base.limits import KIB, MIB
 from unisono._base.version import VERSION
-from unisono.replicated._levels import FIRST_LEVEL
+from unisono.replicated._levels import DEFAULT_LEVEL
 
 TICK_SECONDS: Final = 0.1
 """The interval between calls to `ReplicaCore.tick`.
@@ -14,7 +14,7 @@ TICK_SECONDS: Final = 0.1
 Timeouts count ticks rather than read a clock, so a process that was suspended does not blame its
 peers for the pause. They affect only liveness.
 """
-_FIRST_LEVEL_ONLY: Final = Levels(FIRST_LEVEL, FIRST_LEVEL)
+_DEFAULT_LEVELS: Final = Levels(DEFAULT_LEVEL, DEFAULT_LEVEL)
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,13 +63,6 @@ class ReplicaSettings:
     is_mergeable: bool = False
     """Whether every partition accepts writes, and their states are merged when they meet."""
     tuning: Tuning = Tuning()  # immutable
-    levels: Levels = _FIRST_LEVEL_ONLY
+    levels: Levels = _DEFAULT_LEVELS
     """The format levels of the state machine. One that has its own versioning keeps the default."""
     release: str = VERSION
-    oldest_level: int | None = None
-    """The lowest level that the state machine can replay and convert, if that is below `levels`."""
-
-    @property
-    def readable_levels(self) -> Levels:
-        """The format levels that the replica's log may contain."""
-        return Levels(self.oldest_level or self.levels.low, self.levels.high)

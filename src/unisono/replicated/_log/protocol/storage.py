@@ -9,7 +9,7 @@ from typing import NamedTuple, TypeAlias
 
 from msgspec import Struct
 
-from unisono.replicated._levels import FIRST_LEVEL
+from unisono.replicated._levels import DEFAULT_LEVEL
 from unisono.replicated._log.protocol.log import Entry, Position
 from unisono.replicated._log.protocol.snapshot import SnapshotHeader
 
@@ -32,7 +32,7 @@ class Metadata(Struct, frozen=True, array_like=True):
     head: Position
     commit: int
     """An index that is known to be committed. Later entries may be committed too."""
-    level: int = FIRST_LEVEL
+    level: int = DEFAULT_LEVEL
     """The format level of the last view in the log, even if that is not committed."""
     release: str = ""
     """The release of the last replica that wrote to the log, for error messages."""

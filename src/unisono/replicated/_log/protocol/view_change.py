@@ -26,7 +26,6 @@ from unisono.replicated._log.protocol.configuration import (
 from unisono.replicated._log.protocol.log import Participant, ViewRecord
 from unisono.replicated._log.protocol.messages import MEMBER_ID_BYTES, DoViewChange, StartView
 from unisono.replicated._log.protocol.negotiation import (
-    carry_over,
     choose_level,
     find_incompatible,
     raise_level,
@@ -113,12 +112,12 @@ class ViewChange:
             reasons = plan.reason, *find_incompatible(reports, level).values()
             return plan._replace(reason="; ".join(reasons))
         kin = reports if is_mergeable else select_kin(reports, plan.configuration)
-        level = carry_over(plan.configuration.level, kin)
+        level = plan.configuration.level
         rejected |= find_incompatible(kin, level) | dict.fromkeys(plan.offshoots, OFFSHOOT)
         if not is_mergeable:
             rejected |= find_rejected(reports, plan.configuration, plan.participants)
         authority = choose_authority(plan.configuration, plan.participants.values())
-        configuration = structs.replace(plan.configuration, level=level, authority=authority)
+        configuration = structs.replace(plan.configuration, authority=authority)
         if is_complete:
             admitted = [report for process, report in reports.items() if process not in rejected]
             configuration = raise_level(configuration, admitted, proposal.request)
@@ -241,8 +240,7 @@ def _plan_cluster(
     if not known:
         return NO_INTACT_LOG
     latest = max(known, key=rank).configurations[-1]
-    level = carry_over(latest.level, select_kin(reports, latest))
-    rejected = find_rejected(reports, latest) | find_incompatible(reports, level)
+    rejected = find_rejected(reports, latest) | find_incompatible(reports, latest.level)
     members = {process: report for process, report in reports.items() if process not in rejected}
     donor = find_donor({process: each for process, each in members.items() if each in known})
     if donor is None:

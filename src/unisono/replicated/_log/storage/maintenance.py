@@ -16,7 +16,7 @@ from unisono._base.errors import StorageError
 from unisono._base.version import VERSION
 from unisono._linux.atomic_file import sync_directory, write_atomically
 from unisono._os.entropy import random_bytes
-from unisono.replicated._levels import NO_LEVEL, READABLE_LEVELS
+from unisono.replicated._levels import DEFAULT_LEVEL, LEVELS, NO_LEVEL
 from unisono.replicated._log.protocol.configuration import Configuration
 from unisono.replicated._log.protocol.executor import Executor, StateMachine
 from unisono.replicated._log.protocol.log import ORIGIN, ViewRecord, decode_view_record
@@ -132,9 +132,9 @@ def _is_main(contents: Contents) -> bool:
 
 
 def _check_level(contents: Contents, source: Path) -> None:
-    """Raise StorageError unless this release supports the log's format level."""
-    if metadata := contents.metadata:
-        check_level(metadata.level, READABLE_LEVELS, source, metadata.release)
+    """Raise StorageError unless this release supports the log's format level, if it has one."""
+    if (metadata := contents.metadata) and metadata.level != DEFAULT_LEVEL:
+        check_level(metadata.level, LEVELS, source, metadata.release)
 
 
 # -- backups ---------------------------------------------------------------------------------------

@@ -14,7 +14,7 @@ from unisono._base.errors import StorageError
 from unisono._base.levels import Levels, describe_mismatch
 from unisono._base.limits import MIB
 from unisono._linux.unknown_files import unknown_format
-from unisono.replicated._levels import READABLE_LEVELS
+from unisono.replicated._levels import LEVELS
 from unisono.replicated._log.protocol.log import ENTRY_OVERHEAD_BYTES, Entry
 from unisono.replicated._log.protocol.negotiation import check_level
 from unisono.replicated._log.protocol.snapshot import SnapshotHeader
@@ -141,8 +141,8 @@ def known_encoding(path: Path) -> Iterator[None]:
 
 def refuse_later_level(metadata: Metadata, path: Path) -> None:
     """Raise StorageError if a log has a format level that only later releases support."""
-    if metadata.level > READABLE_LEVELS.high:
-        check_level(metadata.level, READABLE_LEVELS, path, metadata.release)
+    if metadata.level > LEVELS.high:
+        check_level(metadata.level, LEVELS, path, metadata.release)
 
 
 def check_version(version: int, path: Path) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from unisono._base.errors import StorageError, UsageError, WireError
-from unisono.replicated._levels import READABLE_LEVELS
+from unisono.replicated._levels import LEVELS
 from unisono.replicated._log.protocol.negotiation import check_level
 from unisono.replicated._log.protocol.storage import Contents
 from unisono.replicated._log.status import StoreMember, StoreStatus
@@ -178,7 +178,7 @@ def _replay(name: bytes, contents: Contents, progress: Progress | None) -> Catal
         raise UsageError(NO_OBJECTS)
     if metadata := contents.metadata:
         label = f"log {name.decode(errors='replace')!r}"
-        check_level(metadata.level, READABLE_LEVELS, label, metadata.release)
+        check_level(metadata.level, LEVELS, label, metadata.release)
     catalog = Catalog()
     try:
         maintenance.replay(contents, catalog, progress)

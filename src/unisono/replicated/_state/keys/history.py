@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Any, Final, Literal, NamedTuple, cast
 
 from unisono._base.errors import Compacted
-from unisono.replicated._limits import WATCH_HISTORY_BYTES_MAX, WATCH_HISTORY_BYTES_MIN
+from unisono.replicated._limits import WATCH_HISTORY_BYTES_MAX
 from unisono.replicated._log.protocol.log import ViewRecord
 from unisono.replicated._state.keys.records import has_prefix
 from unisono.replicated._state.observed_remove import ObservedRemoveMap
@@ -58,9 +58,6 @@ class Revisioned(ObservedRemoveMap):
     partitions merge stay at `FIRST_REVISION`, and have no history.
     """
 
-    _is_history_charged = False
-    """Whether the history counts against the quota, as it did at level 1."""
-
     def __init__(self) -> None:
         super().__init__()
         self._revision = FIRST_REVISION
@@ -108,17 +105,15 @@ class Revisioned(ObservedRemoveMap):
         fields = self.__dict__  # no undo records are needed
         fields["_revision"] += span
         fields["_history_bytes"] += len(group) + _GROUP_OVERHEAD_BYTES
-        is_short = context.is_full and self._is_history_charged
-        limit = WATCH_HISTORY_BYTES_MIN if is_short else WATCH_HISTORY_BYTES_MAX
-        if self._history_bytes > limit:
-            self._trim_history(limit)
+        if self._history_bytes > WATCH_HISTORY_BYTES_MAX:
+            self._trim_history()
 
-    def _trim_history(self, limit: int) -> None:
+    def _trim_history(self) -> None:
         """Discard old groups, and an eighth more than necessary. The last one always remains."""
         history, size, compacted = self._history, self._history_bytes, self._compacted
         doomed = []
         for _ in range(min(len(history) - 1, _GROUPS_TRIMMED_MAX)):
-            if size <= limit - limit // 8:
+            if size <= WATCH_HISTORY_BYTES_MAX - WATCH_HISTORY_BYTES_MAX // 8:
                 break
             doomed.append(compacted + 1)
             group = history[compacted + 1]
