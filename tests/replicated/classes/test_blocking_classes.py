@@ -66,15 +66,6 @@ def test_threads_share_a_proxy_and_a_mirror(
             mirror.describe()
 
 
-def test_mergeable_types_need_a_member(member: blocking.Cluster, url: str) -> None:
-    items = member.mirror("items", blocking.Dict[str, Guest], writes="always")
-    items.set("a", Guest("ann"))
-    assert dict(items.latest().items()) == {"a": Guest("ann")}
-    assert member.mirror("hits", blocking.Counter, writes="always").add(2) == 2
-    with blocking.connect(url) as client, pytest.raises(UsageError, match="embedded"):
-        client.mirror("items", blocking.Dict, writes="always")
-
-
 @pytest.mark.long
 @pytest.mark.usefixtures("member")
 def test_proxy_needs_no_event_loop_and_both_survive_a_fork(url: str) -> None:

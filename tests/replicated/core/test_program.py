@@ -24,10 +24,10 @@ class Unit(Enum):
     CRATE = 2
 
 
-def describe(source: str = SOURCE, *, is_merged: bool = False) -> bytes:
+def describe(source: str = SOURCE) -> bytes:
     names: dict[str, Any] = {"Replicated": Replicated, "command": command, "Unit": Unit}
     exec(source, names)  # noqa: S102  # the source is defined above
-    return describe_program(names.popitem()[1], is_merged=is_merged)
+    return describe_program(names.popitem()[1])
 
 
 @in_one_test(
@@ -77,10 +77,6 @@ def test_commands_may_be_added_and_removed() -> None:
 )
 def test_incompatible_change_is_reported(old: str, new: str, text: str) -> None:
     assert re.search(text, find_difference(describe(), describe(SOURCE.replace(old, new))))
-
-
-def test_write_modes_must_match() -> None:
-    assert "without writes='always'" in find_difference(describe(), describe(is_merged=True))
 
 
 def test_malformed_fingerprint_is_reported() -> None:

@@ -37,7 +37,7 @@ from unisono.replicated._log.protocol.log import Entry, decode_view_record
 from unisono.replicated._log.protocol.snapshot import SnapshotHeader
 from unisono.replicated._log.protocol.transfer import Trailer
 from unisono.replicated._log.storage import database, records
-from unisono.replicated._log.storage.maintenance import read_logs
+from unisono.replicated._log.storage.maintenance import read_log
 from unisono.replicated._state import (
     catalog_snapshot,
     class_feed,
@@ -79,7 +79,7 @@ def describe_layouts() -> list[str]:
         *(messages.Message, Trailer),
         *(wire.FromClient, wire.FromMember, StoreStatus),
         *(operations.Operation, operations.LeaseOperation, operations.SetQuota),
-        *(operations.Delete, operations.Discard, operations.Discarded),
+        *(operations.Delete,),
         *(operations.Request, LeaseRecord, catalog_snapshot.Header, ObjectRecord, Step, Row),
         *(
             records.Manifest,
@@ -206,7 +206,7 @@ def collect_samples() -> dict[str, Any]:
         cluster.run(_use_cluster(Members(cluster, directory=root), root / "backup"))
         files = {path.name: path.read_bytes() for path in (root / "1").glob("main.*")}
         files["backup"] = (root / "backup").read_bytes()
-        (contents,) = read_logs(root / "backup").values()
+        contents = read_log(root / "backup").contents
     received = [bytes(call.args[0]) for call in decode.call_args_list]
     by_type = {type(messages.decode_message(each)): each for each in received}
     frames = {type(call.args[0]): wire.encode_frame(call.args[0]) for call in encode.call_args_list}

@@ -85,11 +85,11 @@ def test_recorded_files_are_read_and_encoded_as_before(
     assert manifest is not None
     sealed = seal(manifest, is_journaled="main.journal" in files)  # the member was still running
     assert files["main.witness"].startswith(sealed), ADVICE
-    logs = read_backup_file(backup, lambda *_: None)
-    write_backup_file(backup, logs, lambda *_: None)
+    log = read_backup_file(backup, lambda *_: None)
+    write_backup_file(backup, log, lambda *_: None)
     assert backup.read_bytes() == files["backup"], ADVICE
     # Every replica encodes a view record for itself, and their hash chains must agree.
-    views = [each.data for log in logs.values() for each in log.entries if not each.client]
+    views = [each.data for each in log.contents.entries if not each.client]
     assert views
     encoded = [msgpack.encode(decode_view_record(each)) for each in views]
     assert encoded == views, ADVICE

@@ -152,22 +152,6 @@ def test_release_cannot_be_skipped(install: Install, tmp_path: Path) -> None:
     simulate(3, scenario, data_dir=lambda number: tmp_path / str(number), pause=PAUSE)
 
 
-def test_object_that_merges_starts_at_the_lowest_level(install: Install) -> None:
-    cluster = Cluster(2)
-
-    async def main() -> None:
-        install(NEXT)
-        async with cluster.member(1, voters=1) as new:
-            first = await new.mirror("tags", unisono.Set, writes="always")
-            await first.add("new")
-            install(OLD)
-            async with cluster.member(2, voters=1) as old:
-                second = await old.mirror("tags", unisono.Set, writes="always")
-                assert "new" in await second.latest()
-
-    cluster.run(main())
-
-
 def test_clients_of_both_releases_work_until_the_level_is_raised(install: Install) -> None:
     cluster = Cluster(3)
     members = Members(cluster)

@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from tests.replicated.storage.model import (
-    NAME,
     Model,
     create,
     create_crashed,
@@ -30,7 +29,7 @@ from unisono.replicated._log.protocol.storage import Contents
 from unisono.replicated._log.storage import journal, log_store
 from unisono.replicated._log.storage.database import PAGE_BYTES
 from unisono.replicated._log.storage.layout import SET_ASIDE_MAX, LogFiles
-from unisono.replicated._log.storage.maintenance import read_logs
+from unisono.replicated._log.storage.maintenance import read_log
 from unisono.replicated._log.storage.records import FileId
 from unisono.replicated._log.storage.witness import SLOT_BYTES
 
@@ -77,7 +76,7 @@ def test_damage_is_never_silent(directory: Path, prepare: Create, stride: int) -
     for name, original in files.items():
         for data in list_variants(original, stride):
             overwrite_files(directory, files | {name: data})
-            (inspected,) = read_logs(directory).values()
+            inspected = read_log(directory).contents
             assert is_reported(inspected) or with_lists(inspected) == model.contents
             contents = load(directory)
             if is_reported(contents):
@@ -314,7 +313,7 @@ def test_killed_writer_keeps_acknowledged_transactions(tmp_path: Path, count: in
     with os.fdopen(reader, "rb") as pipe:
         try:
             assert len(pipe.read(count)) == count
-            running = read_logs(tmp_path)[NAME]
+            running = read_log(tmp_path).contents
         finally:
             os.kill(pid, signal.SIGKILL)
             os.waitpid(pid, 0)

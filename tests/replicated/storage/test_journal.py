@@ -20,7 +20,7 @@ from tests.replicated.storage.model import (
 )
 from unisono.replicated._log.storage import journal
 from unisono.replicated._log.storage.journal import BLOCK_BYTES, JournalImage
-from unisono.replicated._log.storage.maintenance import force_new_cluster, read_logs
+from unisono.replicated._log.storage.maintenance import force_new_cluster, read_log
 from unisono.replicated._log.storage.records import STORE_ID_BYTES
 
 
@@ -52,7 +52,7 @@ def test_full_journal_is_reused(directory: Path, monkeypatch: pytest.MonkeyPatch
         for number in range(30):
             model.append(bytes(number % 5 * 3_000))
             store.write(model.take())
-            assert read_logs(directory) == {NAME: model.contents}
+            assert read_log(directory) == (NAME, model.contents)
         assert (directory / "main.journal").stat().st_size == 16 * BLOCK_BYTES
 
 
@@ -95,7 +95,7 @@ def test_gap_is_reported_without_the_witness_and_what_follows_never_returns(
     with opened(directory) as store:
         for _ in range(4):
             store.write(model.take())
-            assert read_logs(directory) == {NAME: model.contents}
+            assert read_log(directory) == (NAME, model.contents)
 
 
 def test_journal_of_a_damaged_database_is_salvaged(directory: Path) -> None:

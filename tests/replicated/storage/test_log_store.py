@@ -34,7 +34,7 @@ from unisono.replicated._log.storage import log_store, records, writer
 from unisono.replicated._log.storage.database import PAGE_BYTES
 from unisono.replicated._log.storage.layout import LogFiles
 from unisono.replicated._log.storage.log_store import LogStore
-from unisono.replicated._log.storage.maintenance import read_logs
+from unisono.replicated._log.storage.maintenance import read_log
 from unisono.replicated._log.store import open_store
 
 DATA = st.lists(st.sampled_from([b"", b"a", b"b" * 5_000]), min_size=1, max_size=4)
@@ -84,7 +84,7 @@ def test_store_matches_model(steps: list[Any]) -> None:
                 if event == "fail":
                     fail_to_commit(store, transaction)
                 store.write(transaction)
-                assert read_logs(directory) == {NAME: model.contents}
+                assert read_log(directory) == (NAME, model.contents)
                 if event in {"close", "abort"}:
                     getattr(store, event)()
                     model.staged = []
@@ -196,8 +196,8 @@ def test_reader_does_not_block_the_writer(tmp_path: Path, monkeypatch: pytest.Mo
             store.write(model.take())
             store.checkpoint_if_due()
 
-        assert read_logs(tmp_path, replace_everything) == {NAME: before}
-        assert read_logs(tmp_path) == {NAME: model.contents}
+        assert read_log(tmp_path, replace_everything) == (NAME, before)
+        assert read_log(tmp_path) == (NAME, model.contents)
 
 
 @pytest.mark.anyio
@@ -218,24 +218,6 @@ async def test_close_waits_for_a_cancelled_write(
         await store.write(model.take())
     assert [entry.data for entry in (await store.open()).entries] == [b"late"]
     await store.close()
-
-
-@pytest.mark.anyio
-async def test_object_logs_share_the_directory(tmp_path: Path) -> None:
-    names = NAME, b"object/one", b"../two"
-    stores = [open_store(tmp_path, name, is_main=name == NAME) for name in names]
-    expected = {}
-    for name, store in zip(names, stores, strict=True):
-        model = Model()
-        model.append(name)
-        await store.open()
-        await store.write(model.take())
-        expected[name] = model.contents
-    with pytest.raises(StorageError, match="in use"):
-        await open_store(tmp_path, names[1], is_main=False).open()
-    assert await asyncio.to_thread(read_logs, tmp_path) == expected
-    for store in stores:
-        await store.close()
 
 
 def test_forked_child_neither_writes_nor_keeps_the_lock(tmp_path: Path) -> None:
@@ -259,10 +241,10 @@ def test_forked_child_neither_writes_nor_keeps_the_lock(tmp_path: Path) -> None:
             load(tmp_path)
         model.append(b"after the fork")
         store.write(model.take())
-        logs = read_logs(tmp_path)
+        running = read_log(tmp_path).contents
     try:
         assert result == b"ok"
-        assert load(tmp_path) == logs[NAME] == model.contents
+        assert load(tmp_path) == running == model.contents
     finally:
         os.kill(pid, signal.SIGKILL)
         os.waitpid(pid, 0)

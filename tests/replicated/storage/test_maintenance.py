@@ -28,10 +28,10 @@ from unisono.replicated._log.protocol.storage import Contents, Transaction
 from unisono.replicated._log.storage import maintenance
 from unisono.replicated._log.storage.maintenance import (
     backup,
+    find_problem,
     force_new_cluster,
-    read_logs,
+    read_log,
     restore,
-    verify,
 )
 
 
@@ -61,7 +61,7 @@ def test_reading_modifies_nothing(
     (tmp_path / missing).unlink(missing_ok=True)
     before = read_files(tmp_path), tmp_path.stat().st_mtime_ns
     progress: list[tuple[int, int]] = []
-    assert read_logs(tmp_path, lambda *args: progress.append(args)) == {NAME: model.contents}
+    assert read_log(tmp_path, lambda *args: progress.append(args)) == (NAME, model.contents)
     assert (read_files(tmp_path), tmp_path.stat().st_mtime_ns) == before
     assert progress == sorted(progress)
     assert progress[-1][0] == progress[-1][1] > 0
@@ -69,9 +69,9 @@ def test_reading_modifies_nothing(
 
 def test_reading_something_else_is_an_error(tmp_path: Path) -> None:
     with pytest.raises(StorageError, match="not a data directory"):
-        read_logs(tmp_path)
+        read_log(tmp_path)
     with pytest.raises(StorageError, match="No such file"):
-        read_logs(tmp_path / "missing")
+        read_log(tmp_path / "missing")
     create(tmp_path)
     with pytest.raises(StorageError, match="is a database, not a backup"):
         restore(tmp_path / "main.db", tmp_path / "new")
@@ -85,7 +85,7 @@ def test_restores_have_equal_logs_and_distinct_members(
     model = create_crashed(tmp_path / "source")
     backup(tmp_path / "source", tmp_path / "backup")
     assert (tmp_path / "backup").stat().st_mode & 0o777 == 0o600
-    assert verify(tmp_path / "backup") == []
+    assert find_problem(read_log(tmp_path / "backup")) == ""
     for name in "ab":
         restore(tmp_path / "backup", tmp_path / name)
     first, second = load(tmp_path / "a"), load(tmp_path / "b")
@@ -187,7 +187,10 @@ def test_damaged_log_is_salvaged_only_on_request(tmp_path: Path, was_started: bo
     if was_started:
         load(tmp_path)
     before = read_files(tmp_path)
-    assert verify(tmp_path) == ["log 'log' is damaged (main.db: entry 8 fails its checksum)"]
+    assert (
+        find_problem(read_log(tmp_path))
+        == "log 'log' is damaged (main.db: entry 8 fails its checksum)"
+    )
     with pytest.raises(StorageError, match="is damaged"):
         backup(tmp_path, tmp_path.with_suffix(".backup"))
     with pytest.raises(StorageError, match="salvage"):

@@ -111,7 +111,7 @@ def test_damaged_member_is_repaired_and_votes_again(
         FAULTS[fault](members.directory(3))
         async with members.running(3, 2, 1):
             assert await members.read_all() == [[b"balance=1000"]] * 3
-        assert maintenance.verify(members.directory(3)) == []
+        assert maintenance.find_problem(maintenance.read_log(members.directory(3))) == ""
         shutil.rmtree(members.directory(1))
         async with members.running(3, 2):
             assert await members.write(3, b"next") == [b"balance=1000", b"next"]
@@ -178,10 +178,10 @@ def test_restore_starts_a_new_cluster(
                 maintenance.backup(members.directory(1), file)
             else:
                 snapshot = members.drivers[1].core.state.executor.snapshot()
-                maintenance.write_backup(file, {NAME: snapshot})
+                maintenance.write_backup(file, NAME, snapshot)
             await members.write(1, b"too late")
         inspected = Words()
-        maintenance.replay(maintenance.read_logs(file)[NAME], _Adapter(inspected, None))
+        maintenance.replay(maintenance.read_log(file).contents, _Adapter(inspected, None))
         assert inspected == words
         for number in (1, 2, 3):
             shutil.rmtree(members.directory(number))

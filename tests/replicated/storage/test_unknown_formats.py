@@ -28,7 +28,7 @@ from unisono.replicated._log.storage import backup_file, database, records
 from unisono.replicated._log.storage.maintenance import (
     backup,
     force_new_cluster,
-    read_logs,
+    read_log,
     restore,
 )
 from unisono.replicated._log.store import open_store
@@ -43,7 +43,7 @@ def refused(directory: Path, message: str) -> Iterator[None]:
 
 
 def assert_refused(directory: Path, message: str) -> None:
-    for action in (load, read_logs, force_new_cluster):
+    for action in (load, read_log, force_new_cluster):
         with refused(directory, message):
             action(directory)
 

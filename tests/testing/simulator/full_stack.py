@@ -302,7 +302,7 @@ class FullStack:
             except StorageError:
                 return None
         catalog = Catalog()
-        maintenance.replay(maintenance.read_logs(path)[log_name("default")], catalog)
+        maintenance.replay(maintenance.read_log(path).contents, catalog)
         return _read_ledger(catalog)
 
 

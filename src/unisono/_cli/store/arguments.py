@@ -14,7 +14,6 @@ TIMEOUT_SECONDS: Final = 30.0
 
 _FLAGS: Final = {
     "json": "print the result as JSON",
-    "mergeable": "delete the object that is opened with writes='always'; this needs every member",
     "offline": "read the files even if the member is running; this needs no majority, but may miss "
     "recent writes",
     "salvage": "if the data is damaged, keep its intact part and lose the rest",
@@ -34,9 +33,9 @@ _VERBS: Final = {
     "members": ("list the voters and spares", "member", "offline"),
     "objects": ("list the replicated objects", "member", "offline timeout"),
     "show": ("print the contents of an object", "member object", "offline timeout"),
-    "delete-object": ("delete an object and its data", "member object", "mergeable yes timeout"),
+    "delete-object": ("delete an object and its data", "member object", "yes timeout"),
     "quota": ("show or change the memory quota of the objects", "member", "set timeout"),
-    "verify": ("check all checksums and replay the logs", "path", ""),
+    "verify": ("check all checksums and replay the log", "path", ""),
     "backup": ("write a backup, even while the member runs", "member file", "offline timeout"),
     "restore": ("create a data directory from a backup", "file data_dir", "owner yes"),
     "end-lock-delay": ("grant locks without waiting for earlier holders", "member", "yes timeout"),

@@ -121,15 +121,14 @@ def _show(options: Namespace) -> _Outcome:
 
 
 def _delete_object(options: Namespace) -> _Outcome:
-    name, writes = options.object, "always" if options.mergeable else "majority"
+    name = options.object
     confirm(f"This deletes the object {name!r} and all its data.", is_confirmed=options.yes)
     if options.path is None:  # a write takes effect once, even if it has to be sent again
-        existed = options.client.delete(name, writes=writes)
+        existed = options.client.delete(name)
     else:
-        existed = request(options, "delete_object", (name, options.mergeable), bool)
+        existed = request(options, "delete_object", (name,), bool)
     if not existed:
-        hint = "" if options.mergeable else " (if it has writes='always', pass --mergeable)"
-        raise UsageError(f"there is no object named {name!r}{hint}")
+        raise UsageError(f"there is no object named {name!r}")
     return _Outcome({"deleted": name}, [f"Deleted {name!r}."])
 
 

@@ -348,11 +348,7 @@ class Admin:
         Until then, the cluster keeps its level, so members can be rolled back one at a time. The
         level cannot be lowered again, and releases that lack it are refused from then on.
 
-        They are read in pages. Unless they change meanwhile, or the client may not read them all,
-        their sizes add up to the `used_bytes` of `quota`.
-
-        Objects with `writes="always"` are included only while they are open on this node. If the
-        call is cancelled or times out, the change may still take effect.
+        If the call is cancelled or times out, the change may still take effect.
 
         Args:
             timeout: Maximum time to wait, in seconds. None waits indefinitely.
@@ -370,7 +366,8 @@ class Admin:
     async def objects(self, *, timeout: float | None = TIMEOUT_SECONDS) -> tuple[ObjectInfo, ...]:
         """Return a summary of each object in the cluster, sorted by name.
 
-        Objects with `writes="always"` are included only while they are open on the member.
+        They are read in pages. Unless they change meanwhile, or the client may not read them all,
+        their sizes add up to the `used_bytes` of `quota`.
 
         Args:
             timeout: Maximum time to wait for a majority, in seconds. None waits indefinitely.
@@ -389,8 +386,6 @@ class Admin:
 
     async def quota(self, *, timeout: float | None = TIMEOUT_SECONDS) -> MemoryQuota:
         """Return the memory that the objects occupy, and the cluster's limit for it.
-
-        Objects with `writes="always"` are neither counted nor limited.
 
         Args:
             timeout: Maximum time to wait for a majority, in seconds. None waits indefinitely.

@@ -5,9 +5,9 @@ from __future__ import annotations
 
 from contextlib import AbstractContextManager
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, Literal, Self, TypeVar, get_args, get_origin, overload
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, get_args, get_origin, overload
 
-from unisono._base.errors import CommitUnknown, Unavailable, UsageError
+from unisono._base.errors import UsageError
 from unisono._client.sync.admin import Admin
 from unisono.replicated._client import fences
 from unisono.replicated._client.sync.barriers import Barrier
@@ -137,7 +137,6 @@ class Cluster:
         kind: type[R],
         *,
         max_staleness: float | None = 5,
-        writes: Literal["majority", "always"] = "majority",
         verify_replay: bool = True,
     ) -> R: ...
 
@@ -146,18 +145,12 @@ class Cluster:
         self, name: str, kind: type[Dict[K, T]], *, max_staleness: float | None = 5
     ) -> DictMirror[K, T]: ...
 
-    # -- mirrors of any type -----------------------------------------------------------------------
-
-    @overload
-    def mirror(self, name: str, kind: type[Any], *, writes: Literal["always"]) -> Any: ...
-
     def mirror(
         self,
         name: str,
         kind: type[Any],
         *,
         max_staleness: float | None = 5,
-        writes: Literal["majority", "always"] = "majority",
         verify_replay: bool = True,
     ) -> Any:
         """Keep a copy of an object in this process, for reads that involve no member.
@@ -167,13 +160,9 @@ class Cluster:
 
         Args:
             name: The name of the object.
-            kind: `Dict`, or a subclass of `Replicated`, which no member needs to host. With
-                `writes="always"`, it may also be `Set` or `Counter`.
+            kind: `Dict`, or a subclass of `Replicated`, which no member needs to host.
             max_staleness: How far the copy may be behind, in seconds, before reading it raises
                 `Unavailable`. None sets no limit.
-            writes: With "always", every partition accepts writes, and the copies are merged when
-                partitions meet. That needs `embedded`, and a class with a `merge` method. The two
-                modes have separate objects, even under the same name.
             verify_replay: Whether to raise `Diverged` if replaying stored commands has other
                 effects than they had originally. Pass False once to accept the new effects.
 
@@ -185,16 +174,16 @@ class Cluster:
             UsageError: If an argument is invalid, or the class is incompatible with the object.
             Diverged: If the replay fails as described above.
         """
-        if writes != "majority" or _find_builtin(kind) is None:
+        if _find_builtin(kind) is None:
             return self._route.open_mirror(
-                name, kind, max_staleness=max_staleness, writes=writes, verify_replay=verify_replay
+                name, kind, max_staleness=max_staleness, verify_replay=verify_replay
             )
         handle = self.open(name, kind)
         if not hasattr(handle, "mirror"):
             raise UsageError(f"a {type(handle).__name__} cannot be mirrored: use open()")
         return handle.mirror(max_staleness=inf if max_staleness is None else max_staleness)
 
-    def delete(self, name: str, *, writes: Literal["majority", "always"] = "majority") -> bool:
+    def delete(self, name: str) -> bool:
         """Delete an object of any type with all its data. This also works at the memory quota.
 
         Handles remain valid. They find the object empty, and create it again when they write to
@@ -203,28 +192,18 @@ class Cluster:
 
         Args:
             name: The name of the object, which can then be used for any type.
-            writes: As in `mirror`. Deleting an object with "always" needs every member, and is not
-                fenced by an enclosing lock.
 
         Returns:
             True if the object existed.
 
         Raises:
-            Unavailable: If no majority could be reached in time, or a needed member is absent.
+            Unavailable: If no majority could be reached in time.
             CommitUnknown: If the object may have been deleted.
             PermissionDenied: If the client may not write to the object.
             LeaseLost: Inside a lock that has moved.
             UsageError: If an argument is invalid.
         """
-        if writes == "majority":
-            return bool(self._session.command("objects", name, "delete", alone=True))
-        if writes != "always":
-            raise UsageError(f"writes must be 'majority' or 'always', got {writes!r}")
-        self._session.read("objects", name, "can_discard")
-        try:
-            return bool(self._session.read("objects", name, "discard"))
-        except Unavailable as error:
-            raise CommitUnknown(f"the deletion may be incomplete, so repeat it: {error}") from None
+        return bool(self._session.command("objects", name, "delete", alone=True))
 
     # -- coordination ------------------------------------------------------------------------------
 

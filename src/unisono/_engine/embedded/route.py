@@ -111,7 +111,7 @@ class EmbeddedRoute(Route):
         if self.node.protocol != "qb":  # fingerprints should match the daemon's
             keyring.cluster = (await self.node.status()).get("daemon", {}).get("cluster_name") or ""
         await self._stack.enter_async_context(keyring.follow_source())
-        return SealedHost(self.node, keyring, self._spec.options.namespace)
+        return SealedHost(self.node, keyring)
 
     async def _disconnect(self) -> None:
         self.member = None

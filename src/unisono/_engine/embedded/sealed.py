@@ -14,7 +14,6 @@ from unisono.replicated._log.driver import LOG
 from unisono.replicated._log.envelope import SEALED_HELLO
 from unisono.replicated._log.interfaces import OrderedGroup
 from unisono.replicated._server.keyring import Keyring
-from unisono.replicated._server.member import log_name
 
 PURPOSE: Final = b"unisono member group "
 """Followed by the group's name, this separates its keys from all other uses of the key file."""
@@ -23,9 +22,8 @@ PURPOSE: Final = b"unisono member group "
 class SealedHost(SealedNode):
     """A node whose replica accepts only peers that have the cluster's key."""
 
-    def __init__(self, node: Node, keyring: Keyring, namespace: str) -> None:
+    def __init__(self, node: Node, keyring: Keyring) -> None:
         super().__init__(node)
-        self._namespace = namespace
         self._keyring = keyring
 
     async def _exclusion_seconds(self) -> float:
@@ -36,10 +34,8 @@ class SealedHost(SealedNode):
         return await self.node.status(diagnosis=diagnosis)
 
     def group(self, name: str | bytes, *, rings: bool) -> AbstractAsyncContextManager[OrderedGroup]:
-        """Return a log's group, without joining it."""
+        """Return the log's group, without joining it."""
         group = self.node.group(name, rings=rings)
-        if name != log_name(self._namespace):
-            return group  # every user of a `writes="always"` object is one of its replicas
         return _MembersGroup(group, self._keyring, PURPOSE + os.fsencode(name))
 
 

@@ -1,4 +1,4 @@
-"""Batches a replica's read barriers, and the commands of a `writes="always"` object.
+"""Batches a replica's read barriers and commands.
 
 Commands submitted in the same event loop iteration are sent together. While the maximum number of
 batches is in flight, the next batch keeps growing.

@@ -69,7 +69,7 @@ class Handle(Generic[S]):
         self._name = name
         self._label = repr(name.decode(errors="backslashreplace"))
         self._cls = cls
-        self._program = describe_program(cls, is_merged=session.is_mergeable)
+        self._program = describe_program(cls)
         self._target: CatalogObject | None = None
         self._machine: CommandMachine[S] | None = None
         self._batcher: Batcher | None = None
@@ -171,8 +171,7 @@ class Handle(Generic[S]):
     def _encode_open(self) -> bytes:
         image: tuple[bytes, ...] = ()
         if not is_builtin(self._cls) and self._name not in self.session.catalog.objects:
-            is_mergeable = self.session.is_mergeable
-            machine = CommandMachine(self._cls, is_verified=False, is_mergeable=is_mergeable)
+            machine = CommandMachine(self._cls, is_verified=False)
             image = tuple(machine.snapshot())
         return encode_operation(Open(self._name, self._program, is_builtin(self._cls), image))
 

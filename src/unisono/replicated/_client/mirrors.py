@@ -59,14 +59,13 @@ class Freshness:
     ) -> None:
         self.handle = opened.ready.result()
         self.target: Any = self.handle.machine.object
-        self.is_mergeable = self.handle.session.is_mergeable
         self.session = session
         self.fenced_session: object = session
         """The session through which the reader takes locks. That of a blocking mirror differs."""
         self._name = name
         self._opened: OpenObject | None = opened
         self._max_staleness = max_staleness
-        self._expires_at = inf if self.is_mergeable else -inf
+        self._expires_at = -inf
         self._grants: dict[int, None] = {}
         """The fencing tokens after whose grants the replica has caught up."""
         self._is_testing = False
@@ -76,8 +75,6 @@ class Freshness:
 
     async def start(self) -> None:
         """Catch up, and keep confirming that the replica is current."""
-        if self.is_mergeable:
-            return
         await self.catch_up()
         if self._opened is not None and self._max_staleness < inf:
             context = deadlines.context_without_deadline()
@@ -101,13 +98,13 @@ class Freshness:
     @property
     def is_synced(self) -> bool:
         """Whether the replica is healthy, and its member has a majority."""
-        is_connected = self.is_mergeable or self.session.is_synced
+        is_connected = self.session.is_synced
         return is_connected and self._opened is not None and self.handle.is_synced
 
     def list_new_grants(self) -> list[int]:
         """Return the tokens of the caller's locks that may be more recent than the replica."""
         held = fences.current()
-        if not held or self._is_testing or self.is_mergeable:
+        if not held or self._is_testing:
             return []
         own = fences.select(held, self.fenced_session, self.session.cluster_id)
         return [each.token for each in own if each.token not in self._grants]
@@ -142,7 +139,7 @@ class Freshness:
             raise UsageError("the mirror belongs to another event loop: use the one that opened it")
         grants = self.list_new_grants()
         async with call_deadline(self.session, self.session.timeout):
-            await (self.handle.catch_up() if self.is_mergeable else self._confirm())
+            await self._confirm()
             await self.handle.verify()
         self._grants.update(dict.fromkeys(grants))
         while len(self._grants) > GRANTS_REMEMBERED_MAX:

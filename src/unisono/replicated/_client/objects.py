@@ -64,15 +64,6 @@ class OpenObject:
                     self._handle.end()
         await asyncio.wait([self.task])
 
-    async def abort(self, error: Exception) -> None:
-        """Close the object immediately, and make its users raise `error`."""
-        self.is_closing = True
-        self._opening.cancel()
-        if self._handle is not None:
-            self._handle.end(error)
-        fail_all([self.ready], error)
-        await asyncio.wait([self.task])
-
     def disown(self) -> None:
         """Leave the object to the parent in a forked child."""
         self._is_inherited = True
@@ -152,8 +143,6 @@ class OpenObjects:
 class Hosting(Protocol):
     """A member's replicas. See `_server.hosts.Hosts`."""
 
-    mergeable: OpenObjects
-
     def keep(self, name: bytes, cls: type[Replicated]) -> None: ...
     async def acquire(
         self, name: bytes, cls: type[Replicated], *, verify_replay: bool
@@ -165,6 +154,3 @@ class HostingMember(Protocol):
 
     @property
     def hosts(self) -> Hosting: ...
-    async def open_mergeable(
-        self, name: bytes, cls: type[Replicated], *, verify_replay: bool
-    ) -> Session: ...

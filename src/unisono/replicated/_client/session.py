@@ -53,7 +53,6 @@ class Session(ABC):
         """The ID under which this process appears in the log."""
         self.submit = submit
         """Submits operations, and calls back right after the last one has been executed here."""
-        self.is_mergeable = False
         self.is_read_only = False
         """Whether objects are only followed, without joining their holders."""
         self.on_synced: list[Callable[[], object]] = []

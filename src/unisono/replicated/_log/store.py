@@ -30,25 +30,21 @@ store_factory: Final[ContextVar[Callable[[LogFiles, bytes], Store] | None]] = Co
 """A substitute for the SQLite store, called with the files and the name of the log."""
 
 
-def open_store(data_dir: Path, log_name: bytes, *, is_main: bool = True) -> Store:
+def open_store(data_dir: Path, log_name: bytes) -> Store:
     """Return the store of a log. No I/O happens until its `open` method is called.
 
     Args:
         data_dir: The member's data directory.
-        log_name: The name of the log's process group.
-        is_main: Whether this is the member's main log, which locks the directory and ties it to
-            `log_name`. Pass False for the log of a mergeable object, once the main log is open.
+        log_name: The name of the log's process group. A directory accepts only the first name.
     """
-    data_dir = data_dir.absolute()
-    files = LogFiles(data_dir) if is_main else LogFiles.of_object(data_dir, log_name)
-    return (store_factory.get() or ThreadedStore)(files, log_name)
+    return (store_factory.get() or ThreadedStore)(LogFiles(data_dir.absolute()), log_name)
 
 
 class ThreadedStore:
     """A `LogStore` with a thread of its own. Cancelling a caller does not cancel its call."""
 
     def __init__(self, files: LogFiles, name: bytes) -> None:
-        self.location = str(files.directory if files.is_main else files.database)
+        self.location = str(files.directory)
         self._log = LogStore(files, name)
         self._thread: _StoreThread | None = None
         self._context = copy_context()

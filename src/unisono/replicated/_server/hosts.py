@@ -44,8 +44,6 @@ class Hosts:
     """A member's replicas."""
 
     def __init__(self) -> None:
-        self.mergeable = OpenObjects()
-        """The `writes="always"` objects, each of which has a log of its own."""
         self.missed_at: dict[bytes, float] = {}
         """When proxies began to send commands to each object whose class this member lacks."""
         self.failures: dict[bytes, str] = {}
@@ -266,7 +264,7 @@ class Hosts:
         self._is_closed = True
         for retry in self._retries.values():
             retry.timer.cancel()
-        await asyncio.gather(self._objects.close(), self.mergeable.close())
+        await self._objects.close()
 
 
 def _label(name: bytes) -> str:

@@ -21,16 +21,14 @@ from unisono._base.lease_timing import (
 from unisono._base.limits import GROUP_NAME_BYTES_MAX, REPLICA_GROUP_PREFIX
 from unisono.replicated._levels import LEVELS
 from unisono.replicated._limits import REMOTE_LEASE_SECONDS_MAX
-from unisono.replicated._log.driver import LOG, ReplicaDriver
+from unisono.replicated._log.driver import ReplicaDriver
 from unisono.replicated._log.interfaces import MemberHost
-from unisono.replicated._log.protocol.rivals import find_home
 from unisono.replicated._log.protocol.settings import ReplicaSettings
 from unisono.replicated._log.status import StoreWait, list_waits
 from unisono.replicated._server.admin.downloads import Downloads
 from unisono.replicated._server.audit import Audit
 from unisono.replicated._server.changes import Changes
 from unisono.replicated._server.clients import ClientInfo
-from unisono.replicated._server.discards import Discards
 from unisono.replicated._server.failure_notices import post_failures
 from unisono.replicated._server.hand_over import HandOver
 from unisono.replicated._server.hosts import Hosts
@@ -41,8 +39,6 @@ from unisono.replicated._server.lease_expiry import LeaseExpiry
 from unisono.replicated._server.member_session import MemberSession, Service
 from unisono.replicated._server.submitter import Submitter
 from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.catalog_object import describe_deletion
-from unisono.replicated._state.replicated_object import Replicated
 
 LEASE_SECONDS: Final = 10.0
 _SESSION_SHARE: Final = 0.8
@@ -52,11 +48,9 @@ _HOLDER_SHARE: Final = 0.7
 _HASH_BYTES: Final = 16
 
 
-def log_name(namespace: str, mergeable_object: bytes | None = None) -> bytes:
-    """Return the name of a namespace's group and log, or that of a `writes="always"` object."""
+def log_name(namespace: str) -> bytes:
+    """Return the name of a namespace's group and log."""
     name = REPLICA_GROUP_PREFIX + namespace.encode()
-    if mergeable_object is not None:
-        name += b"/" + mergeable_object
     if len(name) <= GROUP_NAME_BYTES_MAX:
         return name
     digest = blake2b(name, digest_size=_HASH_BYTES).hexdigest().encode()
@@ -71,6 +65,7 @@ class Member:
         self.admin_directory: Path | None = None
         """Where the control socket is, if there is no data directory."""
         self.namespace = namespace
+        self.log_name = log_name(namespace)
         self.session: MemberSession
         self.submitter: Submitter
         self.hand_over: HandOver | None = None
@@ -78,7 +73,6 @@ class Member:
         self.changes = Changes()
         self.keyring = Keyring()
         self.hosts = Hosts()
-        self.discards = Discards(self._erase_mergeable)
         self.failed_objects = self.hosts.failures
         self.downloads = Downloads()
         self.read_blackbox: Callable[[bool], bytes] | None = None
@@ -86,8 +80,6 @@ class Member:
         self.lease_seconds = LEASE_SECONDS
         """The default for a client's `lease`."""
         self.key_watches: dict[bytes, Watches] = {}
-        self.mergeable_sessions: dict[bytes, MemberSession] = {}
-        """The replicas of the open `writes="always"` objects, by log name."""
         self.count_clients: Callable[[], dict[str, int]] = dict
         """Returns the counters of the remote clients that this member serves."""
         self.list_clients: Callable[[], list[ClientInfo]] = list
@@ -99,12 +91,12 @@ class Member:
 
     @property
     def driver(self) -> ReplicaDriver:
-        """The driver of the shared log."""
+        """The driver of the log."""
         return self.session.driver
 
     @property
     def catalog(self) -> Catalog:
-        """The objects in the shared log."""
+        """The objects in the log."""
         return self.session.catalog
 
     @property
@@ -118,18 +110,6 @@ class Member:
         is_known = self._has_synced or asyncio.get_running_loop().time() >= self._searches_until
         return is_known and self.session.lacks_majority
 
-    @property
-    def drivers(self) -> dict[bytes, ReplicaDriver]:
-        """The drivers of all running logs, by log name."""
-        sessions = {log_name(self.namespace): self.session} | self.mergeable_sessions
-        return {name: each.driver for name, each in sessions.items() if not each.has_ended}
-
-    @property
-    def catalogs(self) -> list[Catalog]:
-        """The catalogs of all running logs, starting with the shared one."""
-        mergeable = self.mergeable_sessions.values()
-        return [self.catalog, *(each.catalog for each in mergeable if not each.has_ended)]
-
     def list_waits(self) -> tuple[StoreWait, ...]:
         """Return everything that requests to this member have to wait for."""
         hand_over = self.hand_over.describe_wait() if self.hand_over else None
@@ -140,8 +120,7 @@ class Member:
         self._name = await self._node._member_name()
         size = voters or await self._node._count_nodes()
         self.lease_seconds = await self._choose_lease()
-        log = log_name(self.namespace)
-        self.session = self._create_session(log, size, None)
+        self.session = self._create_session(size)
         self.driver.survey.report = partial(self.keyring.report, self._name)
         self.catalog.on_wake = self.changes.wake
         self.session.on_synced.append(self._on_synced)
@@ -153,8 +132,7 @@ class Member:
         self.audit.start(self.session)
         self.hosts.on_failures_changed = partial(post_failures, self.driver, self.hosts.failures)
         self.hosts.start(self.session)
-        self.discards.start(self.session)
-        await self.session.start(self._node, log, self._create_admin_socket())
+        await self.session.start(self._node, self.log_name, self._create_admin_socket())
         self._searches_until = asyncio.get_running_loop().time() + self.lease_seconds
 
     def _on_synced(self) -> None:
@@ -183,61 +161,22 @@ class Member:
 
         return serve_admin(self.data_dir, self, self.audit.record)
 
-    async def open_mergeable(
-        self, name: bytes, cls: type[Replicated], *, verify_replay: bool
-    ) -> MemberSession:
-        """Start the replica of a `writes="always"` object. The caller must close it.
-
-        This also works on a member that has not been started.
-        """
-        await self.discards.wait_until_free(name)
-        self._name = self._name or await self._node._member_name()
-        log = log_name(self.namespace, name)
-        session = self._create_session(log, 1, cls)
-        session.driver.core.find_home = self._find_home
-        if not verify_replay:
-            session.catalog.on_merge_mismatch = partial(LOG.warning, "Merging %r although %s", name)
-        await session.start(self._node, log)
-        running = {key: each for key, each in self.mergeable_sessions.items() if not each.has_ended}
-        self.mergeable_sessions = running | {log: session}
-        return session
-
-    def _find_home(self) -> bytes:
-        return find_home(self.driver.core.state.configurations) if hasattr(self, "session") else b""
-
-    async def _erase_mergeable(self, name: bytes) -> bool:
-        if opened := self.hosts.mergeable.by_name.get(name):
-            await opened.abort(describe_deletion(name))
-        log = log_name(self.namespace, name)
-        self.mergeable_sessions.pop(log, None)
-        if self.data_dir is None:
-            return opened is not None
-        from unisono.replicated._log.storage.layout import LogFiles
-
-        erase = LogFiles.of_object(self.data_dir, log).erase
-        return erase() if run_inline.get() else await asyncio.to_thread(erase)
-
-    def _create_session(
-        self, log: bytes, size: int, mergeable_class: type[Replicated] | None
-    ) -> MemberSession:
+    def _create_session(self, size: int) -> MemberSession:
         store = None
         if self.data_dir is not None:
             from unisono.replicated._log.store import open_store  # lazy: avoids loading SQLite
 
-            store = open_store(self.data_dir, log, is_main=mergeable_class is None)
+            store = open_store(self.data_dir, self.log_name)
         settings = ReplicaSettings(
             self._name,
             size,
             is_durable=store is not None,
-            is_mergeable=mergeable_class is not None,
             levels=LEVELS,
         )
-        return MemberSession(settings, Catalog(mergeable_class), store)
+        return MemberSession(settings, Catalog(), store)
 
     async def close(self) -> None:
-        """Leave all groups and close the store."""
+        """Leave the group and close the store."""
         await self.hosts.close()
-        await self.discards.close()
         self.key_expiry.close()
-        for session in (*self.mergeable_sessions.values(), self.session):
-            await session.close()
+        await self.session.close()

@@ -27,7 +27,6 @@ class MemberSession(Session):
         super().__init__(catalog, self.driver.core.client.id, self.driver.submit)
         catalog.on_image_request = self._offer_image
         self.driver.on_status = self._on_status
-        self.is_mergeable = settings.is_mergeable
         self._task: asyncio.Task[None] | None = None
         self._closing = asyncio.Event()
         self._offers: dict[bytes, asyncio.Task[None]] = {}

@@ -50,6 +50,6 @@ def _describe_commands(
     return {name: signatures[name] for name in names}
 
 
-def describe_builtin(type_name: str, *, is_merged: bool = False) -> Program:
+def describe_builtin(type_name: str) -> Program:
     """Return the fingerprint that is stored with an object. The level determines its commands."""
-    return Program(type_name, BUILTIN_TYPES[type_name]._version, is_merged, {})
+    return Program(type_name, BUILTIN_TYPES[type_name]._version, {})

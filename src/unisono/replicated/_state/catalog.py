@@ -6,12 +6,11 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import DecodeError, msgpack
 
-from unisono._base.errors import Diverged, StorageError, UsageError, WireError
+from unisono._base.errors import StorageError, UsageError, WireError
 from unisono.replicated._limits import (
     ADDED_BYTES_PER_TURN,
     FREED_BYTES_PER_TURN,
     PLAIN_DEPTH_MAX,
-    QUOTA_BYTES,
 )
 from unisono.replicated._log.protocol.log import Entry, ViewRecord
 from unisono.replicated._state.builtin_types import BUILTIN_TYPES
@@ -32,8 +31,6 @@ from unisono.replicated._state.command_machine import (
 from unisono.replicated._state.history import Calls
 from unisono.replicated._state.operations import (
     Delete,
-    Discard,
-    Discarded,
     Evict,
     Expire,
     LeaseOperation,
@@ -69,7 +66,7 @@ class ObjectInfo(NamedTuple):
     version: int | None
     """The version that its class declares, if any."""
     size: int
-    """What it counts against the memory quota, in bytes. With `writes="always"`, that is 0."""
+    """What it counts against the memory quota, in bytes."""
     is_builtin: bool
     """Whether its class is one of Unisono's, which every member executes."""
     holders: int
@@ -88,16 +85,11 @@ class ObjectPage(NamedTuple):
 class Catalog(Tables):
     """All objects, leases and locks of one log. It needs none of the application's classes."""
 
-    def __init__(self, mergeable_class: type[Replicated] | None = None) -> None:
-        """Create an empty catalog. A log whose partitions merge needs the class of its object."""
-        super().__init__(QUOTA_BYTES if mergeable_class is None else None)
+    def __init__(self) -> None:
+        super().__init__()
         self.requests = Requests(self)
         self.execute_request: Callable[[Entry, Request], object] = self.requests.execute
         """A member wraps this in order to learn the outcomes and the costs of its own requests."""
-        self.on_merge_mismatch: Callable[[Diverged], object] | None = None
-        """If set, it is called instead of raising Diverged when a merge replays a history."""
-        self.on_discard: Callable[[bytes, Discard | Discarded], object] = lambda client, _: None
-        self._mergeable_class = mergeable_class
 
     # -- execution ---------------------------------------------------------------------------------
 
@@ -129,9 +121,11 @@ class Catalog(Tables):
             self.quota_bytes = operation.bytes_max
         elif isinstance(operation, Delete):
             self.delete_object(operation.name)
-        elif isinstance(operation, Discard | Discarded):
-            self.on_discard(entry.client, operation)
         return isinstance(operation, Tick | Expire | Evict)
+
+    def merge(self, records: Iterator[bytes]) -> None:
+        """Never called, because the log of a catalog needs a majority."""
+        raise NotImplementedError
 
     def start_view(self, index: int, view: ViewRecord) -> None:
         """Execute a view record."""
@@ -143,7 +137,7 @@ class Catalog(Tables):
         lagging = {key: each for key, each in self._clients.items() if each in view.lagging}
         self._clients = lagging | {each.client: each.process for each in view.participants}
         self.locks.start_view(index, view)
-        if level != self.level or self._mergeable_class is not None:
+        if level != self.level:
             self._visit_all(index, view)
         else:
             for name in self.objects.running if token_base != self.token_base else ():
@@ -237,32 +231,6 @@ class Catalog(Tables):
         else:
             self._retire(target, StorageError("the object does not exist in the cluster's data"))
 
-    def merge(self, records: Iterator[bytes]) -> None:
-        """Absorb another partition's snapshot. Raises UsageError if the classes differ."""
-        receiver = CatalogReceiver(self._merge, self.leases, {})
-        for record in records:
-            receiver.add(record)
-        receiver.finish()
-
-    def _merge(self, snapshot: CatalogReceiver) -> None:
-        assert self._mergeable_class is not None
-        self._clients = snapshot.header.clients | self._clients
-        for name, other in snapshot.objects.items():
-            target = self.objects.setdefault(name, other)
-            if not target.has_class_of(other):
-                raise UsageError(
-                    f"another partition uses this name for a {other.state.program.name}, not a "
-                    f"{target.state.program.name}: choose another name"
-                )
-            if target is not other:
-                target.merge(other, self._mergeable_class, self.on_merge_mismatch)
-            else:
-                self.used_bytes += other.charged_bytes
-            self.settle(target)
-            if target.observer is not None:
-                target.observer.on_applied()
-        self._notify_all()
-
     # -- inspection --------------------------------------------------------------------------------
 
     def describe(self) -> list[ObjectInfo]:
@@ -276,7 +244,7 @@ class Catalog(Tables):
             name.decode(errors="backslashreplace"),
             state.program.name,
             state.program.version,
-            0 if state.program.is_merged else charge,
+            charge,
             state.is_builtin,
             len(state.holders),
             failure,

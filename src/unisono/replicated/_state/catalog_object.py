@@ -10,9 +10,8 @@ from contextlib import suppress
 from typing import Any, Final, Protocol
 
 from msgspec import msgpack
-from msgspec.structs import replace
 
-from unisono._base.errors import Diverged, ObjectDeleted, UsageError, WireError
+from unisono._base.errors import Diverged, ObjectDeleted, WireError
 from unisono.replicated._limits import OBJECT_BYTES, PACKED_BYTES_MAX
 from unisono.replicated._log.protocol.log import Entry
 from unisono.replicated._log.protocol.snapshot import RecordAssembler
@@ -21,7 +20,6 @@ from unisono.replicated._state.history import Calls, Departure, History, Step
 from unisono.replicated._state.leases import is_remote
 from unisono.replicated._state.object_state import ObjectState
 from unisono.replicated._state.operations import Batch, ImageChunk
-from unisono.replicated._state.program import describe_program
 from unisono.replicated._state.replicated_object import Replicated
 
 STEP_OVERHEAD_BYTES: Final = 400
@@ -55,7 +53,7 @@ class CatalogObject:
         self.history = history
         self.observer: Observer | None = None
         self.replacements = 0
-        """How often the state has been replaced by a state transfer or a merge."""
+        """How often the state has been replaced by a state transfer."""
         self.replayed: CommandMachine[Any] | None = None
         """A machine that has replayed `history` while it was arriving in a state transfer."""
         self.charged_bytes = 0
@@ -84,7 +82,7 @@ class CatalogObject:
         if machine is None or self.history is not None:
             return False
         has_timers = vars(machine.object).get("_key_timers")
-        return not (has_timers or state.program.is_merged or state.holders or state.writers)
+        return not (has_timers or state.holders or state.writers)
 
     @property
     def is_packable(self) -> bool:
@@ -268,26 +266,6 @@ class CatalogObject:
                 self.machine.become(source if source and source.cls is cls else self._rebuild(cls))
             except Exception as error:  # noqa: BLE001  # the other objects are not affected
                 self.fail(error)
-
-    def merge(
-        self,
-        other: "CatalogObject",
-        cls: type[Replicated],
-        on_mismatch: Callable[[Diverged], object] | None,
-    ) -> None:
-        """Absorb another partition's replica. The arguments and errors are those of `attach`."""
-        state = self.state.merge(other.state)
-        unheld = replace(state, holders={})  # this process may be about to upgrade the object
-        program = describe_program(cls, is_merged=True)
-        if reason := unheld.find_refusal(program, is_builtin=state.is_builtin):
-            raise UsageError(f"cannot merge with another partition: {reason}")
-        machine = self.machine or self._rebuild(cls, on_mismatch)
-        machine.merge(other.machine or other._rebuild(cls, on_mismatch), state.position)
-        self.state, self._uploads = state, {}
-        self.replacements += 1
-        if self.history is not None:
-            self.history = History.from_records(state.position, [*machine.snapshot()])
-        self.execute(state.update_enabled())
 
 
 def describe_deletion(name: bytes) -> ObjectDeleted:

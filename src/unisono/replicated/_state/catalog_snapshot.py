@@ -9,6 +9,7 @@ from msgspec import DecodeError, Struct, msgpack
 from unisono._base.errors import StorageError, WireError
 from unisono._base.levels import Levels, describe_mismatch
 from unisono.replicated._levels import NO_LEVEL
+from unisono.replicated._limits import QUOTA_BYTES
 from unisono.replicated._log.protocol.configuration import ProcessId
 from unisono.replicated._state.catalog_object import CatalogObject
 from unisono.replicated._state.command_machine import (
@@ -45,7 +46,7 @@ class Header(_Format, frozen=True):
     token_base: int
     clients: dict[bytes, ProcessId]
     participants: tuple[bytes, ...]
-    quota_bytes: int | None = None
+    quota_bytes: int = QUOTA_BYTES
     level: int = NO_LEVEL
     view_index: int = 0
     last_lease: int = 0

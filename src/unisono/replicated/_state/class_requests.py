@@ -75,7 +75,7 @@ def read_mark(catalog: Tables, name: bytes) -> list[int]:
 
 def find_mismatch(state: ObjectState, class_name: str, version: int | None) -> str:
     """Return why a caller's class does not fit an object, or an empty string if it does."""
-    return compare_classes(state.program, Program(class_name, version, False, {}))
+    return compare_classes(state.program, Program(class_name, version, {}))
 
 
 def run_class_request(

@@ -7,13 +7,12 @@ of these breaks compatibility. A new command belongs to a new format level: see 
 
 from collections.abc import Mapping
 from itertools import accumulate
-from typing import Any, Final, Self
+from typing import Any, Final
 
 from unisono._base.errors import UsageError
 from unisono.replicated._state.key_encoding import check_stored_key, decode_key_for_display
 from unisono.replicated._state.keys.records import KEY_OVERHEAD_BYTES, measure_key
 from unisono.replicated._state.keys.sorted_list import SortedKeys
-from unisono.replicated._state.observed_remove import ObservedRemoveMap
 from unisono.replicated._state.replicated_object import (
     Replicated,
     command,
@@ -24,11 +23,11 @@ AMOUNT_MAX: Final = 2**256
 """Each result is a copy of a counter, so a huge one would multiply a batch's size by hundreds."""
 
 
-class SetState(ObservedRemoveMap, stored_name="Set", version=2):
+class SetState(Replicated, stored_name="Set", version=2):
     """A `Set` as the members see it. Its elements are encoded like the keys of a `Dict`."""
 
     def __init__(self) -> None:
-        super().__init__()
+        self._items: dict[Any, None] = {}
         self._item_bytes = 0
         self._link.indexes = SortedKeys()
 
@@ -39,8 +38,6 @@ class SetState(ObservedRemoveMap, stored_name="Set", version=2):
     @command
     def _add(self, member: Any) -> bool:
         check_stored_key(member)
-        if self._is_mergeable:
-            self._record_writes([member])
         if member in self._items:
             return False
         self._require_room(size := KEY_OVERHEAD_BYTES + measure_key(member))
@@ -52,28 +49,19 @@ class SetState(ObservedRemoveMap, stored_name="Set", version=2):
     @command
     def _discard(self, member: Any) -> bool:
         check_stored_key(member)
-        if member in self._items:
-            self._item_bytes -= KEY_OVERHEAD_BYTES + measure_key(member)
-            self._link.indexes.remove(member)
-        return self._remove(member)
+        if member not in self._items:
+            return False
+        del self._items[member]
+        self._item_bytes -= KEY_OVERHEAD_BYTES + measure_key(member)
+        self._link.indexes.remove(member)
+        return True
 
     @command
     def clear(self) -> None:
         """Remove all elements."""
-        self._remove_all()
+        self._items = {}
         self._item_bytes = 0
         self._link.indexes = SortedKeys()
-
-    def merge(self, other: Self) -> None:
-        """Absorb another partition's changes. Called automatically when partitions merge.
-
-        Args:
-            other: The other partition's replica.
-        """
-        super().merge(other)
-        self._item_bytes = sum(KEY_OVERHEAD_BYTES + measure_key(each) for each in self._items)
-        self._link.indexes = SortedKeys()
-        self._link.indexes.load("_items", [*self._items], [])
 
     def _export(self) -> list[Any]:
         """Return the elements as plain values. One that is malformed remains encoded."""
@@ -85,15 +73,6 @@ class CounterState(Replicated, stored_name="Counter", version=1):
 
     def __init__(self) -> None:
         self._value = 0
-        self._by_writer: dict[str, tuple[int, int]] | None = None
-        """The last request number and the sum of each writer's additions, if partitions merge.
-
-        Every replica has executed a prefix of each writer's requests, so the higher number includes
-        the lower. That is not true of a node, whose processes can restart without their state.
-        """
-
-    def _enable_merging(self) -> None:
-        self._by_writer = {}
 
     def _add_all(self, amounts: list[int]) -> list[int]:
         for amount in amounts:
@@ -102,11 +81,7 @@ class CounterState(Replicated, stored_name="Counter", version=1):
         if not -AMOUNT_MAX <= min(amounts) <= max(amounts) <= AMOUNT_MAX:
             raise UsageError("amount must be between -2**256 and 2**256")
         self._require_room(self._context.creation_bytes)
-        before, *values = accumulate(amounts, initial=self._value)
-        if self._by_writer is not None:
-            context = self._context
-            _, total = self._by_writer.get(context.writer_name, (0, 0))
-            self._by_writer[context.writer_name] = context.number, total + values[-1] - before
+        _, *values = accumulate(amounts, initial=self._value)
         self._value = values[-1]
         return values
 
@@ -122,16 +97,3 @@ class CounterState(Replicated, stored_name="Counter", version=1):
 
     def _export(self) -> int:
         return self._value
-
-    def merge(self, other: Self) -> None:
-        """Absorb another partition's additions. Called automatically when partitions merge.
-
-        Args:
-            other: The other partition's replica.
-        """
-        ours, theirs = self._by_writer, other._by_writer
-        assert ours is not None
-        assert theirs is not None
-        for writer, added in theirs.items():
-            ours[writer] = max(added, ours.get(writer, added))
-        self._value = sum(total for _, total in ours.values())

@@ -64,15 +64,13 @@ BATCH_GROWTH_BYTES_MAX: Final = 32 * 2**20
 class CommandMachine(Generic[S]):
     """One replica of an object."""
 
-    def __init__(self, cls: type[S], *, is_verified: bool, is_mergeable: bool = False) -> None:
+    def __init__(self, cls: type[S], *, is_verified: bool) -> None:
         """Create the object. If `is_verified`, its effects are compared with each `Verdict`."""
         self.cls = cls
         try:
             self.object = cls()
         except BaseException as error:  # noqa: BLE001  # only this object fails
             raise contain(error) from error.__cause__
-        if is_mergeable:
-            self.object._enable_merging()
         self.position = 0
         self.results = Results()
         self.leases = NO_LEASES
@@ -358,14 +356,6 @@ class CommandMachine(Generic[S]):
         self.shrunk_at = other.shrunk_at
         self._unverified, self.forked_by = other._unverified, other.forked_by
         self._enable(other._enabled)
-        self._report_replacement()
-
-    def merge(self, other: "CommandMachine[S]", position: int) -> None:
-        """Absorb another partition's replica with the class's `merge`, and move to `position`."""
-        self.run_hook(0, 0, [], lambda obj: obj.merge(other.object))  # type: ignore[attr-defined]  # checked on opening
-        self.position = position
-        self.results.merge(other.results)
-        self._unverified.clear()
         self._report_replacement()
 
     def _report_replacement(self) -> None:

@@ -9,7 +9,6 @@ from collections.abc import Collection
 from msgspec import Struct, field, msgpack
 from msgspec.structs import replace
 
-from unisono._base.errors import UsageError
 from unisono.replicated._levels import NO_LEVEL
 from unisono.replicated._limits import (
     HISTORY_BYTES_MIN,
@@ -122,25 +121,6 @@ class ObjectState(Struct, array_like=True):
         """Update `program_bytes` after the holders have changed."""
         self.program_bytes = len(msgpack.encode(self.program))
         self.program_bytes += sum(map(len, self.holders.values()))
-
-    def merge(self, other: "ObjectState") -> "ObjectState":
-        """Return the row that follows both partitions' rows. Raises UsageError if they conflict.
-
-        The later version prevails, since one side may not have seen an upgrade yet.
-        """
-        latest = max(self, other, key=lambda side: _rank(side.program))
-        merged = replace(latest, holders={}, votes={}, step_bytes=0, enabled=None)
-        for side in (self, other):
-            if side.program.version != latest.program.version:
-                continue
-            for client, fingerprint in side.holders.items():
-                if reason := merged.find_refusal(fingerprint, is_builtin=side.is_builtin):
-                    raise UsageError(f"cannot merge with another partition: {reason}")
-                merged.add_holder(client, fingerprint)
-        merged.level = max(self.level, other.level)
-        merged.writers = [*dict.fromkeys(self.writers + other.writers)]
-        merged.position = merged.verified = max(self.position, other.position) + 1
-        return merged
 
     def update_enabled(self) -> Enable | None:
         """Return a step if the commands that all holders have are no longer the same.

@@ -279,7 +279,7 @@ def create_builtin(state: ObjectState) -> CommandMachine[Any] | None:
     cls = BUILTIN_TYPES.get(state.program.name) if state.is_builtin else None
     if cls is None:
         return None
-    machine = CommandMachine(cls, is_verified=False, is_mergeable=state.program.is_merged)
+    machine = CommandMachine(cls, is_verified=False)
     if state.enabled:
         machine.enable(describe_commands(state.program.name, state.level))
     return machine

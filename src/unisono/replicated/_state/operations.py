@@ -162,27 +162,11 @@ class Delete(_Record, frozen=True, tag=52):
     name: bytes
 
 
-class Discard(_Record, frozen=True, tag=50):
-    """Make the members of a view erase their copies of a `writes="always"` object."""
-
-    name: bytes
-    view_index: int
-
-
-class Discarded(_Record, frozen=True, tag=51):
-    """A member's answer to the `Discard` at a log index."""
-
-    name: bytes
-    index: int
-    had_copy: bool
-    error: str
-
-
 Operation: TypeAlias = Batch | Open | Close | Vote | RequestImage | ImageChunk | Override | Tick
 LeaseOperation: TypeAlias = Connect | Renewal | Expire | Evict | EndDelay | Inherit
 
 encode_operation: Final = msgpack.Encoder().encode
 decode_operation: Final = msgpack.Decoder(Operation).decode
 decode_entry: Final = msgpack.Decoder(
-    Request | Operation | LeaseOperation | SetQuota | Delete | Discard | Discarded
+    Request | Operation | LeaseOperation | SetQuota | Delete
 ).decode

@@ -53,15 +53,13 @@ class Program(Struct, frozen=True, array_like=True):
 
     name: str
     version: int | None
-    is_merged: bool
-    """Whether the object is opened with `writes="always"`."""
     commands: dict[str, tuple[Parameter, ...]]
 
 
-def describe_program(kind: type[Replicated], *, is_merged: bool = False) -> bytes:
+def describe_program(kind: type[Replicated]) -> bytes:
     """Return the encoded fingerprint of a class."""
     commands = {name: _describe_parameters(each) for name, each in find_commands(kind).items()}
-    return msgpack.encode(Program(kind._stored_name, kind._version, is_merged, commands))
+    return msgpack.encode(Program(kind._stored_name, kind._version, commands))
 
 
 def decode_program(program: bytes) -> Program:
@@ -123,14 +121,9 @@ def find_difference(program: bytes, other: bytes) -> str:
 
 
 def compare_classes(stored: Program, local: Program) -> str:
-    """Explain how the names, modes or versions of two classes differ, or return ""."""
+    """Explain how the names or versions of two classes differ, or return ""."""
     if stored.name != local.name:
         return f"this name is used for a {stored.name}, not a {local.name}: choose another name"
-    if stored.is_merged != local.is_merged:
-        return (
-            f"the object was opened {'with' if stored.is_merged else 'without'} writes='always': "
-            "use the same setting everywhere"
-        )
     if stored.version != local.version:
         return (
             f"the object uses {_format_version(stored)}, but this process runs "

@@ -291,8 +291,7 @@ class Replicated:
     Processes can share an object if they agree on the class name, the declared version and the
     signatures of the commands that they have in common. A new command becomes available once every
     host and mirror of the object has it. To change a signature, stop all processes and raise
-    the version, as in `class Stock(Replicated, version=2)`. For `writes="always"`, define
-    `merge(self, other)` to absorb another partition's changes.
+    the version, as in `class Stock(Replicated, version=2)`.
 
     Besides its own exceptions, any command can raise `UsageError` if an argument is not a plain
     value, `ClusterError` with code TOO_BIG or QUEUE_FULL, `QuotaExceeded`, `LeaseLost` inside a
@@ -398,9 +397,6 @@ class Replicated:
         if self._link.context is None:
             raise UsageError("`now`, `random` and `writer` are available only inside a command")
         return self._link.context
-
-    def _enable_merging(self) -> None:
-        """Add the attributes that `merge` needs. Called after `__init__` if `writes="always"`."""
 
     def _on_members(self, names: frozenset[str]) -> None:
         """Handle a membership change, like a command. `names` holds the remaining writers."""

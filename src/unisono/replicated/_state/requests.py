@@ -110,7 +110,7 @@ class Requests:
         is_new = target is None
         target = target or catalog.create_builtin(request.kind, request.name)
         assert target.machine is not None
-        room = None if catalog.quota_bytes is None else catalog.quota_bytes - catalog.used_bytes
+        room = catalog.quota_bytes - catalog.used_bytes
         context = CommandContext(
             session.process,
             session.client.hex(),
@@ -119,7 +119,7 @@ class Requests:
             entry.index,
             self._leases.token_base,
             request.number,
-            room is not None and room <= 0,
+            room <= 0,
             lease=session.id,
             room_bytes=room,
             creation_bytes=target.measure() if is_new else 0,

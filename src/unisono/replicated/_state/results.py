@@ -69,12 +69,6 @@ class Results:
             message = "the command was committed, but its result is no longer available"
             raise CommitUnknown(message) from None
 
-    def merge(self, other: "Results") -> None:
-        """Add the results that another partition has."""
-        for client, batches in other._by_client.items():
-            for number, results in batches.items():
-                self._put(client, number, results)
-
     def pack(self) -> list[Any]:
         """Return the contents for `encode`."""
         return [

@@ -45,7 +45,7 @@ _ROOM_SHARE: Final = 16
 class Tables:
     """The objects, the leases and the locks. `Catalog` connects them to a log."""
 
-    def __init__(self, quota_bytes: int | None) -> None:
+    def __init__(self) -> None:
         self.participants: tuple[bytes, ...] = ()
         """The clients that take part in the current view."""
         self.level = NO_LEVEL
@@ -73,8 +73,8 @@ class Tables:
         self.on_class_opened: Callable[[bytes], object] = lambda name: None
         self.on_open_refused: Callable[[bytes, bytes], object] = lambda client, name: None
         """Called if the quota keeps a client from opening an object."""
-        self.quota_bytes = quota_bytes
-        """The limit for `used_bytes`. A log that merges has none."""
+        self.quota_bytes = limits.QUOTA_BYTES
+        """The limit for `used_bytes`."""
         self.used_bytes = 0
         """The approximate memory of all objects, which is the same on every member."""
         self._empty: dict[str, CatalogObject] = {}
@@ -87,7 +87,7 @@ class Tables:
     @property
     def is_full(self) -> bool:
         """Whether the quota is used up."""
-        return self.quota_bytes is not None and self.used_bytes >= self.quota_bytes
+        return self.used_bytes >= self.quota_bytes
 
     def wake(self, topic: Hashable) -> None:
         """Wake the queries that wait for `topic`."""
@@ -142,8 +142,6 @@ class Tables:
 
     def _limit_steps(self, state: ObjectState) -> None:
         """Ask for images more often as the quota fills, so that histories do not use it up."""
-        if self.quota_bytes is None:
-            return
         if state.step_bytes > (self.quota_bytes - self.used_bytes) // _ROOM_SHARE:
             state.is_image_requested |= state.has_long_history
 
@@ -174,7 +172,7 @@ class Tables:
 
     def _reclaim_histories(self, written: bytes) -> None:
         """Keep the watch histories within their budget, at the expense of the idlest ones."""
-        budget = max(limits.WATCH_HISTORIES_BYTES_MIN, (self.quota_bytes or 0) // _HISTORY_SHARE)
+        budget = max(limits.WATCH_HISTORIES_BYTES_MIN, self.quota_bytes // _HISTORY_SHARE)
         for _ in range(_HISTORIES_DROPPED_MAX):
             if self.objects.history_bytes <= budget:
                 return

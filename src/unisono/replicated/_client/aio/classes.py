@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from math import inf
 from threading import get_ident
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 from weakref import WeakKeyDictionary
 
 from unisono._base.errors import UnisonoError, UsageError
@@ -21,7 +21,6 @@ from unisono.replicated._client.class_calls import (
 )
 from unisono.replicated._client.command_future import CommandFuture
 from unisono.replicated._client.deadlines import current_deadline
-from unisono.replicated._client.merged_types import find_view
 from unisono.replicated._client.mirror_calls import MirrorCalls
 from unisono.replicated._client.mirrors import Freshness, Mirror, call_deadline, derive_class
 from unisono.replicated._client.objects import OpenObject, OpenObjects
@@ -37,7 +36,6 @@ if TYPE_CHECKING:
     from unisono.replicated._client.objects import HostingMember
 
 S = TypeVar("S")
-Writes: TypeAlias = Literal["majority", "always"]
 
 PROBE_SECONDS: Final = 1.0
 """How often a replica that is loading checks that the cluster is still available."""
@@ -149,27 +147,19 @@ async def open_mirror(
     member: HostingMember | None = None,
     *,
     max_staleness: float | None = 5.0,
-    writes: Writes = "majority",
     verify_replay: bool = True,
 ) -> S:
     """Return a local replica once it is current. That of an embedded `member` is also a host."""
     max_staleness = inf if max_staleness is None else max_staleness
-    view = find_view(cls)
-    kind = check_class(cls if view is None else view.state_class)
-    _check_options(kind, max_staleness, writes, is_builtin=view is not None)
-    if writes == "always":
-        opened = await _open_mergeable(session, name, kind, member, verify_replay=verify_replay)
-    else:
-        acquire = partial(_follow, session) if member is None else member.hosts.acquire
-        opened = await _load(
-            session, name, partial(acquire, name.encode(), kind, verify_replay=verify_replay)
-        )
+    kind = check_class(cls)
+    _check_staleness(max_staleness)
+    acquire = partial(_follow, session) if member is None else member.hosts.acquire
+    opened = await _load(
+        session, name, partial(acquire, name.encode(), kind, verify_replay=verify_replay)
+    )
     freshness = Freshness(session, name, opened, max_staleness)
-    if view is not None:
-        freshness.target = view(freshness.target, cls)
-    elif writes == "majority":
-        caller = _MirrorCaller(session, name, freshness.handle, is_embedded=member is not None)
-        freshness.handle.submit = caller.command
+    caller = _MirrorCaller(session, name, freshness.handle, is_embedded=member is not None)
+    freshness.handle.submit = caller.command
     try:
         await freshness.start()
     except BaseException:
@@ -179,34 +169,11 @@ async def open_mirror(
     return mirror
 
 
-def _check_options(cls: type, max_staleness: object, writes: str, *, is_builtin: bool) -> None:
-    if writes not in ("majority", "always"):
-        raise UsageError(f"writes must be 'majority' or 'always', got {writes!r}")
+def _check_staleness(max_staleness: object) -> None:
     if not (isinstance(max_staleness, int | float) and max_staleness >= STALENESS_SECONDS_MIN):
         raise UsageError(
             f"max_staleness must be at least {STALENESS_SECONDS_MIN} seconds, got {max_staleness!r}"
         )
-    if writes == "always" and not hasattr(cls, "merge"):
-        message = "merge(self, other), which reconciles partitions"
-        raise UsageError(f"writes='always' requires {cls.__name__} to define {message}")
-    if writes == "majority" and is_builtin:
-        raise UsageError("a Set or Counter has a mirror only with writes='always': use `open`")
-
-
-async def _open_mergeable(
-    session: Session,
-    name: str,
-    cls: type[Replicated],
-    member: HostingMember | None,
-    *,
-    verify_replay: bool,
-) -> OpenObject:
-    if member is None:
-        raise UsageError("writes='always' needs a member in this process: use unisono.embedded()")
-    key = name.encode()
-    start = partial(member.open_mergeable, key, cls, verify_replay=verify_replay)
-    async with call_deadline(session, None):
-        return await member.hosts.mergeable.acquire(key, cls, start, verify_replay=verify_replay)
 
 
 async def _follow(

@@ -100,8 +100,7 @@ class Binding:
     def catch_up(self) -> None:
         """Wait until the replica is current, and no abandoned write can still take effect."""
         loop, freshness = self.get()
-        if not freshness.is_mergeable:
-            self._session.read(KIND, self._name, "mark")
+        self._session.read(KIND, self._name, "mark")
         loop.run(freshness.catch_up)
 
     def read(self, function: Callable[[Any], Any]) -> Any:

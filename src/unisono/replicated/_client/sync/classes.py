@@ -20,7 +20,6 @@ from unisono.replicated._state.program import describe_program
 
 if TYPE_CHECKING:
     from unisono._os.loop_thread import LoopThread
-    from unisono.replicated._client.aio.classes import Writes
     from unisono.replicated._client.aio.session import Session as AsyncSession
     from unisono.replicated._client.objects import HostingMember
     from unisono.replicated._client.sync.session import Session
@@ -91,13 +90,12 @@ def open_mirror(
     background: Background,
     *,
     max_staleness: float | None = 5.0,
-    writes: Writes = "majority",
     verify_replay: bool = True,
 ) -> S:
     """Return a local replica, which the `background` keeps up to date."""
     from unisono.replicated._client.sync.class_mirror import Binding  # lazy: avoids loading asyncio
 
-    options = {"max_staleness": max_staleness, "writes": writes, "verify_replay": verify_replay}
+    options = {"max_staleness": max_staleness, "verify_replay": verify_replay}
     binding = Binding(session, name, cls, background, options)
     mirror: S = binding.mirror
     return mirror

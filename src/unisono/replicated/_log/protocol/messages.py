@@ -163,8 +163,6 @@ class DoViewChange(_Message, tag=_TAG + 3, frozen=True):
     """The wall time since which it, or the running majority that it joined, has served, or 0."""
     clock_us: Number = 0
     """Its clock at the time of this report, by which the others correct `serving_since_us`."""
-    home: bytes = b""
-    """In a mergeable log, what `rivals.find_home` says of its member's main log."""
 
 
 class StartView(_Message, tag=_TAG + 4, frozen=True):

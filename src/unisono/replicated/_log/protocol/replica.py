@@ -120,8 +120,6 @@ class ReplicaCore:
         """The latest report of each process in the group. It is kept only to inform operators."""
         self.mismatches: dict[ProcessId, str] = {}
         """Why each process in the group that has another version or cluster is left out."""
-        self.find_home: Callable[[], bytes] = bytes
-        """Returns `DoViewChange.home`. Replicas with different homes do not merge."""
         self.steady_time_ns = wall_time_ns
         """The clock for `serving_since_us`. The driver supplies one that is never stepped."""
         self._tuning = settings.tuning
@@ -505,7 +503,6 @@ class ReplicaCore:
             is_current=pair.relies_on(Authority.FENCING),
             serving_since_us=self._serving_since_us,
             clock_us=max(self.steady_time_ns() // 1_000, 0),
-            home=self.find_home(),
         )
 
     def _try_to_start_view(self) -> None:
@@ -572,8 +569,7 @@ class ReplicaCore:
         for process, reason in start.rejected:
             if process == self._me:
                 raise StorageError(reason)
-        part = self._part_from_visitors if self.settings.is_mergeable else self._part_from_strangers
-        if part(start, view_change):
+        if not self.settings.is_mergeable and self._part_from_strangers(start, view_change):
             return
         if start.record.configuration.sole not in (b"", self.state.member):
             self.pair.forfeit()
@@ -603,17 +599,6 @@ class ReplicaCore:
             self._ignore(others, {key for key, each in kin.items() if each.cluster})
         else:  # its report was late, so the others have yet to learn of it
             self.state.reserve_views()
-        self._ask_to_join()
-        return True
-
-    def _part_from_visitors(self, start: StartView, view_change: ViewChange) -> bool:
-        """Do the same in a mergeable log, whose replicas are told apart by their homes."""
-        if self._me not in start.bystanders:
-            if self._takes_part(start):
-                self._ignore({*start.bystanders}, set())
-            return False
-        self._leave_view()
-        self._ignore(view_change.reports.keys() - {*start.bystanders, *start.record.lagging}, set())
         self._ask_to_join()
         return True
 

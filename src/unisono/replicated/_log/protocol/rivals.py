@@ -5,7 +5,7 @@ Otherwise the two ignore each other, as if they were partitioned. Neither ever t
 log, so the clocks that are compared here cannot affect what a cluster has committed.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from math import inf
 from typing import Final
 
@@ -130,25 +130,6 @@ def find_offshoots(reports: Reports, cluster: bytes) -> dict[ProcessId, float]:
         if original.token_base < later.token_base
         and dict(original.voters).keys().isdisjoint(dict(later.voters))
     }
-
-
-def find_home(configurations: Sequence[Configuration]) -> bytes:
-    """Return a label for a log's durable cluster, or b"" if it has none. A label never changes.
-
-    A restored member has no cluster ID at first, so it is labeled by its predecessor.
-    """
-    if not (configurations and (latest := configurations[-1]).is_durable):
-        return b""
-    if latest.predecessor:
-        return b"after " + latest.predecessor
-    return b"" if any(each.is_unanimous for each in configurations) else latest.cluster
-
-
-def find_visitors(reports: Reports) -> tuple[ProcessId, ...]:
-    """Return the replicas of a mergeable log whose home differs from the most common one."""
-    homes = sorted(each.home for each in reports.values() if each.home)
-    common = max(homes, key=homes.count, default=b"")
-    return tuple(key for key, each in reports.items() if each.home not in {b"", common})
 
 
 def describe_stranger(report: DoViewChange) -> str:

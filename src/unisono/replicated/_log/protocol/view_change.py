@@ -55,7 +55,6 @@ from unisono.replicated._log.protocol.rivals import (
     describe_stranger,
     find_bystanders,
     find_offshoots,
-    find_visitors,
 )
 
 MERGEABLE_CLUSTER: Final = bytes(MEMBER_ID_BYTES)
@@ -92,14 +91,11 @@ class ViewChange:
     ) -> StartView | Blocked:
         """Return the message that starts the view, or the reason why it cannot start."""
         rejected = {
-            process: 'the other replicas use a different setting for merging partitions ("writes")'
+            process: "some replicas merge partitions and others do not: pass `merge` to all or none"
             for process, report in self.reports.items()
             if report.is_mergeable != is_mergeable
         }
-        visitors = find_visitors(self.reports)
-        reports = {
-            key: self.reports[key] for key in sorted({*self.reports} - {*rejected, *visitors})
-        }
+        reports = {key: self.reports[key] for key in sorted({*self.reports} - {*rejected})}
         is_complete = not self.silent
         level = choose_level(reports, is_mergeable=is_mergeable)
         if is_mergeable:
@@ -121,7 +117,7 @@ class ViewChange:
         if is_complete:
             admitted = [report for process, report in reports.items() if process not in rejected]
             configuration = raise_level(configuration, admitted, proposal.request)
-        bystanders = visitors if is_mergeable else find_bystanders(reports, configuration)
+        bystanders = () if is_mergeable else find_bystanders(reports, configuration)
         return self._announce(plan._replace(configuration=configuration), rejected, bystanders)
 
     def _announce(

@@ -1,12 +1,12 @@
 """The backup format: a sequence of typed frames under one running checksum."""
 
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from enum import IntEnum
 from pathlib import Path
 from struct import Struct as Layout
 from tempfile import mkstemp
-from typing import BinaryIO, Final
+from typing import BinaryIO, Final, NamedTuple
 from zlib import crc32
 
 from msgspec import msgpack
@@ -35,6 +35,14 @@ _FRAME: Final = Layout("<BQ")
 _decode_log: Final = msgpack.Decoder(tuple[bytes, Metadata, SnapshotHeader | None]).decode
 
 
+class NamedLog(NamedTuple):
+    """What a data directory or a backup holds."""
+
+    name: bytes
+    """The name of the log's process group."""
+    contents: Contents
+
+
 class _Kind(IntEnum):
     LOG = 1
     CHUNK = 2
@@ -42,9 +50,9 @@ class _Kind(IntEnum):
     END = 4
 
 
-def write_backup_file(path: Path, logs: Mapping[bytes, Contents], progress: Progress) -> None:
+def write_backup_file(path: Path, log: NamedLog, progress: Progress) -> None:
     """Atomically create or replace a backup. `progress` counts bytes, with a total of 0."""
-    save_backup(path, encode_backup(logs), progress)
+    save_backup(path, encode_backup(log), progress)
 
 
 def save_backup(path: Path, parts: Iterable[bytes], progress: Progress) -> None:
@@ -65,46 +73,47 @@ def save_backup(path: Path, parts: Iterable[bytes], progress: Progress) -> None:
     sync_directory(path.parent)
 
 
-def encode_backup(logs: Mapping[bytes, Contents]) -> Iterator[bytes]:
+def encode_backup(log: NamedLog) -> Iterator[bytes]:
     """Yield the contents of a backup file."""
     yield MAGIC + _UINT32.pack(FORMAT_VERSION)
     checksum = 0
-    for kind, payload in _encode(logs):
+    for kind, payload in _encode(log):
         header = _FRAME.pack(kind, len(payload))
         checksum = crc32(payload, crc32(header, checksum))
         yield b"".join((header, payload, _UINT32.pack(checksum)))
 
 
-def _encode(logs: Mapping[bytes, Contents]) -> Iterator[tuple[_Kind, bytes]]:
-    for name, contents in logs.items():
-        yield _Kind.LOG, msgpack.encode((name, contents.metadata, contents.snapshot))
-        for chunk in contents.chunks:
-            yield _Kind.CHUNK, chunk
-        for batch in cut_into_batches(contents.entries):
-            yield _Kind.ENTRIES, msgpack.encode(batch)
+def _encode(log: NamedLog) -> Iterator[tuple[_Kind, bytes]]:
+    name, contents = log
+    yield _Kind.LOG, msgpack.encode((name, contents.metadata, contents.snapshot))
+    for chunk in contents.chunks:
+        yield _Kind.CHUNK, chunk
+    for batch in cut_into_batches(contents.entries):
+        yield _Kind.ENTRIES, msgpack.encode(batch)
     yield _Kind.END, b""
 
 
-def read_backup_file(path: Path, progress: Progress) -> dict[bytes, Contents]:
-    """Return the logs in a backup. Raises StorageError unless it is complete and intact."""
-    logs: dict[bytes, Contents] = {}
+def read_backup_file(path: Path, progress: Progress) -> NamedLog:
+    """Return the log in a backup. Raises StorageError unless it is complete and intact."""
+    log: NamedLog | None = None
     chunks: list[bytes] = []
     entries: list[Entry] = []
     with path.open("rb") as file, known_encoding(path):
         _check_preamble(file, path)
         for kind, payload in _read_frames(file, path, progress):
-            if kind == _Kind.LOG:
+            if kind == _Kind.LOG and log is None:
                 name, metadata, snapshot = _decode_log(payload)
                 refuse_later_level(metadata, path)
-                chunks, entries = [], []
-                logs[name] = Contents(metadata, snapshot, chunks, entries)
+                log = NamedLog(name, Contents(metadata, snapshot, chunks, entries))
             elif kind == _Kind.CHUNK:
                 chunks.append(payload)
             elif kind == _Kind.ENTRIES:
                 entries += decode_entries(payload)
             else:
                 raise unknown_format(path)
-    return logs
+    if log is None:
+        raise unknown_format(path)
+    return log
 
 
 def _check_preamble(file: BinaryIO, path: Path) -> None:

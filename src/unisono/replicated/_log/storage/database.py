@@ -91,7 +91,7 @@ def connect_read_only(files: LogFiles, *, is_owner: bool = False) -> Iterator[sq
         elif files.wal_index.exists():
             database = connect(files.database, "mode=ro&readonly_shm=1")
         else:  # SQLite has to create the index of the write-ahead log
-            copy = LogFiles(Path(stack.enter_context(TemporaryDirectory())), files.stem)
+            copy = LogFiles(Path(stack.enter_context(TemporaryDirectory())))
             shutil.copyfile(files.database, copy.database)
             shutil.copyfile(files.wal, copy.wal)
             database = connect(copy.database, "mode=ro")

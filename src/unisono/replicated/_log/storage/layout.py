@@ -6,7 +6,6 @@ import shutil
 import stat
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from hashlib import blake2b
 from itertools import chain
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -18,84 +17,59 @@ from unisono._linux.unknown_files import refuse_unknown_files
 from unisono._os import forks
 from unisono._os.trusted_path import Role, UntrustedPath, check_path
 
-MAIN_STEM: Final = "main"
+STEM: Final = "main"
 RESTORE_MARKER: Final = "restore-incomplete"
 LOCK_NAME: Final = ".lock"
-_OWN_FILES: Final = (f"{MAIN_STEM}.*", "object-*", LOCK_NAME)
+_OWN_FILES: Final = (f"{STEM}.*", LOCK_NAME)
 _LEFTOVERS: Final = (
     "keys",  # the ring may rotate them before the store is open
-    "object-*.db*",
-    "object-*.witness",
-    "object-*.journal",
     "*.damaged-*",
-    f"{MAIN_STEM}.journal",
-    f"{MAIN_STEM}.db-shm",
+    f"{STEM}.journal",
+    f"{STEM}.db-shm",
 )
-"""What may remain of our own files when the main log has been deleted."""
+"""What may remain of our own files when the log has been deleted."""
 SET_ASIDE_MAX: Final = 3
-"""The number of damaged databases that are kept for each log."""
+"""The number of damaged databases that are kept."""
 
 
 class LogFiles(NamedTuple):
-    """The paths of one log's files."""
+    """The paths of a log's files."""
 
     directory: Path
-    stem: str = MAIN_STEM
-
-    @classmethod
-    def of_object(cls, directory: Path, name: bytes) -> "LogFiles":
-        """Return the files of an object that has a log of its own."""
-        return cls(directory, f"object-{blake2b(name, digest_size=12).hexdigest()}")
-
-    @property
-    def is_main(self) -> bool:
-        """Whether this is the member's main log."""
-        return self.stem == MAIN_STEM
 
     @property
     def database(self) -> Path:
         """The SQLite database."""
-        return self.directory / f"{self.stem}.db"
+        return self.directory / f"{STEM}.db"
 
     @property
     def wal(self) -> Path:
         """SQLite's write-ahead log."""
-        return self.directory / f"{self.stem}.db-wal"
+        return self.directory / f"{STEM}.db-wal"
 
     @property
     def wal_index(self) -> Path:
         """SQLite's shared-memory index of the write-ahead log."""
-        return self.directory / f"{self.stem}.db-shm"
+        return self.directory / f"{STEM}.db-shm"
 
     @property
     def journal(self) -> Path:
         """The journal of the transactions that follow the database's last one."""
-        return self.directory / f"{self.stem}.journal"
+        return self.directory / f"{STEM}.journal"
 
     @property
     def witness(self) -> Path:
         """The witness file."""
-        return self.directory / f"{self.stem}.witness"
+        return self.directory / f"{STEM}.witness"
 
     def damaged(self, number: int) -> "LogFiles":
         """Return the files of a database that has been set aside."""
-        return LogFiles(self.directory / f"{self.stem}.damaged-{number}", self.stem)
-
-    def erase(self) -> bool:
-        """Delete the files of a log that is closed. Return False if there were none."""
-        found = sorted(self.directory.glob(f"{self.stem}.*"))
-        for path in found:
-            if path.is_dir():
-                shutil.rmtree(path)
-            else:
-                path.unlink()
-        sync_directory(self.directory)
-        return bool(found)
+        return LogFiles(self.directory / f"{STEM}.damaged-{number}")
 
     def set_aside(self) -> int:
         """Move whatever is left of the database into a new subdirectory, and return its number."""
         suffixes = (
-            path.name.rpartition("-")[2] for path in self.directory.glob(f"{self.stem}.damaged-*")
+            path.name.rpartition("-")[2] for path in self.directory.glob(f"{STEM}.damaged-*")
         )
         numbers = sorted(int(suffix) for suffix in suffixes if suffix.isdecimal())
         self.wal_index.unlink(missing_ok=True)
@@ -124,16 +98,10 @@ def exists(path: Path) -> bool:
     return True
 
 
-def list_logs(directory: Path) -> list[LogFiles]:
-    """Return the logs that have left any file in `directory`, starting with the main log."""
-    parts = (path.name.partition(".") for path in directory.iterdir())
-    stems = {
-        stem
-        for stem, _, suffix in parts
-        if suffix in {"db", "db-wal", "witness"}
-        and (stem == MAIN_STEM or stem.startswith("object-"))
-    }
-    return [LogFiles(directory, stem) for stem in sorted(stems)]
+def has_log(directory: Path) -> bool:
+    """Return True if a log has left any file in `directory` that shows that it existed."""
+    files = LogFiles(directory)
+    return not {files.database, files.wal, files.witness}.isdisjoint(directory.iterdir())
 
 
 def read_start(path: Path, size: int) -> bytes:
@@ -143,10 +111,10 @@ def read_start(path: Path, size: int) -> bytes:
 
 
 def check_layout(directory: Path) -> None:
-    """Raise StorageError after an interrupted restore, or for unknown data without a main log."""
+    """Raise StorageError after an interrupted restore, or for unknown data without a log."""
     if exists(directory / RESTORE_MARKER):
         raise StorageError(f"the restore into {directory} has not finished: empty it and try again")
-    if LogFiles(directory) not in list_logs(directory):
+    if not has_log(directory):
         refuse_unknown_files(directory, _LEFTOVERS)
 
 

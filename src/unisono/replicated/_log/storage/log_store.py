@@ -8,7 +8,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from unisono._base.errors import StorageError
-from unisono._linux.atomic_file import create_directory
 from unisono._linux.memory import leak_reference
 from unisono._os import forks
 from unisono._os.entropy import random_bytes
@@ -52,7 +51,7 @@ class LogStore:
         """Prepare to open the log `name`. `is_locked` means that the caller holds the directory."""
         self._files = files
         self._name = name
-        self._locks_directory = files.is_main and not is_locked
+        self._locks_directory = not is_locked
         self._resources = ExitStack()
         self._witness: WitnessWriter | None = None
         self._database: sqlite3.Connection | None = None
@@ -104,7 +103,6 @@ class LogStore:
 
     def _read(self, resources: ExitStack) -> StoredLog:
         files = self._files
-        create_directory(files.directory)
         stored = StoredLog(files, read_witness(files.witness))
         self._witness = self._database = None
         if stored.witness is not None:

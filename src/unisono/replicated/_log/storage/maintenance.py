@@ -5,7 +5,7 @@ callbacks receive the work done and the total, in units that may differ between 
 call. The total is 0 while it is unknown.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from contextlib import closing
 from pathlib import Path
 from typing import Final, TypeAlias
@@ -38,7 +38,11 @@ from unisono.replicated._log.protocol.storage import (
     Transaction,
 )
 from unisono.replicated._log.protocol.view_change import MERGEABLE_CLUSTER
-from unisono.replicated._log.storage.backup_file import read_backup_file, write_backup_file
+from unisono.replicated._log.storage.backup_file import (
+    NamedLog,
+    read_backup_file,
+    write_backup_file,
+)
 from unisono.replicated._log.storage.layout import RESTORE_MARKER, LogFiles
 from unisono.replicated._log.storage.log_store import LogStore
 from unisono.replicated._log.storage.ownership import (
@@ -63,18 +67,19 @@ def _ignore_progress(_done: int, _total: int) -> None:
 # -- inspection ------------------------------------------------------------------------------------
 
 
-def read_logs(path: Path, progress: Progress | None = None) -> dict[bytes, Contents]:
+def read_log(path: Path, progress: Progress | None = None) -> NamedLog:
     """Read and verify a data directory or a backup without modifying it.
 
-    The member may be running; each log is then read as of one transaction. The main log comes
-    first, and chunks and entries are lists. A damaged log is reported in its `Contents`, under its
-    file name if its own name is lost. A damaged backup is an error.
+    The member may be running; the log is then read as of one transaction. Chunks and entries are
+    lists. A damaged log is reported in its `Contents`, under its file name if its own name is lost.
+    A damaged backup is an error.
     """
     progress = progress or _ignore_progress
     with storage_errors("read", path):
         if not path.is_dir():
             return read_backup_file(path, progress)
-        return {_name(stored): stored.to_contents() for stored in read_directory(path, progress)}
+        stored = read_directory(path, progress)
+        return NamedLog(_name(stored), stored.to_contents())
 
 
 def _name(stored: StoredLog) -> bytes:
@@ -82,19 +87,12 @@ def _name(stored: StoredLog) -> bytes:
     return manifest.name if manifest else stored.files.database.name.encode()
 
 
-def verify(path: Path, progress: Progress | None = None) -> list[str]:
-    """Check a data directory or a backup, and return one message per log with a problem."""
-    return list_problems(read_logs(path, progress))
-
-
-def list_problems(logs: Mapping[bytes, Contents]) -> list[str]:
-    """Describe each log that is damaged or may have been rolled back."""
-    return [
-        f"log {name.decode(errors='replace')!r} "
-        + (f"is damaged ({contents.damage})" if contents.damage else "may have lost recent writes")
-        for name, contents in logs.items()
-        if contents.damage or contents.is_rolled_back
-    ]
+def find_problem(log: NamedLog) -> str:
+    """Return how a log is damaged or may have been rolled back, or else an empty string."""
+    label = f"log {log.name.decode(errors='replace')!r}"
+    if log.contents.damage:
+        return f"{label} is damaged ({log.contents.damage})"
+    return f"{label} may have lost recent writes" if log.contents.is_rolled_back else ""
 
 
 def replay(contents: Contents, machine: StateMachine, progress: Progress | None = None) -> Executor:
@@ -126,9 +124,13 @@ def find_last_view(contents: Contents) -> tuple[int, Configuration | None]:
     return (snapshot.view, snapshot.configuration) if snapshot else (0, None)
 
 
-def _is_main(contents: Contents) -> bool:
+def _has_view(contents: Contents) -> bool:
+    return find_last_view(contents)[1] is not None
+
+
+def _is_mergeable(contents: Contents) -> bool:
     _, configuration = find_last_view(contents)
-    return configuration is not None and configuration.cluster != MERGEABLE_CLUSTER
+    return configuration is not None and configuration.cluster == MERGEABLE_CLUSTER
 
 
 def _check_level(contents: Contents, source: Path) -> None:
@@ -148,46 +150,35 @@ def backup(data_dir: Path, file: Path, progress: Progress | None = None) -> None
     """
     if file.parent.resolve() == data_dir.resolve():
         raise StorageError(f"cannot write {file}: keep backups outside the data directory")
-    _write_logs(file, collect_files(data_dir, progress), progress)
-
-
-def collect_files(data_dir: Path, progress: Progress | None = None) -> dict[bytes, Contents]:
-    """Return the logs of a data directory as a backup has them."""
-    logs = read_logs(data_dir, progress)
-    if problems := list_problems(logs):
-        raise StorageError(f"cannot back up {data_dir}: {problems[0]}; use another member")
-    return _anonymize(logs)
+    log = read_log(data_dir, progress)
+    if problem := find_problem(log):
+        raise StorageError(f"cannot back up {data_dir}: {problem}; use another member")
+    _write_log(file, _anonymize(log), progress)
 
 
 def write_backup(
-    file: Path, snapshots: Mapping[bytes, Snapshot], progress: Progress | None = None
+    file: Path, name: bytes, snapshot: Snapshot, progress: Progress | None = None
 ) -> None:
-    """Write a backup from snapshots of running replicas, given by log name."""
-    _write_logs(file, collect_snapshots(snapshots), progress)
+    """Write a backup from the snapshot of a running replica of the log `name`."""
+    _write_log(file, collect_snapshot(name, snapshot), progress)
 
 
-def collect_snapshots(snapshots: Mapping[bytes, Snapshot]) -> dict[bytes, Contents]:
-    """Return snapshots as the logs of a backup, without consuming their records."""
-    logs = {
-        name: _as_new_member(Contents(None, header, cut_into_chunks(records, Tuning().chunk_bytes)))
-        for name, (header, records) in snapshots.items()
-    }
-    return _anonymize(logs)
+def collect_snapshot(name: bytes, snapshot: Snapshot) -> NamedLog:
+    """Return a snapshot as the log of a backup, without consuming its records."""
+    header, records = snapshot
+    chunks = cut_into_chunks(records, Tuning().chunk_bytes)
+    return _anonymize(NamedLog(name, Contents(None, header, chunks)))
 
 
-def _anonymize(logs: Mapping[bytes, Contents]) -> dict[bytes, Contents]:
-    if not any(map(_is_main, logs.values())):
+def _anonymize(log: NamedLog) -> NamedLog:
+    if not _has_view(log.contents):
         raise StorageError("there is nothing to back up: this member has not joined a cluster yet")
-    return {
-        name: _as_new_member(logs[name], member=b"")
-        for name in sorted(logs, key=lambda name: not _is_main(logs[name]))
-        if find_last_view(logs[name])[1] is not None
-    }
+    return NamedLog(log.name, _as_new_member(log.contents, member=b""))
 
 
-def _write_logs(file: Path, logs: Mapping[bytes, Contents], progress: Progress | None) -> None:
+def _write_log(file: Path, log: NamedLog, progress: Progress | None) -> None:
     with storage_errors("write", file):
-        write_backup_file(file, logs, progress or _ignore_progress)
+        write_backup_file(file, log, progress or _ignore_progress)
 
 
 def restore(
@@ -199,22 +190,19 @@ def restore(
     """
     progress = progress or _ignore_progress
     with storage_errors("read", file):
-        logs = read_backup_file(file, progress)
-    for contents in filter(_is_main, logs.values()):
-        _check_level(contents, file)
+        name, contents = read_backup_file(file, progress)
+    _check_level(contents, file)
+    if not _has_view(contents):
+        raise StorageError(f"{file} has no usable data: use another backup")
+    is_mergeable = _is_mergeable(contents)  # it has no cluster from which to detach
+    restored = _as_new_member(contents) if is_mergeable else _force(contents, is_restored=True)
     with storage_errors("restore into", data_dir):
         create_for(data_dir, owner)
         with lock_for_maintenance(data_dir):
             check_is_empty(data_dir)
             marker = data_dir / RESTORE_MARKER
             write_atomically(marker, b"", mode=0o600)
-            for name, contents in logs.items():
-                if _is_main(contents):
-                    detached = _force(contents, is_restored=True)
-                    _restore_log(LogFiles(data_dir), name, detached, progress)
-                else:
-                    files = LogFiles.of_object(data_dir, name)
-                    _restore_log(files, name, _as_new_member(contents), progress)
+            _restore_log(LogFiles(data_dir), name, restored, progress)
             marker.unlink()
             sync_directory(data_dir)
 
@@ -232,31 +220,29 @@ def force_new_cluster(
     Args:
         data_dir: The member's data directory.
         progress: Called with the work done and the total.
-        salvage: Whether to continue from what is left of damaged or rolled-back logs, which may
-            lose acknowledged writes. Without it, such a main log is an error.
+        salvage: Whether to continue from what is left of a damaged or rolled-back log, which may
+            lose acknowledged writes. Without it, such a log is an error.
     """
     progress = progress or _ignore_progress
     with storage_errors("force a new cluster from", data_dir), lock_for_maintenance(data_dir):
-        main, *others = read_directory(data_dir, progress)
-        contents = main.to_contents()
+        stored = read_directory(data_dir, progress)
+        contents = stored.to_contents()
         _check_level(contents, data_dir)
-        if not salvage and (problems := list_problems({_name(main): contents})):
+        if not salvage and (problem := find_problem(NamedLog(_name(stored), contents))):
             raise StorageError(
-                f"{data_dir}: {problems[0]}. Use another member or a backup if you can; otherwise "
+                f"{data_dir}: {problem}. Use another member or a backup if you can; otherwise "
                 "salvage what is left (--salvage), which may lose acknowledged writes"
             )
-        kept = _salvage(main)
-        if not _is_main(kept):
+        kept = _salvage(stored)
+        if not _has_view(kept):
             raise StorageError(f"{data_dir} has no usable data: use another member or a backup")
-        for stored in others if salvage else ():
-            if stored.best_manifest and list_problems({b"": stored.to_contents()}):
-                salvaged = _as_new_member(_salvage(stored))
-                _rewrite(stored, salvaged, _list_changes(salvaged))
+        if _is_mergeable(kept):
+            raise StorageError(f"{data_dir} needs no majority, since its log merges partitions")
         forced = _force(kept, is_restored=False)
         if contents.damage:
-            _rewrite(main, forced, _list_changes(forced))
+            _rewrite(stored, forced, _list_changes(forced))
         else:
-            _rewrite(main, forced, [AppendEntries([*forced.entries][-1:])])
+            _rewrite(stored, forced, [AppendEntries([*forced.entries][-1:])])
 
 
 def _salvage(stored: StoredLog) -> Contents:

@@ -7,7 +7,7 @@ from typing import Final
 
 from unisono._base.errors import StorageError
 from unisono.replicated._log.storage.database import connect_read_only
-from unisono.replicated._log.storage.layout import LogFiles, check_layout, list_logs
+from unisono.replicated._log.storage.layout import LogFiles, check_layout, has_log
 from unisono.replicated._log.storage.records import Progress, storage_errors
 from unisono.replicated._log.storage.verification import StoredLog
 from unisono.replicated._log.storage.witness import Witness, read_witness
@@ -15,13 +15,13 @@ from unisono.replicated._log.storage.witness import Witness, read_witness
 ATTEMPTS_MAX: Final = 3
 
 
-def read_directory(directory: Path, progress: Progress) -> list[StoredLog]:
-    """Return the logs of a data directory, starting with the main log. `progress` counts bytes."""
+def read_directory(directory: Path, progress: Progress) -> StoredLog:
+    """Return the log of a data directory. `progress` counts bytes."""
     check_layout(directory)
-    logs = list_logs(directory)
-    if not logs:
+    if not has_log(directory):
         raise StorageError(f"{directory} is not a data directory: it has no main.db")
-    total = sum(size for files in logs for _, size, _ in _stat(files))
+    files = LogFiles(directory)
+    total = sum(size for _, size, _ in _stat(files))
     done = 0
 
     def on_bytes(size: int) -> None:
@@ -29,9 +29,9 @@ def read_directory(directory: Path, progress: Progress) -> list[StoredLog]:
         done = min(done + size, total)
         progress(done, total)
 
-    result = [_read_log(files, on_bytes) for files in logs]
+    stored = _read_log(files, on_bytes)
     progress(total, total)
-    return result
+    return stored
 
 
 def _read_log(files: LogFiles, on_bytes: Callable[[int], object]) -> StoredLog:

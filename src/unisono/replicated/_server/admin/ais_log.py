@@ -25,15 +25,15 @@ class _Member:
 
     data_dir: Path | None
     driver: ReplicaDriver
-    drivers: dict[bytes, ReplicaDriver]
+    log_name: bytes = AIS_LOG_NAME
     failed_objects: dict[bytes, str] = field(default_factory=dict)
     downloads: Downloads = field(default_factory=Downloads)
     keyring: Keyring = field(default_factory=Keyring)
     read_blackbox: Callable[[bool], bytes] | None = None
 
     @property
-    def catalogs(self) -> list[Catalog]:
-        """Raise UsageError. Requests that concern objects get these before they change anything."""
+    def catalog(self) -> Catalog:
+        """Raise UsageError. Requests that concern objects get this before they change anything."""
         raise UsageError(NO_OBJECTS)
 
     def list_waits(self) -> tuple[StoreWait, ...]:
@@ -53,6 +53,6 @@ async def serve_admin_socket(
     if state_dir is None or run_inline.get():  # simulations have no real sockets
         yield
         return
-    member = _Member(state_dir, driver, {AIS_LOG_NAME: driver})
+    member = _Member(state_dir, driver)
     async with serve_admin(state_dir, member, partial(LOG.warning, "Administrator %s: %s")):
         yield

@@ -1,7 +1,7 @@
 """Backups of a running member."""
 
 import asyncio
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Iterator
 from concurrent.futures import Future, wait
 from pathlib import Path
 from typing import Final
@@ -12,8 +12,7 @@ from unisono._base.limits import KIB
 from unisono.replicated._log.driver import ReplicaDriver
 from unisono.replicated._log.storage import maintenance
 from unisono.replicated._log.storage.backup_file import encode_backup
-from unisono.replicated._log.storage.layout import list_logs
-from unisono.replicated._log.storage.records import Progress, storage_errors
+from unisono.replicated._log.storage.records import Progress
 from unisono.replicated._server.admin.waiting import catch_up, wait_until
 
 BATCH_BYTES: Final = 256 * KIB
@@ -21,53 +20,42 @@ BATCH_BYTES: Final = 256 * KIB
 CHECK_INTERVAL_SECONDS: Final = 1.0
 
 
-async def flush(drivers: Collection[ReplicaDriver]) -> None:
-    """Wait until each replica, and its store, has every write that was committed before the call.
+async def flush(driver: ReplicaDriver) -> None:
+    """Wait until the replica, and its store, has every write that was committed before the call.
 
     A write is committed once a majority has stored it, which need not include this member.
     """
-    for driver in drivers:
-        await catch_up(driver)
-        if driver.core.settings.is_durable:
-            await _wait_until_stored(driver, driver.core.state.commit)
-
-
-async def _wait_until_stored(driver: ReplicaDriver, index: int) -> None:
-    await wait_until(driver, lambda: driver.core.state.stored_index >= index)
+    await catch_up(driver)
+    if driver.core.settings.is_durable:
+        index = driver.core.state.commit
+        await wait_until(driver, lambda: driver.core.state.stored_index >= index)
 
 
 async def back_up_files(data_dir: Path, file: Path, progress: Progress | None) -> None:
-    """Back up all logs in a data directory, including those of objects that are not open."""
+    """Back up the log in a data directory."""
     with _Worker(progress) as worker:
         await asyncio.to_thread(maintenance.backup, data_dir, file, worker.report)
 
 
 async def back_up_memory(
-    drivers: Mapping[bytes, ReplicaDriver], file: Path, progress: Progress | None
+    driver: ReplicaDriver, name: bytes, file: Path, progress: Progress | None
 ) -> None:
-    """Back up the current state of running replicas, which go on executing writes meanwhile."""
+    """Back up the current state of a running replica, which goes on executing writes meanwhile."""
     with _Worker(progress) as worker:
-        taken = _take_snapshots(drivers).items()
-        snapshots = {name: (header, worker.fetch(iter(each))) for name, (header, each) in taken}
-        await asyncio.to_thread(maintenance.write_backup, file, snapshots, worker.report)
+        header, records = _take_snapshot(driver)
+        snapshot = header, worker.fetch(iter(records))
+        await asyncio.to_thread(maintenance.write_backup, file, name, snapshot, worker.report)
 
 
-async def stream_backup(
-    drivers: Mapping[bytes, ReplicaDriver], data_dir: Path | None
-) -> Iterator[bytes]:
+def stream_backup(driver: ReplicaDriver, name: bytes) -> Iterator[bytes]:
     """Return the contents of a backup file, which are encoded as they are consumed."""
-    if data_dir is not None:
-        with storage_errors("read", data_dir):
-            has_closed_logs = len(await asyncio.to_thread(list_logs, data_dir)) > len(drivers)
-        if has_closed_logs:
-            return encode_backup(await asyncio.to_thread(maintenance.collect_files, data_dir))
-    return encode_backup(maintenance.collect_snapshots(_take_snapshots(drivers)))
+    return encode_backup(maintenance.collect_snapshot(name, _take_snapshot(driver)))
 
 
-def _take_snapshots(drivers: Mapping[bytes, ReplicaDriver]) -> dict[bytes, maintenance.Snapshot]:
-    if any(driver.core.state.is_damaged for driver in drivers.values()):
+def _take_snapshot(driver: ReplicaDriver) -> maintenance.Snapshot:
+    if driver.core.state.is_damaged:
         raise StorageError("cannot back up this member: its data is being repaired")
-    return {name: driver.core.state.executor.snapshot() for name, driver in drivers.items()}
+    return driver.core.state.executor.snapshot()
 
 
 class _Worker:

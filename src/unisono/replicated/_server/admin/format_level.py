@@ -18,10 +18,8 @@ from unisono.replicated._state.catalog import Catalog
 from unisono.replicated._state.leases import LeaseRecord
 
 
-async def raise_level(driver: ReplicaDriver, shared: Catalog) -> None:
-    """Raise a log to the highest level that this member supports, and wait until it has committed.
-
-    `shared` is the catalog of the shared log, which knows the remote clients of all members.
+async def raise_level(driver: ReplicaDriver, catalog: Catalog) -> None:
+    """Raise the log to the highest level that this member supports, and wait for the commit.
 
     Raises:
         UsageError: If a voter is absent, or a member or a connected client lacks that level.
@@ -33,7 +31,7 @@ async def raise_level(driver: ReplicaDriver, shared: Catalog) -> None:
         if status.level >= level:
             return
         if status.is_available and driver.core.reconfiguration is None:
-            if obstacles := _list_obstacles(level, status, shared.leases.sessions.values()):
+            if obstacles := _list_obstacles(level, status, catalog.leases.sessions.values()):
                 raise UsageError(
                     f"cannot raise the format level from {status.level} to {level}: "
                     f"{'; '.join(obstacles)}"

@@ -38,7 +38,7 @@ class Member(Protocol):
 
     @property
     def driver(self) -> ReplicaDriver:
-        """The driver of the shared log."""
+        """The driver of the log."""
         ...
 
 

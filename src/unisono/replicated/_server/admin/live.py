@@ -10,7 +10,7 @@ from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from msgspec import ValidationError, convert
 
@@ -22,12 +22,12 @@ from unisono.replicated._server.admin.downloads import Downloads
 from unisono.replicated._server.admin.format_level import raise_level
 from unisono.replicated._server.admin.json_values import to_json
 from unisono.replicated._server.admin.key_rotation import KeyCensus, rotate, take_census
-from unisono.replicated._server.admin.objects import delete_object, read_page
+from unisono.replicated._server.admin.objects import read_page
 from unisono.replicated._server.admin.quota import MemoryQuota, change_quota
 from unisono.replicated._server.admin.voters import change_voters
 from unisono.replicated._server.admin.waiting import observe, time_limit, wait_until
 from unisono.replicated._server.failure_notices import read_peer_failures
-from unisono.replicated._state.operations import EndDelay, encode_operation
+from unisono.replicated._state.operations import Delete, EndDelay, encode_operation
 
 if TYPE_CHECKING:
     from unisono.replicated._log.driver import ReplicaDriver
@@ -47,7 +47,7 @@ class Request(NamedTuple):
 REQUESTS: Final = {
     "status": Request(is_restricted=False),
     "objects": Request(tuple[bytes], is_restricted=False),
-    "delete_object": Request(tuple[str, bool]),
+    "delete_object": Request(tuple[str]),
     "quota": Request(is_restricted=False),
     "download": Request(tuple[bytes, int], is_restricted=False),  # it needs a ticket instead
     "show": Request(tuple[str]),
@@ -82,16 +82,12 @@ class Member(Protocol):
     downloads: Downloads
     failed_objects: dict[bytes, str]
     keyring: Keyring
+    log_name: bytes
     read_blackbox: Callable[[bool], bytes] | None
 
     @property
     def driver(self) -> ReplicaDriver:
-        """The driver of the shared log."""
-        ...
-
-    @property
-    def drivers(self) -> dict[bytes, ReplicaDriver]:
-        """The drivers of all running logs, by log name."""
+        """The driver of the log."""
         ...
 
     @property
@@ -100,8 +96,8 @@ class Member(Protocol):
         ...
 
     @property
-    def catalogs(self) -> list[Catalog]:
-        """The catalogs of all running logs."""
+    def catalog(self) -> Catalog:
+        """The objects, leases and locks."""
         ...
 
     def list_waits(self) -> tuple[StoreWait, ...]:
@@ -157,7 +153,7 @@ class StoreAdmin:
         """Grant locks again, and return True if they were being delayed."""
         driver = self._member.driver
         async with time_limit(driver, timeout, "end the lock delay"):
-            catalog, *_ = await read_catalogs(self._member, None)
+            catalog = await read_catalog(self._member, None)
             was_delayed = bool(catalog.locks.counters.delayed_at)
             while (counters := catalog.locks.counters).delayed_at:
                 end = EndDelay(counters.delayed_at, counters.seconds_max)
@@ -169,9 +165,7 @@ class StoreAdmin:
         """Complete an upgrade: use the highest format level of this release."""
         member = self._member
         async with time_limit(member.driver, timeout, "raise the format level"):
-            shared, *_ = member.catalogs
-            for driver in member.drivers.values():
-                await raise_level(driver, shared)
+            await raise_level(member.driver, member.catalog)
         return await self.status()
 
     async def objects(
@@ -182,27 +176,28 @@ class StoreAdmin:
         timeout: float | None = TIMEOUT_SECONDS,
     ) -> ObjectPage:
         """Return a page of the objects whose names have one of `prefixes`, sorted by name."""
-        await read_catalogs(self._member, timeout)
-        return read_page(cast("Any", self._member), start, prefixes)
+        catalog = await read_catalog(self._member, timeout)
+        return read_page(catalog, self._member.failed_objects, start, prefixes)
 
-    async def delete_object(self, name: str, is_mergeable: bool, *, timeout: float | None) -> bool:
-        """Delete an object, and return True if it existed."""
-        member: Any = self._member
-        async with time_limit(member.driver, timeout, "confirm the deletion"):
-            await read_catalogs(member, None)
-            return await delete_object(member, name.encode(), is_mergeable=is_mergeable)
+    async def delete_object(self, name: str, *, timeout: float | None) -> bool:
+        """Delete an object without a session, and return True if it existed."""
+        driver = self._member.driver
+        async with time_limit(driver, timeout, "confirm the deletion"):
+            catalog = await read_catalog(self._member, None)
+            if exists := name.encode() in catalog.objects:
+                await driver.commit(encode_operation(Delete(name.encode())))
+            return exists
 
     async def quota(self, *, timeout: float | None = TIMEOUT_SECONDS) -> MemoryQuota:
         """Return the memory that the objects occupy, and the cluster's limit for it."""
-        catalog, *_ = await read_catalogs(self._member, timeout)
-        assert catalog.quota_bytes is not None
+        catalog = await read_catalog(self._member, timeout)
         return MemoryQuota(catalog.used_bytes, catalog.quota_bytes)
 
     async def set_quota(
         self, bytes_max: int, *, timeout: float | None = TIMEOUT_SECONDS
     ) -> MemoryQuota:
         """Change the cluster's memory quota, which is stored with the objects."""
-        driver, _ = self._member.driver, self._member.catalogs  # other logs have no quota
+        driver, _ = self._member.driver, self._member.catalog  # the AIS log has none
         async with time_limit(driver, timeout, "change the quota"):
             await change_quota(driver, bytes_max)
         return await self.quota(timeout=timeout)
@@ -219,10 +214,8 @@ class StoreAdmin:
 
     async def show(self, name: str, *, timeout: float | None) -> bytes:
         """Return a ticket for the contents of an object, as JSON."""
-        for catalog in await read_catalogs(self._member, timeout):
-            if name.encode() in catalog.objects:
-                return self._member.downloads.open([to_json(catalog.export(name)).encode()])
-        raise UsageError(f"there is no object named {name!r}")
+        catalog = await read_catalog(self._member, timeout)
+        return self._member.downloads.open([to_json(catalog.export(name)).encode()])
 
     async def download(self, ticket: bytes, number: int) -> bytes:
         """Return a part of the result for which another request has returned a ticket."""
@@ -238,7 +231,7 @@ class StoreAdmin:
         """Wait until the member has all committed writes. Return whether they are in files."""
         member, backup = self._member, await _import_backup()
         async with time_limit(member.driver, timeout, "start a backup"):
-            await backup.flush(member.drivers.values())
+            await backup.flush(member.driver)
         return member.data_dir is not None
 
     async def begin_backup(self, is_stale: bool, *, timeout: float | None) -> bytes:
@@ -246,7 +239,7 @@ class StoreAdmin:
         member, backup = self._member, await _import_backup()
         if not is_stale:
             await self.flush(timeout=timeout)
-        return member.downloads.open(await backup.stream_backup(member.drivers, member.data_dir))
+        return member.downloads.open(backup.stream_backup(member.driver, member.log_name))
 
     async def backup(
         self,
@@ -263,7 +256,7 @@ class StoreAdmin:
         if member.data_dir is not None:
             await backup.back_up_files(member.data_dir, Path(path), progress)
         else:
-            await backup.back_up_memory(member.drivers, Path(path), progress)
+            await backup.back_up_memory(member.driver, member.log_name, Path(path), progress)
 
 
 async def _import_backup() -> ModuleType:
@@ -272,10 +265,10 @@ async def _import_backup() -> ModuleType:
     return import_module(name) if run_inline.get() else await asyncio.to_thread(import_module, name)
 
 
-async def read_catalogs(member: Member, timeout: float | None) -> list[Catalog]:
-    """Return a member's catalogs, once the shared one has every write committed before the call."""
+async def read_catalog(member: Member, timeout: float | None) -> Catalog:
+    """Return a member's catalog, once it has every write committed before the call."""
     async with time_limit(member.driver, timeout, "read the objects"):
         # An abandoned read stays queued, so start none while there is no majority.
         await wait_until(member.driver, lambda: member.driver.is_synced)
         await member.driver.commit()
-    return member.catalogs
+    return member.catalog

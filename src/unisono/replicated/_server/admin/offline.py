@@ -1,7 +1,7 @@
 """Operations on the files of a data directory or a backup. They need no node and no majority."""
 
 import os
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, TypeAlias
@@ -9,9 +9,9 @@ from typing import Any, Final, TypeAlias
 from unisono._base.errors import StorageError, UsageError, WireError
 from unisono.replicated._levels import LEVELS
 from unisono.replicated._log.protocol.negotiation import check_level
-from unisono.replicated._log.protocol.storage import Contents
 from unisono.replicated._log.status import StoreMember, StoreStatus
 from unisono.replicated._log.storage import maintenance
+from unisono.replicated._log.storage.backup_file import NamedLog
 from unisono.replicated._state.catalog import Catalog, ObjectInfo
 
 StrPath: TypeAlias = str | os.PathLike[str]
@@ -38,7 +38,7 @@ class StoreReport:
     status: StoreStatus
     """The cluster as the files describe it. The state of each member is "unknown"."""
     objects: tuple[ObjectInfo, ...]
-    """The objects in all readable logs, sorted by name."""
+    """The objects, sorted by name. There are none if the log is damaged."""
     problems: tuple[str, ...]
     """The damage that was found, if any."""
     is_ais: bool = False
@@ -48,7 +48,7 @@ class StoreReport:
 def inspect_store(path: StrPath, *, progress: Progress | None = None) -> StoreReport:
     """Verify a data directory or a backup, and describe it. No file is modified.
 
-    This checks every checksum and replays the logs in memory, without the application's classes.
+    This checks every checksum and replays the log in memory, without the application's classes.
     The member may be running.
 
     Args:
@@ -63,23 +63,21 @@ def inspect_store(path: StrPath, *, progress: Progress | None = None) -> StoreRe
         StorageError: If `path` is unreadable, is neither a data directory nor a backup, or is a
             backup that is incomplete or damaged.
     """
-    logs = maintenance.read_logs(Path(path), progress)
-    problems = maintenance.list_problems(logs)
+    log = maintenance.read_log(Path(path), progress)
+    problems = [*filter(None, [maintenance.find_problem(log)])]
     objects: list[ObjectInfo] = []
-    if AIS_LOG_NAME in logs:
-        return StoreReport(_describe(logs), (), tuple(problems), is_ais=True)
-    for name, contents in logs.items():
+    is_ais = log.name == AIS_LOG_NAME
+    if not (is_ais or log.contents.damage):
         try:
-            objects += [] if contents.damage else _replay(name, contents, progress).describe()
+            objects = _replay(log, progress).describe()
         except StorageError as error:
             problems.append(str(error))
-    objects.sort(key=lambda each: each.name)
-    return StoreReport(_describe(logs), tuple(objects), tuple(problems))
+    return StoreReport(_describe(log), tuple(objects), tuple(problems), is_ais)
 
 
 def read_status(path: StrPath, *, progress: Progress | None = None) -> StoreStatus:
-    """Return the `status` of `inspect_store`, without replaying the logs."""
-    return _describe(maintenance.read_logs(Path(path), progress))
+    """Return the `status` of `inspect_store`, without replaying the log."""
+    return _describe(maintenance.read_log(Path(path), progress))
 
 
 def read_object(path: StrPath, name: str, *, progress: Progress | None = None) -> Any:
@@ -101,16 +99,7 @@ def read_object(path: StrPath, name: str, *, progress: Progress | None = None) -
         StorageError: If the files are unreadable or damaged.
         UsageError: If there is no such object.
     """
-    logs = maintenance.read_logs(Path(path), progress)
-    return export_object((_replay(*each, progress) for each in logs.items()), name)
-
-
-def export_object(catalogs: Iterable[Catalog], name: str) -> Any:
-    """Return the contents of an object from the first catalog that has it."""
-    for catalog in catalogs:
-        if name.encode() in catalog.objects:
-            return catalog.export(name)
-    raise UsageError(f"there is no object named {name!r}")
+    return _replay(maintenance.read_log(Path(path), progress), progress).export(name)
 
 
 def backup_store(data_dir: StrPath, file: StrPath, *, progress: Progress | None = None) -> None:
@@ -173,7 +162,8 @@ def force_new_cluster(
     maintenance.force_new_cluster(Path(data_dir), progress, salvage=salvage)
 
 
-def _replay(name: bytes, contents: Contents, progress: Progress | None) -> Catalog:
+def _replay(log: NamedLog, progress: Progress | None) -> Catalog:
+    name, contents = log
     if name == AIS_LOG_NAME:
         raise UsageError(NO_OBJECTS)
     if metadata := contents.metadata:
@@ -189,13 +179,12 @@ def _replay(name: bytes, contents: Contents, progress: Progress | None) -> Catal
     return catalog
 
 
-def _describe(logs: Mapping[bytes, Contents]) -> StoreStatus:
-    name, main = next(iter(logs.items()))
-    metadata = main.metadata
-    _, configuration = maintenance.find_last_view(main)
+def _describe(log: NamedLog) -> StoreStatus:
+    metadata = log.contents.metadata
+    _, configuration = maintenance.find_last_view(log.contents)
     reason = "the status was read from files"
-    if problems := maintenance.list_problems({name: main}):
-        reason += f", in which {problems[0]}"
+    if problem := maintenance.find_problem(log):
+        reason += f", in which {problem}"
     return StoreStatus(
         cluster=metadata.cluster.hex() if metadata else "",
         member=metadata.member.hex() if metadata else "",

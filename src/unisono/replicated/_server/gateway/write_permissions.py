@@ -23,7 +23,7 @@ def authorize(query: Query, write: Write) -> None:
     elif write.kind == lock_table.KIND:
         _authorize_lock(query, write)
     elif write.kind == "objects":
-        authorize_deletion(query)
+        _authorize_deletion(query)
     else:
         query.administer(f"write to {write.kind!r}", write.name)
 
@@ -37,7 +37,7 @@ def _authorize_lock(query: Query, write: Write) -> None:
         query.require(Need.WRITE, "use a lock")
 
 
-def authorize_deletion(query: Query) -> None:
+def _authorize_deletion(query: Query) -> None:
     """Raise PermissionDenied unless the client may delete an object, and log the request."""
     query.require(Need.WRITE, "delete an object")
     client = query.client

@@ -67,12 +67,11 @@ class DictState(Table, stored_name="Dict", version=2):
             self._check_limits(0, self._item_bytes + growth)
         first = self._next_revision(self._context)
         self._store_all(keys, values)
-        return [first] * len(keys) if self._is_mergeable else [*range(first, first + len(keys))]
+        return [*range(first, first + len(keys))]
 
     def _store_all(self, keys: list[Any], values: list[bytes]) -> None:
         items, changed, added = self._items, dict[Any, bytes](), []
         revision, growth = self._next_revision(self._context), 0
-        step = int(not self._is_mergeable)
         for key, value in zip(keys, values, strict=True):
             if old := changed.get(key) or items.get(key):
                 record = REVISION.pack(revision) + old[REVISION.size : HEADER_BYTES] + value
@@ -83,13 +82,11 @@ class DictState(Table, stored_name="Dict", version=2):
                 growth += measure(key, record)
                 added.append(key)
             changed[key] = record
-            revision += step
+            revision += 1
         if self._context.is_full or max(self._find_excess(len(added), growth)) > 0:
             raise UsageError("each command has to be checked against the limits")
         cast("TrackedDict", items).set_many([*changed], [*changed.values()])
         self._item_bytes += growth
-        if self._is_mergeable:
-            self._record_writes(changed)
         self._record_events(self._context, ("delete", [], keys, values), span=len(keys))
         self._indexes.load("_items", added, [])
 

@@ -7,9 +7,8 @@ from unisono._base.errors import Compacted
 from unisono.replicated._limits import WATCH_HISTORY_BYTES_MAX
 from unisono.replicated._log.protocol.log import ViewRecord
 from unisono.replicated._state.keys.records import has_prefix
-from unisono.replicated._state.observed_remove import ObservedRemoveMap
 from unisono.replicated._state.plain_values import decode_unchecked, encode
-from unisono.replicated._state.replicated_object import CommandContext
+from unisono.replicated._state.replicated_object import CommandContext, Replicated
 from unisono.replicated._state.tracked_values import TrackedDict
 
 FIRST_REVISION: Final = 1
@@ -50,12 +49,11 @@ class EventGroup(NamedTuple):
         return [event for event in events if event[3] > after and has_prefix(event[1], prefix)]
 
 
-class Revisioned(ObservedRemoveMap):
+class Revisioned(Replicated):
     """The part of a `Dict` that numbers and remembers its changes.
 
     Revisions are consecutive, and start from the log's `token_base`. That grows whenever log
-    entries may have been lost, so revisions skip those that may have been handed out. Objects whose
-    partitions merge stay at `FIRST_REVISION`, and have no history.
+    entries may have been lost, so revisions skip those that may have been handed out.
     """
 
     def __init__(self) -> None:
@@ -71,7 +69,6 @@ class Revisioned(ObservedRemoveMap):
         """A number above the revisions of all objects that were deleted before this one began."""
 
     def _on_view(self, index: int, view: ViewRecord) -> None:  # an override
-        super()._on_view(index, view)
         self._follow_token_base()
 
     def _follow_token_base(self) -> None:
@@ -80,7 +77,7 @@ class Revisioned(ObservedRemoveMap):
 
     def _skip_lost_revisions(self) -> None:
         base = max(self._context.token_base, self._floor)
-        if base > self._revision and not self._is_mergeable:
+        if base > self._revision:
             is_new = self._revision == FIRST_REVISION
             self._forget_history(base)
             self._has_all_events = is_new
@@ -91,14 +88,10 @@ class Revisioned(ObservedRemoveMap):
 
     def _next_revision(self, context: CommandContext) -> int:
         """Return the revision that the next call of `_record_events` starts with."""
-        if self._is_mergeable:
-            return FIRST_REVISION
         return max(self._revision, context.token_base, self._floor) + 1
 
     def _record_events(self, context: CommandContext, events: Events, span: int = 1) -> None:
         """Add an `EventGroup` that takes `span` revisions. The command must not fail afterwards."""
-        if self._is_mergeable:
-            return
         if context.token_base > self._revision or self._floor > self._revision:
             self._skip_lost_revisions()
         group = self._history[self._revision + 1] = span.to_bytes(_SPAN_BYTES) + encode(events)

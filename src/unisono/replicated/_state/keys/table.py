@@ -7,7 +7,7 @@ therefore validated completely, including against hostile arguments, before any 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
-from typing import Any, Final, Self, TypeAlias, cast
+from typing import Any, Final, TypeAlias, cast
 
 from unisono._base.errors import QuotaExceeded, UsageError
 from unisono.replicated._limits import CLOCK_BYTES, KEYS_PER_COMMAND_MAX, KEYS_PER_STEP_MAX
@@ -59,6 +59,7 @@ class Table(Clocked, Revisioned):
     def __init__(self) -> None:
         super().__init__()
         self._link.indexes = Indexes()
+        self._items: dict[Any, Any] = {}
         self._item_bytes = 0
         self._keys_max: int | None = None
         self._bytes_max: int | None = None
@@ -121,10 +122,6 @@ class Table(Clocked, Revisioned):
         for key, value in puts.items():
             growth += self._store(key, value, revision, expiries.get(key))
         self.__dict__["_item_bytes"] += growth  # no undo record is needed
-        if self._is_mergeable:
-            self._record_removals(deletes)
-            if puts:
-                self._record_writes(puts)
         self._record_events(context, (removal, deletes, [*puts], [*puts.values()]))
         return revision
 
@@ -169,21 +166,10 @@ class Table(Clocked, Revisioned):
             self._commit({}, {}, [*self._items])
             return
         self._forget_history(self._next_revision(self._context))
-        self._remove_all()
+        self._items = {}
         self._item_bytes, self._key_timers = 0, {}
         self._link.indexes = Indexes()
         self._leave_all_leases()
-
-    def merge(self, other: Self) -> None:
-        """Absorb another partition's changes. Called automatically when partitions merge.
-
-        Args:
-            other: The other partition's replica.
-        """
-        super().merge(other)
-        self._item_bytes = sum(map(measure, self._items, self._items.values()))
-        self._link.indexes = Indexes()
-        self._indexes.load("_items", [*self._items], [])
 
     # -- expiry ------------------------------------------------------------------------------------
 
