@@ -88,7 +88,7 @@ async def run_crowd(network: str, credentials: str, size: str) -> None:
             client = unisono.connect(
                 "tls://" + ",".join(addresses), credentials=context, timeout=120
             )
-            return await client.mirror("prices", Dict)
+            return await (await client.open("prices", Dict)).mirror()
 
     opening = asyncio.Semaphore(100)
     copies = await asyncio.gather(*map(join, range(int(size))))

@@ -162,7 +162,7 @@ class Lab:
         cluster = ["--name", "applications", "--key-file", self._key]
         for index, (peer, address) in enumerate(zip(peers, served, strict=True)):
             command = [*UNISONO, "member", *cluster, "--listen", peer, "--peers", *peers]
-            command += ["--serve", address, "--class", "Bank=bench.applications.unisono_store:Bank"]
+            command += ["--serve", address]
             command += ["--data-dir", data / peer] if data else ["--in-memory"]
             command = _on_host(network, index, command)
             members.append(self._start(command, ROOT / "src", errors=log.fileno()))

@@ -1,38 +1,38 @@
 """The workloads' operations on Unisono."""
 
+import asyncio
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
 from typing import Any
 
 import unisono
 from bench.applications.workloads import ACCOUNTS, Store
-from unisono import Counter, Dict, Queue, Replicated, command
-
-
-class Bank(Replicated):
-    """The user-defined object."""
-
-    def __init__(self) -> None:
-        self.balance = {str(n): 1000 for n in range(ACCOUNTS)}
-
-    @command
-    def transfer(self, source: str, target: str, amount: int) -> None:
-        """Move an amount between two accounts."""
-        self.balance[source] -= amount
-        self.balance[target] += amount
+from unisono import Counter, Dict, Queue
 
 
 class Objects:
     """A `Store` made of replicated objects."""
 
     def __init__(self, cluster: Any, items: Any, counter: Any, queue: Any, bank: Any) -> None:
-        self.set, self.update, self.transfer = items.set, items.update, bank.transfer
+        self.set, self.update = items.set, items.update
         self.read, self.lock = items.get, cluster.lock
-        self._counter, self._queue = counter, queue
+        self._counter, self._queue, self._bank = counter, queue, bank
 
     def increment(self) -> Awaitable[int]:
         result: Awaitable[int] = self._counter.add(1)
         return result
+
+    async def transfer(self, source: str, target: str, amount: int) -> None:
+        """Read both accounts, and write them unless either has changed."""
+        changes = {source: -amount}
+        changes[target] = changes.get(target, 0) + amount
+        revision = None
+        while revision is None:
+            entries = await asyncio.gather(*map(self._bank.entry, changes))
+            revision = await self._bank.transaction(
+                require={each.key: each.revision for each in entries},
+                put={each.key: each.value + changes[each.key] for each in entries},
+            )
 
     async def run_job(self, job: int) -> None:
         await self._queue.put(job)
@@ -42,8 +42,10 @@ class Objects:
 
 async def _open_objects(cluster: unisono.Cluster) -> Store:
     await cluster.ready()
-    kinds = Dict, Counter, Queue, Bank
-    return Objects(cluster, *[await cluster.open(kind.__name__, kind) for kind in kinds])
+    bank = await cluster.open("bank", Dict)
+    await bank.update({str(n): 1000 for n in range(ACCOUNTS)})
+    kinds = Dict, Counter, Queue
+    return Objects(cluster, *[await cluster.open(kind.__name__, kind) for kind in kinds], bank)
 
 
 @asynccontextmanager

@@ -201,7 +201,7 @@ ROWS: Final = (
     _rate("set a nested record", lambda store, n: store.set(str(n % 1000), record(n))),
     _rate("set 10 kB of bytes", lambda store, n: store.set(str(n % 100), bytes(10_000))),
     _rate("counter", lambda store, _: store.increment()),
-    _rate("user-defined command", lambda store, n: store.transfer(str(n % ACCOUNTS), "7", 1)),
+    _rate("transfer", lambda store, n: store.transfer(str(n % ACCOUNTS), "7", 1)),
     _rate("queue job", lambda store, n: store.run_job(n)),
     MEMORY,
     HAND_OVER,

@@ -67,16 +67,14 @@ def sealed_objects(seed: int) -> Counter[str]:
 
 def objects(seed: int) -> Counter[str]:
     with _small_chunks() as patch, TemporaryDirectory() as directory:
-        match seed % 6:
+        match seed % 5:
             case 0:
                 calls = test_linearizability.check_dict(seed)
             case 1:
                 calls = test_linearizability.check_counter(seed)
             case 2:
-                calls = test_linearizability.check_user_class(seed)
-            case 3:
                 calls = test_linearizability.check_counter(seed, Path(directory))
-            case 4:
+            case 3:
                 disable_direct_channel(patch)
                 calls = test_linearizability.check_dict(seed)
             case _:

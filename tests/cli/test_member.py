@@ -17,12 +17,10 @@ import unisono
 from tests.cli.member_process import SECONDS_MAX, Member, command, member
 from tests.engine.embedded.cluster import unique_addresses
 from tests.replicated.storage.model import create
-from tests.sam.trees import wait_until
 from tests.support.cases import in_one_test
-from unisono import Counter, Dict, LeaseLost, blocking
+from unisono import Dict, LeaseLost, blocking
 from unisono._cli.member.command import parse
 from unisono._cli.member.health import Health
-from unisono._cli.member.service import import_classes
 from unisono._runtime.cli_arguments import EXIT_REFUSED
 from unisono.replicated._log.protocol.replica import ReplicaCore
 from unisono.replicated._log.storage import records
@@ -30,17 +28,6 @@ from unisono.testing import Cluster
 
 KEY = "0123456789abcdef" * 4
 DOCS = Path(__file__).resolve().parents[2] / "docs" / "how-to"
-STOCK = """
-from unisono import Replicated, command
-
-class Stock(Replicated):
-    def __init__(self):
-        self.count = 0
-
-    @command
-    def add(self):
-        self.count += 1
-"""
 
 
 @pytest.fixture(autouse=True)
@@ -60,13 +47,12 @@ def test_command_line_overrides_the_environment() -> None:
         "UNISONO_MEMBER_IN_MEMORY": "1",
         "UNISONO_MEMBER_PEERS": "a:1,b:1 c:1",
         "UNISONO_MEMBER_SERVE": "unix:old",
-        "UNISONO_MEMBER_CLASS": "stock=shop:Stock",
         "UNISONO_MEMBER_JSON": "true",
         "UNISONO_MEMBER_DAEMON": "no",
     }
     options = parse(["--serve", "unix:new"], environment)
     assert (options.name, options.peers) == ("shop", ["a:1", "b:1", "c:1"])
-    assert (options.serve, options.classes) == (["unix:new"], [("stock", "shop:Stock")])
+    assert options.serve == ["unix:new"]
     assert options.json and not options.daemon
 
 
@@ -79,8 +65,6 @@ def test_command_line_overrides_the_environment() -> None:
         ("--peers a:1 b:1 --in-memory", {}),
         ("--peers a:1 b:1", {"UNISONO_KEY": KEY}),
         ("--in-memory --data-dir d", {}),
-        ("--class Stock", {}),
-        ("--no-verify-replay stock", {}),
         ("", {"UNISONO_MEMBER_SIZE": "many"}),
         ("", {"UNISONO_MEMBER_DAEMON": "perhaps"}),
     ],
@@ -88,14 +72,6 @@ def test_command_line_overrides_the_environment() -> None:
 def test_invalid_options_are_refused(arguments: str, environment: dict[str, str]) -> None:
     with pytest.raises(SystemExit, match="2"):
         parse(arguments.split(), environment)
-
-
-def test_unusable_classes_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.syspath_prepend("")
-    with pytest.raises(unisono.UsageError, match="cannot import absent:Stock"):
-        import_classes([("stock", "absent:Stock")])
-    with pytest.raises(unisono.UsageError, match="not a subclass"):
-        import_classes([("stock", "pathlib:Path")])
 
 
 @in_one_test("page", ["containers.md", "run-a-member.md"])
@@ -216,25 +192,6 @@ def test_rejection_by_the_cluster_is_a_permanent_failure(tmp_path: Path) -> None
         status, log = start(2, "--data-dir", tmp_path / "data").wait()
     assert status == EXIT_REFUSED
     assert "the cluster keeps its data in memory" in log
-
-
-@pytest.mark.long
-def test_hosted_class_is_stored_and_a_mismatch_fails_only_its_object(tmp_path: Path) -> None:
-    (tmp_path / "shop.py").write_text(STOCK)
-    arguments = ("--data-dir", "data", "--probe", "127.0.0.1:0", "--class")
-    with member(*arguments, "stock=shop:Stock", cwd=tmp_path) as running:
-        wait_until(lambda: running.probe("/readyz")[0] == 200)
-        assert "Stock" in command("admin", "objects", tmp_path / "data").stdout
-        with blocking.connect("unix:") as client:
-            client.open("visits", Counter).add()
-        assert running.stop()[0] == 0
-    with member(*arguments, "visits=shop:Stock", cwd=tmp_path) as running:
-        wait_until(lambda: running.probe("/readyz")[0] == 200)
-        assert "failed objects on this member: 1" in command("admin", "status").stdout
-        assert "cannot open 'visits'" in command("admin", "objects").stdout
-        with blocking.connect("unix:") as client:
-            assert client.open("visits", Counter).add() == 2
-        assert "Cannot host object 'visits'" in running.stop()[1]
 
 
 # -- readiness -------------------------------------------------------------------------------------

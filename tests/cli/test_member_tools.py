@@ -1,5 +1,6 @@
 """A member's log and blackbox, and how commands find and administer it."""
 
+import asyncio
 import json
 import logging
 import os
@@ -13,20 +14,9 @@ from tests.cli.member_process import command, member
 from tests.engine.embedded.cluster import unique_addresses
 from tests.sam.trees import wait_until
 from unisono import Dict, admin, blocking
+from unisono._cli.member.health import Health
 from unisono._cli.member.output import _Formatter
-
-NOISY = """
-import asyncio, logging
-from unisono import Replicated
 from unisono._engine.embedded.loop_monitor import LoopMonitor
-
-LoopMonitor(asyncio.get_running_loop(), 0.4)._warn(1)
-
-class Noisy(Replicated):
-    def __init__(self):
-        for _ in range(50):
-            logging.warning("x" * 4000)
-"""
 
 
 @pytest.fixture(autouse=True)
@@ -36,14 +26,25 @@ def _private_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
         monkeypatch.delenv(name, raising=False)
 
 
-def test_log_is_for_operators_and_never_blocks_the_member(tmp_path: Path) -> None:
+def test_log_is_for_operators_and_never_blocks_the_member(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Nothing reads the member's standard error until it stops."""
-    (tmp_path / "noisy.py").write_text(NOISY)
-    with member("--class", "n=noisy:Noisy", "--probe", "127.0.0.1:0", cwd=tmp_path) as running:
+    run = Health.run
+
+    async def run_noisily(health: Health) -> None:
+        LoopMonitor(asyncio.get_running_loop(), 0.4)._warn(1)
+        for _ in range(50):  # more than a pipe holds
+            logging.getLogger("noisy").warning("x" * 4000)
+        await run(health)
+
+    monkeypatch.setattr(Health, "run", run_noisily)  # the member is a fork of this process
+    with member("--probe", "127.0.0.1:0", cwd=tmp_path) as running:
         wait_until(lambda: running.probe("/readyz")[0] == 200)
         status, log = running.stop()
     assert status == 0 and "to_thread" not in log
-    assert "--failover-timeout" in json.loads(log.splitlines()[0])["message"]
+    assert "--failover-timeout" in log and "x" * 4000 in log
+    assert all(json.loads(line)["message"] for line in log.splitlines())
 
 
 @pytest.mark.long

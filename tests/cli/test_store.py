@@ -78,13 +78,12 @@ def test_objects_are_listed_in_pages_and_deleted(
 ) -> None:
     monkeypatch.setattr("unisono.replicated._limits.OBJECT_PAGE_ROWS", 1)
     node.open("visits", blocking.Counter).add()
-    node.mirror("tags", blocking.Set, writes="always").add("a")
+    node.open("tags", blocking.Set).add("a")
     sizes = [each["size"] for each in json.loads(store("objects", data_dir, "--json").out)]
     assert (len(sizes), sum(sizes)) == (3, node.admin.quota().used_bytes)
     assert store("delete-object", data_dir, "orders").status == 1
     assert store("delete-object", data_dir, "orders", "--yes").out == "Deleted 'orders'.\n"
-    assert "pass --mergeable" in store("delete-object", data_dir, "tags", "--yes").err
-    assert store("delete-object", data_dir, "tags", "--yes", "--mergeable").status == 0
+    assert store("delete-object", data_dir, "tags", "--yes").status == 0
     assert (node.delete("visits"), node.admin.objects()) == (True, ())
 
 

@@ -76,39 +76,6 @@ def test_absent_voter_and_lost_majority_are_reported() -> None:
     simulate(cluster, work)
 
 
-def test_class_that_fails_on_one_member_is_reported_by_all() -> None:
-    cluster, faults = Cluster(3), ["bad deploy"]
-
-    class Stock(unisono.Replicated):
-        def __init__(self) -> None:
-            if faults:
-                raise RuntimeError(*faults)
-
-    async def work(*nodes: unisono.Cluster) -> None:
-        await nodes[2]._member.hosts.pin(b"stock", Stock)
-        for _ in range(2):
-            await asyncio.sleep(10)
-            for node in nodes:
-                assert summarize_store(await read(node)).problems == (
-                    "The object 'stock' has failed on node3: RuntimeError('bad deploy')",
-                )
-            status = await nodes[0].admin.store_status()
-            assert "failed objects on node3: 1" in status.warning
-            assert "stock" not in repr(summarize_member(nodes[0]._member, status))
-            cluster.partition([1, 2], [3])
-            await asyncio.sleep(10)
-            assert causes(await read(nodes[0])) == [Cause.VOTER_ABSENT]
-            cluster.heal()
-        await asyncio.sleep(10)
-        faults.clear()
-        nodes[1]._member.driver.notices.post(b"malformed")
-        await asyncio.sleep(35)
-        store = await read(nodes[0])
-        assert (causes(store), store.events["malformed_messages"]) == ([], 1)
-
-    simulate(cluster, work)
-
-
 def test_hung_disks_are_noticed_in_an_idle_cluster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,8 +1,6 @@
 """Tests that every API reports timeouts with a `TimeoutError`."""
 
-import pytest
-
-from unisono import ClusterError, ClusterTimeout, CsError, ais, blocking
+from unisono import ClusterError, ClusterTimeout, CsError, ais
 from unisono._base.errors import error_from_code
 from unisono.ais._client.core import decode_response
 from unisono.ais._wire.objects import Response
@@ -19,13 +17,3 @@ def test_ais_timeout_refusal_is_cluster_timeout() -> None:
     error = decode_response(Response(CsError.TIMEOUT, b"no message", 3, b""))
     assert isinstance(error, ClusterTimeout) and isinstance(error, ais.Refusal)
     assert (error.code, error.part, str(error)) == (CsError.TIMEOUT, 3, "no message")
-
-
-def test_blocking_timeout_also_ends_a_wait_on_the_background_loop() -> None:
-    class Empty(blocking.Replicated):
-        pass
-
-    with blocking.embedded("dev", timeout=60) as cluster:
-        mirror = cluster.mirror("empty", Empty)
-        with pytest.raises(blocking.Unavailable), blocking.timeout(0.01):
-            mirror.until(lambda: False)

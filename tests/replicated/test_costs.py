@@ -40,15 +40,6 @@ Items: TypeAlias = unisono.Dict[str, str]
 Operation: TypeAlias = Callable[[Items], Awaitable[object]]
 
 
-class Tally(unisono.Replicated):
-    def __init__(self) -> None:
-        self.total = 0
-
-    @unisono.command
-    def add(self) -> None:
-        self.total += 1
-
-
 @dataclass
 class Cost:
     """Totals over all members. The transport's heartbeats are left out."""
@@ -105,7 +96,6 @@ class Lab:
             key=bytes(range(256)),
             data_dir=self._directory / str(process.node),
             serve=["0.0.0.0:7000"],
-            classes=[Tally],
         ):
             await asyncio.Event().wait()
 
@@ -313,20 +303,3 @@ def test_snapshot_reaches_only_its_recipient(lab: Lab, recipient: int) -> None:
         assert 0 <= max(cost.bytes_to.values()) / size <= 0.1
 
     lab.run(main)
-
-
-@both_paces
-def test_hosted_command_takes_two_commits(lab: Lab, pause: float) -> None:
-    async def measure(node: int) -> float:
-        (items,) = await lab.connect(node)
-        async with unisono.connect(f"tls://node{node}:7000") as cluster:
-            tally = await cluster.open("tally", Tally)
-            await tally.add()
-            await asyncio.sleep(1)
-            return await lab.repeat(lambda _: tally.add(), items, pause)
-
-    async def main() -> None:
-        round_trips = [await measure(node) / RTT for node in NODES]
-        assert max(round_trips) < 2.2
-
-    lab.run(main, RTT)

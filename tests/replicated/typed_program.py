@@ -8,45 +8,12 @@ from dataclasses import dataclass
 from typing import Any, assert_type
 
 import unisono
-from unisono import Dict, Entry, KeyEvent, Queue, Replicated, Set, blocking, command, query
+from unisono import Dict, Entry, KeyEvent, Queue, Set, blocking
 
 
 @dataclass
 class Session:
     user: str
-
-
-class Seats(Replicated):
-    def __init__(self) -> None:
-        self.free = 10
-
-    @command
-    def book(self, session: Session, count: int = 1) -> int:
-        self.free -= count
-        return self.free
-
-    @query
-    def count_free(self) -> int:
-        return self.free
-
-
-class Discounted(Seats):
-    @command
-    def book(self, session: Session, count: int = 1) -> int:
-        return self.free - count
-
-
-class Tickets(blocking.Replicated):
-    sold = 0
-
-    @command
-    def sell(self, count: int) -> int:
-        self.sold += count
-        return self.sold
-
-    @query
-    def count_sold(self) -> int:
-        return self.sold
 
 
 async def use_asyncio(cluster: unisono.Cluster) -> None:
@@ -67,13 +34,6 @@ async def use_asyncio(cluster: unisono.Cluster) -> None:
     async for member in seen.members():
         assert_type(member, int)
 
-    seats = await cluster.open("seats", Seats)
-    assert_type(await seats.book(Session("ann")), int)
-    assert_type(await seats.count_free(), int)
-    seats.book(Session("ann"))  # type: ignore[unused-coroutine]  # await is missing
-    async with await cluster.mirror("seats", Seats) as mirror:
-        assert_type((await mirror.latest()).free, int)
-
 
 def use_blocking(cluster: blocking.Cluster) -> None:
     sessions = cluster.open("sessions", blocking.Dict[str, Session])
@@ -92,13 +52,6 @@ def use_blocking(cluster: blocking.Cluster) -> None:
         assert_type(job.value, Session)
     assert_type(cluster.open("seen", blocking.Set[int]).add(1), bool)
     assert_type(cluster.open("visits", blocking.Counter).add(), int)
-
-    assert_type(cluster.open("tickets", Tickets).count_sold(), int)
-    with cluster.mirror("tickets", Tickets) as tickets:
-        assert_type(tickets.sell(4), int)
-        assert_type(tickets.latest().sold, int)
-        tickets.sell("4")  # type: ignore[arg-type]  # not an int
-        tickets.buy(4)  # type: ignore[attr-defined]  # no such method
 
 
 def use_names() -> None:

@@ -111,18 +111,8 @@ async def use_embedded(directory: Path, me: str, peers: list[str]) -> None:
     options = {"peers": peers, "listen": me, "key_file": directory / "key"}
     async with unisono.embedded("io", data_dir=directory / me, **options) as node:
         await node.ready()
-
-        class Tally(unisono.Replicated):
-            def __init__(self) -> None:
-                self.count = 0
-
-            @unisono.command
-            def add(self) -> None:
-                self.count += 1
-
         items = await node.open("items", unisono.Dict)
-        tally = await node.open("tally", Tally)
-        await node.mirror("merged", unisono.Set, writes="always")
+        tally = await node.open("tally", unisono.Counter)
         async with node.lock("lock"):
             await items.set(me, 1)
         await tally.add()

@@ -13,16 +13,6 @@ from unisono.testing import Store
 DAY = 86_400
 
 
-class Seats(unisono.Replicated):
-    def __init__(self) -> None:
-        self.taken = 0
-
-    @unisono.command
-    def take(self) -> int:
-        self.taken += 1
-        return self.taken
-
-
 async def test_advance_ends_ttls_and_granted_leases_but_not_the_connection(
     unisono_store: Store,
 ) -> None:
@@ -38,15 +28,13 @@ async def test_advance_ends_ttls_and_granted_leases_but_not_the_connection(
         await lock.check()
 
 
-def test_blocking_client_gets_delayed_jobs_and_hosted_classes(unisono_store: Store) -> None:
+def test_blocking_client_gets_delayed_jobs(unisono_store: Store) -> None:
     cluster = unisono_store.connect_blocking()
     jobs = cluster.open("jobs", blocking.Queue[str])
     jobs.put("later", delay=DAY)
     unisono_store.advance(DAY)
     with jobs.reserve(timeout=30) as job:
         assert job.value == "later"
-    unisono_store.host(Seats)
-    assert cluster.open("seats", Seats).take() == 1
     with pytest.raises(unisono.UsageError, match="cannot advance by -1"):
         unisono_store.advance(-1)
 

@@ -6,7 +6,6 @@ from pathlib import Path
 import pytest
 
 import unisono
-from unisono import Replicated
 from unisono.replicated._client.aio.session import Session
 from unisono.replicated._client.remote import channel
 from unisono.replicated._server.gateway.server import Gateway
@@ -16,12 +15,7 @@ from unisono.testing import Cluster, Process
 class Members:
     """One member per node. Node N serves `nodeN:7000`."""
 
-    def __init__(
-        self,
-        cluster: Cluster,
-        hosted: dict[str, type[Replicated]] | None = None,
-        directory: Path | None = None,
-    ) -> None:
+    def __init__(self, cluster: Cluster, directory: Path | None = None) -> None:
         self.cluster = cluster
         self.voters = len(cluster.nodes)
         self.addresses = [f"node{node}:7000" for node in cluster.nodes]
@@ -29,7 +23,6 @@ class Members:
         self.processes: dict[int, Process] = {}
         self.nodes: dict[int, unisono.Cluster] = {}
         self.gateways: dict[int, Gateway] = {}
-        self._hosted = hosted or {}
         self._directory = directory
 
     def start(self, *nodes: int) -> None:
@@ -51,8 +44,6 @@ class Members:
         data_dir = self._directory and self._directory / str(process.node)
         node = process.member(reconnect=True, voters=self.voters, data_dir=data_dir)
         async with node, node.admin.serve("0.0.0.0:7000") as gateway:
-            for name, cls in self._hosted.items():
-                await node.open(name, cls)
             self.nodes[process.node], self.gateways[process.node] = node, gateway
             await asyncio.Event().wait()
 

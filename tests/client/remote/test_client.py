@@ -7,19 +7,7 @@ import pytest
 
 import unisono
 from tests.client.remote.lab import members
-from unisono import Counter, Dict, Replicated, blocking, command
-
-
-class Seats(Replicated):
-    def __init__(self) -> None:
-        self.free = 10
-
-    @command
-    def book(self, count: int) -> int:
-        if count > self.free:
-            raise ValueError("sold out")
-        self.free -= count
-        return self.free
+from unisono import Counter, Dict, blocking
 
 
 async def test_clients_and_members_share_objects(tmp_path: Path) -> None:
@@ -33,24 +21,6 @@ async def test_clients_and_members_share_objects(tmp_path: Path) -> None:
         assert await own.get("apples") == 2
         await own.set("pears", 1)
         assert await stock.get("pears") == 1
-
-
-@pytest.mark.parametrize("is_hosted", [False, True])
-async def test_clients_share_a_user_class(tmp_path: Path, is_hosted: bool) -> None:
-    async with members(tmp_path) as cluster:
-        if is_hosted:
-            await cluster.nodes[0].open("seats", Seats)
-        async with unisono.connect(cluster.url) as first:
-            seats = await first.mirror("seats", Seats)
-            assert await seats.book(4) == 6
-            async with unisono.connect(cluster.url) as second:
-                other = await second.mirror("seats", Seats)
-                with pytest.raises(ValueError, match="sold out"):
-                    await other.book(7)
-                await other.book(1)
-            assert (await seats.latest()).free == 5
-        async with unisono.connect(cluster.url) as third:
-            assert (await third.mirror("seats", Seats)).free == 5
 
 
 async def test_commands_take_effect_once_across_reconnections(tmp_path: Path) -> None:

@@ -13,15 +13,31 @@ from tests.client.remote.simulation import Members
 from tests.replicated.aio.conftest import small_chunks as small_chunks  # noqa: PLC0414  # a fixture
 from tests.replicated.aio.linearizability import History, is_linearizable
 from tests.replicated.aio.models import step_counter, step_register
-from tests.replicated.aio.workload import KEYS, Sum, call_counter, call_register
+from tests.replicated.aio.workload import KEYS, call_counter, call_register
 from unisono import CommitUnknown, Counter, Dict, Unavailable
 from unisono.replicated._client.remote import core
 from unisono.replicated._client.remote.writer import Writer
 from unisono.testing import Cluster, Deadlock
 
 pytestmark = pytest.mark.usefixtures("small_chunks")
-OBJECTS: dict[str, Any] = {"carts": Dict, "visits": Counter, "hosted": Sum, "own": Sum}
-"""The members run the class of "hosted", but not that of "own"."""
+
+
+async def call_mirrored(
+    pair: tuple[Dict, Any], history: History, random: Random, value: int
+) -> None:
+    """Write a key, or read it from a mirror that has just caught up."""
+    items, mirror = pair
+    if random.random() < 0.5:
+        call = history.begin("a", "get")
+        history.end(call, (await mirror.latest()).get("a"))
+    else:
+        call = history.begin("a", "set", value)
+        await items.set("a", value)
+        history.end(call, None)
+
+
+OBJECTS: dict[str, Any] = {"carts": Dict, "visits": Counter, "mirrored": Dict}
+CALLS: dict[str, Any] = {"carts": call_register, "visits": call_counter, "mirrored": call_mirrored}
 
 
 class Run:
@@ -32,7 +48,7 @@ class Run:
 
     def __init__(self, seed: int) -> None:
         self.cluster = Cluster(3, seed=seed)
-        self.members = Members(self.cluster, {"hosted": Sum})
+        self.members = Members(self.cluster)
         self.random = Random(seed)
         self.histories = {name: History() for name in OBJECTS}
         self.copies: list[dict[str, Any]] = []
@@ -41,7 +57,7 @@ class Run:
         self.finished = 0
 
     async def work(self, name: str, opened: Any) -> None:
-        call = call_register if name == "carts" else call_counter
+        call = CALLS[name]
         while not self.is_over:
             await call(opened, self.histories[name], self.random, next(self.values))
             await asyncio.sleep(self.random.choice((0, 0.001, 0.02, 0.9)))
@@ -51,16 +67,14 @@ class Run:
         addresses = self.random.sample(self.members.addresses, 3) if process else ["node1:7000"]
         url = "tls://" + ",".join(addresses)
         async with unisono.connect(url, timeout=None, lease=120) as client:
-            opened = {name: await client.open(name, OBJECTS[name]) for name in ("carts", "visits")}
-            opened |= {name: await client.mirror(name, Sum) for name in ("hosted", "own")}
+            opened = {name: await client.open(name, kind) for name, kind in OBJECTS.items()}
+            opened["mirrored"] = opened["mirrored"], await opened["mirrored"].mirror()
             await asyncio.gather(self.hurry(url), *(self.work(*each) for each in opened.items()))
             self.finished += 1
             while self.finished < 4:
                 await asyncio.sleep(0.1)
             self.copies.append(await opened["carts"].get_many([*KEYS]))
             assert await opened["visits"].get() == self.total("visits")
-            for name in ("hosted", "own"):
-                assert (await opened[name].latest()).value == self.total(name)
 
     async def hurry(self, url: str) -> None:
         """Check what each error promises, on a counter that no other client writes."""
@@ -119,7 +133,6 @@ class Run:
         with unisono.timeout(None):
             assert self.copies == [await (await node.open("carts", Dict)).get_many([*KEYS])] * 4
             assert await (await node.open("visits", Counter)).get() == self.total("visits")
-        assert node._member.catalog.export("hosted")["value"] == self.total("hosted")
 
     def total(self, name: str) -> int:
         return sum(each.arguments[0] for each in self.histories[name].calls if each.name == "add")
@@ -130,7 +143,7 @@ def check(seed: int, faults: int = 4) -> int:
     run = Run(seed)
     run.cluster.run(run.main(faults), hours=0.1)
     for name, history in run.histories.items():
-        model, initial = (step_register, None) if name == "carts" else (step_counter, 0)
+        model, initial = (step_counter, 0) if name == "visits" else (step_register, None)
         for calls in history.by_key().values():
             assert is_linearizable(calls, model, initial), f"{name} is not linearizable"
     return sum(len(each.calls) for each in run.histories.values())

@@ -6,36 +6,29 @@ from decimal import Decimal
 from enum import EnumType
 from itertools import chain, count
 from random import Random
-from types import SimpleNamespace
 from typing import Annotated, Any, get_args, get_origin, get_type_hints
 from uuid import UUID
 
 import pytest
-from msgspec import msgpack, structs
+from msgspec import structs
 
-from tests.replicated.aio.workload import Sum
 from unisono._base.errors import UnisonoError, WireError
-from unisono.replicated._client.remote.wire import Write
 from unisono.replicated._levels import LEVELS
 from unisono.replicated._log.protocol.configuration import Configuration
 from unisono.replicated._log.protocol.log import Entry, Participant, ViewRecord
-from unisono.replicated._server.queries.classes import check_write
 from unisono.replicated._state import operations
 from unisono.replicated._state.builtin_types import BUILTIN_TYPES
 from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.command_machine import CommandMachine
 from unisono.replicated._state.decoding_cost import check_client_batch
 from unisono.replicated._state.leases import LeaseRecord
 from unisono.replicated._state.lock_table import SIGNATURES
-from unisono.replicated._state.object_table import snapshot_object
-from unisono.replicated._state.operations import Connect, Expire, Open, Request
+from unisono.replicated._state.operations import Connect, Expire, Request
 from unisono.replicated._state.plain_values import encode, pack
-from unisono.replicated._state.program import Parameter, Program, describe_program, find_commands
+from unisono.replicated._state.program import find_commands
 
 MEMBER = b"member"
 CLIENTS = [bytes([number]) * 20 for number in range(3)]
 CLASSES: dict[bytes, Any] = {name.encode(): cls for name, cls in BUILTIN_TYPES.items()}
-CLASSES |= {b"hosted": Sum, b"own": Sum}
 TYPICAL: dict[type, list[Any]] = {
     int: [0, 1, 1, 2, 3],
     bool: [False, True],
@@ -51,19 +44,8 @@ EXTREME: dict[type, list[Any]] = {
     bytes: [b"", b"\xc1", b"\x91" * 99],
 }
 KEYS = ["a", "a", "a", "b", "b", 1, None, 2**70, "\ud800", (1, ("a",)), UUID(int=1), Decimal("NaN")]
-_QUERY: Any = SimpleNamespace(name=b"", catalog=Catalog(), is_privileged=False)
 UNPRINTABLE = 10**5_000
 ATOMS = [*KEYS * 3, *[UNPRINTABLE] * 3, *chain(*TYPICAL.values(), *EXTREME.values())]
-
-
-class Host:
-    """The handle of the member that hosts a class."""
-
-    def on_applied(self) -> None:
-        pass
-
-    def on_failed(self, error: Exception) -> None:
-        raise error
 
 
 class Fuzzer:
@@ -72,15 +54,6 @@ class Fuzzer:
         self.replicas = [Catalog()]
         self.indexes = count(1)
         self.start_view()
-        self.apply(self.open(b"hosted"))
-        for kind in BUILTIN_TYPES:  # or a client could take these names for its own class
-            self.apply(Open(kind.encode(), describe_program(BUILTIN_TYPES[kind]), True, ()))
-        [*self.replicas[0].objects[b"hosted"].attach(Sum, Host())]
-
-    @staticmethod
-    def open(name: bytes) -> Open:
-        image = tuple(CommandMachine(Sum, is_verified=False).snapshot())
-        return Open(name, describe_program(Sum), False, image)
 
     def apply(self, operation: Any) -> None:
         data = operations.encode_operation(operation)
@@ -145,18 +118,6 @@ class Fuzzer:
             found = self.field(random.choice(parts)) if parts else None
         return found
 
-    def control(self, name: bytes) -> Any:
-        """Return an operation that a mirror might send."""
-        random = self.random
-        match random.randrange(5):
-            case 0:
-                return self.open(name)
-            case 1:
-                commands = {random.choice(("add", "x")): (Parameter("a", self.field(bytes)),)}
-                program = Program("Sum", self.field(int | None), False, commands)
-                return Open(name, msgpack.encode(program), self.field(bool), (self.field(bytes),))
-        return structs.replace(self.field(random.choice(get_args(operations.Operation))), name=name)
-
     def commands(self) -> tuple[str, bytes, list[Any]]:
         """Return the kind, the name and the runs of a write."""
         random = self.random
@@ -168,15 +129,9 @@ class Fuzzer:
             case 2:
                 kind, command = "leases", random.choice(("grant", "renew", "revoke"))
                 arguments = [self.field(random.choice((int, int, float, Any)))]
-            case number if number == 3 or (number < 8 and cls is Sum):
-                kind, command = "class", "control"
-                arguments = [self.field(bytes), operations.encode_operation(self.control(name))]
-            case 8 if name == b"Queue":  # random arguments rarely make a job that is ready
+            case 7 | 8 if name == b"Queue":  # random arguments rarely make a job that is ready
                 runs = [["_put", 4, [b"\x01", 0, 2, 0]], ["_reserve", 2, [self.field(int), None]]]
                 return "Queue", name, runs
-            case _ if cls is Sum:
-                kind, command = random.choice(("class", "hosted")), "Sum.add"
-                arguments = [self.field(int | Any)]
             case _:
                 return name.decode(), name, [self.run_of(cls) for _ in range(random.randint(1, 4))]
         return kind, name, [[command, len(arguments), pack(arguments, 41)]]
@@ -184,11 +139,9 @@ class Fuzzer:
     def write(self, row: LeaseRecord, kind: str, name: bytes, runs: bytes) -> None:
         with suppress(UnisonoError, WireError):
             check_client_batch(runs)
-            if kind in {"class", "hosted"}:
-                check_write(_QUERY, Write(0, 0, 0, runs=runs))
             fences = (self.replicas[0].locks.counters.token,) * (self.random.random() < 0.05)
             head = row.id, row.attempt, row.number + 1, row.number - self.random.randrange(3)
-            self.apply(Request(*head, fences, kind, name, Sum._version, runs=runs))
+            self.apply(Request(*head, fences, kind, name, runs=runs))
 
     def step(self) -> None:
         random, catalog = self.random, self.replicas[0]
@@ -239,18 +192,6 @@ def fuzz(seed: int) -> Catalog:
 
 @pytest.mark.parametrize("seed", [2])
 def test_members_survive_arbitrary_operations(seed: int) -> None:
-    catalog, unused = fuzz(seed), Fuzzer(seed).replicas[0]
-    for name in unused.objects:
-        assert [*snapshot_object(catalog.objects[name])] != [*snapshot_object(unused.objects[name])]
+    catalog = fuzz(seed)
+    assert {*catalog.objects} == {*CLASSES}  # each type has executed a write that changed it
     assert catalog.locks.counters.token
-
-
-def test_members_survive_a_default_that_cannot_be_printed() -> None:
-    fuzzer, commands = Fuzzer(0), {"add": (Parameter("a", encode(pack(UNPRINTABLE))),)}
-    program = msgpack.encode(Program("Sum", Sum._version, False, commands))
-    request = operations.encode_operation(Open(b"hosted", program, False, ()))
-    fuzzer.apply(Connect(CLIENTS[0], 0, 0, 8.0))
-    row = fuzzer.replicas[0].leases.sessions[CLIENTS[0]]
-    fuzzer.write(row, "class", b"hosted", encode([["control", 2, [b"", request]]]))
-    assert b"takes" in row.outcomes[1][1]
-    assert [*fuzzer.replicas[0].objects[b"hosted"].state.holders] == [MEMBER]

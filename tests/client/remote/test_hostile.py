@@ -3,62 +3,41 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from itertools import pairwise
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import pytest
-from msgspec import msgpack
 
 import unisono
 from tests.client.remote.by_hand import HELLO, RawClient, until
 from tests.client.remote.simulation import Members
-from unisono import Counter, CsError, Dict, Put, Replicated, UsageError, command
+from unisono import Counter, CsError, Dict, Put, UsageError
+from unisono._base.errors import WireError
 from unisono.replicated import _limits
 from unisono.replicated._client.remote import wire
-from unisono.replicated._limits import CLIENT_COMMANDS_PER_BATCH_MAX
+from unisono.replicated._limits import COMMANDS_PER_BATCH_MAX
 from unisono.replicated._server import queries
-from unisono.replicated._server.gateway import limits
+from unisono.replicated._server.gateway import limits, writes
 from unisono.replicated._server.gateway.server import Gateway
 from unisono.replicated._server.queries import Need
-from unisono.replicated._state import object_state
-from unisono.replicated._state.history import DIGEST_BYTES, Verdict
-from unisono.replicated._state.operations import (
-    Connect,
-    Evict,
-    ImageChunk,
-    Open,
-    Override,
-    RequestImage,
-    Vote,
-    encode_operation,
-)
+from unisono.replicated._state import collection_types
+from unisono.replicated._state.key_encoding import check_stored_key
 from unisono.replicated._state.plain_values import encode
-from unisono.replicated._state.program import Program, describe_program
 from unisono.testing import Cluster
 
 URL = "tls://node1:7000"
 _cpu = [0.0]
 
 
-class Work(Replicated):
-    def __init__(self) -> None:
-        self.done = 0
-
-    @command
-    def burn(self, seconds: float) -> int:
-        _cpu[0] += seconds
-        self.done += 1
-        return self.done
-
-
 class Rogue(RawClient):
-    def submit(self, *operations: Any) -> None:
-        """Send operations as a mirror does."""
-        for each in operations:
-            name = getattr(each, "name", b"work")
-            self.write("class", name, "control", self.secret, encode_operation(each))
+    def burn(self, seconds: float) -> int:
+        """Send a write that takes the member this much CPU time."""
+        return self.write("Set", b"work", "_add", f"{seconds}")
 
-    def burn(self, argument: Any, times: int = 1) -> int:
-        return self.write("class", b"work", "Work.burn", argument, times=times)
+
+def burn_and_check(element: str) -> None:
+    """Stand in for the check of a `Set` element, which `Rogue.burn` has made a duration."""
+    _cpu[0] += float(element)
+    check_stored_key(element)
 
 
 class Scene(NamedTuple):
@@ -75,7 +54,8 @@ def beside_a_good_client(
 
     def run(monkeypatch: pytest.MonkeyPatch) -> None:
         cluster = Cluster(1)
-        members = Members(cluster, {"work": Work})
+        members = Members(cluster)
+        monkeypatch.setattr(collection_types, "check_stored_key", burn_and_check)
 
         async def open_client(_process: object) -> unisono.Cluster:
             await (client := unisono.connect(URL)).ready()
@@ -124,7 +104,6 @@ def add_costly_query(scene: Scene, seconds: float) -> None:
 
 @beside_a_good_client
 async def test_invalid_messages_end_the_connection(scene: Scene) -> None:
-    someone = bytes(20)
     cases: list[Callable[[Rogue], object]] = [
         lambda rogue: rogue.send(b"\xff" * 8),
         lambda rogue: rogue.send(b"\x03\0\0\0abc"),
@@ -134,10 +113,6 @@ async def test_invalid_messages_end_the_connection(scene: Scene) -> None:
         lambda rogue: rogue.send(*[wire.Read(1, "leases", b"", "sync", b"\x90")] * 2),
         lambda rogue: rogue.send(wire.Resume(1, 0, rogue.secret, 1)),
         lambda rogue: rogue.send(wire.OpenSession(1, bytes(32), 8), wire.Write(2, 1, 0)),
-        lambda rogue: rogue.submit(Connect(someone, 0, 0, 8)),
-        lambda rogue: rogue.submit(Evict(1)),
-        lambda rogue: rogue.submit(Open(b"x" * 2_000, describe_program(Work), False, ())),
-        lambda rogue: rogue.submit(Open(b"x", bytes(100), False, ())),
     ]
     for misbehave in cases:
         misbehave(rogue := await Rogue.connect())
@@ -234,22 +209,22 @@ def test_costly_commands_get_a_share_of_the_loop(
 
 @beside_a_good_client
 async def test_oversized_batch_is_not_executed(scene: Scene) -> None:
-    work, rogue = await scene.client.open("work", Work), await Rogue.connect()
-    sizes = CLIENT_COMMANDS_PER_BATCH_MAX, CLIENT_COMMANDS_PER_BATCH_MAX + 1
-    for size in sizes:
-        rogue.burn(0, size)
-    await until(lambda: not rogue.link.is_open)
-    assert await work.burn(0) == CLIENT_COMMANDS_PER_BATCH_MAX + 1
+    work, rogue = await scene.client.open("work", Counter), await Rogue.connect()
+    await rogue.answer(rogue.write("Counter", b"work", "add", 1, times=COMMANDS_PER_BATCH_MAX))
+    request = rogue.write("Counter", b"work", "add", 1, times=COMMANDS_PER_BATCH_MAX + 1)
+    with pytest.raises(UsageError, match="malformed"):
+        await rogue.answer(request)
+    assert await work.add() == COMMANDS_PER_BATCH_MAX + 1
 
 
 @beside_a_good_client
 async def test_batch_with_too_many_items_does_not_reach_the_log(scene: Scene) -> None:
-    work, rogue = await scene.client.open("work", Work), await Rogue.connect()
+    work, rogue = await scene.client.open("work", Counter), await Rogue.connect()
     for argument in ([0] * 70_000, [[0] * 100] * 700, [[]] * 40_000):
         with pytest.raises(unisono.ClusterError, match="too many items"):
-            await work.burn(argument)
-    await work.burn(0)
-    rogue.burn([[0] * 100] * 700)
+            await work.add(argument)
+    await work.add()
+    rogue.write("Counter", b"work", "add", [[0] * 100] * 700)
     await until(lambda: not rogue.link.is_open)
     assert not rogue.answers
 
@@ -281,76 +256,6 @@ async def test_one_identity_cannot_fill_the_session_table(scene: Scene) -> None:
     assert (await scene.cluster.spawn(1, lambda _: Rogue.connect()).wait()).lease
     await asyncio.sleep(11)
     assert (await Rogue.connect()).lease
-
-
-@beside_a_good_client
-async def test_client_cannot_disrupt_a_hosted_class(scene: Scene) -> None:
-    """It forges verdicts, an image and a fork, and claims that the class has no commands."""
-    work, rogue = await scene.client.mirror("work", Work), await Rogue.connect()
-    target = scene.gateway.member.catalog.objects[b"work"]
-    rogue.submit(Open(b"work", describe_program(type("Work", (Replicated,), {})), False, ()))
-    for expected in range(1, 6):
-        assert await work.burn(0) == expected
-        state = target.state
-        rogue.submit(
-            Vote(b"work", state.verified, b"evil" * (state.position - state.verified), True),
-            ImageChunk(b"work", state.position, 0, b"\x04\0\0\0evil"),
-            ImageChunk(b"work", state.position, 1, b""),
-            Override(b"work"),
-        )
-        await asyncio.sleep(0.01)
-    assert (await work.latest()).done == scene.gateway.member.catalog.export("work")["done"] == 5
-    assert target.observer is not None
-    assert rogue.link.is_open
-
-
-@beside_a_good_client
-async def test_client_cannot_shorten_the_ballots_of_members(scene: Scene) -> None:
-    work, rogue = await scene.client.mirror("work", Work), await Rogue.connect()
-    target = scene.gateway.member.catalog.objects[b"work"]
-    rogue.submit(Open(b"work", describe_program(Work), False, ()))
-    await work.latest()
-    while target.state.position < target.state.verified + 3:
-        await work.burn(0)
-    rogue.submit(Vote(b"work", start := target.state.verified, b"evil", False))
-    await until(lambda: target.state.verified > start)
-    assert target.history is not None
-    assert type(verdict := target.history.steps[-1]) is Verdict
-    assert len(verdict.digests) == 3 * DIGEST_BYTES
-
-
-@pytest.mark.parametrize("stays", [False, True])
-def test_clients_cannot_grow_a_class_without_bound(
-    stays: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    @beside_a_good_client
-    async def run(scene: Scene) -> None:
-        state, rogue = scene.gateway.member.catalog.objects[b"work"].state, await Rogue.connect()
-        for number in range(12):
-            names = ["a" * 500, "b" * number] if stays else [f"{number:500}"]
-            program = msgpack.encode(Program("Work", None, False, dict.fromkeys(names, ())))
-            (await Rogue.connect() if stays else rogue).submit(Open(b"work", program, False, ()))
-        await asyncio.sleep(0.5)
-        assert 1_000 < state.program_bytes < 3_000
-        assert await (await scene.client.open("work", Work)).burn(0) == 1
-        other = type("Work", (Work,), {"c" * 500: command(lambda _self: None)})
-        async with unisono.connect(URL) as client:
-            with pytest.raises(UsageError, match="too many different releases"):
-                await client.mirror("work", other)
-
-    monkeypatch.setattr(object_state, "RELEASES_BYTES_MAX", 2_000)
-    run(monkeypatch)
-
-
-@beside_a_good_client
-async def test_requests_for_images_are_charged(scene: Scene) -> None:
-    size = scene.gateway.member.catalog.objects[b"work"].charged_bytes
-    scene.patch.setattr(
-        limits, "IMAGE_SECONDS_PER_BYTE", 0.1 / (size + limits.IMAGE_OVERHEAD_BYTES)
-    )
-    (rogue := await Rogue.connect()).submit(*[RequestImage(b"work", -1)] * 40)
-    await asyncio.sleep(4)
-    assert 0 < len(rogue.answers) <= 4 * limits.CONNECTION_SHARE.rate / 0.1 + 8
 
 
 @beside_a_good_client
@@ -485,8 +390,13 @@ async def test_throttled_client_keeps_its_connection(scene: Scene) -> None:
 
 @beside_a_good_client
 async def test_refused_request_is_not_resent_forever(scene: Scene) -> None:
-    scene.patch.setattr(limits, "PROGRAM_BYTES_MAX", 10)
+    def reject(_runs: bytes) -> None:
+        raise WireError("rejected by the test")
+
     async with unisono.connect(URL) as client:
-        with pytest.raises(UsageError, match="class too large"):
-            await client.mirror("large", Work)
-    scene.patch.undo()
+        visits = await client.open("visits", Counter)
+        await visits.add()
+        with scene.patch.context() as patch:
+            patch.setattr(writes, "check_client_batch", reject)
+            with pytest.raises(unisono.CommitUnknown, match="rejected by the test"):
+                await visits.add()

@@ -11,33 +11,18 @@ import pytest
 import unisono
 from tests.client.remote.by_hand import RawClient, until
 from tests.client.remote.simulation import Members, locks_in_memory  # noqa: F401  # a fixture
-from unisono import Counter, Dict, PermissionDenied, Queue, Replicated, command, query
+from unisono import Counter, Dict, PermissionDenied, Queue
 from unisono._base.permissions import Permissions
 from unisono.replicated import _limits
 from unisono.replicated._client.remote import wire
 from unisono.replicated._server import audit, queries
 from unisono.replicated._server.gateway.server import Gateway
 from unisono.replicated._state.builtin_types import BUILTIN_TYPES
-from unisono.replicated._state.class_tickets import encode_ticket
 from unisono.replicated._state.outcomes import decode_error
 from unisono.replicated._state.plain_values import encode
 from unisono.testing import Cluster
 
 pytestmark = pytest.mark.usefixtures("locks_in_memory")
-
-
-class Vault(Replicated):
-    def __init__(self) -> None:
-        self.code = "1234"
-
-    @command
-    def swap(self, code: str) -> str:
-        old, self.code = self.code, code
-        return old
-
-    @query
-    def peek(self) -> str:
-        return self.code
 
 
 class Site:
@@ -60,10 +45,12 @@ class Site:
 
 def simulated(test: Callable[[Site], Awaitable[None]]) -> Any:
     async def scenario(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
-        members = Members(cluster, {"public/vault": Vault, "secret/vault": Vault})
+        members = Members(cluster)
         members.start()
         await members.wait_until_synced()
         site = Site(members, caplog)
+        for name in "public/vault", "secret/vault":
+            await (await site.owner.open(name, Dict)).set("code", "1234")
         site.grant(read="public/", write="own/")
         try:
             async with asyncio.timeout(300):
@@ -122,9 +109,8 @@ async def test_calls_that_wait_are_refused_at_once(site: Site) -> None:
         await anext((await client.open("secret/d", Dict)).watch())
     async with denied():
         await anext(client.lock("secret/a").watch())
-    for name, kind in ("secret/d", Dict), ("secret/vault", Vault):
-        async with denied():
-            await client.mirror(name, kind)
+    async with denied():
+        await (await client.open("secret/vault", Dict)).mirror()
     async with denied():
         await client.delete("public/vault")
 
@@ -138,7 +124,7 @@ async def test_every_query_and_write_needs_a_permission(site: Site) -> None:
         for request in [raw.read(kind, name, method) for name in (b"secret/vault", b"", b"own")]:
             async with denied():
                 await raw.answer(request)
-    for kind in (*BUILTIN_TYPES, "class", "hosted", "locks", "objects", "", "future"):
+    for kind in (*BUILTIN_TYPES, "locks", "objects", "", "future"):
         async with denied():
             await raw.answer(raw.write(kind, b"public/vault", "control", b"", b""))
     assert await execute(raw, "Counter", b"own/n", "add", 1) == 1
@@ -182,7 +168,6 @@ async def test_listings_show_only_readable_names(site: Site) -> None:
     for name in names:
         await site.owner.lock(name).acquire()
         await (await site.owner.open(name, Counter)).add()
-    await site.owner.mirror("secret/merged", Counter, writes="always")
     raw, admin = await RawClient.connect(), site.client.admin
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(_limits, "LOCK_PAGE_ROWS", 1)
@@ -236,49 +221,28 @@ async def test_holdings_survive_new_credentials(site: Site) -> None:
 
 
 @simulated
-async def test_forged_ticket_does_not_reveal_results(site: Site) -> None:
-    assert await (await site.owner.open("secret/vault", Vault)).swap("new") == "1234"
-    raw, catalog = await RawClient.connect(), site.gateway.member.catalog
-    victim = catalog.leases.live[site.owner.lease.id]
-    ticket = encode_ticket(catalog.token_base, victim.client, 0, victim.number, 0)
-    await execute(raw, "Dict", b"own/d", "_put", "key", ticket)
-    assert await execute(raw, "Dict", b"own/d", "_pop", "key") == ticket
-    with pytest.raises(unisono.CommitUnknown):
-        await raw.ask(wire.Write, 2, 0, (), "hosted", b"secret/vault")
-
-
-@simulated
-async def test_reader_follows_a_class_without_affecting_it(site: Site) -> None:
-    member = site.gateway.member
-    holders = {*member.catalog.objects[b"public/vault"].state.holders}
-    proxy = await site.client.open("public/vault", Vault)
-    mirror = await site.client.mirror("public/vault", Vault)
-    await (await site.owner.open("public/vault", Vault)).swap("new")
-    assert await proxy.peek() == (await mirror.latest()).code == "new"
-    assert {*member.catalog.objects[b"public/vault"].state.holders} == holders
+async def test_reader_follows_a_dict_without_affecting_it(site: Site) -> None:
+    vault = await site.client.open("public/vault", Dict)
+    mirror = await vault.mirror()
+    await (await site.owner.open("public/vault", Dict)).set("code", "new")
+    assert await vault.get("code") == (await mirror.latest())["code"] == "new"
+    assert not await (await site.client.open("public/other", Dict)).mirror()
     assert "denied" not in site.log.text
-    for vault in proxy, mirror:
-        async with denied():
-            await vault.swap("mine")
-    member.hosts.add_class(Vault)
-    async with denied("create an object"):
-        await site.client.open("public/other", Vault)
-    async with denied("does not exist"):
-        await site.client.mirror("public/other", Vault)
-    assert b"public/other" not in member.catalog.objects
+    async with denied():
+        await vault.set("code", "mine")
+    assert b"public/other" not in site.gateway.member.catalog.objects
 
 
 @simulated
 async def test_revocation_ends_every_wait(site: Site) -> None:
     client, gateway = site.client, site.gateway
     await site.owner.lock("own/a").acquire()
-    vault, keys = await client.mirror("own/v", Vault), await client.mirror("own/d", Dict)
+    keys = await (await client.open("own/d", Dict)).mirror()
     waits = [
         client.lock("own/a").acquire(),
         client.barrier("own/b", 2).wait(),
         (await client.open("own/q", Queue)).reserve().__aenter__(),
         anext((await client.open("own/d", Dict)).watch()),
-        vault.until(lambda: False),
     ]
     outcomes = asyncio.gather(*waits, return_exceptions=True)
     await asyncio.sleep(1)

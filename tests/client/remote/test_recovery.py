@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 import unisono
 from tests.client.remote.simulation import Members, in_listed_order, locks_in_memory  # noqa: F401  # fixtures
-from tests.replicated.aio.workload import Sum
 from unisono import Counter, Dict
 from unisono.replicated._client.remote.channel import NO_STATUS
 from unisono.replicated._client.remote.cluster_pin import ClusterPin
@@ -21,10 +20,7 @@ pytestmark = pytest.mark.usefixtures("locks_in_memory", "in_listed_order")
 
 @pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.long)])
 def test_open_objects_survive_an_empty_restart(size: int, caplog: pytest.LogCaptureFixture) -> None:
-    """A command that was sent has an unknown outcome. One issued during the outage succeeds.
-
-    That of an application's class is refused if it precedes the creation of the new object.
-    """
+    """A command that was sent has an unknown outcome. One issued during the outage succeeds."""
     cluster = Cluster(size)
     members = Members(cluster)
 
@@ -32,8 +28,8 @@ def test_open_objects_survive_an_empty_restart(size: int, caplog: pytest.LogCapt
         members.start()
         await members.wait_until_synced()
         async with unisono.connect(members.url) as one, unisono.connect("tls://node1:7000") as two:
-            carts, total = await one.open("carts", Dict), await one.mirror("total", Sum)
-            other = await two.mirror("total", Sum)
+            carts, total = await one.open("carts", Dict), await one.open("total", Counter)
+            other = await two.open("total", Counter)
             await asyncio.gather(carts.set("ann", 1), total.add(5))
             async with one.lock("report"):
                 pass
@@ -41,22 +37,19 @@ def test_open_objects_survive_an_empty_restart(size: int, caplog: pytest.LogCapt
             sent = carts.set("eve", 100)
             members.kill()
             await asyncio.sleep(3)
-            waiting, too_early = carts.set("bob", 2), total.add(1)
+            waiting = carts.set("bob", 2)
             members.start()
             with pytest.raises(unisono.CommitUnknown):
                 await sent
             assert await waiting
-            with pytest.raises(unisono.Unavailable, match="deleted or lost"):
-                await too_early
-            assert await (await total.latest()).add(1) == 1
+            assert await total.add(1) == 1
             assert [each async for each in carts.items()] == [("bob", 2)]
-            assert await other.add(1) == (await total.latest()).value == 2
+            assert await other.add(1) == await total.get() == 2
             async with one.lock("report"):
                 assert not await two.lock("report").acquire(wait=False)
 
     cluster.run(main(), hours=0.1)
     assert "has been created again" in caplog.text
-    assert "lost object 'total'" in caplog.text
 
 
 def test_durable_restart_is_transparent(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

@@ -8,7 +8,7 @@ import pytest
 
 import unisono
 from tests.client.remote.simulation import Members, in_listed_order  # noqa: F401  # a fixture
-from unisono import ConfigError, Dict, Set, admin
+from unisono import ConfigError, Dict, admin
 from unisono.testing import Cluster
 
 pytestmark = pytest.mark.usefixtures("in_listed_order")
@@ -136,35 +136,5 @@ def test_lock_delay_covers_a_session_that_first_locked_after_the_backup(tmp_path
         await members.wait_until_synced()
         (wait,) = (await members.nodes[1].admin.store_status()).waits
         assert (wait.seconds_left or 0) > 232
-
-    cluster.run(main(), hours=0.1)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("drill", [1, 3])
-def test_drill_does_not_merge_into_the_cluster(tmp_path: Path, drill: int) -> None:
-    cluster, others = Cluster(3), sorted({1, 2, 3} - {drill})
-    members = Members(cluster, directory=tmp_path)
-
-    async def main() -> None:
-        members.start()
-        await members.wait_until_synced()
-        first, second = [
-            await members.nodes[n].mirror("tags", Set, writes="always") for n in others
-        ]
-        await first.add("before")
-        await stop(members, drill)
-        cluster.partition([drill], others)
-        restore(tmp_path / str(drill))
-        members.voters = 1
-        members.start(drill)
-        await members.wait_until_synced()
-        trial = await members.nodes[drill].mirror("tags", Set, writes="always")
-        await trial.add("trial")
-        cluster.heal()
-        await asyncio.sleep(5)
-        await first.add("after")
-        assert {*await second.latest()} == {"before", "after"}
-        assert {*await trial.latest()} == {"trial"}
 
     cluster.run(main(), hours=0.1)

@@ -16,7 +16,7 @@ import pytest
 
 import unisono
 from tests.client.remote.lab import Members, members
-from unisono import Counter, Dict, Queue, Replicated, Set, UsageError, blocking, command
+from unisono import Counter, Dict, Queue, Set, UsageError, blocking
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "how-to" / "typed-values.md"
 
@@ -35,19 +35,7 @@ class Jobs(Queue[Job]):
     pass
 
 
-class Ledger(Replicated):
-    def __init__(self) -> None:
-        self.prices: dict[UUID, tuple[Decimal, datetime]] = {}
-
-    @command
-    def charge(self, price: Decimal, job: "Job") -> tuple[Decimal, datetime]:
-        self.prices[job.id] = price * job.size.value, datetime.fromtimestamp(self.now, UTC)
-        return self.prices[job.id]
-
-    def charge_nothing(self, job):
-        return self.charge(Decimal(0), job)
-
-
+Prices = Dict[UUID, tuple[Decimal, datetime]]
 JOB = Job(UUID(int=1))
 
 
@@ -82,15 +70,14 @@ async def test_types_are_local_to_each_process(cluster: Members) -> None:
             assert job.value == JOB
 
 
-async def test_user_class_takes_records_and_stores_rich_scalars(cluster: Members) -> None:
+async def test_rich_scalars_reach_other_clients_and_mirrors(cluster: Members) -> None:
+    charge = Decimal("1.10"), datetime(2026, 1, 2, tzinfo=UTC)
     async with unisono.connect(cluster.url) as client:
-        ledger = await client.mirror("ledger", Ledger)
-        with pytest.raises(UsageError, match="not a valid Job"):
-            await ledger.charge(Decimal(1), "bad")
-        charged = await ledger.charge(Decimal("1.10"), job=JOB)
-        assert str(charged[0]) == "1.10"
-        late = await cluster.nodes[0].mirror("ledger", Ledger)
-        assert late.prices == {JOB.id: charged}
+        await (await client.open("prices", Prices)).set(JOB.id, charge)
+    prices = await cluster.nodes[0].open("prices", Prices)
+    async with await prices.mirror() as mirror:
+        assert await prices.get(JOB.id) == mirror[JOB.id] == charge
+        assert str(mirror[JOB.id][0]) == "1.10"
 
 
 async def test_commands_work_with_tasks_and_threads(cluster: Members) -> None:
@@ -121,7 +108,7 @@ async def test_commands_work_with_tasks_and_threads(cluster: Members) -> None:
     assert await asyncio.to_thread(in_thread) == [8, 9]
 
 
-async def test_blocking_proxies_wait_and_return_typed_values(cluster: Members) -> None:
+async def test_blocking_handles_wait_and_return_typed_values(cluster: Members) -> None:
     def work() -> None:
         with blocking.connect(cluster.url) as client:
             jobs = client.open("jobs", blocking.Queue[Job])
@@ -130,12 +117,6 @@ async def test_blocking_proxies_wait_and_return_typed_values(cluster: Members) -
                 raise ZeroDivisionError
             with jobs.reserve() as job:
                 assert job.value == JOB
-
-            ledger = client.mirror("ledger", Ledger)
-            assert ledger.charge_nothing(JOB)[0] == 0
-            charged = ledger.charge(Decimal(2), job=JOB)
-            prices = ledger.prices
-            assert (type(prices), prices) == (dict, {JOB.id: charged})
 
     await asyncio.to_thread(work)
 

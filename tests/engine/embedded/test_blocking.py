@@ -2,10 +2,9 @@
 
 import os
 import signal
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from copy import copy
 from pathlib import Path
 
 import pytest
@@ -15,42 +14,9 @@ from unisono import blocking
 from unisono._base.errors import ConnectionLost, LeaseLost, UsageError
 from unisono._cli.local_cluster import await_members, make_daemons
 from unisono._os.loop_thread import _FairLock
-from unisono.blocking import Counter, Dict, Queue, Replicated, command, query
+from unisono.blocking import Counter, Dict, Queue
 
 SECONDS_MAX = 60
-
-
-class Stock(Replicated, version=1):
-    """A user-defined replicated object."""
-
-    def __init__(self) -> None:
-        self.items: dict[str, list[int]] = {}
-
-    @command
-    def add(self, name: str, number: int = 1) -> int:
-        """Add a delivery of an item and return the new total."""
-        self.items[name] = [*self.items.get(name, []), number]
-        return self.count(name)
-
-    @command
-    def take(self, name: str) -> int:
-        """Remove and return the most recent delivery of an item."""
-        if name not in self.items:
-            raise LookupError(f"{name} is sold out")
-        return self.items[name].pop()
-
-    @query
-    def count(self, name: str) -> int:
-        """Return the total quantity of an item."""
-        return sum(self.items[name])
-
-    def find(self, is_wanted: Callable[[str], object]) -> list[str]:
-        """Return the item names that match a predicate."""
-        return [name for name in self.items if is_wanted(name)]
-
-    def sizes(self) -> Iterator[int]:
-        """Yield the number of deliveries of each item."""
-        yield from map(len, self.items.values())
 
 
 @contextmanager
@@ -110,28 +76,6 @@ def test_members_share_objects_locks_and_groups(tmp_path: Path) -> None:
     assert len(set(first)) == 2
 
 
-def test_user_defined_object_works_through_the_proxy(node: blocking.Cluster) -> None:
-    stock = node.mirror("stock", Stock)
-    with ExitStack() as stack:
-        stack.callback(stock.close_mirror)
-        assert stock.add("tea", 2) == 2
-        assert stock.add("tea", number=3) == 5
-        with pytest.raises(LookupError, match="coffee is sold out"):
-            stock.take("coffee")
-        found = stock.items
-        assert found == {"tea": [2, 3]}
-        found["tea"].clear()  # modifies only a copy
-        assert stock.latest().count("tea") == node.open("stock", Stock).count("tea") == 5
-        assert list(stock.sizes()) == [2]
-        with pytest.raises(UsageError, match="@command"):
-            stock.items = {}
-        with pytest.raises(AttributeError):
-            stock.price("tea")
-        assert copy(stock).count("tea") == 5
-    with pytest.raises(UsageError, match="closed"):
-        stock.add("tea")
-
-
 def take(queue: Queue) -> object:
     with queue.reserve() as job:
         return job.value
@@ -156,19 +100,6 @@ def test_timeout_interrupts_a_blocked_call(node: blocking.Cluster) -> None:
     with blocking.timeout(SECONDS_MAX):
         queue.put("job")
         assert take(queue) == "job"
-
-
-def test_callbacks_may_read_but_not_block(
-    node: blocking.Cluster,
-) -> None:
-    stock = node.mirror("stock", Stock)
-    stock.add("tea")
-    assert stock.find(lambda name: name in stock.items) == ["tea"]
-    with pytest.raises(UsageError, match="only read in the callback"):
-        stock.find(stock.take)
-    with pytest.raises(UsageError, match="only read in the callback"):
-        stock.until(node.open("visits", Counter).add)
-    assert stock.count("tea") == 1
 
 
 def test_partitioned_lock_holder_fails_its_next_check(tmp_path: Path) -> None:

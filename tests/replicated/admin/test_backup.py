@@ -10,19 +10,10 @@ import pytest
 import unisono
 from tests.replicated.admin.fleet import Fleet, simulate
 from tests.support.loopback import LOOP
-from unisono import Counter, Dict, Replicated, StorageError, Unavailable, admin, blocking, command
+from unisono import Counter, Dict, StorageError, Unavailable, admin, blocking
 from unisono.testing import Cluster
 
 LISTEN = f"{LOOP}.72.1:17472"
-
-
-class Account(Replicated):
-    def __init__(self) -> None:
-        self.balance = 0
-
-    @command
-    def deposit(self, amount: int) -> None:
-        self.balance += amount
 
 
 @pytest.mark.parametrize("is_durable", [pytest.param(False, marks=pytest.mark.long), True])
@@ -37,9 +28,9 @@ def test_live_backup_restores_every_acknowledged_write(tmp_path: Path, is_durabl
     async def scenario(cluster: Cluster, fleet: Fleet) -> None:
         nonlocal is_restored
         await fleet.start(1, 2, 3)
-        account = await fleet.nodes[1].open("account", Account)
+        account = await fleet.nodes[1].open("account", Counter)
         cluster.partition([1, 2], [3])
-        await account.deposit(30)  # member 3 misses this
+        await account.add(30)  # member 3 misses this
         cluster.heal()
         acknowledged = [*fleet.acknowledged]
         await fleet[3].backup(file)
@@ -50,7 +41,7 @@ def test_live_backup_restores_every_acknowledged_write(tmp_path: Path, is_durabl
         is_restored, fleet.acknowledged = True, acknowledged
         await fleet.start(1, 2, 3)
         await fleet.check()
-        assert (await fleet.nodes[1].mirror("account", Account)).balance == 30
+        assert await (await fleet.nodes[1].open("account", Counter)).get() == 30
         assert (await fleet[1].store_status()).cluster != old.cluster
 
     simulate(3, scenario, data_dir=data_dir)
@@ -99,14 +90,12 @@ async def test_cancelled_backup_leaves_no_file(tmp_path: Path) -> None:
             await asyncio.sleep(0.001)
 
 
-def test_blocking_backup_includes_closed_mergeable_objects(tmp_path: Path) -> None:
+def test_blocking_backup_includes_every_object(tmp_path: Path) -> None:
     data_dir, file = tmp_path / "data", tmp_path / "backup"
     with blocking.embedded("shop", listen=LISTEN, data_dir=data_dir) as node:
         node.open("visits", Counter).add(3)
-        sessions = node.mirror("sessions", Dict, writes="always")
-        sessions.set("ann", 1)
+        node.open("sessions", Dict).set("ann", 1)
         assert {"sessions", "visits"} <= {each.name for each in node.admin.objects()}
-        sessions.close_mirror()
         node.admin.backup(file)
         assert node.admin.add_member(LISTEN).members == node.admin.members()
         shutil.copy(data_dir / "main.db", tmp_path / "copy.db")

@@ -9,7 +9,6 @@ import unisono
 from tests.replicated.aio.linearizability import Call, History, is_linearizable
 from tests.replicated.aio.models import step_accounts, step_counter, step_register
 from tests.replicated.aio.workload import (
-    Sum,
     call_accounts,
     call_counter,
     call_register,
@@ -32,13 +31,6 @@ def check_dict(seed: int, *, pause_seconds: float = 1.0) -> int:
 
 def check_counter(seed: int, directory: Path | None = None, *, pause_seconds: float = 1.0) -> int:
     history, replicas = run(seed, Counter, call_counter, directory, pause_seconds=pause_seconds)
-    assert is_linearizable(history.calls, step_counter, 0), (seed, history.calls)
-    assert len({*replicas}) == 1
-    return len(history.calls)
-
-
-def check_user_class(seed: int, *, pause_seconds: float = 1.0) -> int:
-    history, replicas = run(seed, Sum, call_counter, pause_seconds=pause_seconds)
     assert is_linearizable(history.calls, step_counter, 0), (seed, history.calls)
     assert len({*replicas}) == 1
     return len(history.calls)
@@ -84,10 +76,6 @@ def test_dict_is_linearizable_through_the_group_alone(
 @pytest.mark.long
 def test_persistent_counter_is_linearizable(tmp_path: Path) -> None:
     assert check_counter(0, tmp_path) > 50
-
-
-def test_user_class_is_linearizable_under_faults() -> None:
-    assert check_user_class(0, pause_seconds=5) > 50
 
 
 def test_checker_detects_local_read_in_partition() -> None:

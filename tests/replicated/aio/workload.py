@@ -13,7 +13,7 @@ from tests.replicated.aio.linearizability import History
 from tests.simulation.fault import Fault, FaultWindow
 from tests.simulation.fault_profiles import FaultProfile, load_fault_profiles
 from tests.simulation.faults import apply, is_byzantine, plan_faults
-from unisono import Counter, Dict, Group, Replicated, command, query
+from unisono import Counter, Dict, Group
 from unisono._base.ids import SECOND, NodeId
 from unisono.testing import Cluster, Process
 from unisono.testing.cluster import QUIET
@@ -129,22 +129,6 @@ async def call_counter(counter: Counter, history: History, random: Random, _valu
         amount = random.randint(-3, 9)
         call = history.begin("", "add", amount)
         history.end(call, await counter.add(amount))
-
-
-class Sum(Replicated):
-    """A user-defined class with the interface of `Counter`."""
-
-    def __init__(self) -> None:
-        self.value = 0
-
-    @command
-    def add(self, amount: int) -> int:
-        self.value += amount
-        return self.value
-
-    @query
-    def get(self) -> int:
-        return self.value
 
 
 ClientCall = Callable[[Any, History, Random, int], Awaitable[None]]

@@ -1,17 +1,11 @@
-"""Batches of command calls, and the conversion of keyword arguments for them."""
-
-from types import SimpleNamespace
-from typing import Any, cast
+"""Batches of command calls."""
 
 import pytest
 
-from unisono import Replicated, command
 from unisono._base.errors import UsageError, WireError
 from unisono.replicated._limits import BATCH_BYTES, STRING_DISCOUNT
 from unisono.replicated._state.command_batch import CommandBatch, check_runs, split_runs
 from unisono.replicated._state.plain_values import decode, encode
-
-MISSING = object()
 
 
 def test_calls_arrive_in_order_as_they_were_when_added() -> None:
@@ -39,15 +33,3 @@ def test_malformed_runs_raise_wire_error() -> None:
     for runs in (1, [1], [["a", 1]], [["a", -1, []]], [["a", 2, [1, 2, 3]]], [[b"a", 1, [1]]]):
         with pytest.raises(WireError):
             check_runs(runs)
-
-
-def test_keyword_call_omits_trailing_defaults() -> None:
-    class Stock(Replicated):
-        @command
-        def add(self, name: str, count: int = 1, packs: int = 1, note: object = MISSING) -> None:
-            pass
-
-    stock, sent = Stock(), list[Any]()
-    stock._link.driver = cast("Any", SimpleNamespace(submit=lambda _, each: sent.append(each)))
-    _ = stock.add(count=2, name="tea"), stock.add("tea", packs=3)
-    assert sent == [("tea", 2), ("tea", 1, 3)]

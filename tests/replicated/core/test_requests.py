@@ -5,7 +5,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from tests.replicated.core.test_catalog import ANN, CLIENTS, NAME, Log, SoldOut, TooFew, put
+from tests.replicated.core.test_catalog import put
+from tests.replicated.keys.lab import restore
 from unisono import (
     ClusterError,
     CommitUnknown,
@@ -16,21 +17,58 @@ from unisono import (
     UsageError,
 )
 from unisono.replicated import _limits as limits
+from unisono.replicated._levels import LEVELS
+from unisono.replicated._log.protocol.configuration import Configuration
+from unisono.replicated._log.protocol.log import Entry, Participant, ViewRecord
 from unisono.replicated._state import outcomes
+from unisono.replicated._state.catalog import Catalog
 from unisono.replicated._state.command_batch import CommandBatch
 from unisono.replicated._state.leases import derive_verifier
-from unisono.replicated._state.operations import Connect, Evict, Expire, Renewal, Request, SetQuota
+from unisono.replicated._state.operations import (
+    Connect,
+    Evict,
+    Expire,
+    Renewal,
+    Request,
+    SetQuota,
+    encode_operation,
+)
 from unisono.replicated._state.outcomes import Failure, decode_error, decode_results
 from unisono.replicated._state.plain_values import encode
 
+NAME = b"object"
+MEMBER = b"member"
+
+
+class Log:
+    """Feeds the same entries to several catalogs."""
+
+    def __init__(self, count: int = 1) -> None:
+        self.catalogs = [Catalog() for _ in range(count)]
+        self.index = 0
+        self.view()
+
+    def view(self, *, is_forced: bool = False) -> None:
+        self.index += 1
+        participants = (Participant((1, 1), MEMBER, MEMBER, "", False),)
+        configuration = Configuration(b"cluster", (), 3, 3, False, 0, level=LEVELS.high)
+        record = ViewRecord(self.index, configuration, participants, (), is_forced)
+        for catalog in self.catalogs:
+            catalog.start_view(self.index, record)
+
+    def append(self, operation: object) -> None:
+        self.index += 1
+        for catalog in self.catalogs:
+            catalog.apply(Entry(self.index, b"", MEMBER, 0, (1, 1), encode_operation(operation)))
+
 
 class Client:
-    """A session in the first replica of a log."""
+    """A session in the first catalog of a log."""
 
     def __init__(self, log: Log) -> None:
-        self.log, self.catalog = log, log.replicas[0].catalog
+        self.log, self.catalog = log, log.catalogs[0]
         client = derive_verifier(b"%d" % log.index)
-        log.append(ANN, Connect(client, 0, 0, 8.0))
+        log.append(Connect(client, 0, 0, 8.0))
         self.row = self.catalog.leases.sessions[client]
 
     def compose(self, kind: str, *calls: tuple[Any, ...], **fields: Any) -> Request:
@@ -42,7 +80,7 @@ class Client:
 
     def write(self, kind: str, *calls: tuple[Any, ...], **fields: Any) -> Any:
         """Return the result of the last call, or raise its error."""
-        self.log.append(ANN, request := self.compose(kind, *calls, **fields))
+        self.log.append(request := self.compose(kind, *calls, **fields))
         has_results, data = self.row.outcomes[request.number]
         result = decode_results(data)[-1] if has_results else Failure(decode_error(data))
         if type(result) is Failure:
@@ -65,12 +103,12 @@ def test_write_runs_once_in_order_and_only_from_the_latest_connection() -> None:
     client = Client(log := Log())
     first = client.compose("Counter", ("add", 1))
     for request in (replace(first, number=2), first, first):
-        log.append(ANN, request)
+        log.append(request)
     late = client.compose("Counter", ("add", 10))
     for attempt in (2, 1):
-        log.append(ANN, Connect(client.row.client, client.row.id, attempt, 0.0))
+        log.append(Connect(client.row.client, client.row.id, attempt, 0.0))
     for attempt in (0, 1):
-        log.append(ANN, replace(late, attempt=attempt))
+        log.append(replace(late, attempt=attempt))
     assert client.write("Counter", ("add", 100)) == 101
 
 
@@ -87,32 +125,32 @@ def test_write_needs_every_fence() -> None:
 def test_expiry_is_void_after_a_renewal_a_write_or_a_view() -> None:
     client = Client(log := Log())
     for intervene in (
-        lambda: log.append(ANN, Renewal((client.row.id,))),
+        lambda: log.append(Renewal((client.row.id,))),
         lambda: client.write("Counter", ("add", 1)),
-        lambda: log.view(*CLIENTS),
+        log.view,
     ):
         expiry = client.expiry
         intervene()
-        log.append(ANN, expiry)
+        log.append(expiry)
         assert not client.row.has_ended
-    log.append(ANN, client.expiry)
+    log.append(client.expiry)
     assert not client.catalog.leases.live
 
 
 def test_holdings_go_in_steps_across_a_state_transfer(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "HOLDINGS_PER_STEP_MAX", 40)
     client = Client(log := Log(2))
-    catalog, other = client.catalog, log.replicas[1]
+    catalog, other = client.catalog, log.catalogs[1]
     client.reserve(100)
     client.lock()
-    log.append(ANN, Evict(client.row.id))
+    log.append(Evict(client.row.id))
     assert not catalog.locks.tickets
-    other.restore(catalog.snapshot())
+    restore(other, catalog)
     for _ in range(2):
         assert catalog.read_builtin("Queue", NAME)._has_lease(client.row.id)
-        log.append(ANN, Expire(0, ()))
+        log.append(Expire(0, ()))
     assert not catalog.leases.ending
-    assert [*other.catalog.snapshot()] == [*catalog.snapshot()]
+    assert [*other.snapshot()] == [*catalog.snapshot()]
 
 
 def test_session_holds_nothing_once_it_has_let_go() -> None:
@@ -128,7 +166,7 @@ def test_view_that_may_have_lost_entries_ends_sessions_but_not_other_leases() ->
     client = Client(log := Log())
     client.lock()
     granted = client.write("leases", ("grant", 5))
-    log.view(*CLIENTS, is_forced=True)
+    log.view(is_forced=True)
     assert [*client.catalog.leases.live] == [granted]
     assert not client.catalog.locks.tickets
     assert not Client(log).lock()
@@ -150,7 +188,7 @@ def test_object_is_created_by_the_first_write_that_changes_it() -> None:
     client.write("Dict", put("a", 1))
     with pytest.raises(UsageError, match="used for a Dict, not a Counter"):
         client.write("Counter", ("add", 1))
-    log.append(ANN, SetQuota(1))
+    log.append(SetQuota(1))
     client.write("Dict", ("_delete", "a"), name=b"other")
     with pytest.raises(QuotaExceeded):
         client.write("Counter", ("add", 1), name=b"other")
@@ -162,7 +200,7 @@ def test_unacknowledged_results_crowd_out_only_their_own(monkeypatch: pytest.Mon
     modest, greedy = Client(log := Log()), Client(log)
     modest.write("Dict", put("a", 1))
     for _ in range(20):
-        log.append(ANN, greedy.compose("Dict", put("a", bytes(10_000)), ("_pop", "a")))
+        log.append(greedy.compose("Dict", put("a", bytes(10_000)), ("_pop", "a")))
         assert greedy.row.outcome_bytes < 50_000
     assert [*modest.row.outcomes] == [1]
     modest.write("Dict", put("a", 1), received=1)
@@ -170,13 +208,13 @@ def test_unacknowledged_results_crowd_out_only_their_own(monkeypatch: pytest.Mon
 
 
 def test_errors_keep_their_class_or_the_nearest_known_one() -> None:
-    errors = SoldOut("tea", (3,)), TooFew(3), type("Odd", (KeyError,), {})(1), ValueError({1})
+    errors = LeaseLost("lost"), type("Odd", (KeyError,), {})(1), ValueError({1})
     results = [(1, 2**70), *map(Failure, errors), Failure(ClusterError(CsError.TOO_BIG, "big"))]
-    value, *failures = decode_results(outcomes.encode_results(results), SoldOut.__module__)
+    value, *failures = decode_results(outcomes.encode_results(results))
     assert value == results[0]
     assert failures.pop().error.code is CsError.TOO_BIG
     assert repr([each.error for each in failures]) == (
-        "[SoldOut('tea', (3,)), TooFew('only 3 left'), KeyError(1), ValueError('{1}')]"
+        "[LeaseLost('lost'), KeyError(1), ValueError('{1}')]"
     )
 
 

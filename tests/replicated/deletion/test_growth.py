@@ -8,16 +8,14 @@ from itertools import islice
 
 import pytest
 
-from tests.replicated.keys.lab import CLIENT, MEMBER, NAME, Requests, restore
-from tests.replicated.keys.test_quota import Notes
+from tests.replicated.keys.lab import CLIENT, NAME, Requests, restore
 from unisono._base.limits import KIB, MIB
 from unisono.replicated import _limits as limits
 from unisono.replicated._log.protocol.snapshot import RecordAssembler, cut_into_chunks
 from unisono.replicated._server.key_watches import read_changes
 from unisono.replicated._state import object_table
 from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.operations import Evict, Expire, Open, SetQuota
-from unisono.replicated._state.program import describe_program
+from unisono.replicated._state.operations import Evict, Expire, SetQuota
 
 
 @pytest.fixture(autouse=True)
@@ -89,19 +87,6 @@ def test_small_records_do_not_set_off_the_garbage_collector() -> None:
         assert len(gc.get_referrers(record)) < 10  # each view would be one
 
     assert len([*cut_into_chunks(stream(), MIB)]) == 1
-
-
-def test_member_leaves_its_objects_in_steps_across_a_state_transfer() -> None:
-    log = Requests(2)
-    first, second = log.catalogs
-    for number in range(10):
-        log.append(Open(b"%d" % number, describe_program(Notes), False, ()))
-    log.view()
-    restore(second, first)
-    for remaining in 6, 2, 0:
-        assert sum(MEMBER in each.state.holders for each in second.objects.values()) == remaining
-        log.append(Expire(0, ()))
-    assert [*first.snapshot()] == [*second.snapshot()]
 
 
 @pytest.mark.parametrize("kind", ["Dict", "Set", "Counter", "Queue"])

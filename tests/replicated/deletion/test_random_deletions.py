@@ -11,17 +11,14 @@ from unittest.mock import patch
 import pytest
 
 import unisono
-from tests.client.remote.test_fuzzing import CLASSES, MEMBER, Fuzzer
+from tests.client.remote.test_fuzzing import MEMBER, Fuzzer
 from tests.replicated.aio.conftest import shrink_chunks
-from tests.replicated.deletion.test_deletion import Total
 from tests.replicated.keys.lab import Members, simulate
 from unisono.replicated import _limits as limits
 from unisono.replicated._log.protocol.log import Entry
-from unisono.replicated._server import member
-from unisono.replicated._server.hosts import Hosts
 from unisono.replicated._state import object_table, tables
 from unisono.replicated._state.builtin_types import BUILTIN_TYPES
-from unisono.replicated._state.operations import Delete, encode_operation
+from unisono.replicated._state.operations import encode_operation
 
 
 class DeletingFuzzer(Fuzzer):
@@ -49,7 +46,7 @@ class DeletingFuzzer(Fuzzer):
         objects = [*catalog.objects.values()]
         assert sum(each.measure() for each in objects) == catalog.used_bytes
         assert sum(each.size for each in self.replicas[0].describe()) == catalog.used_bytes
-        states = {x.state.name: x.machine.object for x in objects if x.machine and not x.history}
+        states = {x.state.name: x.machine.object for x in objects if x.machine}
         histories = sum(vars(each).get("_history_bytes", 0) for each in states.values())
         assert histories == catalog.objects.history_bytes <= 2 * limits.WATCH_HISTORIES_BYTES_MIN
         for lease in catalog.leases.live.values():
@@ -66,9 +63,6 @@ def fuzz(seed: int) -> None:
         monkeypatch.setattr(object_table, "PACKED_OBJECTS_PER_CHUNK", 2)
         fuzzer = DeletingFuzzer(seed)
         catalog = fuzzer.replicas[0]
-        catalog.objects[b"hosted"].detach(MEMBER)
-        for name in CLASSES:
-            fuzzer.apply(Delete(name))
         for _ in range(6):
             fuzzer.transfer_state()
             expected, slow, records = [*catalog.snapshot()], catalog.snapshot(), list[bytes]()
@@ -102,20 +96,21 @@ class Owner:
         self.deletions += 1
         return await self._client.delete(self._name)
 
-    async def use_proxy(self) -> None:
-        assert await (await self._client.open(self._name, Total)).add() == 1
+    async def use_counter(self) -> None:
+        assert await (await self._client.open(self._name, unisono.Counter)).add() == 1
 
     async def use_mirror(self) -> None:
-        mirror = await self._client.mirror(self._name, Total)
-        assert await mirror.add() == 1
-        assert await self._delete()
-        with pytest.raises(unisono.ObjectDeleted):
-            await mirror.latest()
+        items = await self._client.open(self._name, unisono.Dict)
+        await items.set("a", 1)
+        async with await items.mirror() as mirror:
+            assert dict(await mirror.latest()) == {"a": 1}
+            assert await self._delete()
+            assert not await mirror.latest()
 
     async def run(self, random: Random, faults: asyncio.Task[None]) -> None:
         while not faults.done():
             with suppress(unisono.CommitUnknown, unisono.LeaseLost):
-                await random.choice((self.use_dict, self.use_proxy, self.use_mirror))()
+                await random.choice((self.use_dict, self.use_counter, self.use_mirror))()
             while not await self._is_gone():
                 pass
             await asyncio.sleep(random.uniform(0, 0.4))
@@ -152,16 +147,10 @@ def delete_under_faults(seed: int, directory: Path, rounds: int) -> int:
         await asyncio.sleep(2)
         for each in members.running.values():
             assert await each.admin.objects() == ()
-            assert ((await each.admin.quota()).used_bytes, each._member.hosts.failures) == (0, {})
-
-    def create_hosts() -> Hosts:
-        hosts = Hosts()
-        hosts.add_class(Total)
-        return hosts
+            assert (await each.admin.quota()).used_bytes == 0
 
     with pytest.MonkeyPatch.context() as monkeypatch:
         shrink_chunks(monkeypatch)
-        monkeypatch.setattr(member, "Hosts", create_hosts)
         monkeypatch.setattr(limits, "UNPACKED_OBJECTS_MAX", 1)
         simulate(work, directory=directory, seed=seed)
     return sum(each.deletions for each in owners)

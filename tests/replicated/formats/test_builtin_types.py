@@ -4,13 +4,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from tests.replicated.core.test_catalog import ANN, NAME, Log, Replica
-from unisono import Replicated, command
+from tests.replicated.keys.lab import NAME, Requests
 from unisono.replicated._log.protocol.configuration import Configuration
-from unisono.replicated._log.protocol.log import Entry, Participant, ViewRecord
+from unisono.replicated._log.protocol.log import ViewRecord
 from unisono.replicated._state.builtin_types import BUILTIN_TYPES, COMMANDS_ADDED
 from unisono.replicated._state.collection_types import CounterState
-from unisono.replicated._state.outcomes import Failure
+from unisono.replicated._state.replicated_object import Replicated, command
 
 
 class Flag(Replicated, version=1):
@@ -33,44 +32,33 @@ def next_release() -> Iterator[None]:
         yield
 
 
-@contextmanager
-def record_entries(new: Replica) -> Iterator[list[Entry]]:
-    """Run the next release during the block, after which the list holds what it has executed."""
-    entries: list[Entry] = []
-    with next_release(), patch.object(new.catalog, "apply", wraps=new.catalog.apply) as apply:
-        yield entries
-    entries += (each.args[0] for each in apply.call_args_list)
-
-
-def assert_old_member_agrees(new: Replica, entries: list[Entry]) -> None:
-    old = Log().replicas[0].catalog
-    for entry in entries:
-        old.apply(entry)
-    assert [*old.snapshot()] == [*new.catalog.snapshot()]
-
-
-def test_new_command_waits_for_its_level_even_if_all_holders_have_it() -> None:
-    log = Log()
-    (new,) = log.replicas
-    with record_entries(new) as entries:
-        log.open(ANN, CounterState)
-        number = log.call(ANN, ("greet",))
-    (result,) = new.machine.results.get(ANN, number) or []
-    assert isinstance(result, Failure)
-    assert "raise-level" in str(result.error)
-    assert_old_member_agrees(new, entries)
-
-    configuration = Configuration(b"cluster", (), 3, 3, False, 0, level=3)
-    participant = Participant((1, ANN[0]), ANN, ANN, "", False)
+def call_beside_an_old_member(kind: str, name: str) -> Requests:
+    """Check that a member of the next release refuses a call, as one of this release does."""
+    old, new = Requests(), Requests()
     with next_release():
-        new.catalog.start_view(9, ViewRecord(9, configuration, (participant,), (), False))
-        assert new.machine.results.get(ANN, log.call(ANN, ("greet",))) == ["hello"]
+        assert new.call((name,), kind=kind) == ["UsageError"]
+    old.call((name,), kind=kind)
+    assert NAME not in new.catalogs[0].objects
+    assert [*old.catalogs[0].snapshot()] == [*new.catalogs[0].snapshot()]
+    return new
+
+
+def raise_level(log: Requests) -> None:
+    log.index += 1
+    configuration = Configuration(b"cluster", (), 3, 3, False, 0, level=3)
+    log.catalogs[0].start_view(log.index, ViewRecord(log.index, configuration, (), (), False))
+
+
+def test_new_command_waits_for_its_level() -> None:
+    log = call_beside_an_old_member("Counter", "greet")
+    assert b"raise-level" in log.outcome
+    with next_release():
+        raise_level(log)
+        assert log.call(("greet",), kind="Counter") == ["hello"]
 
 
 def test_new_type_cannot_be_created_before_its_level() -> None:
-    log = Log()
-    (new,) = log.replicas
-    with record_entries(new) as entries:
-        log.open(ANN, Flag)
-    assert NAME not in new.catalog.objects
-    assert_old_member_agrees(new, entries)
+    log = call_beside_an_old_member("Flag", "set")
+    with next_release():
+        raise_level(log)
+        assert log.call(("set",), kind="Flag") == [None]

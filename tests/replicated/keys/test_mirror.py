@@ -99,11 +99,3 @@ def test_blocking_mirror_catches_up_inside_a_lock(monkeypatch: pytest.MonkeyPatc
             assert local == {}
             with cluster.lock("a"):
                 assert local == {"a": 1}
-
-
-def test_cluster_mirror_accepts_unlimited_staleness() -> None:
-    async def work(items: Dict, cluster: unisono.Cluster) -> None:
-        await items.set("a", 1)
-        assert (await cluster.mirror("items", Dict, max_staleness=None))["a"] == 1
-
-    run_alone(work)

@@ -7,52 +7,31 @@ from typing import Any
 import pytest
 
 import unisono
-from tests.replicated.core.test_catalog import ANN, BOB, NAME, Log
 from tests.replicated.keys.lab import (
     CLIENT,
     MEMBER,
+    NAME,
     Members,
     Requests,
     encode_calls,
     restore,
     simulate,
 )
-from unisono import Dict, Put, Queue, QuotaExceeded, Replicated, Set, command
+from unisono import Dict, Put, Queue, QuotaExceeded, Set
 from unisono._base.limits import KIB, MIB
 from unisono.replicated import _limits
 from unisono.replicated._state.keys.dictionary import DictState
 from unisono.replicated._state.keys.table import Table
 from unisono.replicated._state.keys.timers import Timer
-from unisono.replicated._state.memory import RESERVE_BYTES_MIN
 from unisono.replicated._state.operations import (
-    ImageChunk,
     Request,
-    SetQuota,
-    encode_operation,
 )
 from unisono.replicated._state.program import find_commands
 
 BLOB = bytes(200 * KIB)
 
 
-class Notes(Replicated):
-    def __init__(self) -> None:
-        self.notes: list[bytes] = []
-
-    @command
-    def add(self, note: bytes) -> None:
-        self.notes.append(note)
-
-    @command
-    def rotate(self) -> None:
-        self.notes.append(self.notes.pop(0))
-
-    @command
-    def discard(self) -> None:
-        del self.notes[0]
-
-
-@pytest.mark.parametrize("cls", [Dict, Queue, Set, Notes])
+@pytest.mark.parametrize("cls", [Dict, Queue, Set])
 def test_client_is_refused_at_the_quota_and_can_make_room(cls: Any) -> None:
     async def work(members: Members) -> None:
         store = members.running[1].admin
@@ -60,15 +39,12 @@ def test_client_is_refused_at_the_quota_and_can_make_room(cls: Any) -> None:
         async with members.connect() as client:
             spare = await client.open("spare", Dict)
             await spare.set("ballast", bytes(900 * KIB))
-            target = await (client.mirror if cls is Notes else client.open)("target", cls)
+            target = await client.open("target", cls)
             name = {Dict: "set", Queue: "put"}.get(cls, "add")
 
             async def grow(number: int) -> None:
                 arguments = [number, BLOB] if cls is Dict else [bytes([number]) + BLOB]
                 await getattr(target, name)(*arguments)
-
-            async def count() -> Any:
-                return len((await target.latest()).notes) if cls is Notes else await target.count()
 
             await grow(0)
             with pytest.raises(QuotaExceeded, match="quota is used up"):
@@ -76,56 +52,14 @@ def test_client_is_refused_at_the_quota_and_can_make_room(cls: Any) -> None:
             with pytest.raises(QuotaExceeded, match="quota is used up"):
                 await (await client.open("another", unisono.Counter)).add()
             async with members.running[1].lock("still works"):
-                assert await count() == 1
+                assert await target.count() == 1
             assert await spare.delete("ballast")
             await grow(2)
-            assert await count() == 2
+            assert await target.count() == 2
         quota = await store.quota()
         assert 2 * len(BLOB) < quota.used_bytes < 2 * quota.bytes_max == 2 * MIB
 
     simulate(work, size=1)
-
-
-def test_own_class_can_free_memory_at_the_quota() -> None:
-    async def work(members: Members) -> None:
-        store = members.running[1].admin
-        async with members.connect() as client:
-            notes = await client.mirror("notes", Notes)
-            for _ in range(6):
-                await notes.add(BLOB)
-        await store.set_quota(MIB)
-        async with members.connect() as client:
-            notes = await client.mirror("notes", Notes)
-            for _ in range(20):  # more than the reserve holds
-                with pytest.raises(QuotaExceeded):
-                    await notes.add(bytes(16 * KIB))
-            await asyncio.sleep(2)
-            await notes.rotate()
-            for _ in range(3):
-                await notes.discard()
-            await asyncio.sleep(2)
-            assert (await store.quota()).used_bytes < MIB
-            await notes.add(b"fits")
-            assert notes.notes == [BLOB, BLOB, BLOB, b"fits"]
-
-    simulate(work, size=1)
-
-
-def test_forged_images_do_not_refill_the_reserve() -> None:
-    log = Log()
-    log.open(ANN, Notes)
-    log.append(ANN, encode_operation(SetQuota(0)))
-    (replica,) = log.replicas
-    start = replica.catalog.used_bytes
-    for _ in range(20):
-        log.call(BOB, ("add", bytes(16 * KIB)))
-        state = replica.target.state
-        size = state.footprint.image_bytes + state.footprint.step_bytes - 100
-        log.append(
-            BOB, ImageChunk(NAME, state.position, 0, size.to_bytes(4, "little") + bytes(size))
-        )
-        log.append(BOB, ImageChunk(NAME, state.position, 1, b""))
-    assert start + 16 * KIB < replica.catalog.used_bytes <= start + RESERVE_BYTES_MIN
 
 
 @pytest.mark.parametrize("cls", [Queue, Set])
@@ -144,35 +78,6 @@ def test_removing_items_frees_their_memory(cls: Any) -> None:
         assert (await node.admin.quota()).used_bytes < before + 4 * KIB
 
     simulate(work, size=1)
-
-
-def test_unfinished_uploads_count_and_are_bounded() -> None:
-    log = Log(2)
-    log.append(ANN, encode_operation(SetQuota(MIB)))
-    log.open(ANN, Notes)
-    first, late = log.replicas
-    start = first.catalog.used_bytes
-    sizes = []
-    for number in range(10):
-        data = (100 * MIB).to_bytes(4, "little") + BLOB
-        log.append(BOB, ImageChunk(NAME, 0, number, data))
-        late.restore(first.catalog.snapshot())
-        assert (late.catalog.used_bytes, late.catalog.quota_bytes) == (
-            first.catalog.used_bytes,
-            MIB,
-        )
-        sizes.append(first.catalog.used_bytes)
-    assert MIB <= max(sizes) < MIB + 2 * len(BLOB)
-    assert (sizes[-1], first.target._uploads) == (start, {})
-
-
-def test_outdated_image_does_not_hide_the_history() -> None:
-    log = Log()
-    log.open(ANN, Notes)
-    log.call(ANN, ("add", BLOB))
-    log.append(BOB, ImageChunk(NAME, 0, 0, bytes(4)))
-    log.append(BOB, ImageChunk(NAME, 0, 1, b""))
-    assert log.replicas[0].catalog.used_bytes > len(BLOB)
 
 
 def test_uncollected_results_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -110,43 +110,28 @@ def test_running_a_stale_member_alone_loses_nothing(
 
 
 @asynccontextmanager
-async def run_alone(data_dir: Path) -> AsyncIterator[tuple[Dict, Any]]:
+async def run_alone(data_dir: Path) -> AsyncIterator[Dict]:
     (address,) = unique_addresses(1)
     async with unisono.embedded("shop", listen=address, data_dir=data_dir) as node:
-        carts = await node.open("carts", Dict)
-        yield carts, await node.mirror("seen", Dict, writes="always")
+        yield await node.open("carts", Dict)
 
 
 @pytest.mark.long
 @pytest.mark.anyio
 async def test_copy_of_a_running_member_is_complete_or_refused(tmp_path: Path) -> None:
-    async with run_alone(tmp_path / "live") as (carts, seen):
+    async with run_alone(tmp_path / "live") as carts:
         await carts.set("ann", 1)
-        await seen.set("bob", 2)
         for name, omitted in (("copy", "*.sock"), ("part", "*-wal")):
             ignore = shutil.ignore_patterns("*.sock", omitted)
             shutil.copytree(tmp_path / "live", tmp_path / name, ignore=ignore)
         await asyncio.to_thread(maintenance.backup, tmp_path / "live", tmp_path / "backup")
     await asyncio.to_thread(maintenance.restore, tmp_path / "backup", tmp_path / "restored")
     for name in ("live", "copy", "restored"):
-        async with run_alone(tmp_path / name) as (carts, seen):
-            assert (await read(carts), dict(seen)) == ({"ann": 1}, {"bob": 2})
+        async with run_alone(tmp_path / name) as carts:
+            assert await read(carts) == {"ann": 1}
     with pytest.raises(StorageError, match="has lost recent writes"):
         async with run_alone(tmp_path / "part"):
             pass
-
-
-@pytest.mark.long
-@pytest.mark.anyio
-async def test_salvage_also_covers_the_logs_of_mergeable_objects(tmp_path: Path) -> None:
-    async with run_alone(tmp_path) as (carts, seen):
-        await carts.set("ann", 1)
-        await seen.set("bob", "balance=1000")
-    (database,) = await asyncio.to_thread(lambda: [*tmp_path.glob("object-*.db")])
-    replace_in(database, b"balance=1000", b"balance=9000")
-    await asyncio.to_thread(maintenance.force_new_cluster, tmp_path, salvage=True)
-    async with run_alone(tmp_path) as (carts, seen):
-        assert (await read(carts), dict(seen)) == ({"ann": 1}, {})
 
 
 def test_directory_of_another_namespace_is_refused(tmp_path: Path) -> None:

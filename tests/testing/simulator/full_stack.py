@@ -1,4 +1,7 @@
-"""Runs replication plans through the public API, the real ring and real SQLite files."""
+"""Runs replication plans through the public API, the real ring and real SQLite files.
+
+The store never merges, so a mergeable plan runs on the log alone, as fencing does.
+"""
 
 import asyncio
 import shutil
@@ -15,10 +18,13 @@ import unisono
 from tests.simulation.replication.director import Director
 from tests.simulation.replication.disk import make_foreign_log
 from tests.simulation.replication.history import Request
+from tests.simulation.replication.ledger import Ledger
 from tests.simulation.replication.plan import HOSTS, Action, Plan
-from unisono import LeaseLost, Queue, Set, StorageError
+from unisono import LeaseLost, Queue, StorageError
 from unisono._base.config.settings import RingSettings
 from unisono._base.ids import MS, SECOND, NodeId
+from unisono.replicated._log import replica as replica_module
+from unisono.replicated._log.driver import ReplicaDriver
 from unisono.replicated._log.links import Links
 from unisono.replicated._log.protocol.local_state import LocalState
 from unisono.replicated._log.protocol.log import Position, ViewRecord
@@ -27,6 +33,7 @@ from unisono.replicated._log.protocol.settings import ReplicaSettings
 from unisono.replicated._log.storage import maintenance
 from unisono.replicated._log.storage.layout import LogFiles
 from unisono.replicated._log.storage.log_store import LogStore
+from unisono.replicated._log.store import open_store
 from unisono.replicated._server import member as member_module
 from unisono.replicated._server.member import log_name
 from unisono.replicated._state.catalog import Catalog
@@ -62,6 +69,7 @@ def run_on_full_stack(plan: Plan, directory: Path, log: Any = lambda text: None)
 
     with (
         patch.object(member_module, "ReplicaSettings", make_settings),
+        patch.object(replica_module, "ReplicaSettings", make_settings),
         patch.object(Links, "open", open_planned_links),
     ):
         cluster.run(main())
@@ -69,34 +77,36 @@ def run_on_full_stack(plan: Plan, directory: Path, log: Any = lambda text: None)
 
 
 class Application:
-    """The program on one host."""
+    """The program on one host: a member of the store, whose ledger is a `Queue`."""
 
-    def __init__(self, plan: Plan, director: Director, host: int) -> None:
+    def __init__(self, director: Director, host: int) -> None:
         self.jobs: asyncio.Queue[Callable[[unisono.Cluster], Coroutine[Any, Any, None]]]
         self.jobs = asyncio.Queue()
         self._ledger: Any
         self._catalog: Catalog
         self.core: ReplicaCore | None = None
         self.is_wanted = True
-        self._plan, self._director, self._host = plan, director, host
+        self._director, self._host = director, host
 
     async def run(self, process: Process, data_dir: Path | None, size: int) -> None:
         try:
-            async with process.member(data_dir=data_dir, voters=size, timeout=None) as node:
-                await self._serve(node)
+            await self._run(process, data_dir, size)
         except* StorageError as errors:
             if self.is_wanted:
                 self._director.on_refused(self._host, str(errors.exceptions[0]))
 
+    async def _run(self, process: Process, data_dir: Path | None, size: int) -> None:
+        async with process.member(data_dir=data_dir, voters=size, timeout=None) as node:
+            await self._serve(node)
+
     def read(self) -> list[int]:
-        return [*self._ledger] if self._plan.is_mergeable else _read_ledger(self._catalog)
+        return _read_ledger(self._catalog)
 
     async def _serve(self, node: unisono.Cluster) -> None:
         member = node._member
         self.core, self._catalog = member.driver.core, member.catalog
-        if not self._plan.is_mergeable:
-            state = self.core.state
-            vars(state)["start_view"] = partial(self._start_view, state)
+        state = self.core.state
+        vars(state)["start_view"] = partial(self._start_view, state)
         async with asyncio.TaskGroup() as tasks:
             worker = tasks.create_task(self._work(node, tasks))
             await member.driver.stopped.wait()
@@ -109,11 +119,7 @@ class Application:
         self._director.on_view(record.number, voters)
 
     async def _work(self, node: unisono.Cluster, tasks: asyncio.TaskGroup) -> None:
-        if self._plan.is_mergeable:
-            open_ledger: Any = partial(node.mirror, "ledger", Set, writes="always")
-        else:
-            open_ledger = partial(node.open, "ledger", Queue)
-        self._ledger = await self._retry(open_ledger)
+        self._ledger = await self._retry(partial(node.open, "ledger", Queue))
         while True:
             tasks.create_task((await self.jobs.get())(node))
 
@@ -141,14 +147,40 @@ class Application:
 
     async def _perform(self, node: unisono.Cluster, request: Request) -> int:
         if request.action is Action.WRITE:
-            await (self._ledger.add if self._plan.is_mergeable else self._ledger.put)(
-                request.number
-            )
-        elif request.action is Action.LOCK and not self._plan.is_mergeable:
+            await self._ledger.put(request.number)
+        elif request.action is Action.LOCK:
             async with node.lock("job") as lock:
                 return lock.token
         else:
-            await (self._ledger.latest if self._plan.is_mergeable else self._ledger.count)()
+            await self._ledger.count()
+        return 0
+
+
+class MergingApplication(Application):
+    """The program on one host if every partition accepts writes."""
+
+    def __init__(self, director: Director, host: int) -> None:
+        super().__init__(director, host)
+        self._ledger = Ledger()
+        self._driver: ReplicaDriver
+
+    async def _run(self, process: Process, data_dir: Path | None, size: int) -> None:
+        name = log_name("default")
+        async with process.connect(reconnect=True) as cluster:
+            store = None if data_dir is None else open_store(data_dir, name)
+            self._driver = await replica_module.create_driver(
+                cluster._node, self._ledger, voters=size, store=store, is_mergeable=True
+            )
+            async with self._driver.run(cluster._node, name), asyncio.TaskGroup() as tasks:
+                self.core = self._driver.core
+                while True:
+                    tasks.create_task((await self.jobs.get())(cluster))
+
+    def read(self) -> list[int]:
+        return [*self._ledger.writes]
+
+    async def _perform(self, node: unisono.Cluster, request: Request) -> int:
+        await self._driver.commit(*[b"%d" % request.number] * (request.action is Action.WRITE))
         return 0
 
 
@@ -180,7 +212,8 @@ class FullStack:
     def start(self, host: int, size: int) -> None:
         self._release(host)
         self._cluster.start(host)
-        application = self._applications[host] = Application(self._plan, self._director, host)
+        kind = MergingApplication if self._plan.is_mergeable else Application
+        application = self._applications[host] = kind(self._director, host)
         data_dir = self._path(host) if self._plan.is_durable else None
         self._processes[host] = self._cluster.spawn(host, application.run, data_dir, size)
 
