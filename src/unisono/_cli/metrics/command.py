@@ -59,7 +59,7 @@ def run(arguments: Sequence[str]) -> int:
     except ImportError:
         _log(MISSING_DEPENDENCY)
         return EXIT_NO_METRICS
-    if options.fenced and (options.url or options.shared or options.namespace):
+    if options.fenced and (options.url or options.namespace):
         parser().error("--fenced takes only --instance, not the location of a member")
     try:
         target = Target(options)
