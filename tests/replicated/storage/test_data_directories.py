@@ -142,7 +142,7 @@ def test_directory_of_another_namespace_is_refused(tmp_path: Path) -> None:
             with pytest.raises(StorageError, match="in use by a running member"):
                 async with process.member(data_dir=tmp_path, namespace="bank"):
                     pass
-        with pytest.raises(StorageError, match="the namespace that created it"):
+        with pytest.raises(StorageError, match="group name that created it"):
             async with process.member(data_dir=tmp_path, namespace="bank"):
                 pass
 

@@ -77,6 +77,11 @@ class Program:
         self.process.kill()
         return self.process.communicate()[1].decode()
 
+    def read_rest(self) -> str:
+        """Wait for the program to exit, and return the output that `expect` has not read."""
+        assert self.process.stdout is not None
+        return bytes(self._buffer + self.process.stdout.read()).decode()
+
     def finish(self, warning: str = "") -> str:
         """Close standard input, assert a clean exit and return the remaining output.
 

@@ -136,8 +136,8 @@ def test_leader_election_promotes_next_candidate_when_leader_dies(instance: str)
 NAMES = sorted(path.name for path in EXAMPLES.glob("*.py"))
 AIS_EXAMPLES = {"alarms.py", "one_at_a_time.py", "session_table.py"}
 """Examples that need the AIS daemon; see test_ais.py."""
-EMBEDDED = {"job_scheduler.py", "session_service.py"}
-"""Examples that need no daemon; see test_replicated_objects.py."""
+EMBEDDED = {"job_scheduler.py", "ledger.py", "session_service.py"}
+"""Examples that need no daemon; see test_replicated_objects.py and test_ledger.py."""
 SAM_EXAMPLES = {"supervised_worker.py"}
 """Examples of process supervision; see tests/sam/test_manual.py."""
 GROUP_EXAMPLES = [name for name in NAMES if name not in AIS_EXAMPLES | EMBEDDED | SAM_EXAMPLES]

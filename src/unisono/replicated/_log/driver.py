@@ -29,7 +29,8 @@ from unisono.replicated._log.protocol.log import Position, ViewRecord
 from unisono.replicated._log.protocol.negotiation import check_level
 from unisono.replicated._log.protocol.replica import Established, Mismatch, ReplicaCore
 from unisono.replicated._log.protocol.settings import TICK_SECONDS, ReplicaSettings
-from unisono.replicated._log.protocol.storage import Contents
+from unisono.replicated._log.protocol.storage import Contents, Metadata
+from unisono.replicated._log.protocol.view_change import MERGEABLE_CLUSTER
 from unisono.replicated._log.survey import SURVEY, Survey
 
 LOG: Final = logging.getLogger("unisono")
@@ -409,15 +410,18 @@ class ReplicaDriver:
     # -- lifecycle ---------------------------------------------------------------------------------
 
     @asynccontextmanager
-    async def run(self, node: GroupProvider, name: str | bytes) -> AsyncGenerator[None, None]:
+    async def run(
+        self, node: GroupProvider, name: str | bytes, *, defers_replay: bool = False
+    ) -> AsyncGenerator[None, None]:
         """Load the store, join the group `name` and replicate for the duration of the block.
 
-        If the replica fails, the block is cancelled and the error is raised.
+        If the replica fails, the block is cancelled and the error is raised. With `defers_replay`,
+        the stored entries are executed during the block, instead of before it.
         """
         deadline = None
         try:
             if self._store is not None:
-                await self._store.open(partial(self._load, self._store))
+                await self._store.open(partial(self._load, self._store, defers_replay))
             async with asyncio.TaskGroup() as tasks:
                 writer = self._disk and tasks.create_task(self._disk.run())
                 async with _replica_group(node, name) as group:
@@ -438,6 +442,8 @@ class ReplicaDriver:
                             self._is_running = False
                             for task in running:
                                 task.cancel()
+                if self._failure is not None:
+                    raise self._failure  # a checkpoint could preserve a half-applied operation
                 if self._disk and writer:
                     self._disk.close()
                     deadline = self._loop.time() + CLOSE_SECONDS_MAX
@@ -471,13 +477,23 @@ class ReplicaDriver:
                 self._has_space.set()
             self.on_status()
 
-    async def _load(self, store: Store, contents: Contents) -> None:
+    async def _load(self, store: Store, defers_replay: bool, contents: Contents) -> None:
         if metadata := contents.metadata:
             self.stored_release = metadata.release
             levels = self.core.settings.levels
             check_level(metadata.level, levels, store.location, metadata.release)
-        await run_in_slices(self.core.state.load(contents))
+            self._check_mode(metadata, store.location)
+        await run_in_slices(self.core.state.load(contents, defers_replay=defers_replay))
         self._check_contents(contents, store.location)
+
+    def _check_mode(self, metadata: Metadata, location: str) -> None:
+        """Refuse a change of mode, after which two partitions could commit different entries."""
+        was_mergeable = metadata.cluster == MERGEABLE_CLUSTER
+        if metadata.head.index and was_mergeable != self.core.settings.is_mergeable:
+            raise StorageError(
+                f"{location} was written {'with' if was_mergeable else 'without'} `merge`, which "
+                "cannot be changed: open it in the same way, or use another data directory"
+            )
 
     def _check_contents(self, contents: Contents, location: str) -> None:
         """Report a store that cannot vote, and refuse one for which waiting could not help."""

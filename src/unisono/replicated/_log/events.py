@@ -24,7 +24,7 @@ class Synced(NamedTuple):
 
 
 class Waiting(NamedTuple):
-    """A `watch` event: no view can start with the replicas that are present.
+    """A `watch` event: no view can start with the replicas present, or the local disk is failing.
 
     Example:
         >>> def watch(event):

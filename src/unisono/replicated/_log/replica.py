@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 from typing import Protocol, TypeAlias
 
+from unisono._base.errors import UsageError
 from unisono._base.ids import NodeId, Pid
+from unisono._base.limits import REPLICA_GROUP_PREFIX
 from unisono._base.values import Member
 from unisono.replicated._log.driver import ReplicaDriver
-from unisono.replicated._log.events import Watch
+from unisono.replicated._log.events import Waiting, Watch
 from unisono.replicated._log.interfaces import GroupProvider, RingUser, Store
 from unisono.replicated._log.protocol.executor import StateMachine
 from unisono.replicated._log.protocol.log import Entry, ViewRecord
@@ -38,14 +42,16 @@ async def replicate(
     name: str | bytes,
     state: State,
     *,
+    data_dir: str | os.PathLike[str] | None = None,
     merge: Merge | None = None,
     voters: int | None = None,
     watch: Watch | None = None,
 ) -> AsyncGenerator[Replica, None]:
     """Replicate a state machine among all processes that use the same name.
 
-    Use this with `async with`, on a connection with `reconnect=True`. The block is entered
-    immediately; `Replica.commit` waits until the replica is in sync.
+    Use this with `async with`, on a connection with `reconnect=True`. Entering the block does not
+    wait for the other replicas, and `state` is out of date until `Replica.commit` has returned.
+    That includes the operations in `data_dir`, which are applied inside the block.
 
     A new state starts only once there is a replica on every node. Afterwards, a majority of them is
     enough.
@@ -53,12 +59,16 @@ async def replicate(
     Args:
         cluster: An open connection to a daemon, or an embedded member.
         name: The name of the process group.
-        state: The local state, which must start out equal in all replicas. It needs three methods:
-            `apply(operation)` changes it deterministically, `snapshot()` returns it as an iterable
-            of bytes, and `restore(records)` replaces it with another replica's snapshot.
+        state: The local state: a new object, which must start out equal in all replicas. It needs
+            three methods: `apply(operation)` changes it deterministically, `snapshot()` returns it
+            as an iterable of bytes, and `restore(records)` replaces it with a snapshot.
+        data_dir: The directory that holds this replica's log, snapshot and identity, and nothing
+            else. It is created if necessary. An operation then commits once it is on the disks of
+            a majority, and survives a stop of all replicas. By default, the state is in memory.
         merge: If given, every partition to which the daemon grants quorum accepts operations, even
             without a majority of the replicas. When partitions meet, this function is called with
-            the other's snapshot. It must be idempotent. Either all replicas pass it or none does.
+            the other's snapshot. It must be idempotent. Either all replicas pass it or none does,
+            for as long as their data directories exist.
         voters: The number of nodes that hold a replica. Defaults to all configured nodes.
         watch: Called with each `View`, `Ring`, `Gap`, `Synced` and `Waiting` event.
 
@@ -67,20 +77,43 @@ async def replicate(
 
     Raises:
         ConnectionLost: If the connection to the daemon is lost and not restored.
-        StorageError: If the local state belongs to another cluster than that of the other replicas.
+        StorageError: If `data_dir` is in use or unusable, or holds the data of another group or
+            cluster; or if the other replicas differ in their use of `data_dir` or `merge`.
+        UsageError: If an argument is invalid.
     """
     node, machine = cluster._node, _Adapter(state, merge)
+    log_name = name.encode() if isinstance(name, str) else name
+    if log_name.startswith(REPLICA_GROUP_PREFIX):
+        raise UsageError(f"cannot replicate {name!r}: that prefix is reserved for the store")
+    if voters is not None and voters < 1:
+        raise UsageError(f"voters must be at least 1, got {voters}")
     is_mergeable = merge is not None
     driver = await create_driver(
         node,
         machine,
         voters=voters,
+        store=None if data_dir is None else _open_data_dir(data_dir, log_name),
         watch=watch,
         is_mergeable=is_mergeable,
         needs_ring_quorum=is_mergeable,
     )
-    async with driver.run(node, name):
+
+    def report_storage_error() -> None:
+        if watch is not None and driver.storage_error and not driver.stopped.is_set():
+            watch(Waiting(0, str(driver.storage_error)))
+
+    driver.on_status = report_storage_error
+    # `apply` may use the `Replica`, which the caller has only inside the block.
+    async with driver.run(node, name, defers_replay=True):
         yield Replica(driver, machine)
+
+
+def _open_data_dir(data_dir: str | os.PathLike[str], log_name: bytes) -> Store:
+    from unisono.replicated._log.store import open_store  # lazy: avoids loading SQLite
+
+    if not os.fspath(data_dir):
+        raise UsageError("data_dir must not be empty: pass a directory, or None for memory only")
+    return open_store(Path(data_dir), log_name)
 
 
 async def create_driver(
@@ -237,8 +270,9 @@ class Replica:
     async def commit(self, *operations: bytes) -> None:
         """Apply operations in all replicas and wait until they are committed.
 
-        On return, a majority has the operations and the local state reflects them, along with
-        everything committed before the call. Call it without arguments to avoid a stale read.
+        On return, a majority has the operations, on disk if there is a `data_dir`. The local state
+        reflects them, along with everything committed before the call. Call it without arguments to
+        avoid a stale read.
 
         The call waits while there is no majority. If it is cancelled, the operations may still be
         applied.

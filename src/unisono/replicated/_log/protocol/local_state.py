@@ -89,8 +89,11 @@ class LocalState:
 
     # -- start-up ----------------------------------------------------------------------------------
 
-    def load(self, contents: Contents) -> Iterator[None]:
-        """Recover from the store, yielding between steps so that the caller can do other work."""
+    def load(self, contents: Contents, *, defers_replay: bool = False) -> Iterator[None]:
+        """Recover from the store, yielding between steps so that the caller can do other work.
+
+        With `defers_replay`, the entries after the snapshot are left to later calls of `execute`.
+        """
         metadata = contents.metadata
         self.is_damaged = bool(contents.damage)
         if metadata is None:
@@ -114,7 +117,8 @@ class LocalState:
             self.log.append(entry)
             self.writes.log_bytes += len(entry.data) + ENTRY_OVERHEAD_BYTES
             self.advance_commit(min(entry.index, metadata.commit))
-            self.execute()
+            if not defers_replay:
+                self.execute()
             yield
 
     def _load_snapshot(self, header: SnapshotHeader, chunks: Iterable[bytes]) -> Iterator[None]:

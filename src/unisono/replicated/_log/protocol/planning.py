@@ -96,8 +96,8 @@ def find_rejected(
             )
         elif report.is_durable and not configuration.is_durable:
             rejected[process] = (
-                "this member has a data directory, but the cluster keeps its data in memory: back "
-                "the data up and restore it into a data directory"
+                "this member has a data directory, but the cluster keeps its data in memory: "
+                "start it without one, or move the data to a new cluster that has directories"
             )
         else:
             seen.add(report.member)

@@ -148,8 +148,8 @@ class ExclusiveLock:
 
 def _in_use(directory: Path) -> StorageError:
     return StorageError(
-        f"{directory} is in use by a running member: stop it first, or give each member a data "
-        "directory of its own"
+        f"{directory} is in use by a running member: stop it first, or give each member and each "
+        "`replicate()` a data directory of its own"
     )
 
 

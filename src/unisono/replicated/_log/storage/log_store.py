@@ -117,7 +117,7 @@ class LogStore:
             )
             raise StorageError(
                 f"{files.database} holds the log {found!r}, expected {expected!r}: open it with "
-                "the namespace that created it, or use another data directory"
+                "the namespace or group name that created it, or use another data directory"
             )
         return stored
 
