@@ -39,6 +39,7 @@ from unisono.replicated._client import fences
 from unisono.replicated._client.deadlines import context_without_deadline
 from unisono.replicated._client.remote.addresses import UNIX
 from unisono.replicated._client.remote.dial import dialer
+from unisono.replicated._log.driver import core_factory
 from unisono.replicated._log.store import store_factory
 from unisono.replicated._server.gateway.listeners import listener
 from unisono.testing._simulator import cluster as simulated
@@ -47,6 +48,7 @@ from unisono.testing._simulator.cluster import engine_settings
 from unisono.testing._simulator.html_report import recording
 from unisono.testing._simulator.network import NetworkOptions
 from unisono.testing._simulator.trace import format_record
+from unisono.testing.checked_replica import CheckedReplica
 from unisono.testing.client_network import ClientNetwork
 from unisono.testing.ipc_server import SimulatedIpcServer
 from unisono.testing.labels import Labels
@@ -744,11 +746,20 @@ class Cluster:
         context.run(lease_host.set, host := self._create_host(process))
         context.run(process_table.set, host)
         context.run(run_inline.set, True)
+        context.run(core_factory.set, partial(CheckedReplica, on_broken=self._on_broken_invariant))
         if process is not None:
             context.run(store_factory.set, partial(self._disks[process.node].open_store, process))
         context.run(entropy.set, Random(f"{self.seed}/{process}").randbytes)
         context.run(task_owner.set, None if process is None else process.tasks)
         return context
+
+    def _on_broken_invariant(self, error: AssertionError) -> None:
+        """Fail the run from outside the replica, whose owner might survive an exception."""
+
+        def fail() -> None:
+            raise Violation("invariant", self._world.now, str(error)) from error
+
+        self._world.scheduler.after(0, fail)
 
     def _create_host(self, process: ProcessState | None) -> SimulatedHost:
         if process is None:

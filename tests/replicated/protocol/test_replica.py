@@ -34,9 +34,9 @@ from unisono.replicated._log.protocol.messages import (
     decode_message,
     encode_message,
 )
-from unisono.replicated._log.protocol.replica import ReplicaCore
 from unisono.replicated._log.protocol.settings import ReplicaSettings, Tuning
 from unisono.replicated._log.protocol.transfer import Donation
+from unisono.testing.checked_replica import CheckedReplica
 
 M = TypeVar("M")
 VIEW = b"view 5"
@@ -56,7 +56,7 @@ class Harness:
         settings = ReplicaSettings("a", 3, is_durable, is_mergeable, Tuning(**tuning))
         self.primary = process(primary)
         self.executed = Operations()
-        self.core = ReplicaCore(settings, self.executed, Random(1).randbytes, lambda: 0)
+        self.core = CheckedReplica(settings, self.executed, Random(1).randbytes, lambda: 0)
         self.core.state.member = b"a"
         self.core.on_members(process("a"), map(process, "abc"))
         self.core.take_messages()

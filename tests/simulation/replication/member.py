@@ -20,10 +20,11 @@ from unisono._base.errors import CommitUnknown, StorageError
 from unisono._base.ids import MS, SECOND
 from unisono._base.limits import MIB
 from unisono.replicated._log.protocol.configuration import ProcessId, Reconfiguration
-from unisono.replicated._log.protocol.replica import Established, ReplicaCore
+from unisono.replicated._log.protocol.replica import Established
 from unisono.replicated._log.protocol.settings import TICK_SECONDS, ReplicaSettings
 from unisono.replicated._log.protocol.storage import Transaction
 from unisono.testing._simulator.scheduler import Scheduler
+from unisono.testing.checked_replica import CheckedReplica
 
 EPOCH_NS: Final = 1_700_000_000 * SECOND
 REACTION_NS: Final = MS // 10
@@ -81,7 +82,9 @@ class Member:
     ) -> None:
         self.process = process
         self.ledger = Ledger(partial(cluster.observer.on_ledger, host.number))
-        self.core = ReplicaCore(settings, self.ledger, cluster.random.randbytes, host.wall_time_ns)
+        self.core = CheckedReplica(
+            settings, self.ledger, cluster.random.randbytes, host.wall_time_ns
+        )
         self.has_safe_delivery = False
         self._membership: Membership | None = None
         self._cluster = cluster

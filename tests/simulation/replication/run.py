@@ -10,6 +10,7 @@ from tests.simulation.replication.plan import Plan
 from unisono._base.ids import SECOND
 from unisono.testing._simulator.checkers.checker import Violation
 from unisono.testing._simulator.scheduler import Livelock, Scheduler
+from unisono.testing.checked_replica import BrokenInvariant
 
 
 def run_seed(seed: int) -> Counter[str]:
@@ -36,6 +37,8 @@ def run_plan(plan: Plan, trace: Callable[[str], object] | None = None) -> Counte
             scheduler.run_until(scheduler.now + int(seconds * SECOND))
     except Violation:
         raise
+    except BrokenInvariant as error:
+        raise Violation("invariant", scheduler.now, str(error)) from error
     except Exception as error:
         name = "livelock" if isinstance(error, Livelock) else "crash"
         raise Violation(name, scheduler.now, repr(error)) from error

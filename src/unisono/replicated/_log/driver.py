@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextvars import ContextVar
 from functools import partial
 from typing import Final
 
@@ -41,6 +42,10 @@ KEY_MISSING: Final = (
     "--key-file, or let the program be a client of its node's member"
 )
 _EXITS: Final = Reason.LEAVE, Reason.PROCDOWN
+core_factory: Final[ContextVar[Callable[..., ReplicaCore]]] = ContextVar(
+    "unisono_core_factory", default=ReplicaCore
+)
+"""Creates the core of each driver. A simulation substitutes one that checks its invariants."""
 
 
 class ReplicaDriver:
@@ -65,7 +70,7 @@ class ReplicaDriver:
             needs_ring_quorum: Whether to pause while the daemon reports that it has no quorum.
         """
         assert settings.is_durable == (store is not None)
-        self.core = ReplicaCore(settings, machine, random_bytes, wall_time)
+        self.core = core_factory.get()(settings, machine, random_bytes, wall_time)
         self.pair = self.core.pair
         self.stored_release = ""
         """The release that had last written the store when it was loaded, or ""."""

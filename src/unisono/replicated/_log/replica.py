@@ -155,6 +155,7 @@ class _Adapter:
         self._state = state
         self._merge = merge
         self.entry: Entry | None = None
+        self.check_invariants = getattr(state, "check_invariants", None)
 
     def apply(self, entry: Entry) -> None:
         self.entry = entry

@@ -111,3 +111,21 @@ class ActiveView:
         """Return True if a view could start without the given participants."""
         others = {each.member for each in self.record.participants if each.process not in late}
         return bool(others) if self.needs_all else is_quorum(self._configurations, others)
+
+    def check_invariants(self, me: ProcessId) -> None:
+        """Assert the rules for quorums. Each message names the failure."""
+        voters, commit = len(self.record.configuration.current_ids), self.commit_index
+        assert 2 * self.quorum_size > voters, "two disjoint quorums could commit different entries"
+        assert len(self.stored) <= voters, "a disk counts that the next view need not ask"
+        if self.needs_all:
+            needed = len(self.participants)
+            assert self.confirmations_needed == needed, "a read could miss a lone replica's view"
+        if commit:
+            assert commit >= self.first_index, "a later view could drop a committed entry"
+            assert not self.awaited, "a message could reach a participant before its view"
+        if commit > self.first_index and me == self.primary:  # a backup also takes its word
+            copies = sum(index >= commit for index in self.stored.values())
+            assert 2 * copies > voters, "the loss of a minority would lose a committed entry"
+            if self.needs_all:
+                received = min(self.received.values())
+                assert received >= commit, "a participant could continue without a committed entry"

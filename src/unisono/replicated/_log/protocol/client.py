@@ -114,3 +114,10 @@ class Client:
                 callback(unknown)
         while self._barriers and self._barriers[0][0] <= self._completed:
             self._barriers.popleft()[1](None)
+
+    def check_invariants(self) -> None:
+        """Assert the rules for pending operations. Each message names the failure."""
+        sent, pending = len(self.pending) - len(self.unsent), len(self.pending)
+        assert sent >= 0, "a completed operation would be sent again under a new number"
+        assert self._ever_sent <= pending, "an operation could be confirmed without being sent"
+        assert sent <= self._ever_sent, "an operation that was sent could be executed twice"

@@ -6,10 +6,11 @@ reach the store in the same order, several per transaction (group commit).
 """
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 from unisono._base.errors import StorageError
 from unisono.replicated._levels import NO_LEVEL
+from unisono.replicated._limits import SESSIONS_MAX
 from unisono.replicated._log.protocol.configuration import Configuration
 from unisono.replicated._log.protocol.disk_monitor import DiskMonitor
 from unisono.replicated._log.protocol.executor import Executor, SnapshotReceiver, StateMachine
@@ -21,12 +22,14 @@ from unisono.replicated._log.protocol.log import (
     Position,
     ViewRecord,
     decode_view_record,
+    follows,
 )
 from unisono.replicated._log.protocol.messages import MEMBER_ID_BYTES
 from unisono.replicated._log.protocol.negotiation import check_level
 from unisono.replicated._log.protocol.settings import ReplicaSettings
 from unisono.replicated._log.protocol.snapshot import (
     RecordAssembler,
+    Session,
     SnapshotHeader,
     cut_into_chunks,
 )
@@ -45,6 +48,23 @@ COMMIT_DELAY_TICKS: Final = 10
 
 It is normally stored with the next entry, which would otherwise risk waiting for two syncs.
 """
+
+
+class _Checked(NamedTuple):
+    """What `LocalState.check_invariants` saw last, for the rules about change over time."""
+
+    view: int
+    normal_view: int
+    is_damaged: bool
+    log: Log
+    """The object itself, which only a snapshot replaces."""
+    head: Position
+    commit: int
+    executed: Position
+    stored: Metadata | None
+    committed: Position
+    configuration: Configuration | None
+    sessions: dict[bytes, Session]
 
 
 class LocalState:
@@ -86,6 +106,7 @@ class LocalState:
         """The index of the last view record that was appended."""
         self._stored: Metadata | None = None
         self._writing: Metadata | None = None
+        self._checked: _Checked | None = None
 
     # -- start-up ----------------------------------------------------------------------------------
 
@@ -188,6 +209,7 @@ class LocalState:
 
     def promise(self, view: int) -> None:
         """Record that this replica will take part in no other view numbered `view` or lower."""
+        assert view > self.view
         self.view = view
         self.check_disk()
 
@@ -212,6 +234,7 @@ class LocalState:
 
     def advance_commit(self, index: int) -> None:
         """Record that the entries up to `index` are committed."""
+        assert index <= self.log.head.index
         self.commit = max(self.commit, index)
 
     @property
@@ -364,12 +387,80 @@ class LocalState:
 
     def on_stored(self) -> None:
         """Record that the last transaction is durable."""
+        assert self._writing is not None
         self._stored, self._writing = self._writing, None
         self._idle_ticks = 0
         self._is_checking_disk = False
         if self.has_reservation:
             self.disk.on_write_completed()
         self.writes.on_stored()
+
+    # -- invariants --------------------------------------------------------------------------------
+
+    def has_stored_promise(self, view: int) -> bool:
+        """Return True if a restart would not forget a promise for `view`."""
+        stored = self._stored
+        return not self._settings.is_durable or (stored is not None and stored.view >= view)
+
+    def has_stored_entry(self, view: int, index: int) -> bool:
+        """Return True if the disk holds the log of `view` up to `index`."""
+        stored = self._stored
+        return stored is not None and stored.normal_view >= view and stored.head.index >= index
+
+    def check_invariants(self) -> None:
+        """Assert the rules for the log and its indexes. Each message names the failure."""
+        log, executor, before = self.log, self.executor, self._checked
+        executed, stored = executor.position, self._stored
+        marks = (
+            self.view, self.normal_view, self.is_damaged, log, log.head, self.commit, executed,
+            stored,
+        )  # fmt: skip
+        if before is not None:
+            if marks == before[: len(marks)]:
+                return
+            assert self.view >= before.view, "a promise was withdrawn: two views may share a number"
+            assert self.normal_view >= before.normal_view, "an older log may outrank this one"
+        assert executor.view <= self.normal_view, "an older log may outrank what was executed"
+        if stored is not None:
+            assert stored.view <= self._view_to_store, "the next write would withdraw a promise"
+        committed = log.base
+        if not self.is_damaged:
+            assert log.base.index <= executed.index, "an entry was trimmed before it was executed"
+            assert executed.index <= self.commit, "an entry was executed that may be replaced"
+            assert self.commit <= log.head.index, "an entry is committed that the log lacks"
+            assert log.contains(executed), "the state does not result from the log"
+            assert self.stored_index <= log.head.index, "a dropped entry would be acknowledged"
+            committed = log.position(self.commit)
+            if before is not None and not before.is_damaged:
+                self._check_history(before)
+        self._checked = _Checked(*marks, committed, executor.configuration, {**executor.sessions})
+
+    def _check_history(self, before: _Checked) -> None:
+        """Assert that nothing that was committed or executed has been undone or repeated."""
+        log, executor = self.log, self.executor
+        steps = executor.position.index - before.executed.index
+        for client, old in before.sessions.items():
+            new = executor.sessions.get(client)
+            if new is None or new.registered != old.registered:
+                is_evicted = len(executor.sessions) >= SESSIONS_MAX
+                assert is_evicted or new or not old.number, "a client's operations were lost"
+                continue
+            assert new.number >= old.number, "an operation was lost, or will be executed twice"
+            assert log is not before.log or new.number - old.number <= steps, "one was skipped"
+        if log is not before.log:
+            return
+        assert self.commit >= before.commit, "an acknowledged entry can be replaced"
+        assert steps >= 0, "an entry will be executed twice"
+        if before.commit >= log.base.index:
+            assert log.contains(before.committed), "a committed entry was replaced"
+        if log.head != before.head:
+            known = before.head.index if log.contains(before.head) else before.commit
+            for entry in log.between(max(known, log.base.index), log.head.index):
+                is_linked = follows(entry, log.position(entry.index - 1))
+                assert is_linked, "the hash chain is broken: equal positions may hide other logs"
+        if (old_one := before.configuration) and (new_one := executor.configuration):
+            assert new_one.token_base >= old_one.token_base, "a fencing token may be issued again"
+            assert new_one.level >= old_one.level, "data may be newer than its format level"
 
 
 def _conflict(commit: int) -> StorageError:

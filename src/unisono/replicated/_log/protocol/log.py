@@ -147,6 +147,7 @@ class Log:
 
     def append(self, entry: Entry) -> None:
         """Add an entry, replacing any entries from its index onwards."""
+        assert self.base.index < entry.index <= self.head.index + 1
         while self.head.index >= entry.index:
             self.size -= len(self._entries.pop().data) + ENTRY_OVERHEAD_BYTES
             self.head = self.position(self.head.index - 1)

@@ -942,3 +942,59 @@ class ReplicaCore:
         while transaction := state.take_transaction():
             yield transaction
             state.on_stored()
+
+    # -- invariants --------------------------------------------------------------------------------
+
+    def check_invariants(self) -> None:
+        """Assert what holds between any two calls. Each message names the failure behind the rule.
+
+        Only simulations call this. It trusts the peers, since they can forge any state.
+        """
+        state, view, view_change = self.state, self.view, self._view_change
+        state.check_invariants()
+        self.client.check_invariants()
+        assert (view is None) == (self._role is None), "a role would act in a view that has ended"
+        if self.is_suspended:
+            assert not (view or view_change), "the others would wait for a disk that has failed"
+        if (fetch := self._catch_up.fetch) is not None:
+            assert view is None, "a transfer could replace entries that the view has acknowledged"
+            if fetch.until is not None:
+                is_current = self._start is not None and fetch.until == self._start.position
+                assert is_current, "the log of an abandoned view could replace committed entries"
+        if view_change is not None:
+            self._check_view_change(view_change)
+        if view is not None:
+            self._check_view(view)
+        for each in self.reads.rounds:
+            assert view, "a confirmation of an old view would allow a stale read"
+            assert view.is_established, "a read could miss what earlier views have committed"
+            assert each.confirmed_by <= {*view.confirmers}, "a spare could confirm a stale read"
+
+    def _check_view_change(self, view_change: ViewChange) -> None:
+        state = self.state
+        assert view_change.number == state.view, "a report would break a later promise"
+        if view_change.has_reported:
+            is_stored = state.has_stored_promise(view_change.number)
+            assert is_stored, "after a restart, the replica could report for this number again"
+        for report in view_change.reports.values():
+            assert report.view_id == view_change.id, "an old report could hide a committed entry"
+
+    def _check_view(self, view: ActiveView) -> None:
+        state, me, number = self.state, self._me, view.record.number
+        view.check_invariants(me)
+        assert number == state.view, "the view could commit entries that the next one lacks"
+        assert isinstance(self._role, Primary) == (view.primary == me), "two primaries, or none"
+        assert view.first_index <= state.log.head.index, "the log lacks the record of its view"
+        assert view.commit_index <= state.log.head.index, "an entry is committed that it lacks"
+        if state.commit >= view.first_index:
+            assert state.commit <= view.commit_index, "an entry is committed without a quorum"
+        if view.is_established:
+            has_executed = state.executor.position.index >= view.first_index
+            assert has_executed, "a client could miss what earlier views have committed"
+        if view.is_durable and me in view.voters:
+            assert self.settings.is_durable, "a voter would forget its acknowledgements"
+            claimed = view.stored[me]
+            if view.announced is not None and view.announced.is_stored:
+                claimed = max(claimed, view.first_index)
+            is_stored = not claimed or state.has_stored_entry(number, claimed)
+            assert is_stored, "a power failure would lose an entry that was acknowledged"
