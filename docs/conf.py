@@ -33,7 +33,6 @@ _standard_names = "|".join(sorted({*sys.stdlib_module_names, *vars(builtins)}))
 nitpick_ignore_regex = [
     ("py:(class|obj)", r"(.*\.)?_?[A-Z]"),  # type variables
     ("py:class", r"_asyncio\.(Future|Task)"),  # the inventory lists these under asyncio
-    ("py:class", r"unisono\.replicated\._state\.calls\.Command"),  # exists only for type checkers
     *([] if _inventory else [("py:.*", rf"({_standard_names})(\..*)?")]),
 ]
 

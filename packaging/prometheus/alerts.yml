@@ -65,14 +65,6 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The objects at {{ $labels.instance }} use over 90% of the quota."
-      - alert: UnisonoObjectFailed
-        expr: >-
-          unisono_store_objects_failed > 0 or
-          sum without (event) (increase(unisono_store_events_total{event="object_failures"}[10m])) > 0
-        for: 1m
-        labels: {severity: critical}
-        annotations:
-          summary: "The class of an object has failed at {{ $labels.instance }}."
       - alert: UnisonoFrequentViewChanges
         expr: increase(unisono_store_events_total{event="view_changes"}[5m]) > 3
         for: 15m

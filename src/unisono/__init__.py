@@ -24,9 +24,7 @@ if TYPE_CHECKING:
         ConfigError,
         ConnectionLost,
         CsError,
-        Diverged,
         LeaseLost,
-        ObjectDeleted,
         PermissionDenied,
         QuotaExceeded,
         StorageError,
@@ -48,7 +46,6 @@ if TYPE_CHECKING:
     from unisono.replicated._client.deadlines import timeout
     from unisono.replicated._client.job import Job
     from unisono.replicated._state.keys.results import Entry, KeyEvent, Put
-    from unisono.replicated._state.replicated_object import Replicated, command, query
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
@@ -61,9 +58,7 @@ else:
                 "ConfigError",
                 "ConnectionLost",
                 "CsError",
-                "Diverged",
                 "LeaseLost",
-                "ObjectDeleted",
                 "PermissionDenied",
                 "QuotaExceeded",
                 "StorageError",
@@ -89,7 +84,6 @@ else:
             "unisono.replicated._client.deadlines": ("timeout",),
             "unisono.replicated._client.job": ("Job",),
             "unisono.replicated._state.keys.results": ("Entry", "KeyEvent", "Put"),
-            "unisono.replicated._state.replicated_object": ("Replicated", "command", "query"),
             "unisono.sam": (),
         },
     )
@@ -106,7 +100,6 @@ __all__ = [
     "Counter",
     "CsError",
     "Dict",
-    "Diverged",
     "Entry",
     "Gap",
     "Group",
@@ -117,13 +110,11 @@ __all__ = [
     "Lock",
     "Member",
     "Message",
-    "ObjectDeleted",
     "PermissionDenied",
     "Put",
     "Queue",
     "QuotaExceeded",
     "Reason",
-    "Replicated",
     "Ring",
     "Set",
     "StorageError",
@@ -135,10 +126,8 @@ __all__ = [
     "admin",
     "ais",
     "blocking",
-    "command",
     "connect",
     "embedded",
-    "query",
     "replicated",
     "sam",
     "timeout",

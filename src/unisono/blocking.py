@@ -21,9 +21,7 @@ if TYPE_CHECKING:
         ConfigError,
         ConnectionLost,
         CsError,
-        Diverged,
         LeaseLost,
-        ObjectDeleted,
         PermissionDenied,
         QuotaExceeded,
         StorageError,
@@ -38,14 +36,12 @@ if TYPE_CHECKING:
     from unisono._engine.embedded.blocking_api import embedded
     from unisono.replicated._client.deadlines import timeout
     from unisono.replicated._client.job import Job
-    from unisono.replicated._client.sync.classes import Replicated
     from unisono.replicated._client.sync.collection_types import Counter, Set
     from unisono.replicated._client.sync.dictionary import Dict
     from unisono.replicated._client.sync.job_queue import Queue
     from unisono.replicated._client.sync.lease import Lease
     from unisono.replicated._client.sync.locks import Lock
     from unisono.replicated._state.keys.results import Entry, KeyEvent, Put
-    from unisono.replicated._state.replicated_object import command, query
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
@@ -58,9 +54,7 @@ else:
                 "ConfigError",
                 "ConnectionLost",
                 "CsError",
-                "Diverged",
                 "LeaseLost",
-                "ObjectDeleted",
                 "PermissionDenied",
                 "QuotaExceeded",
                 "StorageError",
@@ -75,14 +69,12 @@ else:
             "unisono._engine.embedded.blocking_api": ("embedded",),
             "unisono.replicated._client.deadlines": ("timeout",),
             "unisono.replicated._client.job": ("Job",),
-            "unisono.replicated._client.sync.classes": ("Replicated",),
             "unisono.replicated._client.sync.collection_types": ("Counter", "Set"),
             "unisono.replicated._client.sync.dictionary": ("Dict",),
             "unisono.replicated._client.sync.lease": ("Lease",),
             "unisono.replicated._client.sync.locks": ("Lock",),
             "unisono.replicated._client.sync.job_queue": ("Queue",),
             "unisono.replicated._state.keys.results": ("Entry", "KeyEvent", "Put"),
-            "unisono.replicated._state.replicated_object": ("command", "query"),
         },
     )
 
@@ -98,7 +90,6 @@ __all__ = [
     "Counter",
     "CsError",
     "Dict",
-    "Diverged",
     "Entry",
     "Gap",
     "Group",
@@ -109,13 +100,11 @@ __all__ = [
     "Lock",
     "Member",
     "Message",
-    "ObjectDeleted",
     "PermissionDenied",
     "Put",
     "Queue",
     "QuotaExceeded",
     "Reason",
-    "Replicated",
     "Ring",
     "Set",
     "StorageError",
@@ -123,9 +112,7 @@ __all__ = [
     "UnisonoError",
     "UsageError",
     "View",
-    "command",
     "connect",
     "embedded",
-    "query",
     "timeout",
 ]

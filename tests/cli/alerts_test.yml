@@ -146,21 +146,6 @@ tests:
             exp_annotations: {summary: "The objects at a use over 90% of the quota."}
   - interval: 1m
     input_series:
-      - series: unisono_store_events_total{job="shop", instance="b", event="object_failures"}
-        values: 0x35 1x20
-      - series: unisono_store_objects_failed{job="shop", instance="a"}
-        values: 0x19 1x40
-    alert_rule_test:
-      - {alertname: UnisonoObjectFailed, eval_time: 19m}
-      - alertname: UnisonoObjectFailed
-        eval_time: 40m
-        exp_alerts:
-          - exp_labels: {job: shop, instance: a, severity: critical}
-            exp_annotations: {summary: "The class of an object has failed at a."}
-          - exp_labels: {job: shop, instance: b, severity: critical}
-            exp_annotations: {summary: "The class of an object has failed at b."}
-  - interval: 1m
-    input_series:
       - series: unisono_store_events_total{job="shop", instance="a", event="view_changes"}
         values: 0x5 20x13 22+2x40
     alert_rule_test:

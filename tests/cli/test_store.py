@@ -96,7 +96,7 @@ def test_live_and_offline_inspection_agree(
         (row,) = json.loads(store("members", path, "--json").out)
         assert (row["name"], row["role"], row["state"]) == (LISTEN, "voter", state)
         objects = json.loads(store("objects", path, "--json").out)
-        assert [(each["name"], each["class_name"]) for each in objects] == [("orders", "Dict")]
+        assert [(each["name"], each["type_name"]) for each in objects] == [("orders", "Dict")]
         assert json.loads(store("show", path, "orders", "--json").out) == {"x": VALUE_AS_JSON}
         assert r'"é\u001b\x9b\ud800"' in store("show", path, "orders").out
         assert json.loads(store("verify", path, "--json").out)["is_intact"]

@@ -134,13 +134,10 @@ def test_each_problem_has_a_cause_and_a_verdict() -> None:
     healthy = simulate(Cluster(1), read)
     slow = replace(healthy.commit_latency, samples=9, median_seconds=0.7)
     client = ClientSummary("web", "10.0.0.9", 1, 3 * 86_400, has_previous_key=False)
-    failed = {"failed_object_count": 1, "failed_objects": {"stock": "\x1b[2Jboom"}}
     for changes, cause, verdict, text in [
         ({"waits": (StoreWait("lock-delay", "x", 7),)}, Cause.WAITING, "degraded", "(7 s left)"),
         ({"used_bytes": healthy.quota_bytes}, Cause.QUOTA, "degraded", "100%"),
         ({"used_bytes": 0.95 * healthy.quota_bytes}, Cause.QUOTA, "healthy", "95%"),
-        (failed, Cause.OBJECT_FAILED, "degraded", "'stock' has failed"),
-        ({"failed_object_count": 2}, Cause.OBJECT_FAILED, "degraded", "2 unlisted"),
         ({"size": 3}, Cause.VOTER_ABSENT, "degraded", "1 of 3 voters"),
         ({"disk_latency": slow, "commit_latency": slow}, Cause.SLOW_DISK, "healthy", "0.7 s"),
         ({"commit_latency": slow}, Cause.LATENCY, "healthy", "0.7 s"),

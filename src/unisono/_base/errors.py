@@ -126,21 +126,6 @@ class UsageError(UnisonoError):
     """
 
 
-class ObjectDeleted(UsageError):
-    """The object that a mirror was following has been deleted. A new mirror creates it again.
-
-    Example:
-        >>> class Empty(unisono.Replicated):
-        ...     pass
-        >>> mirror = await cluster.mirror("empty", Empty)
-        >>> await cluster.delete("empty")
-        True
-        >>> await mirror.latest()
-        Traceback (most recent call last):
-        ObjectDeleted: object 'empty' has been deleted
-    """
-
-
 class ConfigError(UnisonoError):
     """The configuration is invalid. The message gives the location, key and expected value.
 
@@ -273,21 +258,6 @@ class Compacted(UnisonoError):
         ... except unisono.Compacted:
         ...     print(await carts.count(), "cart")
         1 cart
-    """
-
-
-class Diverged(UnisonoError):
-    """The local replica of an object differs from the other replicas and has stopped.
-
-    This usually means that a command is not deterministic. The message names the first command
-    whose effect differed. The other replicas keep running.
-
-    Example:
-        >>> carts = await cluster.open("carts", unisono.Dict)
-        >>> try:
-        ...     revision = await carts.set("alice", ["tea"])
-        ... except unisono.Diverged as error:
-        ...     print("replica stopped:", error)
     """
 
 

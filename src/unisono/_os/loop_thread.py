@@ -1,4 +1,4 @@
-"""An event loop in a background thread, for the embedded members and mirrors of blocking programs.
+"""An event loop in a background thread, for the embedded members of blocking programs.
 
 `LoopThread.run` executes a coroutine on the loop and waits for its result. `LoopThread.paused`
 suspends the loop, so that another thread can read the objects that belong to it. Such a reader runs

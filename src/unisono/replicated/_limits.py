@@ -11,8 +11,6 @@ READ_ROUNDS_MAX: Final = 64
 """Maximum number of one replica's rounds of reads in flight. Further reads share the next one."""
 READS_MAX: Final = 65_536
 """Maximum number of one replica's reads that wait for a round. Further readers wait."""
-WRITERS_REMEMBERED_MAX: Final = 1_024
-"""Number of clients whose uncollected results an object keeps. The least recent is discarded."""
 
 # -- replicated objects ----------------------------------------------------------------------------
 PLAIN_DEPTH_MAX: Final = 32
@@ -27,11 +25,6 @@ IMAGE_RECORD_BYTES: Final = 256 * KIB
 """Approximate maximum size of the snapshot records into which a dict is split."""
 COMMANDS_PER_BATCH_MAX: Final = 512
 """Maximum number of commands in one batch."""
-CLIENT_COMMANDS_PER_BATCH_MAX: Final = 32
-"""Maximum size of a remote client's batch for an application's class, which may be slow.
-
-A batch cannot be interrupted, so this bounds the delay that a client causes before it is throttled.
-"""
 BATCH_BYTES: Final = 64 * KIB
 """Argument size above which a batch accepts no more commands."""
 STRING_DISCOUNT: Final = 4
@@ -42,14 +35,6 @@ BATCHES_IN_FLIGHT_MAX: Final = 4
 """Maximum number of batches in flight per replica. More would only make each batch smaller."""
 COMMANDS_WAITING_MAX: Final = 100_000
 """Maximum number of queued commands per replica. Further commands are rejected."""
-HISTORY_BYTES_MIN: Final = 4 * MIB
-"""Size that the history of a user-defined object may reach before an image replaces it."""
-IDLE_HISTORY_BYTES: Final = 16 * KIB
-"""The size that it may keep while the object is idle, or the quota is nearly used up."""
-STEPS_PER_VOTE_MAX: Final = 16_384
-"""Maximum number of batches whose effects are compared at a time."""
-CHANGES_UNREAD_MAX: Final = 100_000
-"""Maximum number of unread changes per `changes()` iterator before it fails."""
 SESSIONS_MAX: Final = 1_024
 """Number of clients whose last request is remembered. The longest absent is discarded."""
 
@@ -83,11 +68,9 @@ OBJECT_BYTES: Final = 768
 CLOCK_BYTES: Final = 8 * KIB
 """What an object counts in addition while it has timers, since it then cannot be packed."""
 PACKED_BYTES_MAX: Final = 16 * KIB
-"""Size up to which an idle built-in object is kept in encoded form."""
+"""Size up to which an idle object is kept in encoded form."""
 UNPACKED_OBJECTS_MAX: Final = 1_024
 """Number of such objects that are kept ready for use. Each takes about 6 KiB more."""
-OBJECTS_PER_STEP_MAX: Final = 64
-"""Number of open objects from which one log entry removes the members that have left."""
 OBJECT_PAGE_ROWS: Final = 500
 FREED_BYTES_PER_TURN: Final = 64 * KIB
 """Memory that an entry may free, about 300 keys, before the next waits for the event loop."""
@@ -139,8 +122,6 @@ NOTICES_MAX: Final = 65_536
 """Number of lost holdings that all leases report. A lease with many then drops its oldest."""
 HOLDINGS_PER_STEP_MAX: Final = 1_000
 """Number of keys, tickets and reservations of ended leases that one log entry removes."""
-RELEASES_BYTES_MAX: Final = 256 * KIB
-"""Size up to which remote clients may add commands, or different fingerprints, to one object."""
 
 # -- Queue -----------------------------------------------------------------------------------------
 JOB_ATTEMPTS_MAX: Final = 1_000_000

@@ -288,7 +288,7 @@ class Cluster:
             *nodes: The IDs of the nodes. The default is all of them.
             data_dir: The directory under which each member gets its own, such as `node1`. Without
                 one, the members keep their data in memory.
-            **options: `classes` and `voters`, as for `unisono.embedded`.
+            **options: `voters`, as for `unisono.embedded`.
 
         Returns:
             The process of each member, by node ID. `Process.kill` crashes it.

@@ -77,18 +77,6 @@ class Store:
         self._stack.callback(cluster.close)
         return cluster
 
-    def host(self, cls: type[unisono.Replicated]) -> None:
-        """Let clients open objects of a class.
-
-        Args:
-            cls: A subclass of `Replicated`.
-        """
-
-        async def add(member: Member) -> None:
-            member.hosts.add_class(cls)
-
-        self._member._route.call_member(add)
-
     def advance(self, seconds: float) -> None:
         """Let time pass in the store, and return when everything that was due has happened.
 

@@ -5,16 +5,11 @@ import sys
 import threading
 
 from unisono import blocking
-from unisono.blocking import Counter, Replicated, command
+from unisono.blocking import Counter, Dict
 
 
-class Names(Replicated):
-    def __init__(self) -> None:
-        self.names: list[str] = []
-
-    @command
-    def append(self, name: str) -> None:
-        self.names.append(name)
+def append(name: str) -> None:
+    put(f"{names.count():02}", name)
 
 
 def fork(work) -> None:
@@ -25,15 +20,15 @@ def fork(work) -> None:
 
 
 def grandchild() -> None:
-    names.append("grandchild")
+    append("grandchild")
 
 
 def child() -> None:
     assert not (lock.is_held or lock.token)
     lock.release()
     assert not lock.acquire(wait=False)
-    append("child")  # a method that was looked up in the parent
-    assert names.names[-1] == "child"
+    append("child")
+    assert [*mirror.latest().values()][-1] == "child"
     fork(grandchild)
 
 
@@ -44,8 +39,9 @@ def keep_calling() -> None:
 
 
 node = blocking.connect(sys.argv[1], lease=200, timeout=50)
-names, visits = node.mirror("names", Names), node.open("visits", Counter)
-append = names.append
+names, visits = node.open("names", Dict), node.open("visits", Counter)
+put = names.set  # a method that is looked up in the parent
+mirror = names.mirror()
 counts, stop = [], threading.Event()
 with node.lock("report") as lock:  # the children leave this block as they exit
     caller = threading.Thread(target=keep_calling, daemon=True)
@@ -56,7 +52,7 @@ with node.lock("report") as lock:  # the children leave this block as they exit
     caller.join()
     lock.check()
 assert counts == [*range(1, len(counts) + 1)]
-names.append("parent")
-print(*names.names)
+append("parent")
+print(*mirror.latest().values())
 node.lock("kept until exit").acquire()
 threading.Thread(target=node.barrier("never", 2).wait, daemon=True).start()

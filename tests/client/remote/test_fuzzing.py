@@ -12,6 +12,7 @@ from uuid import UUID
 import pytest
 from msgspec import structs
 
+from tests.replicated.keys.lab import find_commands
 from unisono._base.errors import UnisonoError, WireError
 from unisono.replicated._levels import LEVELS
 from unisono.replicated._log.protocol.configuration import Configuration
@@ -24,7 +25,6 @@ from unisono.replicated._state.leases import LeaseRecord
 from unisono.replicated._state.lock_table import SIGNATURES
 from unisono.replicated._state.operations import Connect, Expire, Request
 from unisono.replicated._state.plain_values import encode, pack
-from unisono.replicated._state.program import find_commands
 
 MEMBER = b"member"
 CLIENTS = [bytes([number]) * 20 for number in range(3)]

@@ -71,35 +71,6 @@ def fetch(address: str) -> str:
             time.sleep(0.02)
 
 
-@pytest.fixture
-def names() -> dict[str, Any]:
-    """Return a namespace that holds the how-to's `Stock` class."""
-    names: dict[str, Any] = {"__name__": "page"}
-    exec(code_with("class Stock"), names)  # noqa: S102  # trusted input
-    return names
-
-
-def test_custom_class_sample_works(names: dict[str, Any]) -> None:
-    cluster = Cluster(1)
-
-    async def main() -> None:
-        async with cluster.member(1) as node:
-            names["cluster"] = node
-            found = await run_async_code(code_with("left ="), names)
-            assert found["left"] == 1
-            stock = found["stock"]
-            await stock.order("bob", "coffee")
-            with pytest.raises(LookupError, match="coffee is sold out"):
-                await stock.order("eve", "coffee")
-            assert [name for name, _, _ in (await node.mirror("stock", names["Stock"])).orders] == [
-                "ann",
-                "bob",
-            ]
-            assert await stock.count("coffee") == 0
-
-    cluster.run(main())
-
-
 def test_samples_of_the_page_on_locks_work(capsys: pytest.CaptureFixture[str]) -> None:
     cluster, page = Cluster(1), PAGE.with_name("use-locks.md").read_text()
     names: dict[str, Any] = {}
@@ -127,20 +98,3 @@ def test_samples_of_the_page_on_locks_work(capsys: pytest.CaptureFixture[str]) -
     output = capsys.readouterr().out
     for text in ("jobs/1 exclusive", "send requests to http://10.0.0.1:8000"):
         assert text in output
-
-
-def test_mirror_sample_works(names: dict[str, Any], capsys: pytest.CaptureFixture[str]) -> None:
-    cluster = Cluster(1)
-    exec(code_with("def watch"), names)  # noqa: S102  # trusted input
-
-    async def main() -> None:
-        async with cluster.member(1) as node:
-            stock = await node.open("stock", names["Stock"])
-            watching = asyncio.create_task(names["watch"](node))
-            await asyncio.sleep(0.5)
-            await stock.add("tea", 2)
-            with pytest.raises(TimeoutError):
-                await asyncio.wait_for(watching, 0.5)
-
-    cluster.run(main())
-    assert capsys.readouterr().out == "in stock: {}\nadd ('tea', 2)\n"

@@ -55,7 +55,7 @@ def test_objects_are_described_and_exported() -> None:
     for start in range(0, 300, 50):
         log.call(*(put(encode_key(number), "x" * 10_000) for number in range(start, start + 50)))
     (found,) = catalog.describe()
-    assert (found.name, found.class_name) == ("items", "Dict")
+    assert (found.name, found.type_name) == ("items", "Dict")
     assert 2_700_000 < found.size < 3_300_000
     assert catalog.export("items")[299] == "x" * 10_000
     with pytest.raises(UsageError, match="no object named 'other'"):

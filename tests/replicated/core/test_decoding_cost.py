@@ -3,20 +3,16 @@
 import sys
 from decimal import Decimal
 from typing import Any
-from unittest.mock import Mock
 from uuid import UUID
 
 import pytest
-from msgspec import Raw, msgpack
+from msgspec import Raw
 
 from unisono import UsageError
 from unisono._base.errors import WireError
-from unisono.replicated._server.queries.classes import check_write
-from unisono.replicated._state.command_batch import CommandBatch
+from unisono.replicated._state.command_batch import capture
 from unisono.replicated._state.decoding_cost import check_client_batch
-from unisono.replicated._state.operations import Open, encode_operation
 from unisono.replicated._state.plain_values import encode, encode_plain
-from unisono.replicated._state.program import Parameter, Program, find_difference
 from unisono.replicated._state.values import decode_value, encode_value
 
 MULTIPLES = [number * sys.hash_info.modulus for number in range(200)]
@@ -56,10 +52,9 @@ def vet_argument(data: bytes) -> None:
     ids=["int", "UUID", "Decimal", "tuple", "distinct hashes", "slow comparison", "nested"],
 )
 def test_colliding_keys_are_refused_by_writer_gateway_and_reader(value: Any) -> None:
-    data, batch = encode_plain(value), CommandBatch()
+    data = encode_plain(value)
     with pytest.raises(UsageError, match="hash collisions"):
-        batch.add("run", (value,), None)
-    assert not batch.runs
+        capture((value,))
     with pytest.raises(WireError, match="hash collisions"):
         vet_argument(data)
     if len(data) > 1_024:
@@ -90,19 +85,3 @@ def test_regular_keys_are_accepted(keys: Any) -> None:
 def test_a_repeated_key_cannot_hide_nesting_that_depends_on_the_stack() -> None:
     with pytest.raises(WireError, match="nested"):
         vet_argument(b"\x82\xa1a" + b"\x91" * 400 + b"\xc0\xa1a\xc0")
-
-
-def test_unknown_fields_of_a_fingerprint_do_not_reach_the_log() -> None:
-    program = msgpack.encode(["A", None, False, {}, [[["extra"]]]])
-    operation = encode_operation(Open(b"name", program, False, ()))
-    with pytest.raises(WireError, match="unknown fields"):
-        check_write(Mock(), Mock(runs=encode([["control", 2, [b"secret", operation]]])))
-
-
-def test_a_huge_default_in_a_fingerprint_is_an_ordinary_difference() -> None:
-    default = encode(10**5_000)
-    stored, other = (
-        msgpack.encode(Program("A", None, False, {"run": (Parameter("x", each),)}))
-        for each in (encode(1), default)
-    )
-    assert f"takes (x=<{len(default)} bytes" in find_difference(stored, other)

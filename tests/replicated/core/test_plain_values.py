@@ -18,7 +18,6 @@ from unisono.replicated._state.plain_values import (
     DECODED_DEPTH_MAX,
     copy_plain,
     decode,
-    digest_trace,
     encode,
     pack,
 )
@@ -71,12 +70,6 @@ def test_encoding_is_stable(value: Any, encoding: str) -> None:
     """These bytes are stored on disk and hashed, so they must never change."""
     assert encode(pack(value)) == bytes.fromhex(encoding)
     assert exactly(decode(bytes.fromhex(encoding))) == exactly(value)
-
-
-def test_digest_depends_on_types_order_and_history() -> None:
-    values = [1, 1.0, True, "1", b"1", [1], (1,), 0.0, -0.0, {1: 1, 2: 2}, {2: 2, 1: 1}, 2**64]
-    digests = {digest_trace([pack(each)], previous) for each in values for previous in (0, 1)}
-    assert len(digests) == 2 * len(values)
 
 
 class Colour(IntEnum):

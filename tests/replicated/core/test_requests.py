@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.replicated.core.test_catalog import put
-from tests.replicated.keys.lab import restore
+from tests.replicated.keys.lab import encode_calls, restore
 from unisono import (
     ClusterError,
     CommitUnknown,
@@ -22,7 +22,6 @@ from unisono.replicated._log.protocol.configuration import Configuration
 from unisono.replicated._log.protocol.log import Entry, Participant, ViewRecord
 from unisono.replicated._state import outcomes
 from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.command_batch import CommandBatch
 from unisono.replicated._state.leases import derive_verifier
 from unisono.replicated._state.operations import (
     Connect,
@@ -34,7 +33,6 @@ from unisono.replicated._state.operations import (
     encode_operation,
 )
 from unisono.replicated._state.outcomes import Failure, decode_error, decode_results
-from unisono.replicated._state.plain_values import encode
 
 NAME = b"object"
 MEMBER = b"member"
@@ -72,11 +70,9 @@ class Client:
         self.row = self.catalog.leases.sessions[client]
 
     def compose(self, kind: str, *calls: tuple[Any, ...], **fields: Any) -> Request:
-        batch, row = CommandBatch(), self.row
-        for command, *arguments in calls:
-            batch.add(command, tuple(arguments), None)
+        row = self.row
         request = Request(row.id, row.attempt, row.number + 1, 0, (), kind, NAME)
-        return replace(request, runs=encode(batch.runs), **fields)
+        return replace(request, runs=encode_calls(*calls), **fields)
 
     def write(self, kind: str, *calls: tuple[Any, ...], **fields: Any) -> Any:
         """Return the result of the last call, or raise its error."""

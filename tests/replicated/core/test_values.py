@@ -1,7 +1,5 @@
 """The codec for typed and untyped values."""
 
-import copy
-import pickle
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
@@ -15,8 +13,6 @@ import msgspec
 import pytest
 
 from unisono import UsageError
-from unisono.replicated._state.plain_values import decode
-from unisono.replicated._state.tracked_values import DictImage, Journal
 from unisono.replicated._state.values import Codec, are_equal, decode_value, encode_value
 
 SCALARS = [
@@ -158,18 +154,6 @@ def test_equal_values_compare_equal() -> None:
     assert not are_equal(encode_value([1]), encode_value((1,)))
     assert Codec(set[int]).encode({0, 8}) == Codec(set[int]).encode({8, 0})
     assert Codec(list[int]).encode((1,)) == encode_value([1])
-
-
-def test_attributes_keep_rich_scalars_in_images() -> None:
-    for value in [{"a": SCALARS}, {"a": {UUID(int=1): 1}}, {date.min: 1}]:
-        (record,) = DictImage(Journal().adopt(value, None)).records()
-        assert repr(dict(zip(*decode(record), strict=True))) == repr(value)
-
-
-def test_copies_of_attributes_are_ordinary_containers() -> None:
-    tracked = Journal().adopt({"items": [1]}, None)
-    for each in (copy.deepcopy(tracked), pickle.loads(pickle.dumps(tracked))):  # noqa: S301  # own data
-        assert (type(each), type(each["items"]), each) == (dict, list, {"items": [1]})
 
 
 def test_only_records_that_are_stored_as_tuples_can_be_keys() -> None:

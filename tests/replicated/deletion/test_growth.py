@@ -21,7 +21,6 @@ from unisono.replicated._state.operations import Evict, Expire, SetQuota
 @pytest.fixture(autouse=True)
 def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "UNPACKED_OBJECTS_MAX", 2)
-    monkeypatch.setattr(limits, "OBJECTS_PER_STEP_MAX", 4)
     monkeypatch.setattr(limits, "HOLDINGS_PER_STEP_MAX", 64)
     monkeypatch.setattr(object_table, "PACKED_OBJECTS_PER_CHUNK", 16)
 

@@ -46,7 +46,7 @@ class DeletingFuzzer(Fuzzer):
         objects = [*catalog.objects.values()]
         assert sum(each.measure() for each in objects) == catalog.used_bytes
         assert sum(each.size for each in self.replicas[0].describe()) == catalog.used_bytes
-        states = {x.state.name: x.machine.object for x in objects if x.machine}
+        states = {x.row.name: x.machine.object for x in objects}
         histories = sum(vars(each).get("_history_bytes", 0) for each in states.values())
         assert histories == catalog.objects.history_bytes <= 2 * limits.WATCH_HISTORIES_BYTES_MIN
         for lease in catalog.leases.live.values():

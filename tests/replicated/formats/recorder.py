@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from hashlib import sha256
+from inspect import Parameter, signature
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -40,15 +41,12 @@ from unisono.replicated._log.storage import database, records
 from unisono.replicated._log.storage.maintenance import read_log
 from unisono.replicated._state import (
     catalog_snapshot,
-    class_feed,
     operations,
     outcomes,
     requests,
-    results,
 )
-from unisono.replicated._state.builtin_types import BUILTIN_TYPES, describe_commands
+from unisono.replicated._state.builtin_types import BUILTIN_TYPES, list_commands
 from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.history import Step
 from unisono.replicated._state.key_encoding import encode_key
 from unisono.replicated._state.leases import LeaseRecord
 from unisono.replicated._state.lock_table import Row
@@ -78,29 +76,31 @@ def describe_layouts() -> list[str]:
     layouts = describe(
         *(messages.Message, Trailer),
         *(wire.FromClient, wire.FromMember, StoreStatus),
-        *(operations.Operation, operations.LeaseOperation, operations.SetQuota),
+        *(operations.Tick, operations.LeaseOperation, operations.SetQuota),
         *(operations.Delete,),
-        *(operations.Request, LeaseRecord, catalog_snapshot.Header, ObjectRecord, Step, Row),
+        *(operations.Request, LeaseRecord, catalog_snapshot.Header, ObjectRecord, Row),
         *(
             records.Manifest,
             SnapshotHeader,
-            class_feed.Cursor,
-            class_feed.ImageCursor,
-            class_feed.Page,
         ),
     )
     return [versions, *database.SCHEMA, *layouts]
 
 
+def _list_parameters(method: Any) -> list[Parameter]:
+    _, *parameters = signature(method).parameters.values()
+    return [each.replace(annotation=Parameter.empty) for each in parameters]
+
+
 def describe_encodings(level: int) -> list[str]:
     """Return what must stay the same for as long as `level` is supported."""
-    fingerprints = [
-        f"{name} version {cls._version}: {command}({', '.join(map(str, parameters))})"
+    signatures = [
+        f"{name}: {command}({', '.join(map(str, _list_parameters(getattr(cls, command))))})"
         for name, cls in BUILTIN_TYPES.items()
-        for command, parameters in describe_commands(name, level).items()
+        for command in list_commands(name, level)
     ]
     return [
-        *fingerprints,
+        *signatures,
         *(f"key {encode_key(key)!a}" for key in KEYS),
         *(f"value {encode_plain(value).hex()}" for value in VALUES),
         f"envelope {envelope.wrap(b'message', (1, 2)).hex()}",
@@ -110,18 +110,11 @@ def describe_encodings(level: int) -> list[str]:
 @contextmanager
 def without_error_texts() -> Iterator[None]:
     """Keep the wording of exceptions, which affects no execution, out of snapshots."""
-    pack = results._pack
-
-    def pack_type(result: Any) -> list[Any]:
-        return (
-            [type(result.error).__name__, []] if type(result) is outcomes.Failure else pack(result)
-        )
 
     def encode_type(error: Exception) -> bytes:
         return type(error).__name__.encode()
 
     with (
-        patch.object(results, "_pack", pack_type),
         patch.object(outcomes, "encode_error", encode_type),
         patch.object(requests, "encode_error", encode_type),
     ):

@@ -2,17 +2,20 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Any
 from unittest.mock import patch
 
 from tests.replicated.keys.lab import NAME, Requests
-from unisono.replicated._log.protocol.configuration import Configuration
-from unisono.replicated._log.protocol.log import ViewRecord
+from unisono.replicated._levels import LEVELS
 from unisono.replicated._state.builtin_types import BUILTIN_TYPES, COMMANDS_ADDED
 from unisono.replicated._state.collection_types import CounterState
+from unisono.replicated._state.outcomes import decode_results
 from unisono.replicated._state.replicated_object import Replicated, command
 
+NEXT_LEVEL = LEVELS.high + 1
 
-class Flag(Replicated, version=1):
+
+class Flag(Replicated, stored_name="Flag"):
     @command
     def set(self) -> None:
         self.is_set = True
@@ -27,38 +30,33 @@ def next_release() -> Iterator[None]:
     with (
         patch.object(CounterState, "greet", greet, create=True),
         patch.dict(BUILTIN_TYPES, Flag=Flag),
-        patch.dict(COMMANDS_ADDED, {3: {"Counter": "greet", "Flag": "set"}}),
+        patch.dict(COMMANDS_ADDED, {NEXT_LEVEL: {"Counter": "greet", "Flag": "set"}}),
     ):
         yield
 
 
-def call_beside_an_old_member(kind: str, name: str) -> Requests:
-    """Check that a member of the next release refuses a call, as one of this release does."""
+def call_in_both_releases(kind: str, *calls: tuple[Any, ...]) -> Requests:
+    """Return the log of the next release, after checking that the current one agrees with it."""
     old, new = Requests(), Requests()
+    old.call(*calls, kind=kind)
     with next_release():
-        assert new.call((name,), kind=kind) == ["UsageError"]
-    old.call((name,), kind=kind)
-    assert NAME not in new.catalogs[0].objects
+        new.call(*calls, kind=kind)
     assert [*old.catalogs[0].snapshot()] == [*new.catalogs[0].snapshot()]
     return new
 
 
-def raise_level(log: Requests) -> None:
-    log.index += 1
-    configuration = Configuration(b"cluster", (), 3, 3, False, 0, level=3)
-    log.catalogs[0].start_view(log.index, ViewRecord(log.index, configuration, (), (), False))
-
-
 def test_new_command_waits_for_its_level() -> None:
-    log = call_beside_an_old_member("Counter", "greet")
-    assert b"raise-level" in log.outcome
+    log = call_in_both_releases("Counter", ("add", 1), ("greet",))
+    assert "raise-level" in str(decode_results(log.outcome)[1].error)
     with next_release():
-        raise_level(log)
+        log.view(level=NEXT_LEVEL)
         assert log.call(("greet",), kind="Counter") == ["hello"]
 
 
 def test_new_type_cannot_be_created_before_its_level() -> None:
-    log = call_beside_an_old_member("Flag", "set")
+    log = call_in_both_releases("Flag", ("set",))
+    assert NAME not in log.catalogs[0].objects
     with next_release():
-        raise_level(log)
-        assert log.call(("set",), kind="Flag") == [None]
+        log.view(level=NEXT_LEVEL)
+        log.call(("set",), kind="Flag")
+    assert NAME in log.catalogs[0].objects

@@ -8,6 +8,7 @@ from msgspec import convert, msgpack
 
 from tests.replicated.formats import recorder
 from tests.replicated.formats.recorder import CONTENTS, GOLDEN
+from tests.replicated.keys.lab import find_commands
 from unisono import admin
 from unisono.replicated._client.remote import wire
 from unisono.replicated._levels import LEVELS
@@ -17,7 +18,6 @@ from unisono.replicated._log.storage.backup_file import read_backup_file, write_
 from unisono.replicated._log.storage.records import find_latest, seal
 from unisono.replicated._state.builtin_types import BUILTIN_TYPES, list_commands
 from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.program import find_commands
 
 ADVICE = (
     "a format has changed: enable the change from a new level (see unisono.replicated._levels), "

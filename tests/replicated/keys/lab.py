@@ -12,11 +12,12 @@ from unisono.replicated._levels import LEVELS
 from unisono.replicated._log.protocol.configuration import Configuration
 from unisono.replicated._log.protocol.log import Entry, ViewRecord
 from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.command_batch import CommandBatch
+from unisono.replicated._state.command_batch import capture, join_runs
 from unisono.replicated._state.leases import derive_verifier
 from unisono.replicated._state.operations import Connect, Request, Tick, encode_operation
 from unisono.replicated._state.outcomes import Failure, decode_error, decode_results
 from unisono.replicated._state.plain_values import encode
+from unisono.replicated._state.replicated_object import COMMAND_ATTRIBUTE
 from unisono.testing import Cluster, Process
 
 NAME = b"items"
@@ -119,9 +120,9 @@ class Requests:
     def items(self) -> Any:
         return self.catalogs[0].read_builtin("Dict", NAME)
 
-    def view(self, *, token_base: int = 0) -> None:
+    def view(self, *, level: int = LEVELS.high, token_base: int = 0) -> None:
         self.index += 1
-        configuration = Configuration(b"cluster", (), 3, 3, False, token_base, level=LEVELS.high)
+        configuration = Configuration(b"cluster", (), 3, 3, False, token_base, level=level)
         for catalog in self.catalogs:
             catalog.start_view(self.index, ViewRecord(self.index, configuration, (), (), False))
 
@@ -131,8 +132,8 @@ class Requests:
         for catalog in self.catalogs:
             self.has_yielded = catalog.apply(entry)
 
-    def tick(self, clock_ms: int, sender: bytes = MEMBER, serial: int = 2**62) -> None:
-        self.append(Tick(NAME, self.items._tick_id, clock_ms, serial, 0), sender)
+    def tick(self, clock_ms: int, serial: int = 2**62) -> None:
+        self.append(Tick(NAME, self.items._tick_id, clock_ms, serial, 0))
 
     def call(self, *calls: tuple[Any, ...], kind: str = "Dict", name: bytes = NAME) -> list[Any]:
         """Execute one batch. Return its results, with the names of errors in their place."""
@@ -147,7 +148,10 @@ class Requests:
 
 
 def encode_calls(*calls: tuple[Any, ...]) -> bytes:
-    batch = CommandBatch()
-    for name, *arguments in calls:
-        batch.add(name, tuple(arguments), None)
-    return encode(batch.runs)
+    return encode(join_runs((each[0], capture(each[1:])[0]) for each in calls))
+
+
+def find_commands(cls: type) -> dict[str, Any]:
+    """Return the commands of a built-in type, sorted by name."""
+    methods = {name: getattr(cls, name) for name in dir(cls)}
+    return {name: each for name, each in methods.items() if hasattr(each, COMMAND_ATTRIBUTE)}

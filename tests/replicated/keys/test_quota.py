@@ -9,11 +9,11 @@ import pytest
 import unisono
 from tests.replicated.keys.lab import (
     CLIENT,
-    MEMBER,
     NAME,
     Members,
     Requests,
     encode_calls,
+    find_commands,
     restore,
     simulate,
 )
@@ -26,7 +26,6 @@ from unisono.replicated._state.keys.timers import Timer
 from unisono.replicated._state.operations import (
     Request,
 )
-from unisono.replicated._state.program import find_commands
 
 BLOB = bytes(200 * KIB)
 
@@ -142,11 +141,13 @@ def test_replay_yields_after_a_large_write_and_after_a_tick() -> None:
 
 
 def test_only_members_advance_the_clock() -> None:
-    log, items = open_with_timer()
-    for sender, keys in (CLIENT, ["a"]), (MEMBER, []):
-        log.tick(0, sender)
-        log.tick(2_000, sender)
-        assert [*items._items] == keys
+    log = Requests()
+    log.call(("_put", "a", b"", 10))
+    log.tick(0)
+    assert log.call(("_advance_clock", [NAME, log.items._tick_id, 99, 9, 0], "")) == ["UsageError"]
+    assert [*log.items._items] == ["a"]
+    log.tick(99)
+    assert not log.items._items
 
 
 def test_delayed_tick_does_not_start_a_later_timer() -> None:

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from unisono.replicated._state.builtin_types import describe_commands
+from unisono.replicated._levels import LEVELS
+from unisono.replicated._state.builtin_types import list_commands
 from unisono.replicated._state.command_machine import CommandMachine
-from unisono.replicated._state.history import Enable
 from unisono.replicated._state.job_queue import QueueState
 from unisono.replicated._state.keys import sorted_list
 from unisono.replicated._state.leases import LeaseTable, ObjectLeases
@@ -20,20 +20,19 @@ class Replica:
     """A queue, and the leases 1 and 2."""
 
     def __init__(self) -> None:
-        self.machine = CommandMachine(QueueState, is_verified=False)
-        self.machine.execute(Enable(1, describe_commands("Queue", 2)))
+        self.machine = CommandMachine(QueueState)
         self.machine.leases = ObjectLeases(table := LeaseTable())
         assert [table.grant(8).id for _ in range(2)] == [1, 2]
         self.queue = self.machine.object
 
     def run(self, lease: int, name: str, *calls: tuple[Any, ...], token_base: int = 0) -> list[Any]:
-        context = CommandContext((1, 1), "", 0, 0, 1, token_base, lease=lease)
+        context = CommandContext(1, token_base, lease=lease)
         run = name, len(calls[0]), [each for call in calls for each in call]
-        results = self.machine.run_commands(context, [run], [])
+        results = self.machine.run_commands(context, [run], LEVELS.high, 2**40)
         return [repr(each.error) if type(each) is Failure else each for each in results]
 
     def end_lease(self, lease: int, count: int = 1000) -> None:
-        self.machine.run_hook(1, 0, [], lambda queue: queue._end_lease(lease, count))
+        self.machine.run_hook(1, 0, lambda queue: queue._end_lease(lease, count))
 
     def advance(self, ms: int, token_base: int = 0) -> None:
         tick = Tick(b"", self.queue._tick_id, self.queue._clock_ms + ms, self.queue._serial, 0)
@@ -66,7 +65,7 @@ def test_replicas_agree_and_lose_no_job(seed: int, monkeypatch: pytest.MonkeyPat
     """One replica runs batches. The other runs single commands, and restarts from snapshots."""
     monkeypatch.setattr(sorted_list, "BLOCK_ITEMS_MAX", 4**seed + 1)
     random, one, two = Random(seed), Replica(), Replica()
-    names, unfinished = [*describe_commands("Queue", 2), "_reserve"], 0
+    names, unfinished = [*list_commands("Queue", LEVELS.high), "_reserve"], 0
     for step in range(400):
         lease, name = random.randint(1, 2), random.choice(names)
         calls = [sample_call(random, name) for _ in range(random.randint(1, 3))]

@@ -66,7 +66,6 @@ class Cause(StrEnum):
     MEMBER_REFUSED = "member_refused"
     WAITING = "waiting"
     QUOTA = "quota"
-    OBJECT_FAILED = "object_failed"
     CREDENTIALS = "credentials"
     UNKNOWN = "unknown"
     OTHER = "other"

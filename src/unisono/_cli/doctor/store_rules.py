@@ -47,9 +47,6 @@ def find_faults(store: Overview) -> Iterator[Finding]:
         pending = f"a write has been pending for {store.commit_latency.pending_seconds:.0f} s"
         text = f"{store.name} cannot commit: {store.reason or pending}"
         yield Finding(text, "Run `unisono doctor` for each voter", Cause.WAITING)
-    yield from _check_objects(store.name, store.failed_object_count, store.failed_objects)
-    for peer in store.peer_failures:
-        yield from _check_objects(peer.member, peer.count, peer.reasons)
     if store.used_bytes >= store.quota_bytes:
         yield _describe_quota(store)
 
@@ -87,8 +84,6 @@ def list_notes(store: Overview) -> Iterator[str]:
         yield "a key rotation is in progress; see `unisono auth keyring show`"
     if names := sorted({each.name for each in store.connected_clients if each.has_previous_key}):
         yield f"these clients still have credentials from the previous key: {', '.join(names)}"
-    if count := store.events.get("object_failures"):
-        yield f"running objects have diverged or failed {count} time(s); its log names the commands"
     if count := store.clients.get("denied_requests"):
         yield f"it has denied {count} request(s) for lack of permission; its log names the clients"
 
@@ -112,20 +107,6 @@ def _check_voters(store: Overview) -> Iterator[Finding]:
     if 0 < len(store.voters) < store.size:
         text = f"The cluster has only {len(store.voters)} of {store.size} voters"
         yield Finding(text, "Start the remaining members", Cause.VOTER_ABSENT)
-
-
-def _check_objects(member: str, count: int, reasons: dict[str, str]) -> Iterator[Finding]:
-    remedy = (
-        "Correct the class and restart that member. To discard the object's data on all members "
-        "instead, use `unisono admin delete-object`"
-    )
-    for name, reason in reasons.items():
-        text = f"The object {name!r} has failed on {member}: {reason}"
-        yield Finding(text, remedy, Cause.OBJECT_FAILED)
-    if unlisted := count - len(reasons):
-        text = f"{unlisted} unlisted object(s) have failed on {member}"
-        remedy = "Run `unisono admin objects` on that member, as a client that may read them"
-        yield Finding(text, remedy, Cause.OBJECT_FAILED)
 
 
 def _describe_quota(store: Overview) -> Finding:

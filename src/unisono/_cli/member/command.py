@@ -117,24 +117,6 @@ def _add_data(group: argparse._ArgumentGroup) -> None:
         metavar="NAME",
         help=f"separates applications that share a cluster (default: {DEFAULT_NAMESPACE})",
     )
-    group.add_argument(
-        "--class",
-        dest="classes",
-        nargs="+",
-        action="extend",
-        type=_parse_class,
-        metavar="NAME=MODULE:CLASS",
-        help="host the object NAME, whose class is imported from MODULE; the built-in types are "
-        "always hosted",
-    )
-    group.add_argument(
-        "--no-verify-replay",
-        nargs="+",
-        action="extend",
-        metavar="NAME",
-        help="open the hosted object NAME although its corrected class gives past commands other "
-        "effects than they had",
-    )
 
 
 def _add_clients(group: argparse._ArgumentGroup) -> None:
@@ -166,16 +148,6 @@ def _add_clients(group: argparse._ArgumentGroup) -> None:
         metavar="ADDRESS:PORT",
         help="serve /metrics, /readyz and /livez over HTTP on this numeric address",
     )
-
-
-def _parse_class(text: str) -> tuple[str, str]:
-    name, _, location = text.rpartition("=")
-    module, _, attribute = location.partition(":")
-    if not (name and module and attribute):
-        raise argparse.ArgumentTypeError(
-            f"expected NAME=MODULE:CLASS, such as stock=shop.models:Stock, got {text!r}"
-        )
-    return name, location
 
 
 def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> argparse.Namespace:
@@ -212,8 +184,6 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> argparse.
 
 
 def _check_data(command_parser: CommandParser, options: argparse.Namespace) -> None:
-    if unknown := {*(options.no_verify_replay or ())} - dict(options.classes or ()).keys():
-        command_parser.error(f"--no-verify-replay {min(unknown)} needs a --class with that name")
     if options.data_dir and options.in_memory:
         command_parser.error("pass either --data-dir or --in-memory, not both")
     if (options.size or len(options.peers)) > 1 and not (options.data_dir or options.in_memory):

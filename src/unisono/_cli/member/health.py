@@ -65,8 +65,6 @@ class Health:
     """Answers probes and scrapes. The ring's metrics are included unless a daemon exports them."""
 
     def __init__(self, member: Member, *, has_own_ring: bool = True) -> None:
-        self.unopened: set[str] = set()
-        """The hosted objects that are not open yet."""
         self._member = member
         self._session = member.session
         self._has_own_ring = has_own_ring
@@ -77,7 +75,7 @@ class Health:
         """Return why the member is not ready, as far as it knows without trying to commit."""
         if not self._session.is_synced:
             return self._session.explain_unavailability() or str(self._session.error)
-        return f"still opening {len(self.unopened)} hosted object(s)" if self.unopened else ""
+        return ""
 
     async def run(self) -> None:
         """Do what requests are waiting for, until cancelled."""

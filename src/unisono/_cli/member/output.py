@@ -41,7 +41,7 @@ class _Forwarder(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         try:
             text = getattr(record, "for_operators", "") or self.format(record)
-        except Exception as error:  # noqa: BLE001  # a hosted class may log anything
+        except Exception as error:  # noqa: BLE001  # a library may log anything
             text = f"Cannot format a log message of {record.name}: {error!r}"
         level = max((each for each in Level if each <= record.levelno), default=Level.TRACE)
         self._log.write(level, record.name, text)

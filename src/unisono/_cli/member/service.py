@@ -2,9 +2,7 @@
 
 import argparse
 import asyncio
-import pkgutil
-import sys
-from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -28,7 +26,6 @@ from unisono.replicated._log.storage.records import is_io_error
 from unisono.replicated._server.admin.control_socket import serve_admin
 from unisono.replicated._server.gateway.server import Gateway
 from unisono.replicated._server.member import Member
-from unisono.replicated._state.replicated_object import Replicated
 
 POLL_SECONDS: Final = 0.25
 
@@ -48,7 +45,7 @@ def serve(options: argparse.Namespace) -> int:
 async def _run(options: argparse.Namespace, blackbox: FileBlackbox, running: RunningDaemon) -> int:
     service = None
     try:
-        service = _Service(options, import_classes(options.classes or ()), blackbox, running)
+        service = _Service(options, blackbox, running)
         await service.run()
     except (UnisonoError, OSError) as error:
         LOG.error("%s", error)
@@ -63,33 +60,14 @@ async def _run(options: argparse.Namespace, blackbox: FileBlackbox, running: Run
     return 0
 
 
-def import_classes(locations: Sequence[tuple[str, str]]) -> dict[str, type[Replicated]]:
-    """Import the class of each named object. Raises UsageError if one cannot be used."""
-    classes: dict[str, type[Replicated]] = {}
-    if locations and "" not in sys.path:
-        sys.path.append("")  # last, so that the working directory cannot shadow a library
-    for name, location in locations:
-        try:
-            found = pkgutil.resolve_name(location)
-        except (Exception, SystemExit) as error:  # the module may raise anything
-            raise UsageError(f"--class: cannot import {location}: {error!r}") from error
-        if not (isinstance(found, type) and issubclass(found, Replicated)):
-            raise UsageError(f"--class: {location} is not a subclass of Replicated")
-        if classes.setdefault(name, found) is not found:
-            raise UsageError(f"--class: the object {name!r} is given two classes")
-    return classes
-
-
 class _Service:
     def __init__(
         self,
         options: argparse.Namespace,
-        classes: Mapping[str, type[Replicated]],
         blackbox: FileBlackbox,
         running: RunningDaemon,
     ) -> None:
         self._options = options
-        self._classes = classes
         self._blackbox = blackbox
         self._running = running
         self._addresses, self._python_call = _choose_addresses(options)
@@ -106,7 +84,7 @@ class _Service:
                 task.cancel()
 
         with self._running.handle_signals(stop, self._running.log.reopen):
-            # A stray exception, perhaps of a hosted class, must not cost the cluster a vote.
+            # A stray exception must not cost the cluster a vote.
             asyncio.get_running_loop().set_exception_handler(None)
             await asyncio.wait([task])
         if not task.cancelled():
@@ -179,11 +157,8 @@ class _Service:
 
     async def _work(self, gateway: Gateway, probe: Listener | None) -> None:
         health = Health(gateway.member, has_own_ring=not self._options.daemon)
-        health.unopened.update(self._classes)
         async with asyncio.TaskGroup() as tasks, AsyncExitStack() as stack:
-            hosts = [self._host(gateway.member, name, health) for name in self._classes]
-            for job in (health.run(), *hosts):
-                stack.callback(tasks.create_task(job).cancel)
+            stack.callback(tasks.create_task(health.run()).cancel)
             if probe is not None:
                 stack.callback(Server(probe.socket, health.respond, tasks).close)
             stack.callback(tasks.create_task(self._supervise(gateway, health)).cancel)
@@ -203,12 +178,6 @@ class _Service:
                 readiness.update(status := current)
             await asyncio.sleep(POLL_SECONDS)
         raise UnisonoError(f"the replica has failed: {session.error}")
-
-    async def _host(self, member: Member, name: str, health: Health) -> None:
-        """Delay readiness until an object is open or has failed, which affects only that object."""
-        is_verified = name not in (self._options.no_verify_replay or ())
-        await member.hosts.pin(name.encode(), self._classes[name], verify_replay=is_verified)
-        health.unopened.remove(name)
 
 
 def _is_local(address: str) -> bool:

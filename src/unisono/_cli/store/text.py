@@ -56,17 +56,8 @@ def format_members(status: StoreStatus) -> list[str]:
 
 def format_objects(objects: Sequence[ObjectInfo]) -> list[str]:
     """Return a table of the objects."""
-    rows = [
-        (
-            each.name,
-            each.class_name,
-            "-" if each.version is None else each.version,
-            f"{each.size:,}",
-        )
-        for each in objects
-    ]
-    failures = [f"{each.name} has failed: {each.failure}" for each in objects if each.failure]
-    return [*_format_table([("NAME", "CLASS", "VERSION", "BYTES"), *rows]), *failures]
+    rows = [(each.name, each.type_name, f"{each.size:,}") for each in objects]
+    return _format_table([("NAME", "TYPE", "BYTES"), *rows])
 
 
 def format_value(value: object) -> list[str]:

@@ -62,8 +62,7 @@ def _list_facts(store: Overview) -> Iterator[tuple[str, str]]:
     share = store.used_bytes / max(store.quota_bytes, 1)
     used, quota = store.used_bytes / MIB, store.quota_bytes / MIB
     yield "quota", f"{used:,.1f} of {quota:,.0f} MiB ({share:.0%})"
-    failed = f", {store.failed_object_count:,} failed" if store.failed_object_count else ""
-    yield "objects", f"{store.object_count:,}{failed}"
+    yield "objects", f"{store.object_count:,}"
     yield "connections", f"{store.clients.get('connected', 0):,}"
     yield "log", f"index {store.commit_index:,}, view {store.view}, level {store.level}"
     if store.keys:

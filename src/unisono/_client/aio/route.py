@@ -28,7 +28,6 @@ class Route:
         """The member in this process, while there is one."""
         self.will_serve = False
         """Whether a new cluster should wait for the record of leases that `serve` will read."""
-        self.has_classes = False
         self.session = self._create_session()
 
     def _create_session(self) -> Session:
@@ -62,29 +61,11 @@ class Route:
         """Close the session and then the connection to the ring."""
         async with AsyncExitStack() as stack:
             stack.push_async_callback(self._disconnect)
-            stack.push_async_callback(self.session.close)
-            if self.has_classes:
-                from unisono.replicated._client.aio.classes import close_classes
-
-                await close_classes(self.session)
+            await self.session.close()
 
     async def _disconnect(self) -> None:
         if self.node is not None:
             self.node.close()
-
-    async def open_class(self, name: str, cls: Any, **options: Any) -> Any:
-        """Return a proxy for an object of a hosted class."""
-        from unisono.replicated._client.aio.classes import open_class
-
-        self.has_classes = True
-        return await open_class(self.session, name, cls, member=self.member, **options)
-
-    async def open_mirror(self, name: str, cls: Any, **options: Any) -> Any:
-        """Return a local copy of an object."""
-        from unisono.replicated._client.aio.classes import open_mirror
-
-        self.has_classes = True
-        return await open_mirror(self.session, name, cls, member=self.member, **options)
 
     async def prepare_metrics(self) -> None:
         """Do what must precede the import of the metrics."""

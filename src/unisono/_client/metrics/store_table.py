@@ -91,8 +91,6 @@ _READERS: Final[dict[Family, _Reader]] = {
         lambda store: store.quota_bytes,
     _gauge("objects", "Replicated objects."):
         lambda store: store.object_count,
-    _gauge("objects_failed", "Objects whose class has failed on this member."):
-        lambda store: store.failed_object_count,
     _gauge("locks", "Locks and semaphores that are held or awaited."):
         lambda store: store.lock_count,
     _gauge("lock_requests", "Holders and waiters of all locks, semaphores and barriers."):

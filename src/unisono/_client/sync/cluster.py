@@ -4,8 +4,7 @@
 from __future__ import annotations
 
 from contextlib import AbstractContextManager
-from math import inf
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, get_args, get_origin, overload
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, get_args, get_origin
 
 from unisono._base.errors import UsageError
 from unisono._client.sync.admin import Admin
@@ -21,14 +20,11 @@ if TYPE_CHECKING:
     from unisono._client.sync.group import Group
     from unisono._client.sync.node import Node
     from unisono._client.sync.route import Route
-    from unisono.replicated._client.sync.key_mirror import DictMirror
     from unisono.replicated._client.sync.session import Session
     from unisono.replicated._server.member import Member
-    from unisono.replicated._state.replicated_object import Replicated
 
 K = TypeVar("K")
 T = TypeVar("T")
-R = TypeVar("R", bound="Replicated")
 
 _BUILTINS: Final[dict[str, Any]] = {"Dict": Dict, "Set": Set, "Counter": Counter, "Queue": Queue}
 
@@ -99,20 +95,16 @@ class Cluster:
 
     # -- objects -----------------------------------------------------------------------------------
 
-    def open(self, name: str, kind: type[T], *, verify_replay: bool = True) -> T:
+    def open(self, name: str, kind: type[T]) -> T:
         """Return a handle on an object. It holds no data and need not be closed.
 
-        For the built-in types this performs no I/O. An object that does not exist reads as empty,
-        and the first write creates it.
+        This performs no I/O. An object that does not exist reads as empty, and the first write
+        creates it.
 
         Args:
             name: The name of the object.
             kind: `Dict`, `Set`, `Counter` or `Queue`, with or without type arguments as in
-                `Dict[str, Session]`, or a subclass of `Replicated` that the members host. An
-                embedded member hosts the classes that it opens.
-            verify_replay: Whether an embedded member raises `Diverged` if replaying the stored
-                commands of a class has other effects than they had originally. Pass False once to
-                accept the new effects.
+                `Dict[str, Session]`.
 
         Returns:
             The handle.
@@ -120,75 +112,18 @@ class Cluster:
         Raises:
             UsageError: If an argument is invalid. Using the handle raises it if the name belongs
                 to an object of another type.
-            Diverged: If the replay fails as described above.
         """
-        handle: T
-        if (builtin := _find_builtin(kind)) is not None:
-            _check_subclass(builtin)
-            handle = builtin(self._session, name, _find_type_arguments(kind))
-        else:
-            handle = self._route.open_class(name, kind, verify_replay=verify_replay)
+        if (builtin := _find_builtin(kind)) is None:
+            raise UsageError(f"cannot open a {kind!r}: expected Dict, Set, Counter or Queue")
+        handle: T = builtin(self._session, name, _find_type_arguments(kind))
         return handle
-
-    @overload
-    def mirror(
-        self,
-        name: str,
-        kind: type[R],
-        *,
-        max_staleness: float | None = 5,
-        verify_replay: bool = True,
-    ) -> R: ...
-
-    @overload
-    def mirror(
-        self, name: str, kind: type[Dict[K, T]], *, max_staleness: float | None = 5
-    ) -> DictMirror[K, T]: ...
-
-    def mirror(
-        self,
-        name: str,
-        kind: type[Any],
-        *,
-        max_staleness: float | None = 5,
-        verify_replay: bool = True,
-    ) -> Any:
-        """Keep a copy of an object in this process, for reads that involve no member.
-
-        The call returns when the copy is current. The copy then follows the cluster until it or the
-        connection is closed.
-
-        Args:
-            name: The name of the object.
-            kind: `Dict`, or a subclass of `Replicated`, which no member needs to host.
-            max_staleness: How far the copy may be behind, in seconds, before reading it raises
-                `Unavailable`. None sets no limit.
-            verify_replay: Whether to raise `Diverged` if replaying stored commands has other
-                effects than they had originally. Pass False once to accept the new effects.
-
-        Returns:
-            The copy.
-
-        Raises:
-            Unavailable: If the copy cannot be brought up to date in time.
-            UsageError: If an argument is invalid, or the class is incompatible with the object.
-            Diverged: If the replay fails as described above.
-        """
-        if _find_builtin(kind) is None:
-            return self._route.open_mirror(
-                name, kind, max_staleness=max_staleness, verify_replay=verify_replay
-            )
-        handle = self.open(name, kind)
-        if not hasattr(handle, "mirror"):
-            raise UsageError(f"a {type(handle).__name__} cannot be mirrored: use open()")
-        return handle.mirror(max_staleness=inf if max_staleness is None else max_staleness)
 
     def delete(self, name: str) -> bool:
         """Delete an object of any type with all its data. This also works at the memory quota.
 
         Handles remain valid. They find the object empty, and create it again when they write to
-        it. Watches raise `Compacted`, reserved jobs `LeaseLost`, and the mirrors of a class
-        `ObjectDeleted`. Revisions and job IDs are never used again.
+        it. Watches raise `Compacted`, and reserved jobs `LeaseLost`. Revisions and job IDs are
+        never used again.
 
         Args:
             name: The name of the object, which can then be used for any type.
@@ -338,19 +273,6 @@ class Cluster:
         if (member := self._route.member) is None:
             raise UsageError(self._route.destination.explain_missing_member())
         return member
-
-
-def _check_subclass(cls: type) -> None:
-    """Raise UsageError if a built-in type has been given commands, which no member would run."""
-    if cls in _BUILTINS.values():
-        return
-    from unisono.replicated._state.replicated_object import COMMAND_ATTRIBUTE
-
-    if any(hasattr(getattr(cls, name, None), COMMAND_ATTRIBUTE) for name in dir(cls)):
-        raise UsageError(
-            f"{cls.__name__} cannot add commands to a built-in type: derive it from Replicated, "
-            "and copy any stored data from `unisono admin show` to a new name"
-        )
 
 
 def _find_type_arguments(kind: object) -> tuple[Any, ...]:

@@ -1,7 +1,6 @@
 """What a blocking `Cluster` is connected to. `aio.route` is the counterpart for asyncio.
 
-Only embedded members and mirrors of user-defined classes need an event loop, which runs in a
-background thread.
+Only an embedded member needs an event loop, which runs in a background thread.
 """
 
 from __future__ import annotations
@@ -11,7 +10,7 @@ from contextlib import AbstractContextManager, ExitStack, suppress
 from typing import TYPE_CHECKING, Any
 
 from unisono._base.errors import ConnectionLost, UsageError
-from unisono._os import forks, native
+from unisono._os import native
 from unisono.replicated._client.sync.dial import Dial, Dialer
 from unisono.replicated._client.sync.session import Session
 
@@ -20,7 +19,6 @@ if TYPE_CHECKING:
     from unisono._client.destination import Destination
     from unisono._client.sync.node import Node
     from unisono._os.loop_thread import LoopThread
-    from unisono.replicated._client.aio.session import Session as AsyncSession
     from unisono.replicated._server.member import Member
     from unisono.replicated._server.serve_options import ServeOptions
 
@@ -82,19 +80,6 @@ class Route:
         """Replace the lock in a forked child, where the thread that holds it does not exist."""
         self._start_lock = native.new_rlock()
 
-    def open_class(self, name: str, cls: Any, **options: Any) -> Any:
-        """Return a proxy for an object of a hosted class."""
-        from unisono.replicated._client.sync.classes import open_class
-
-        background = self._use_background if self.destination.is_embedded else None
-        return open_class(self.session, name, cls, background=background, **options)
-
-    def open_mirror(self, name: str, cls: Any, **options: Any) -> Any:
-        """Return a local copy of an object."""
-        from unisono.replicated._client.sync.classes import open_mirror
-
-        return open_mirror(self.session, name, cls, background=self._use_background, **options)
-
     def call_member(self, work: Callable[[Member], Any]) -> Any:
         """Await `work` on the event loop of the member in this process."""
         raise UsageError(self.destination.explain_missing_member())
@@ -102,25 +87,6 @@ class Route:
     def serve(self, options: ServeOptions) -> AbstractContextManager[Any]:
         """Let the member in this process accept other clients during a block."""
         raise UsageError(self.destination.explain_missing_member())
-
-    def _use_background(self) -> tuple[LoopThread, AsyncSession, Member | None]:
-        loop, route = self._get_background()
-        route.has_classes = True
-        return loop, route.session, route.member
-
-    def _get_background(self) -> tuple[LoopThread, AsyncRoute]:
-        from unisono._client.aio.route import Route as AsyncRoute
-        from unisono._os.loop_thread import LoopThread
-
-        forks.watch(self)
-        with self._start_lock:
-            if self.session.is_closed:
-                raise UsageError("the connection to the cluster has been closed")
-            if self._background is None or self._background[0].is_forked:
-                route = AsyncRoute(self.destination)
-                self._background = LoopThread(route.close), route
-                self.session.before_call = self._background[0].check_may_wait
-            return self._background
 
     def _stop_background(self) -> None:
         with self._start_lock:

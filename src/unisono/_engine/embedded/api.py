@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Any
 
 from unisono._base.errors import UsageError
 from unisono._client.aio.cluster import Cluster
@@ -25,7 +24,6 @@ from unisono.replicated._client.member_options import (
 )
 from unisono.replicated._server.keyring import Keyring
 from unisono.replicated._server.serve_options import ServeOptions
-from unisono.replicated._state.replicated_object import Replicated
 
 
 def embedded(
@@ -40,7 +38,6 @@ def embedded(
     data_dir: str | os.PathLike[str] | None = None,
     in_memory: bool = False,
     voters: int | None = None,
-    classes: Iterable[type[Replicated]] = (),
     serve: Iterable[str] = (),
     namespace: str = DEFAULT_NAMESPACE,
     failover_timeout: float | None = None,
@@ -84,7 +81,6 @@ def embedded(
             whenever a majority of them restarts.
         voters: The number of members that vote, by default one for each node. A new cluster starts
             once all of them are present; afterwards a majority is enough.
-        classes: The subclasses of `Replicated` to host for clients, besides those opened here.
         serve: Where to accept other clients: `"unix:PATH"`, or `"HOST:PORT"` for TLS. `Admin.serve`
             has further options.
         namespace: Separates applications that share a cluster. Each has its own objects and locks.
@@ -133,7 +129,7 @@ def embedded(
         node = _connect_to_daemon(parse_url(name, {}), seconds, reconnect=reconnect)
     addresses = (serve,) if isinstance(serve, str) else tuple(serve)
     serving = ServeOptions(addresses)
-    spec = StoreSpec(options, in_memory, _check_classes(classes), serving, keyring)
+    spec = StoreSpec(options, in_memory, serving, keyring)
     return Cluster(EmbeddedRoute(Destination(timeout, lease), node, spec))
 
 
@@ -141,10 +137,3 @@ def _connect_to_daemon(url: Url, seconds: float, *, reconnect: bool) -> Node:
     if url != Url(instance=url.instance, protocol=url.protocol):
         raise UsageError("the URL of a member may only set `protocol`: pass the rest as arguments")
     return Node(url.instance, protocol=url.protocol, reconnect=reconnect, timeout=seconds)
-
-
-def _check_classes(classes: Iterable[type[Replicated]]) -> tuple[type[Replicated], ...]:
-    listed: tuple[Any, ...] = tuple(classes)
-    if not all(isinstance(each, type) and issubclass(each, Replicated) for each in listed):
-        raise UsageError(f"classes must be subclasses of Replicated, got {listed!r}")
-    return listed

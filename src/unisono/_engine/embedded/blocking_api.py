@@ -32,7 +32,6 @@ from unisono.replicated._client.sync import driver
 from unisono.replicated._client.sync.dial import Dialer
 from unisono.replicated._server.member import Member
 from unisono.replicated._server.serve_options import ServeOptions
-from unisono.replicated._state.replicated_object import Replicated
 
 
 def embedded(
@@ -47,7 +46,6 @@ def embedded(
     data_dir: str | os.PathLike[str] | None = None,
     in_memory: bool = False,
     voters: int | None = None,
-    classes: Iterable[type[Replicated]] = (),
     serve: Iterable[str] = (),
     namespace: str = DEFAULT_NAMESPACE,
     failover_timeout: float | None = None,
@@ -91,7 +89,6 @@ def embedded(
             whenever a majority of them restarts.
         voters: The number of members that vote, by default one for each node. A new cluster starts
             once all of them are present; afterwards a majority is enough.
-        classes: The subclasses of `Replicated` to host for clients, besides those opened here.
         serve: Where to accept other clients: `"unix:PATH"`, or `"HOST:PORT"` for TLS. `Admin.serve`
             has further options.
         namespace: Separates applications that share a cluster. Each has its own objects and locks.
@@ -128,7 +125,6 @@ def embedded(
         data_dir=data_dir,
         in_memory=in_memory,
         voters=voters,
-        classes=classes,
         serve=serve,
         namespace=namespace,
         failover_timeout=failover_timeout,

@@ -13,7 +13,6 @@ from unisono._runtime.blocking_calls import BlockingCalls, TooManyCalls
 
 MEMBER_MODULES: Final = (
     "unisono._engine.driver.secure_network",
-    "unisono.replicated._client.aio.classes",
     "unisono.replicated._server.admin.live",
     "unisono.replicated._server.gateway.server",
     "unisono.replicated._server.member",

@@ -37,7 +37,6 @@ if TYPE_CHECKING:
     from unisono.replicated._server.gateway.server import Gateway
     from unisono.replicated._server.keyring import Keyring
     from unisono.replicated._server.member import Member
-    from unisono.replicated._state.replicated_object import Replicated
 
 
 class StoreSpec(NamedTuple):
@@ -45,7 +44,6 @@ class StoreSpec(NamedTuple):
 
     options: MemberOptions
     in_memory: bool
-    classes: tuple[type[Replicated], ...]
     serve: ServeOptions
     """The addresses to serve from the start."""
     keyring: Keyring
@@ -73,8 +71,6 @@ class EmbeddedRoute(Route):
         await self._stack.enter_async_context(node)
         member = await self._start_member()
         self._stack.push_async_callback(member.close)
-        for cls in spec.classes:
-            member.hosts.add_class(cls)
         self._gateway = self._stack.enter_context(closing(await self._create_gateway(member)))
         if spec.serve.addresses:
             await self._stack.enter_async_context(self._serve(member, spec.serve))

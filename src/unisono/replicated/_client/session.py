@@ -1,34 +1,23 @@
-"""A catalog and the means of keeping it up to date: everything that an object handle needs.
-
-A member's session runs a replica of the log. That of a mirror follows one object through a member.
-"""
+"""A catalog and the means of keeping it up to date."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
-from itertools import chain, count
 from typing import Final, Protocol, TypeAlias
-from weakref import WeakValueDictionary
 
 from unisono._base.errors import CommitUnknown, UsageError
-from unisono._base.limits import KIB
 from unisono._base.values import Gap, Ring, View
 from unisono.replicated._log.events import Synced, Waiting
-from unisono.replicated._log.pacing import call_in_slices
 from unisono.replicated._log.protocol.client import CommitCallback
-from unisono.replicated._log.protocol.snapshot import cut_into_chunks
 from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.operations import ImageChunk, encode_operation
 
 LOG: Final = logging.getLogger("unisono")
 STALL_WARNING_SECONDS: Final = 5.0
-"""How long open objects wait for a view before the reason is logged."""
-IMAGE_CHUNK_BYTES: Final = 256 * KIB
+"""How long a member waits for a view before the reason is logged."""
 CLOSED: Final = "the object or its cluster was closed"
 
 Submit: TypeAlias = Callable[[tuple[bytes, ...], CommitCallback], None]
@@ -53,23 +42,14 @@ class Session(ABC):
         """The ID under which this process appears in the log."""
         self.submit = submit
         """Submits operations, and calls back right after the last one has been executed here."""
-        self.is_read_only = False
-        """Whether objects are only followed, without joining their holders."""
         self.on_synced: list[Callable[[], object]] = []
         """Called whenever the session has caught up, even if there are no subscribers."""
         self.on_ended: list[Callable[[], object]] = []
-        self.batch_numbers = count(1)
-        self.refused: set[bytes] = set()
-        """The objects that the quota has kept this process from opening."""
-        self.joining: set[bytes] = set()
-        """The objects that are being opened only because they exist, and must not be created."""
-        catalog.on_open_refused = self._on_open_refused
         self._closed = UsageError(CLOSED)
         self._end_reason: Exception | None = None
         self._subscribers: dict[Subscriber, None] = {}
         self._view: View | None = None
         self._progress: Synced | Waiting | None = None
-        self._publishing: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
         self._label = ""
         """What the session is waiting for while it is out of sync, for the log."""
         self._warning_timer: asyncio.TimerHandle | None = None
@@ -84,11 +64,6 @@ class Session(ABC):
     @abstractmethod
     def lacks_majority(self) -> bool:
         """Whether it is known that no operation can be committed for the time being."""
-
-    @property
-    @abstractmethod
-    def is_full(self) -> bool:
-        """Whether the caller should hold back further operations."""
 
     @property
     @abstractmethod
@@ -109,50 +84,24 @@ class Session(ABC):
         return self._end_reason is not None
 
     @property
-    def has_failed(self) -> bool:
-        """Whether there is an `error` other than that the session was closed."""
-        return self.error is not None and self.error is not self._closed
-
-    @property
     def error(self) -> Exception | None:
         """The reason why the session has stopped or is suspended."""
         return self._end_reason
 
-    @abstractmethod
-    def read(self, callback: CommitCallback) -> None:
-        """Call `callback` once everything that has been committed anywhere has run here."""
-
     async def commit(self, operation: bytes) -> None:
         """Submit an operation and wait until it has been executed here. It may be empty."""
-        await self._wait_for(partial(self.submit, (operation,)))
-
-    async def catch_up(self) -> None:
-        """Wait until everything that has been committed anywhere has run here."""
-        await self._wait_for(self.read)
-
-    async def _wait_for(self, start: Callable[[CommitCallback], None]) -> None:
         unknown = None
         if not self.is_stopping:
             done: asyncio.Future[CommitUnknown | None] = asyncio.Future()
-            start(lambda outcome: None if done.done() else done.set_result(outcome))
+            self.submit(
+                (operation,), lambda outcome: None if done.done() else done.set_result(outcome)
+            )
             unknown = await done
         if self.is_stopping:
             await self.close()
             raise self._end_reason or self._closed
         if unknown is not None:
             raise unknown
-
-    async def publish(self, name: bytes, position: int, records: Iterator[bytes]) -> None:
-        """Send an object's image through the log, one chunk at a time."""
-        chunks = chain(cut_into_chunks(records, IMAGE_CHUNK_BYTES), [b""])
-        lock = self._publishing.setdefault(name, asyncio.Lock())
-        async with lock:  # receivers collect one image per client at a time
-            for number, data in enumerate(chunks):
-                await self.commit(encode_operation(ImageChunk(name, position, number, data)))
-
-    def _on_open_refused(self, client: bytes, name: bytes) -> None:
-        if client == self.client:
-            self.refused.add(name)
 
     def _end(self, reason: Exception) -> None:
         if self._end_reason is None:
@@ -192,8 +141,9 @@ class Session(ABC):
         self._schedule_warning()
 
     def _notify(self, call: Callable[[Subscriber], object]) -> None:
-        """Visit the subscribers, of which a member has one for each object that it hosts."""
-        call_in_slices(lambda each: each in self._subscribers and call(each), self._subscribers)
+        for subscriber in [*self._subscribers]:
+            if subscriber in self._subscribers:
+                call(subscriber)
 
     def _schedule_warning(self) -> None:
         if self.is_synced or self.is_stopping or self.error is not None:

@@ -21,7 +21,6 @@ from unisono.replicated._log.events import Synced, Waiting, Watch
 from unisono.replicated._log.interfaces import GroupProvider, OrderedGroup, Store
 from unisono.replicated._log.latency import LatencyMeter
 from unisono.replicated._log.links import MARKER, Links
-from unisono.replicated._log.notices import NOTICE, Notices
 from unisono.replicated._log.pacing import run_in_slices
 from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._log.protocol.configuration import ProcessId
@@ -105,7 +104,6 @@ class ReplicaDriver:
             on_multicasts=self._may_multicast.set,
             counters=self.core.counters,
         )
-        self.notices = Notices(self._may_multicast.set)
         self.survey = Survey(lambda: self._group_members, self._may_multicast.set)
         self._disk = store and DiskWriter(
             self.core, store, on_stored=self.poll, on_status=self._on_disk_status
@@ -545,8 +543,6 @@ class ReplicaDriver:
                         self._links.receive_multicast(message, event.sender)
                     elif bytes(message[: len(SURVEY)]) == SURVEY:
                         self.survey.receive(bytes(message), event.sender)
-                    elif bytes(message[: len(NOTICE)]) == NOTICE:
-                        self.notices.received[event.sender] = bytes(message[len(NOTICE) :])
                     else:
                         self._deliver(message, event.sender, is_safe)
                 self._report_status()
@@ -587,7 +583,6 @@ class ReplicaDriver:
                 self.core.on_members(self.me, ())
             case _:
                 return
-        self.notices.on_members(self._group_members)
         self._watch(event)
         self._report_status()
         self.poll()
@@ -614,8 +609,6 @@ class ReplicaDriver:
                 raise self._failure
             is_safe = self.core.needs_safe_delivery
             messages = self._links.take_multicasts() + self.core.take_messages()
-            if self.notices.output:
-                messages.append(self.notices.output.pop())
             while self.survey.output:
                 messages.append(self.survey.output.popitem()[1])
             if messages:

@@ -117,21 +117,6 @@ class GroupProvider(Protocol):
         ...
 
 
-class OpenObject(Protocol):
-    """A replicated object, as seen by the node that has to close it."""
-
-    name: bytes
-
-    @property
-    def has_ended(self) -> bool:
-        """Whether the object has been closed or has failed for good."""
-        ...
-
-    async def close(self) -> None:
-        """Close the object."""
-        ...
-
-
 class RingUser(Protocol):
     """The part of `unisono.Cluster` that `replicate` needs."""
 

@@ -19,9 +19,9 @@ from unisono._os.wall_clock import wall_time
 from unisono.replicated._client.session import Session
 from unisono.replicated._limits import CLOCK_CHECKPOINT_SECONDS
 from unisono.replicated._log.pacing import call_in_slices
-from unisono.replicated._state.catalog_object import CatalogObject
 from unisono.replicated._state.keys.clock import Clocked
 from unisono.replicated._state.keys.timers import Schedule
+from unisono.replicated._state.object_table import CatalogObject
 from unisono.replicated._state.operations import Tick, encode_operation
 
 TICK_SECONDS_MIN: Final = 0.05
@@ -44,7 +44,8 @@ class KeyExpiry:
         self._clocks: dict[bytes, _Clock] = {}
         self._is_closed = False
         session.catalog.on_dict_changed = self._on_changed
-        session.catalog.on_deleted.append(self._stop_clock)
+        session.catalog.on_deleted = self._stop_clock
+        session.catalog.on_restored = self._on_restored
         session.on_synced.append(self._on_synced)
 
     def close(self) -> None:
@@ -64,8 +65,7 @@ class KeyExpiry:
             await clock.advance(seconds)
 
     def _on_changed(self, target: CatalogObject) -> None:
-        assert target.machine is not None
-        name, timers = target.state.name, target.machine.object._key_timers
+        name, timers = target.row.name, target.machine.object._key_timers
         clock = self._clocks.get(name)
         if clock is not None and clock.machine is not target.machine:
             self._stop_clock(name)
@@ -79,12 +79,20 @@ class KeyExpiry:
         if (clock := self._clocks.pop(name, None)) is not None:
             clock.stop()
 
+    def _on_restored(self) -> None:
+        """Start over, since the time at which the last ticks were executed is not known."""
+        for name in [*self._clocks]:
+            self._stop_clock(name)
+            target = self._session.catalog.objects.running.get(name)
+            if target is not None and target.has_timers:
+                self._on_changed(target)
+
     def _on_synced(self) -> None:
         call_in_slices(self._on_view, self._session.catalog.objects.running)
 
     def _on_view(self, name: bytes) -> None:
         target = self._session.catalog.objects.running.get(name)
-        if target and target.machine and issubclass(target.machine.cls, Clocked):
+        if target and issubclass(target.machine.cls, Clocked):
             if clock := self._clocks.get(name):
                 clock.on_view()
             self._on_changed(target)
@@ -96,14 +104,12 @@ class _Clock:
     def __init__(
         self, session: Session, target: CatalogObject, on_idle: Callable[[bytes], object]
     ) -> None:
-        assert target.machine is not None
         self.target, self.machine = target, target.machine
         self._session = session
         self._on_idle, self._is_stopped = on_idle, False
         self._now = lease_host.get().now
         self._object = target.machine.object
         self._state: dict[str, Any] = vars(self._object)
-        self._replacements = target.replacements
         self._tick_id = self._state["_tick_id"]
         self._ticked_at = self._now()
         self._origin: float = self._ticked_at - self._state["_clock_ms"] / 1000
@@ -150,7 +156,7 @@ class _Clock:
         if self._sent is not None or self._is_stopped:
             return
         if self._timer is None and not self._state["_key_timers"]:
-            self._on_idle(self.target.state.name)  # it would keep a packed object's machine alive
+            self._on_idle(self.target.row.name)  # it would keep a packed object's machine alive
             return
         if not self._session.is_synced:
             return
@@ -177,17 +183,15 @@ class _Clock:
 
     def _follow_ticks(self) -> None:
         state, sent = self._state, self._sent
-        is_replaced = self._replacements != self.target.replacements
-        if state["_tick_id"] == self._tick_id and not is_replaced:
+        if state["_tick_id"] == self._tick_id:
             return
         self.cancel()
         self._ticked_at = now = self._now()
         is_own = sent is not None and state["_ticked_by"] == self._session.client.hex()
-        if is_replaced or not is_own:
+        if not is_own:
             self._origin = now - state["_clock_ms"] / 1000
         self._serial_seen = sent.serial if sent is not None and is_own else 0
-        self._is_new |= is_replaced
-        self._tick_id, self._replacements = state["_tick_id"], self.target.replacements
+        self._tick_id = state["_tick_id"]
         self._checkpoint_seconds = min(2 * self._checkpoint_seconds, CLOCK_CHECKPOINT_SECONDS)
         self._checkpoint_at = now + self._checkpoint_seconds
 
@@ -216,7 +220,7 @@ class _Clock:
             return
         state, clock_ms = self._state, int(self.estimate_ms())
         clock_ms = max(clock_ms, state["_clock_ms"])
-        name = self.target.state.name
+        name = self.target.row.name
         self._sent = Tick(name, self._tick_id, clock_ms, state["_serial"], wall_time())
         session.submit((encode_operation(self._sent),), self._on_done)
 

@@ -179,7 +179,7 @@ class LeaseExpiry(Observer):
 
     def on_renewal(self, lease: LeaseRecord) -> None:
         """Restart a lease's countdown. For a session that holds nothing, that can wait."""
-        is_plain_session = lease.client and not (lease.holdings or lease.opened or lease.origin)
+        is_plain_session = lease.client and not (lease.holdings or lease.origin)
         if is_plain_session and lease.id in self._countdowns:
             return
         self._restart(lease)
@@ -273,7 +273,7 @@ class LeaseExpiry(Observer):
 
     def _is_left_alone(self, lease: LeaseRecord) -> bool:
         """Return True for a session that holds nothing, if its client may still be connected."""
-        if lease.holdings or lease.opened:
+        if lease.holdings:
             return False
         if lease.gateway == self._session.client:
             return lease.id in self.connected
@@ -281,7 +281,7 @@ class LeaseExpiry(Observer):
 
     def _expire(self) -> None:
         """Keep only one step's work in flight, since many clients may fall silent at once."""
-        has_work = self._overdue or self._table.ending or self._catalog.unswept is not None
+        has_work = self._overdue or self._table.ending
         if has_work and not self._is_expiring:
             self._is_expiring = True
             first = islice(self._overdue.items(), LEASES_PER_ENTRY_MAX)
@@ -363,7 +363,7 @@ class LeaseExpiry(Observer):
         if self.connected.get(session) != attempt:
             return
         del self.connected[session]
-        if (lease := self._table.find(session)) and not (lease.holdings or lease.opened):
+        if (lease := self._table.find(session)) and not lease.holdings:
             self._restart(lease)
         if scope and scope == self._scope:
             self._poll_client(session, pid, CLIENT_EXIT_POLLS_SECONDS)

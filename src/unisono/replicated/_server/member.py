@@ -29,9 +29,7 @@ from unisono.replicated._server.admin.downloads import Downloads
 from unisono.replicated._server.audit import Audit
 from unisono.replicated._server.changes import Changes
 from unisono.replicated._server.clients import ClientInfo
-from unisono.replicated._server.failure_notices import post_failures
 from unisono.replicated._server.hand_over import HandOver
-from unisono.replicated._server.hosts import Hosts
 from unisono.replicated._server.key_expiry import KeyExpiry
 from unisono.replicated._server.key_watches import Watches
 from unisono.replicated._server.keyring import Keyring
@@ -72,8 +70,6 @@ class Member:
         self.audit = Audit()
         self.changes = Changes()
         self.keyring = Keyring()
-        self.hosts = Hosts()
-        self.failed_objects = self.hosts.failures
         self.downloads = Downloads()
         self.read_blackbox: Callable[[bool], bytes] | None = None
         self.expiry: LeaseExpiry
@@ -130,14 +126,11 @@ class Member:
         self.expiry = LeaseExpiry(self.session, self.lease_seconds * _SESSION_SHARE)
         self.key_expiry = KeyExpiry(self.session)
         self.audit.start(self.session)
-        self.hosts.on_failures_changed = partial(post_failures, self.driver, self.hosts.failures)
-        self.hosts.start(self.session)
         await self.session.start(self._node, self.log_name, self._create_admin_socket())
         self._searches_until = asyncio.get_running_loop().time() + self.lease_seconds
 
     def _on_synced(self) -> None:
         self._has_synced = True
-        self.driver.notices.repeat()
         configuration = self.driver.core.state.executor.configuration
         if configuration and configuration.authority:  # holders must outlast its decision
             needed = float(ceil(PAIR_DECISION_SECONDS / _HOLDER_SHARE))
@@ -177,6 +170,5 @@ class Member:
 
     async def close(self) -> None:
         """Leave the group and close the store."""
-        await self.hosts.close()
         self.key_expiry.close()
         await self.session.close()

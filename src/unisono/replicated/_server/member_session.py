@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import TypeAlias
 
-from unisono._base.errors import UnisonoError
 from unisono._os import forks
 from unisono.replicated._client.session import LOG, Session
 from unisono.replicated._log.driver import ReplicaDriver
 from unisono.replicated._log.interfaces import GroupProvider, Store
-from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._log.protocol.settings import ReplicaSettings
 from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.history import History
 
 Service: TypeAlias = AbstractAsyncContextManager[None]
 
@@ -25,21 +22,14 @@ class MemberSession(Session):
     def __init__(self, settings: ReplicaSettings, catalog: Catalog, store: Store | None) -> None:
         self.driver = ReplicaDriver(settings, catalog, store=store, watch=self._on_event)
         super().__init__(catalog, self.driver.core.client.id, self.driver.submit)
-        catalog.on_image_request = self._offer_image
         self.driver.on_status = self._on_status
         self._task: asyncio.Task[None] | None = None
         self._closing = asyncio.Event()
-        self._offers: dict[bytes, asyncio.Task[None]] = {}
 
     @property
     def is_synced(self) -> bool:
         """Whether operations can be committed."""
         return self.driver.is_synced and self.error is None
-
-    @property
-    def is_full(self) -> bool:
-        """Whether the caller should hold back further operations."""
-        return self.driver.core.client.is_full
 
     @property
     def is_stopping(self) -> bool:
@@ -65,23 +55,10 @@ class MemberSession(Session):
         """Return why the replica cannot commit operations, or an empty string if it can."""
         return self.driver.explain_unavailability()
 
-    def read(self, callback: CommitCallback) -> None:
-        """Call `callback` once everything committed anywhere or submitted here has run here."""
-        self.driver.barrier(callback)
-
     def _on_status(self) -> None:
         if self.is_stopping:
             self._closing.set()
         super()._on_status()
-
-    def _offer_image(self, name: bytes, history: History) -> None:
-        async def offer() -> None:
-            with suppress(UnisonoError):  # the requester times out
-                await self.publish(name, history.position, history.read_image())
-            del self._offers[name]
-
-        if self.is_synced and name not in self._offers:
-            self._offers[name] = asyncio.create_task(offer())
 
     # -- lifecycle ---------------------------------------------------------------------------------
 
@@ -122,8 +99,6 @@ class MemberSession(Session):
             self._end(error)
         finally:
             self._end(self._closed)
-            for offer in self._offers.values():
-                offer.cancel()
 
     async def close(self) -> None:
         """Leave the group and close the store. This is idempotent."""

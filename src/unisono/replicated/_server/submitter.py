@@ -1,30 +1,25 @@
 """The way of clients' writes, reads and renewals into a member's log."""
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from math import inf
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from msgspec import Struct
 
 from unisono._base.errors import CommitUnknown
-from unisono._os.entropy import random_bytes
-from unisono.replicated._client.class_calls import HOSTED_KIND
 from unisono.replicated._limits import LEASES_PER_ENTRY_MAX
 from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._log.protocol.log import Entry
 from unisono.replicated._server.gateway.budget import Demand
 from unisono.replicated._server.member_session import MemberSession
 from unisono.replicated._server.stopwatch import Stopwatch
-from unisono.replicated._state.class_requests import find_results
 from unisono.replicated._state.leases import Outcome
 from unisono.replicated._state.operations import Renewal, Request, encode_operation
 
 RENEWAL_SPACING_SECONDS: Final = 0.02
 """The minimum time between a member's entries with renewals, so that many share one."""
-_SEED_BYTES: Final = 7
-_SEEDS_PER_DRAW: Final = 128
 
 _Key: TypeAlias = tuple[int, int, int]
 
@@ -37,8 +32,6 @@ class Execution(Struct, gc=False):
     outcome: Outcome | None = None
     """None if the entry was void."""
     cpu_seconds: float = 0.0
-    results: list[Any] | None = None
-    """The results of a proxy's commands, which the next entries may displace from the object."""
 
 
 class Submitter:
@@ -47,7 +40,6 @@ class Submitter:
     def __init__(self, session: MemberSession) -> None:
         self.stopwatch = Stopwatch()
         self.connection_demand, self.identity_demand = Demand(), Demand()
-        self.seeds = _draw_seeds()
         self._session = session
         self._requests = session.catalog.requests
         self._loop = asyncio.get_running_loop()
@@ -84,8 +76,6 @@ class Submitter:
         started_at = self.stopwatch.start()
         execution.outcome = self._requests.execute(entry, request)
         execution.was_seen, execution.cpu_seconds = True, self.stopwatch.stop(started_at)
-        if request.kind == HOSTED_KIND:
-            execution.results = find_results(self._session.catalog, request)
 
     def note_demand(self) -> None:
         """Record that a client without a budget here is waiting, such as one of another member."""
@@ -111,13 +101,6 @@ class Submitter:
         for start in range(0, len(renewals), LEASES_PER_ENTRY_MAX):
             leases, callbacks = zip(*renewals[start : start + LEASES_PER_ENTRY_MAX], strict=True)
             self.submit(Renewal(leases), partial(_call_all, [*callbacks]))
-
-
-def _draw_seeds() -> Iterator[int]:
-    while True:
-        data = random_bytes(_SEED_BYTES * _SEEDS_PER_DRAW)
-        for start in range(0, len(data), _SEED_BYTES):
-            yield int.from_bytes(data[start : start + _SEED_BYTES])
 
 
 def _call_all(callbacks: list[CommitCallback], unknown: CommitUnknown | None) -> None:

@@ -1,7 +1,6 @@
 """The state machines of `Set` and `Counter`.
 
-They are built from commands, just like user-defined types. Their names, versions and command
-signatures are stored with each object, and their attribute names appear in snapshots; changing any
+Their command signatures appear in the log and their attribute names in snapshots, so changing any
 of these breaks compatibility. A new command belongs to a new format level: see `builtin_types`.
 """
 
@@ -23,7 +22,7 @@ AMOUNT_MAX: Final = 2**256
 """Each result is a copy of a counter, so a huge one would multiply a batch's size by hundreds."""
 
 
-class SetState(Replicated, stored_name="Set", version=2):
+class SetState(Replicated, stored_name="Set"):
     """A `Set` as the members see it. Its elements are encoded like the keys of a `Dict`."""
 
     def __init__(self) -> None:
@@ -68,7 +67,7 @@ class SetState(Replicated, stored_name="Set", version=2):
         return [*map(decode_key_for_display, self._items)]
 
 
-class CounterState(Replicated, stored_name="Counter", version=1):
+class CounterState(Replicated, stored_name="Counter"):
     """A `Counter` as the members see it."""
 
     def __init__(self) -> None:

@@ -1,4 +1,4 @@
-"""Batches of command calls from one writer.
+"""Batches of command calls from one client.
 
 Consecutive calls of the same command form a run, whose arguments share one flat list. That is
 cheaper to encode and decode than a list per call, and lets a replica execute a run in bulk.
@@ -12,7 +12,6 @@ from msgspec import Raw
 
 from unisono._base.errors import WireError
 from unisono.replicated._limits import (
-    BATCH_BYTES,
     COMMANDS_PER_BATCH_MAX,
     DICT_ENTRY_BYTES,
     STRING_DISCOUNT,
@@ -28,47 +27,6 @@ COMMAND_BYTES: Final = 40
 """The estimated size of a call, not counting strings, bytes and containers."""
 _RUN_TYPES: Final = [str, int, list]
 _MALFORMED: Final = "malformed batch: expected runs of [command, width, arguments]"
-
-
-class CommandBatch:
-    """A sequence of calls that are sent as one operation."""
-
-    __slots__ = ("_arguments", "_bytes_left", "_calls_left", "_name", "_width", "runs", "waiting")
-
-    def __init__(self, calls_max: int = COMMANDS_PER_BATCH_MAX) -> None:
-        self.runs: list[Run] = []
-        """The calls, ready for `encode`."""
-        self.waiting: list[Any] = []
-        """One waiter per call."""
-        self._calls_left = calls_max
-        self._bytes_left = BATCH_BYTES
-        self._name = ""
-        self._width = 0
-        self._arguments: list[Any] = []
-
-    def add(self, name: str, arguments: tuple[Any, ...], waiter: Any) -> bool:
-        """Append a call, and return True if the batch is now full.
-
-        Mutable arguments are captured as they are now.
-
-        Raises:
-            UsageError: If an argument is not a plain value. The batch is then unchanged.
-        """
-        arguments, size = capture(arguments)
-        width = len(arguments)
-        if name != self._name or width != self._width:
-            self._name, self._width, self._arguments = name, width, []
-            self.runs.append([name, width, self._arguments])
-        self._arguments += arguments or (None,)
-        self.waiting.append(waiter)
-        self._calls_left -= 1
-        self._bytes_left -= size
-        return self._calls_left <= 0 or self._bytes_left <= 0
-
-    def divide(self) -> Iterator[tuple[list[Run], Any]]:
-        """Yield each call as the runs of a batch of its own, together with its waiter."""
-        for (name, arguments), waiting in zip(split_runs(self.runs), self.waiting, strict=True):
-            yield [[name, len(arguments), [*arguments] or [None]]], waiting
 
 
 def capture(arguments: tuple[Any, ...]) -> tuple[tuple[Any, ...], int]:
@@ -106,7 +64,7 @@ def join_runs(calls: Iterable[tuple[str, tuple[Any, ...]]]) -> list[Run]:
     return runs
 
 
-def check_runs(runs: Any, calls_max: int = COMMANDS_PER_BATCH_MAX) -> list[Run]:
+def check_runs(runs: Any) -> list[Run]:
     """Validate and return decoded runs. Raises WireError if they are malformed."""
     if type(runs) is not list:
         raise WireError(_MALFORMED)
@@ -118,8 +76,8 @@ def check_runs(runs: Any, calls_max: int = COMMANDS_PER_BATCH_MAX) -> list[Run]:
         if not 0 <= width <= count or count % (width or 1):
             raise WireError(_MALFORMED)
         calls += count // (width or 1)
-    if calls > calls_max:
-        raise WireError(f"malformed batch: more than {calls_max} commands")
+    if calls > COMMANDS_PER_BATCH_MAX:
+        raise WireError(f"malformed batch: more than {COMMANDS_PER_BATCH_MAX} commands")
     return runs
 
 

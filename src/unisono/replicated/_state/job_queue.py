@@ -154,7 +154,7 @@ def _begin_attempt(data: bytes, lease: int) -> tuple[Callable[[int], bytes], byt
     return partial(_LAYOUT.pack, *head), old.error, old.attempt + 1, text
 
 
-class QueueState(Clocked, stored_name="Queue", version=4):
+class QueueState(Clocked, stored_name="Queue"):
     """A `Queue` as the members see it. The values of its jobs are encoded."""
 
     def __init__(self) -> None:
@@ -363,14 +363,13 @@ class QueueState(Clocked, stored_name="Queue", version=4):
 
     # -- timers and leases -------------------------------------------------------------------------
 
-    def _end_timers(self, due: list[tuple[Timer, Any]]) -> list[Any]:
+    def _end_timers(self, due: list[tuple[Timer, Any]]) -> None:
         """Handle the timers. They have no renewals to lose, so a restore does not restart them."""
         for _, job in due:
             if (row := self._row(job)).state == RESERVED:
                 self._end_attempt(job, b"the deadline has passed")
             else:
                 self._move(job, row, row.ready())
-        return []
 
     def _list_leases(self) -> list[int]:
         return [*self.indexes.tickets]

@@ -24,7 +24,7 @@ from unisono.replicated import _limits as limits
 LOCK_TABLE: Final = b""
 """The name under which the lock table attaches to leases. No object has it."""
 CLIENT_ID_BYTES: Final = 20
-"""The size of a session's client ID. A member's ID is shorter, so neither passes for the other."""
+"""The size of a session's client ID."""
 _MODEST_NOTICES: Final = 32
 _RESULT_OVERHEAD_BYTES: Final = 160
 _MODEST_RESULT_BYTES: Final = 4 * KIB
@@ -37,11 +37,6 @@ Outcome: TypeAlias = tuple[bool, bytes]
 def derive_verifier(secret: bytes) -> bytes:
     """Return what is stored of a session's secret. It is also the session's client ID."""
     return blake2b(secret, digest_size=CLIENT_ID_BYTES, person=b"unisono client").digest()
-
-
-def is_remote(client: bytes) -> bool:
-    """Return True if `client` is the ID of a session rather than of a member."""
-    return len(client) == CLIENT_ID_BYTES
 
 
 class LeaseRecord(Struct, array_like=True, gc=False):
@@ -73,8 +68,6 @@ class LeaseRecord(Struct, array_like=True, gc=False):
     """The number of the last write that was executed."""
     outcomes: dict[int, Outcome] = {}
     outcome_bytes: int = 0
-    opened: dict[bytes, bytes] = {}
-    """The holder ID of each of the session's mirrors, by object."""
     host: str = ""
     """Where the client has connected from."""
     scope: bytes = WRITES_ALL
@@ -100,7 +93,7 @@ class Observer:
         """Handle a lease that has been created or renewed."""
 
     def on_attached(self, lease: LeaseRecord) -> None:
-        """Handle a lease that has a new entry in its `holdings` or `opened`."""
+        """Handle a lease that has a new entry in its `holdings`."""
 
     def on_ended(self, lease: LeaseRecord) -> None:
         """Handle the end of a lease."""
@@ -202,7 +195,7 @@ class LeaseTable:
             self._discard_oldest(lease)
         self._notices -= len(lease.notices)
         lease.has_ended, lease.notices = True, {}
-        if lease.holdings or lease.opened:
+        if lease.holdings:
             self.ending[lease.id] = lease
         self.observer.on_ended(lease)
 
@@ -324,4 +317,4 @@ class ObjectLeases:
 
 
 NO_LEASES: Final = ObjectLeases(LeaseTable())
-"""An empty table, for objects that cannot use leases."""
+"""An empty table, for an object that is not in a catalog."""

@@ -1,6 +1,6 @@
 """The objects of a catalog, kept so that no step takes longer as their number grows.
 
-A running built-in object is about 6 KiB in 50 containers, even if it is empty. Small ones are
+A running object is about 6 KiB in 50 containers, even if it is empty. Small ones are
 therefore *packed* once others have taken their place in a cache: each is then one `bytes` object
 with its snapshot records, which the garbage collector ignores and a snapshot only copies. Each
 member packs as it sees fit, so no command may depend on it.
@@ -17,18 +17,15 @@ from msgspec import Struct, msgpack
 from unisono._base.limits import KIB
 from unisono.replicated import _limits as limits
 from unisono.replicated._log.protocol.snapshot import LastInChunk
-from unisono.replicated._state.builtin_types import BUILTIN_TYPES, describe_commands
-from unisono.replicated._state.catalog_object import CatalogObject
+from unisono.replicated._state.builtin_types import BUILTIN_TYPES
 from unisono.replicated._state.command_machine import CommandMachine
 from unisono.replicated._state.keys.history import Revisioned
 from unisono.replicated._state.keys.sorted_list import SortedList
-from unisono.replicated._state.leases import NO_LEASES, LeaseTable, ObjectLeases
-from unisono.replicated._state.object_state import ObjectState
+from unisono.replicated._state.leases import LeaseTable, ObjectLeases
 
 # The first byte of an object's snapshot records.
 OBJECT_TAG: Final = b"O"
 IMAGE_TAG: Final = b"I"
-STEP_TAG: Final = b"S"
 
 PACKED_OBJECTS_PER_CHUNK: Final = 256
 _RUNNING_COST: Final = 16
@@ -38,13 +35,50 @@ _EPOCH_BYTES: Final = 256 * KIB
 _EPOCH_KEY_BYTES: Final = 8
 
 
+class ObjectRow(Struct, array_like=True):
+    """What the catalog knows about an object besides its contents."""
+
+    name: bytes
+    kind: str
+    """The name of its type."""
+    charged_bytes: int = 0
+    """The size with which the catalog has last counted it against the quota."""
+    history_bytes: int = 0
+    """The size with which the catalog has last counted the watch history of a `Dict`."""
+    history_epoch: int = 0
+    """When that size last changed, as `ObjectTable` measures time."""
+
+
 class ObjectRecord(Struct, array_like=True):
     """The first snapshot record of an object."""
 
-    state: ObjectState
-    image_position: int
-    packed_charge: int = 0
-    """What the object counts against the quota, if it may be packed."""
+    row: ObjectRow
+    is_packable: bool
+
+
+class CatalogObject:
+    """A running object."""
+
+    def __init__(self, row: ObjectRow, leases: LeaseTable) -> None:
+        """Create an empty object of a type that exists."""
+        self.row = row
+        self.machine: CommandMachine[Any] = CommandMachine(BUILTIN_TYPES[row.kind])
+        self.machine.leases = ObjectLeases(leases)
+
+    def measure(self) -> int:
+        """Return the approximate memory of the object, which is the same on every member."""
+        return limits.OBJECT_BYTES + 2 * len(self.row.name) + self.machine.measure()
+
+    @property
+    def has_timers(self) -> bool:
+        """Whether the members have to advance its clock."""
+        return bool(vars(self.machine.object).get("_key_timers"))
+
+    @property
+    def is_packable(self) -> bool:
+        """Whether the object may be kept in encoded form. All members agree on that."""
+        size = self.row.charged_bytes + self.row.history_bytes
+        return size <= limits.PACKED_BYTES_MAX and not self.has_timers
 
 
 decode_object: Final = msgpack.Decoder(ObjectRecord).decode
@@ -55,15 +89,13 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
     """Objects in the order of their names.
 
     Look an object up before each change, since that is when open snapshots preserve it. Do not keep
-    one that `is_passive` beyond the next look-up.
+    one without timers beyond the next look-up.
     """
 
     def __init__(self, leases: LeaseTable) -> None:
         self.running: dict[bytes, CatalogObject] = {}
-        """The objects that are not packed. They include those of user classes, or with timers."""
+        """The objects that are not packed. They include all that have timers."""
         self.names = SortedList()
-        self.held = SortedList()
-        """The names of the objects that have holders or writers, which a view may remove."""
         self.history_bytes = 0
         """The size of all watch histories."""
         self.history_growth = 0
@@ -100,69 +132,51 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
         if name in self:
             del self[name]
         self._preserve(name)
-        self.running[name], target.is_held = target, False
-        self._index(target.state)
-        self._update_held(target)
-        self.lend_leases(target)
+        self.running[name] = target
+        self._index(target.row)
 
     def __delitem__(self, name: bytes) -> None:
         target = self[name]
         del self.running[name]
         self._cache.pop(name, None)
         self.names.remove(name)
-        if target.is_held:
-            self.held.remove(name)
-        if target.state.history_bytes:
-            self._histories.remove(_rank_history(target.state))
-            self.history_bytes -= target.state.history_bytes
+        if target.row.history_bytes:
+            self._histories.remove(_rank_history(target.row))
+            self.history_bytes -= target.row.history_bytes
 
-    def peek(self, name: bytes) -> tuple[ObjectState, int]:
-        """Return the row and the charge of an object, without unpacking it."""
+    def peek(self, name: bytes) -> ObjectRow:
+        """Return the row of an object, without unpacking it."""
         if (target := self.running.get(name)) is not None:
-            return target.state, target.charged_bytes
-        record = decode_object(_decode_packed(self._packed[name])[0][1:])
-        return record.state, record.packed_charge
-
-    def lend_leases(self, target: CatalogObject) -> None:
-        """Let a built-in object use the lease table."""
-        if target.history is None and target.machine and target.machine.leases is NO_LEASES:
-            target.machine.leases = ObjectLeases(self._leases)
+            return target.row
+        return decode_object(_decode_packed(self._packed[name])[0][1:]).row
 
     # -- indexes -----------------------------------------------------------------------------------
 
-    def _index(self, state: ObjectState) -> None:
-        self.names.add(state.name)
-        if state.history_bytes:
-            self._histories.add(_rank_history(state))
-            self.history_bytes += state.history_bytes
+    def _index(self, row: ObjectRow) -> None:
+        self.names.add(row.name)
+        if row.history_bytes:
+            self._histories.add(_rank_history(row))
+            self.history_bytes += row.history_bytes
 
     def on_changed(self, target: CatalogObject, history_bytes: int) -> None:
         """Update the indexes after an object has changed."""
-        state = target.state
-        if growth := history_bytes - state.history_bytes:
+        row = target.row
+        if growth := history_bytes - row.history_bytes:
             self.history_bytes += growth
             self.history_growth += max(0, growth)
             epoch = history_bytes and 1 + self.history_growth // _EPOCH_BYTES
-            if epoch != state.history_epoch:
-                self._move_history(state, epoch)
-            state.history_bytes = history_bytes
-        if target.is_held == (not (state.holders or state.writers)):
-            self._update_held(target)
-        if target.history is None and state.name not in self._cache:
-            self._admit(state.name)
+            if epoch != row.history_epoch:
+                self._move_history(row, epoch)
+            row.history_bytes = history_bytes
+        if row.name not in self._cache:
+            self._admit(row.name)
 
-    def _update_held(self, target: CatalogObject) -> None:
-        state = target.state
-        if target.is_held != bool(state.holders or state.writers):
-            (self.held.remove if target.is_held else self.held.add)(state.name)
-            target.is_held = not target.is_held
-
-    def _move_history(self, state: ObjectState, epoch: int) -> None:
-        if state.history_epoch:
-            self._histories.remove(_rank_history(state))
-        state.history_epoch = epoch
+    def _move_history(self, row: ObjectRow, epoch: int) -> None:
+        if row.history_epoch:
+            self._histories.remove(_rank_history(row))
+        row.history_epoch = epoch
         if epoch:
-            self._histories.add(_rank_history(state))
+            self._histories.add(_rank_history(row))
 
     def find_oldest_history(self) -> bytes:
         """Return the name of the object whose watch history has been idle for longest."""
@@ -171,10 +185,10 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
 
     # -- packing -----------------------------------------------------------------------------------
 
-    def add_packed(self, state: ObjectState, records: list[bytes]) -> None:
+    def add_packed(self, row: ObjectRow, records: list[bytes]) -> None:
         """Add an object of a snapshot."""
-        self._packed[state.name] = _pack(records)
-        self._index(state)
+        self._packed[row.name] = _pack(records)
+        self._index(row)
 
     def _admit(self, name: bytes) -> None:
         self._cache[name] = None
@@ -185,16 +199,12 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
 
     def _unpack(self, name: bytes) -> CatalogObject:
         first, *image = _decode_packed(self._packed[name])
-        record = decode_object(first[1:])
-        machine = create_builtin(record.state)
-        assert machine is not None
-        loader = machine.load()
+        target = CatalogObject(decode_object(first[1:]).row, self._leases)
+        loader = target.machine.load()
         for each in image:
             loader.add(each[1:])
-        target = self.running[name] = CatalogObject(record.state, machine, None)
+        self.running[name] = target
         del self._packed[name]
-        target.charged_bytes = record.packed_charge
-        self.lend_leases(target)
         self.follow_token_base(target)
         self._admit(name)
         return target
@@ -206,8 +216,8 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
         discarded history stays on the books until the next command.
         """
         machine = target.machine
-        if target.history is None and machine and issubclass(machine.cls, Revisioned):
-            machine.run_hook(0, self._leases.token_base, [], Revisioned._follow_token_base)
+        if issubclass(machine.cls, Revisioned):
+            machine.run_hook(0, self._leases.token_base, Revisioned._follow_token_base)
 
     # -- snapshots ---------------------------------------------------------------------------------
 
@@ -265,8 +275,8 @@ class _Image:
                 yield LastInChunk(record) if is_last else record
 
 
-def _rank_history(state: ObjectState) -> bytes:
-    return state.history_epoch.to_bytes(_EPOCH_KEY_BYTES) + state.name
+def _rank_history(row: ObjectRow) -> bytes:
+    return row.history_epoch.to_bytes(_EPOCH_KEY_BYTES) + row.name
 
 
 def _pack(records: list[bytes]) -> bytes:
@@ -274,28 +284,7 @@ def _pack(records: list[bytes]) -> bytes:
     return bytes(memoryview(msgpack.encode([memoryview(each) for each in records])))
 
 
-def create_builtin(state: ObjectState) -> CommandMachine[Any] | None:
-    """Return an empty machine for a row, unless that is of a user class."""
-    cls = BUILTIN_TYPES.get(state.program.name) if state.is_builtin else None
-    if cls is None:
-        return None
-    machine = CommandMachine(cls, is_verified=False)
-    if state.enabled:
-        machine.enable(describe_commands(state.program.name, state.level))
-    return machine
-
-
 def snapshot_object(target: CatalogObject) -> Iterator[bytes]:
     """Return the records of an object as of this call."""
-    history, machine = target.history, target.machine
-    if history is None:
-        assert machine is not None
-        position, image, steps = machine.position, machine.snapshot(has_signatures=False), []
-    else:
-        position, image, steps = history.position, history.read_image(), history.steps.copy()
-    charge = target.charged_bytes if target.is_packable else 0
-    return chain(
-        [OBJECT_TAG + msgpack.encode(ObjectRecord(target.state, position, charge))],
-        (IMAGE_TAG + record for record in image),
-        (STEP_TAG + msgpack.encode(step) for step in steps),
-    )
+    head = OBJECT_TAG + msgpack.encode(ObjectRecord(target.row, target.is_packable))
+    return chain([head], (IMAGE_TAG + record for record in target.machine.snapshot()))

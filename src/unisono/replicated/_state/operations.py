@@ -5,69 +5,14 @@ from typing import Final, TypeAlias
 from msgspec import Struct, msgpack
 
 
-class _Operation(Struct, frozen=True, array_like=True, gc=False):
+class _Record(Struct, frozen=True, array_like=True, gc=False):
+    pass
+
+
+class Tick(_Record, frozen=True, tag=11):
+    """Advance the logical clock of the object `name`, which has timers."""
+
     name: bytes
-    """The name of the object."""
-
-
-class Batch(_Operation, frozen=True, tag=1):
-    """Commands of one client."""
-
-    version: int | None
-    """The version of the client's class. The batch is ignored if the object has been upgraded."""
-    number: int
-    received: int
-    """The number of the last batch whose results the client has collected."""
-    time_ns: int
-    seed: int
-    runs: bytes
-
-
-class Open(_Operation, frozen=True, tag=2):
-    """Register the client as a holder of the object, and create the object if necessary."""
-
-    program: bytes
-    is_builtin: bool
-    image: tuple[bytes, ...]
-    """The initial state of a user class, because `__init__` need not be deterministic."""
-
-
-class Close(_Operation, frozen=True, tag=3):
-    """Remove the client from the holders."""
-
-
-class Vote(_Operation, frozen=True, tag=4):
-    """A holder's digests of the effects of the steps that follow position `start`."""
-
-    start: int
-    digests: bytes
-    is_final: bool
-    """Whether to decide without the holders that have not voted yet."""
-
-
-class RequestImage(_Operation, frozen=True, tag=5):
-    """Ask for an image, because the client cannot replay the steps that follow its own."""
-
-    position: int
-    """The position of the client's image."""
-
-
-class ImageChunk(_Operation, frozen=True, tag=6):
-    """A part of the state of a user class at `position`."""
-
-    position: int
-    number: int
-    data: bytes
-    """The next bytes of the image, or empty after the last of them."""
-
-
-class Override(_Operation, frozen=True, tag=7):
-    """Make the client's replica the valid one, although it contradicts the history."""
-
-
-class Tick(_Operation, frozen=True, tag=11):
-    """Advance the logical clock of a `Dict`. It is ignored unless it comes from a member."""
-
     previous: int
     """The ID of the tick from which the member has measured. A later one invalidates this."""
     clock_ms: int
@@ -76,18 +21,14 @@ class Tick(_Operation, frozen=True, tag=11):
     time_ns: int
 
 
-class SetQuota(Struct, frozen=True, array_like=True, gc=False, tag=12):
+class SetQuota(_Record, frozen=True, tag=12):
     """Change the memory quota of the catalog."""
 
     bytes_max: int
 
 
-class _Record(Struct, frozen=True, array_like=True, gc=False):
-    pass
-
-
 class Request(_Record, frozen=True, tag=30):
-    """A client's `Write`. The member adds the session, the time and the seed."""
+    """A client's `Write`. The member adds the session."""
 
     lease: int
     attempt: int
@@ -96,9 +37,6 @@ class Request(_Record, frozen=True, tag=30):
     fences: tuple[int, ...] = ()
     kind: str = ""
     name: bytes = b""
-    version: int | None = None
-    time_ns: int = 0
-    seed: int = 0
     runs: bytes = b""
     refusal: bytes = b""
     """The encoded error, if the member has refused the write. It still uses up its number."""
@@ -162,11 +100,7 @@ class Delete(_Record, frozen=True, tag=52):
     name: bytes
 
 
-Operation: TypeAlias = Batch | Open | Close | Vote | RequestImage | ImageChunk | Override | Tick
 LeaseOperation: TypeAlias = Connect | Renewal | Expire | Evict | EndDelay | Inherit
 
 encode_operation: Final = msgpack.Encoder().encode
-decode_operation: Final = msgpack.Decoder(Operation).decode
-decode_entry: Final = msgpack.Decoder(
-    Request | Operation | LeaseOperation | SetQuota | Delete
-).decode
+decode_entry: Final = msgpack.Decoder(Request | Tick | LeaseOperation | SetQuota | Delete).decode

@@ -1,11 +1,10 @@
 """The encoding of the results and errors that members return to clients.
 
 An exception travels as the names of its class and base classes, and its arguments. Decoding imports
-nothing: it uses the first of those classes that the caller's module, Unisono or Python defines.
+nothing: it uses the first of those classes that Unisono or Python defines.
 """
 
 import builtins
-import sys
 from contextlib import suppress
 from itertools import chain
 from operator import length_hint
@@ -63,12 +62,12 @@ def encode_error(error: Exception) -> bytes:
     return encode([names or ["Exception"], arguments, code])
 
 
-def decode_error(data: bytes, module: str = "") -> Exception:
-    """Decode an exception, whose class may be one of `module`. Raises WireError."""
+def decode_error(data: bytes) -> Exception:
+    """Decode an exception. Raises WireError."""
     try:
         names, arguments, code = decode_unchecked(data)
         for name in names:
-            for namespace in (sys.modules.get(module), errors, builtins):
+            for namespace in (errors, builtins):
                 cls = getattr(namespace, name, None)
                 if isinstance(cls, type) and issubclass(cls, Exception):
                     with suppress(TypeError):
@@ -116,12 +115,12 @@ def _are_modest_rows(rows: list[Any]) -> bool:
     return sum(map(length_hint, fields)) + len(fields) <= RESULT_BYTES_MAX // _FIELD_BYTES_MAX
 
 
-def decode_results(data: bytes, module: str = "") -> list[Any]:
+def decode_results(data: bytes) -> list[Any]:
     """Return a result or `Failure` for each command of a write. Raises WireError."""
     try:
         results, failed = decode_unchecked(data)
         for position in failed:
-            results[position] = Failure(decode_error(results[position], module))
+            results[position] = Failure(decode_error(results[position]))
         return [*results]
     except (ValueError, TypeError, LookupError) as error:
         raise WireError(f"malformed results: {error}") from error

@@ -16,7 +16,6 @@ from collections.abc import Iterator, Sequence
 from itertools import chain
 from types import NoneType
 from typing import Any, Final
-from zlib import crc32
 
 from msgspec import DecodeError, msgpack
 
@@ -50,24 +49,10 @@ are_atom_types: Final = ATOMS.issuperset
 """`are_atom_types(map(type, values))` checks many values without running any Python code."""
 
 
-class PlainList(list[Any]):
-    """The base class of a list inside a replicated object. It is encoded as a list."""
-
-    __slots__ = ()
-
-    def __reduce_ex__(self, _protocol: object, /) -> tuple[Any, ...]:
-        """Make `copy` and `pickle` produce an ordinary list."""
-        return list, (), None, iter(self)
-
-
 class PlainDict(dict[Any, Any]):
     """The base class of a dict inside a replicated object. It is encoded as a dict."""
 
     __slots__ = ()
-
-    def __reduce_ex__(self, _protocol: object, /) -> tuple[Any, ...]:
-        """Make `copy` and `pickle` produce an ordinary dict."""
-        return dict, (), None, None, iter(self.items())
 
 
 def copy_plain(value: Any, depth: int = PLAIN_DEPTH_MAX) -> Any:
@@ -140,7 +125,7 @@ def _is_native(value: Any, depth: int = PLAIN_DEPTH_MAX) -> bool:
 def check_container(value: Any, depth: int) -> None:
     """Raise UsageError unless `value` is a supported container and `depth` leaves room for it."""
     kind = type(value)
-    if kind not in _CONTAINERS and not isinstance(value, (PlainList, PlainDict)):
+    if kind not in _CONTAINERS and not isinstance(value, PlainDict):
         problem = f"{kind.__name__} cannot be replicated"
         if isinstance(value, set | frozenset):
             problem += " because its order differs between processes (use dict.fromkeys instead)"
@@ -189,11 +174,6 @@ def _escape(packed: Any) -> Any:
     if isinstance(packed, list | tuple):
         return tuple(map(_escape, packed))
     return packed
-
-
-def digest_trace(trace: list[Any], previous: int = 0) -> int:
-    """Return the CRC-32 of a journal trace, continuing from the digest `previous`."""
-    return crc32(encode(trace), previous)
 
 
 def _decode_extension(code: int, data: memoryview) -> Any:

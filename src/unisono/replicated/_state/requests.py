@@ -17,10 +17,9 @@ from unisono._base.permissions import WRITES_NOTHING
 from unisono.replicated import _limits as limits
 from unisono.replicated._log.protocol.log import Entry
 from unisono.replicated._state import operations
-from unisono.replicated._state.class_requests import run_class_request
 from unisono.replicated._state.command_batch import Run, split_run
 from unisono.replicated._state.command_machine import decode_runs
-from unisono.replicated._state.leases import LOCK_TABLE, LeaseRecord, Outcome, is_remote
+from unisono.replicated._state.leases import LOCK_TABLE, LeaseRecord, Outcome
 from unisono.replicated._state.operations import Request
 from unisono.replicated._state.outcomes import Failure, encode_error, encode_results
 from unisono.replicated._state.replicated_object import CommandContext
@@ -91,8 +90,6 @@ class Requests:
             results = _run_each(partial(self._run_lease_command, session), runs)
             self._sweep()
             return results
-        if request.kind in {"class", "hosted"}:
-            return run_class_request(self._catalog, session, request, runs)
         if request.kind == "objects":
             return _run_each(partial(self._run_object_command, request.name), runs)
         return self._run_builtin(entry, session, request, runs)
@@ -109,23 +106,15 @@ class Requests:
         target = catalog.find_builtin(request.kind, request.name)
         is_new = target is None
         target = target or catalog.create_builtin(request.kind, request.name)
-        assert target.machine is not None
-        room = catalog.quota_bytes - catalog.used_bytes
         context = CommandContext(
-            session.process,
-            session.client.hex(),
-            request.time_ns,
-            request.seed,
             entry.index,
             self._leases.token_base,
-            request.number,
-            room <= 0,
             lease=session.id,
-            room_bytes=room,
             creation_bytes=target.measure() if is_new else 0,
         )
+        room = catalog.quota_bytes - catalog.used_bytes
         empty = [*target.machine.snapshot()] if is_new else []
-        results = target.machine.run_commands(context, runs, [])
+        results = target.machine.run_commands(context, runs, catalog.level, room)
         if is_new:
             if [*target.machine.snapshot()] == empty:
                 return results
@@ -185,7 +174,6 @@ class Requests:
                 self._connect(entry, operation)
             case operations.Expire():
                 self._expire(operation)
-                self._catalog.sweep_objects()
             case operations.Evict(session):
                 if gone := table.find(session):
                     self.on_abandoned(gone, True)
@@ -200,7 +188,7 @@ class Requests:
     def _connect(self, entry: Entry, operation: operations.Connect) -> None:
         table = self._leases
         row = table.sessions.get(operation.client)
-        if not operation.lease and is_remote(operation.client):
+        if not operation.lease and operation.client:
             row = table.open_session(operation.client, operation.seconds, operation.identity)
         elif row is not None and (row.id != operation.lease or row.attempt >= operation.attempt):
             return
@@ -235,9 +223,9 @@ class Requests:
         ending, allowance = self._leases.ending, limits.HOLDINGS_PER_STEP_MAX
         while ending and allowance > 0:
             _, lease = ending.popitem(last=False)
-            while (lease.holdings or lease.opened) and allowance > 0:
+            while lease.holdings and allowance > 0:
                 allowance -= _OBJECT_COST + self._release(lease, allowance)
-            if lease.holdings or lease.opened:
+            if lease.holdings:
                 ending[lease.id] = lease
 
     def _release(self, lease: LeaseRecord, count_max: int) -> int:
@@ -248,16 +236,11 @@ class Requests:
             if not catalog.locks.has_lease(lease.id):
                 del lease.holdings[LOCK_TABLE]
             return count
-        if not lease.holdings:
-            catalog.close_object(*lease.opened.popitem())
-            return 0
         target = catalog.objects[name := next(reversed(lease.holdings))]
-        assert target.machine is not None
         counts: list[int] = []
         target.machine.run_hook(
             self._leases.index,
             catalog.token_base,
-            [],
             lambda state: counts.append(state._end_lease(lease.id, count_max)),
         )
         if not target.machine.object._has_lease(lease.id):

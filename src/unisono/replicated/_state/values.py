@@ -106,13 +106,3 @@ def create_codecs(type_arguments: tuple[Any, ...], count: int) -> list[Codec]:
     if len(type_arguments) not in (0, count):
         raise UsageError(f"expected {count} type arguments, got {len(type_arguments)}")
     return [*map(Codec, type_arguments)] or [UNTYPED] * count
-
-
-def value_encoder(type_: Any = Any) -> Callable[[Any], bytes]:
-    """Return a function that validates a value against `type_` and encodes it."""
-    return Codec(type_).encode
-
-
-def value_decoder(type_: Any = Any) -> Callable[[bytes], Any]:
-    """Return a function that decodes a value as `type_`, or raises UsageError."""
-    return Codec(type_).decode

@@ -272,7 +272,7 @@ class ClientCore:
         elif isinstance(answer, wire.Reply):
             query.finish(decode_value(answer.value))
         else:
-            query.throw(decode_error(answer.error, query.module))
+            query.throw(decode_error(answer.error))
         del self._asked[answer.id]
 
     def _is_premature(self, query: Query) -> bool:

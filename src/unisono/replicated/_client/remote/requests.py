@@ -73,9 +73,6 @@ class Destination(Struct, frozen=True):
     fences: tuple[Fence, ...] = ()
     batch_max: int = COMMANDS_PER_BATCH_MAX
     keeps_lease: bool = False
-    version: int | None = None
-    module: str = ""
-    """Where to look for the classes of their exceptions."""
     window: int = 0
     """If their results may be large, how many such commands may be in flight."""
 
@@ -100,7 +97,6 @@ class Query(Request, eq=False):
     method: str
     arguments: bytes
     waits: bool
-    module: str = ""
     order: int = 0
     """Its position among the client's commands and queries, and its ID on the wire."""
 

@@ -96,15 +96,7 @@ class Write(_Message, frozen=True, tag=4):
     """Fencing tokens. The write fails with LeaseLost unless each is that of a current grant."""
     kind: Word = ""
     name: Name = b""
-    version: Annotated[int, Meta(ge=-(2**63), lt=2**63 - 1)] | None = None
-    """The version of an application's class."""
     runs: Payload = b""
-    skip: Number = 0
-    """The number of results that the client already has.
-
-    The reply to a proxy's commands may have only some of the remaining ones, or be empty. The
-    client then repeats the write, without its runs.
-    """
 
 
 class Ping(_Message, frozen=True, tag=5):

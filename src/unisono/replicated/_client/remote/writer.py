@@ -6,7 +6,7 @@ stay in `sent` until they are answered, whether or not their callers are still w
 
 from __future__ import annotations
 
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Callable, Iterator
 from itertools import chain
 from math import inf
@@ -59,8 +59,6 @@ class Batch(Struct, eq=False):
     """Whether an earlier connection is known to have delivered it."""
     is_rejected: bool = False
     """Whether the current connection has answered that the session has ended."""
-    answered: int = 0
-    """The number of commands whose results have arrived."""
 
 
 class Writer:
@@ -75,8 +73,6 @@ class Writer:
         """By request ID, in the order of their numbers."""
         self.gates: deque[Query] = deque()
         """The reads that have to be answered before any later command is sent."""
-        self.retained: OrderedDict[object, int] = OrderedDict()
-        """For each call that has to `retain` its result, the last write that preceded it."""
         self.session: LeaseState | None = None
         self.watched: LeaseState | None = None
         """The last session whose end the application has to learn of, such as one with keys."""
@@ -110,10 +106,6 @@ class Writer:
     def list_commands(self) -> Iterator[Command]:
         """Return the commands that are in flight or queued."""
         return chain(*[each.commands for each in self.sent.values()], self.queue)
-
-    def retain(self, call: object) -> None:
-        """Acknowledge no later write until `call` has been removed from `retained`."""
-        self.retained[call] = self._number
 
     def flush(self, *, needs_session: bool) -> None:
         """Send what can be sent."""
@@ -209,15 +201,14 @@ class Writer:
     def _transmit(self, request: int, batch: Batch) -> None:
         number = batch.number
         received = (next(iter(self.sent.values())).number if len(self.sent) > 1 else number) - 1
-        if self.retained:
-            received = min(received, next(iter(self.retained.values())))
         if not batch.commands:
             self._channel.send(wire.Write(request, number, received))
             return
         to = batch.commands[0].destination
         tokens = self._list_tokens(to.fences) if to.fences else ()
-        body = to.kind, to.name, to.version, batch.runs, batch.answered
-        self._channel.send(wire.Write(request, number, received, tokens, *body))
+        self._channel.send(
+            wire.Write(request, number, received, tokens, to.kind, to.name, batch.runs)
+        )
 
     def _list_tokens(self, held: tuple[fences.Fence, ...]) -> tuple[int, ...]:
         selected = fences.select(held, self._owner, self._channel.status.cluster)
@@ -253,7 +244,6 @@ class Writer:
         elif type(value) is not int:
             raise WireError(f"malformed session: {value!r:.40}")
         elif isinstance(message, wire.OpenSession):
-            self.retained = OrderedDict.fromkeys(self.retained, 0)
             self.session = LeaseState(value, message.seconds, sent_at, message.secret)
             self._number, self.is_attached = 0, True
         else:
@@ -291,11 +281,7 @@ class Writer:
         if isinstance(answer, wire.Reply):
             self.session.on_written(batch.sent_at)
             self.expects_crowd = len(batch.commands) > 1
-            batch.answered += _deliver(batch.commands[batch.answered :], answer.value)
-            if batch.answered < len(batch.commands):
-                batch.was_executed, batch.runs = True, b""
-                self._transmit(answer.id, batch)
-                return
+            _deliver(batch.commands, answer.value)
         elif answer.has_session_ended:
             is_dropped = isinstance(decode_error(answer.error), Unavailable)
             self._keeper.end(self.session)
@@ -303,7 +289,7 @@ class Writer:
             return
         else:
             for command in batch.commands:
-                command.throw(decode_error(answer.error, command.destination.module))
+                command.throw(decode_error(answer.error))
         del self.sent[answer.id]
 
     def repair(self) -> None:
@@ -331,12 +317,12 @@ def _encode_runs(commands: list[Command]) -> bytes:
     return data
 
 
-def _deliver(commands: list[Command], data: bytes) -> int:
-    """Pass on the results in a reply, and return their number."""
-    if not (commands and data):
-        return 0
-    results = decode_results(data, commands[0].destination.module) or [None] * len(commands)
-    if len(results) > len(commands):
+def _deliver(commands: list[Command], data: bytes) -> None:
+    """Pass on the results in a reply."""
+    if not commands:
+        return
+    results = decode_results(data)
+    if len(results) != len(commands):
         raise WireError(f"{len(results)} results for {len(commands)} commands")
     for position, result in enumerate(results):
         command = commands[position]
@@ -346,4 +332,3 @@ def _deliver(commands: list[Command], data: bytes) -> int:
             command.finish(result)
         elif not command.waiter.done():
             command.waiter.set_result(result)
-    return len(results)

@@ -143,7 +143,6 @@ class Session(Driver):
         waits: bool = False,
         timeout: float | None = None,
         hold: Hold | None = None,
-        module: str = "",
     ) -> Any:
         """Ask a member, and return `convert(answer)`. Raises LeaseLost once `hold` is lost."""
         if self.core.backlog >= COMMANDS_WAITING_MAX:
@@ -152,7 +151,7 @@ class Session(Driver):
         if len(data) > wire.OPERATION_BYTES_MAX:
             raise describe_excess(data)
         waiter, deadline = self._create_waiter(), self._find_deadline(timeout, waits)
-        query = Query(waiter, deadline, convert, kind, name, method, data, waits, module)
+        query = Query(waiter, deadline, convert, kind, name, method, data, waits)
         if hold is not None:
             with self.mutex:
                 if loss := hold.poll():
@@ -174,12 +173,10 @@ class Session(Driver):
         lease: int = 0,
         is_fenced: bool = True,
         keeps_lease: bool = False,
-        version: int | None = None,
         batch_max: int = COMMANDS_PER_BATCH_MAX,
         window: int = 0,
         waits: bool = False,
         timeout: float | None = None,
-        module: str = "",
     ) -> Any:
         """Execute a command at most once, after all earlier ones, and return `convert(result)`.
 
@@ -187,7 +184,7 @@ class Session(Driver):
         in which it runs is renewed from then on.
         """
         name, batch_max = encode_name(name), 1 if alone else batch_max
-        to = Destination(kind, name, lease, (), batch_max, keeps_lease, version, module, window)
+        to = Destination(kind, name, lease, (), batch_max, keeps_lease, window)
         return self.write(to, command, arguments, convert, is_fenced, waits, timeout)
 
     def write(

@@ -26,7 +26,6 @@ class _Member:
     data_dir: Path | None
     driver: ReplicaDriver
     log_name: bytes = AIS_LOG_NAME
-    failed_objects: dict[bytes, str] = field(default_factory=dict)
     downloads: Downloads = field(default_factory=Downloads)
     keyring: Keyring = field(default_factory=Keyring)
     read_blackbox: Callable[[bool], bytes] | None = None

@@ -26,7 +26,6 @@ from unisono.replicated._server.admin.objects import read_page
 from unisono.replicated._server.admin.quota import MemoryQuota, change_quota
 from unisono.replicated._server.admin.voters import change_voters
 from unisono.replicated._server.admin.waiting import observe, time_limit, wait_until
-from unisono.replicated._server.failure_notices import read_peer_failures
 from unisono.replicated._state.operations import Delete, EndDelay, encode_operation
 
 if TYPE_CHECKING:
@@ -80,7 +79,6 @@ class Member(Protocol):
 
     data_dir: Path | None
     downloads: Downloads
-    failed_objects: dict[bytes, str]
     keyring: Keyring
     log_name: bytes
     read_blackbox: Callable[[bool], bytes] | None
@@ -121,11 +119,6 @@ class StoreAdmin:
         """Return the state of the cluster as this member sees it, even without a majority."""
         member = self._member
         status = await observe(member.driver)
-        counts = [("this member", len(member.failed_objects))]  # the names may be confidential
-        counts += [(each.member, each.count) for each in read_peer_failures(member.driver)]
-        if places := ", ".join(f"on {name}: {count}" for name, count in counts if count):
-            text = f"failed objects {places} (see `unisono status`)"
-            status = replace(status, warning="; ".join(filter(None, [status.warning, text])))
         return replace(status, clients=member.count_clients(), waits=member.list_waits())
 
     async def add_member(
@@ -177,7 +170,7 @@ class StoreAdmin:
     ) -> ObjectPage:
         """Return a page of the objects whose names have one of `prefixes`, sorted by name."""
         catalog = await read_catalog(self._member, timeout)
-        return read_page(catalog, self._member.failed_objects, start, prefixes)
+        return read_page(catalog, start, prefixes)
 
     async def delete_object(self, name: str, *, timeout: float | None) -> bool:
         """Delete an object without a session, and return True if it existed."""

@@ -8,9 +8,7 @@ from unisono.replicated import _limits as limits
 from unisono.replicated._state.catalog import Catalog, ObjectPage
 
 
-def read_page(
-    catalog: Catalog, failures: dict[bytes, str], start: bytes, prefixes: tuple[bytes, ...]
-) -> ObjectPage:
+def read_page(catalog: Catalog, start: bytes, prefixes: tuple[bytes, ...]) -> ObjectPage:
     """Return the next objects, of those whose names have one of `prefixes`."""
     starting_at = catalog.objects.names.starting_at
     ranges = (
@@ -18,6 +16,5 @@ def read_page(
         for each in prefixes
     )
     names = (name for name, _ in groupby(merge(*ranges)))
-    page = islice(names, limits.OBJECT_PAGE_ROWS)
-    rows = [catalog.summarize(name, failures.get(name, "")) for name in page]
+    rows = [*map(catalog.summarize, islice(names, limits.OBJECT_PAGE_ROWS))]
     return ObjectPage(rows, next(names, None))

@@ -48,8 +48,7 @@ class StoreReport:
 def inspect_store(path: StrPath, *, progress: Progress | None = None) -> StoreReport:
     """Verify a data directory or a backup, and describe it. No file is modified.
 
-    This checks every checksum and replays the log in memory, without the application's classes.
-    The member may be running.
+    This checks every checksum and replays the log in memory. The member may be running.
 
     Args:
         path: The data directory or backup file.
@@ -91,9 +90,7 @@ def read_object(path: StrPath, name: str, *, progress: Progress | None = None) -
         progress: As in `inspect_store`.
 
     Returns:
-        A dict for a `Dict`, a list for a `Set` or `Queue`, and an int for a `Counter`. An object of
-        your own class is returned as a dict of its attributes at its last snapshot, with any later
-        commands listed under the key `"<pending commands>"`.
+        A dict for a `Dict`, a list for a `Set` or `Queue`, and an int for a `Counter`.
 
     Raises:
         StorageError: If the files are unreadable or damaged.

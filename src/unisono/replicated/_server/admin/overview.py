@@ -44,15 +44,6 @@ class ClientSummary:
     has_previous_key: bool
 
 
-@dataclass(frozen=True, slots=True)
-class PeerFailures:
-    """The objects that have failed on another member."""
-
-    member: str
-    count: int
-    reasons: dict[str, str]
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Overview(StoreStatus):
     """The status with measurements. The lists are bounded and filtered, but the counts are not."""
@@ -65,15 +56,12 @@ class Overview(StoreStatus):
     used_bytes: int
     quota_bytes: int
     object_count: int
-    failed_object_count: int
-    failed_objects: dict[str, str]
     lock_count: int
     lock_requests: int
     locks: tuple[LockSummary, ...]
     connected_clients: tuple[ClientSummary, ...]
     keys: dict[str, str]
     events: dict[str, int]
-    peer_failures: tuple[PeerFailures, ...] = ()
 
     @property
     def is_ready(self) -> bool:

@@ -75,7 +75,6 @@ class Connection:
         """Return the context for a request."""
         is_privileged = self.identity.is_privileged
         query = Query(self.host.member, kind, name, self.client, is_privileged=is_privileged)
-        query.charge = self.charge
         if self.stream.is_open:
             query.release = self.reads.release
         return query

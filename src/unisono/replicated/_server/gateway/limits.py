@@ -16,12 +16,6 @@ REVOCATION_POLL_SECONDS: Final = 1.0
 CONNECTIONS_MAX: Final = 4_096
 SESSION_SECONDS: Final = 0.0005
 """The CPU time that is charged for committing the start and the end of a session."""
-IMAGE_OVERHEAD_BYTES: Final = 64 * KIB
-"""The fixed cost of an image, so that those of small objects are not free."""
-IMAGE_SECONDS_PER_BYTE: Final = 4e-8
-"""The CPU time that is charged for making the members publish an object's image."""
-PROGRAM_BYTES_MAX: Final = 64 * KIB
-"""Maximum size of a class fingerprint, which is enough for about a thousand commands."""
 REQUESTS_IN_FLIGHT_MAX: Final = 8
 REQUEST_BYTES_IN_FLIGHT_MAX: Final = 768 * KIB
 """Size of a client's uncommitted requests above which the member stops reading from it."""

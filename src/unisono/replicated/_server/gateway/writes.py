@@ -2,7 +2,7 @@
 
 from functools import partial
 from hmac import compare_digest
-from typing import Any, Final
+from typing import Final
 
 from unisono._base.errors import (
     CommitUnknown,
@@ -13,15 +13,11 @@ from unisono._base.errors import (
     UsageError,
     WireError,
 )
-from unisono._os.wall_clock import wall_time
-from unisono.replicated._client.class_calls import HOSTED_KIND
 from unisono.replicated._client.remote import wire
 from unisono.replicated._limits import REMOTE_SESSIONS_MAX
 from unisono.replicated._server.gateway import limits
 from unisono.replicated._server.gateway.host import Peer
-from unisono.replicated._server.gateway.hosted_results import HostedResults
 from unisono.replicated._server.gateway.write_permissions import DATA_KINDS, authorize
-from unisono.replicated._server.queries import VETTERS, WrongMember
 from unisono.replicated._server.submitter import Execution
 from unisono.replicated._state.decoding_cost import check_client_batch
 from unisono.replicated._state.leases import LeaseRecord, Outcome, derive_verifier
@@ -51,7 +47,6 @@ class Writes:
         self._peer = peer
         self._writable = peer.client.permissions.write
         self._scope = peer.client.permissions.write_scope
-        self._hosted = HostedResults(peer)
         self._member = peer.host.member
         self._table = self._member.catalog.leases
 
@@ -137,7 +132,6 @@ class Writes:
     def leave_session(self) -> None:
         """Let the session expire, unless the client resumes or renews it."""
         lease, self.lease = self.lease, 0
-        self._hosted.clear()
         if lease and (hello := self._peer.hello):
             self._member.expiry.on_client_lost(lease, self._attempt, hello.scope, hello.pid)
 
@@ -152,11 +146,7 @@ class Writes:
             return
         if write.number != self._submitted + 1:
             raise WireError(f"unexpected write {write.number}: expected {self._submitted + 1}")
-        try:
-            request = self._vet(write)
-        except WrongMember as error:
-            self._peer.refuse(CsError.TRY_AGAIN, str(error))
-            return
+        request = self._vet(write)
         self._submitted = write.number
         self._count_in_flight(1, len(write.runs))
         self._member.submitter.write(request, partial(self._on_executed, write, self.lease))
@@ -172,15 +162,11 @@ class Writes:
         try:
             if not (is_plain and write.name.startswith(self._writable)):
                 authorize(self._peer.create_query(write.kind, write.name), write)
-            if vet := VETTERS.get(write.kind):
-                vet(self._peer.create_query(write.kind, write.name), write)
         except WireError:
             raise
         except UnisonoError as error:
             return Request(*head, refusal=encode_error(error))
-        time_ns, seed = wall_time(), next(self._member.submitter.seeds)
-        target = write.kind, write.name, write.version
-        return Request(*head, write.fences, *target, time_ns, seed, write.runs)
+        return Request(*head, write.fences, write.kind, write.name, write.runs)
 
     def _on_executed(self, write: wire.Write, lease: int, execution: Execution) -> None:
         seconds = execution.cpu_seconds
@@ -193,7 +179,7 @@ class Writes:
         if lease == self.lease:
             self._executed = write.number
         if execution.outcome is not None:
-            self._send_outcome(write, execution.outcome, execution.results)
+            self._send_outcome(write, execution.outcome)
         elif execution.was_seen and lease not in self._table.live:
             self._peer.send(wire.Failed(write.id, _NOT_EXECUTED, has_session_ended=True))
         elif execution.was_seen:
@@ -207,25 +193,12 @@ class Writes:
             self._peer.send(wire.Failed(write.id, _IN_DOUBT, has_session_ended=True))
         elif row.number < write.number:
             self._peer.refuse(CsError.TRY_AGAIN, "the write was not confirmed")
-        elif self._is_forbidden_ticket(write, row):
-            self._member.audit.deny(self._peer.client, "collect results", "write", write.name)
-            self._send_outcome(write, _RESULT_LOST)
         else:
             self._send_outcome(write, row.outcomes.get(write.number, _RESULT_LOST))
 
-    def _is_forbidden_ticket(self, write: wire.Write, session: LeaseRecord) -> bool:
-        """Check a repetition, which may name another object and pass any result off as a ticket."""
-        has_results, _ = session.outcomes.get(write.number, _RESULT_LOST)
-        is_ticket = has_results and write.kind == HOSTED_KIND
-        return is_ticket and not write.name.startswith(self._writable)
-
-    def _send_outcome(
-        self, write: wire.Write, outcome: Outcome, results: list[Any] | None = None
-    ) -> None:
+    def _send_outcome(self, write: wire.Write, outcome: Outcome) -> None:
         has_results, data = outcome
-        if has_results and write.kind == HOSTED_KIND:
-            self._hosted.send(write, data, results)
-        elif has_results:
+        if has_results:
             self._peer.reply(write.id, data)
         else:
             self._peer.send(wire.Failed(write.id, data))

@@ -1,4 +1,4 @@
-"""The queries that a member answers, and its checks of writes, by the kind of their target.
+"""The queries that a member answers, by the kind of their target.
 
 A handler gets a `Query` and the client's arguments, which are plain values but otherwise untrusted.
 It runs after a read barrier, must not change the catalog, and returns a bounded plain value.
@@ -24,7 +24,6 @@ from unisono._base.permissions import show_name
 from unisono.replicated._server.changes import Release, release_all
 
 if TYPE_CHECKING:
-    from unisono.replicated._client.remote.wire import Write
     from unisono.replicated._server.clients import Principal
     from unisono.replicated._server.member import Member
 
@@ -49,7 +48,6 @@ class Query:
 
     __slots__ = (
         "catalog",
-        "charge",
         "client",
         "is_privileged",
         "kind",
@@ -74,8 +72,6 @@ class Query:
         self.client = client
         self.is_privileged = is_privileged
         """Whether the client is in the member's own process."""
-        self.charge: Callable[[float], object] = float
-        """Charges the client for CPU seconds that the request is going to cause elsewhere."""
         self.release: Release = release_all
 
     def may_read(self, name: str | bytes) -> bool:
@@ -127,10 +123,6 @@ class Query:
         await waiter
 
 
-class WrongMember(Exception):
-    """Raised by the check of a write that the client should send again on a new connection."""
-
-
 class Handler(NamedTuple):
     """A registered query."""
 
@@ -140,7 +132,6 @@ class Handler(NamedTuple):
 
 
 _HANDLERS: Final[dict[tuple[str, str], Handler]] = {}
-VETTERS: Final[dict[str, Callable[[Query, Write], object]]] = {}
 
 
 def answers(
@@ -150,19 +141,6 @@ def answers(
 
     def register(function: F) -> F:
         _HANDLERS[kind, method] = Handler(function, needs_majority, needs)
-        return function
-
-    return register
-
-
-def vets(kind: str) -> Callable[[F], F]:
-    """Register a check that gets a `Query` and a `Write` before the write enters the log.
-
-    WireError disconnects the client. Any other UnisonoError becomes the outcome of the write.
-    """
-
-    def register(function: F) -> F:
-        VETTERS[kind] = function
         return function
 
     return register

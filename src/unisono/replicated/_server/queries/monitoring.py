@@ -24,18 +24,14 @@ from unisono.replicated._server.admin.overview import (
     HolderSummary,
     LockSummary,
     Overview,
-    PeerFailures,
 )
 from unisono.replicated._server.admin.waiting import observe, wait_until
-from unisono.replicated._server.failure_notices import read_peer_failures
 from unisono.replicated._server.member import Member
 from unisono.replicated._server.queries import Need, Query, answers
 from unisono.replicated._server.queries.locks import describe_holders, list_readable
 
 ROWS_MAX: Final = 100
 HOLDERS_MAX: Final = 8
-NAMES_CHECKED_MAX: Final = 2_000
-"""How many failed objects are searched for those that the client may read."""
 PROBE_INTERVAL_SECONDS: Final = 5.0
 """How long a member must have been idle before a query makes it commit an empty operation."""
 VIEW_CHANGE_SECONDS_MAX: Final = 0.5
@@ -72,7 +68,7 @@ async def _wait(driver: ReplicaDriver, condition: Callable[[], object], seconds:
 
 def summarize_member(member: Member, status: StoreStatus, query: Query | None = None) -> Overview:
     """Add the member's measurements to `status`, and the names that the query may read."""
-    driver, catalog, failures = member.driver, member.catalog, member.hosts.failures
+    driver, catalog = member.driver, member.catalog
     now = asyncio.get_running_loop().time()
     inherited = {each.name: getattr(status, each.name) for each in fields(status)}
     inherited |= {"clients": member.count_clients(), "waits": member.list_waits()}
@@ -87,26 +83,13 @@ def summarize_member(member: Member, status: StoreStatus, query: Query | None = 
         used_bytes=catalog.used_bytes,
         quota_bytes=catalog.quota_bytes,
         object_count=len(catalog.objects),
-        failed_object_count=len(failures),
-        failed_objects=_list_failures(query, failures),
-        peer_failures=tuple(
-            PeerFailures(each.member, each.count, _list_failures(query, each.reasons))
-            for each in read_peer_failures(driver)
-        ),
         lock_count=len(catalog.locks.queues),
         lock_requests=len(catalog.locks.tickets),
         locks=tuple(_list_locks(query)) if query else (),
         connected_clients=_list_clients(member),
         keys=dict(member.keyring.fingerprints),
-        events=dict(driver.core.counters) | {"object_failures": member.hosts.failure_count},
+        events=dict(driver.core.counters),
     )
-
-
-def _list_failures(query: Query | None, failures: dict[bytes, str]) -> dict[str, str]:
-    if query is None:
-        return {}
-    names = filter(query.may_read, islice(failures, NAMES_CHECKED_MAX))
-    return {_text(name): failures[name] for name in islice(names, ROWS_MAX)}
 
 
 def _text(name: bytes) -> str:

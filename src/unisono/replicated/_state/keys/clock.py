@@ -77,10 +77,10 @@ class Clocked(Replicated):
             self._key_timers[key] = data = timer.encode()
             self._schedule.add((data, key))
 
-    def _advance_clock(self, tick: Tick, member: str) -> list[Any]:
-        """Execute a tick, and return the keys whose timers have run out."""
+    def _advance_clock(self, tick: Tick, member: str) -> None:
+        """Execute a tick, unless another one has overtaken it."""
         if tick.previous != self._tick_id or tick.clock_ms < self._clock_ms:
-            return []
+            return
         context = self._context
         self._clock_ms, self._tick_id = tick.clock_ms, context.token_base + context.index
         self._ticked_by, self._ticked_at_ns = member, tick.time_ns
@@ -89,7 +89,7 @@ class Clocked(Replicated):
         self._start_timers([*islice(seen, KEYS_PER_STEP_MAX)])
         started = self._schedule.list_timers(is_started=True)
         due = takewhile(lambda each: each[0].due_ms <= tick.clock_ms, started)
-        return self._end_timers([*islice(due, KEYS_PER_STEP_MAX)])
+        self._end_timers([*islice(due, KEYS_PER_STEP_MAX)])
 
     def _start_timers(self, timers: list[tuple[Timer, Any]]) -> None:
         keys = [key for _, key in timers]
@@ -98,7 +98,7 @@ class Clocked(Replicated):
         cast("TrackedDict", self._key_timers).set_many(keys, started)
         self._schedule.add_many(sorted(zip(started, keys, strict=True)))
 
-    def _end_timers(self, due: list[tuple[Timer, Any]]) -> list[Any]:
+    def _end_timers(self, due: list[tuple[Timer, Any]]) -> None:
         keys = []
         for timer, key in due:
             if timer.serial <= self._context.token_base:  # a renewal may have been lost
@@ -107,4 +107,3 @@ class Clocked(Replicated):
                 self._set_timer(key, None)
                 keys.append(key)
         self._on_due(keys)
-        return keys

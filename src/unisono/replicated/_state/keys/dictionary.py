@@ -1,6 +1,6 @@
 """The state machine of a `Dict`. Its keys and values are encoded.
 
-The names and signatures of the commands are stored with each object, so changing one breaks
+The names and signatures of the commands appear in the log, so changing one breaks
 compatibility. A command has the same effect whether or not it is part of a batch.
 """
 
@@ -33,7 +33,7 @@ from unisono.replicated._state.values import decode_for_display
 _INTEGER_BYTES_MAX: Final = 64
 
 
-class DictState(Table, stored_name="Dict", version=2):
+class DictState(Table, stored_name="Dict"):
     """A `Dict` as the members see it."""
 
     def _export(self) -> dict[Any, Any]:

@@ -5,7 +5,6 @@ from typing import Any, Final, Literal, NamedTuple, cast
 
 from unisono._base.errors import Compacted
 from unisono.replicated._limits import WATCH_HISTORY_BYTES_MAX
-from unisono.replicated._log.protocol.log import ViewRecord
 from unisono.replicated._state.keys.records import has_prefix
 from unisono.replicated._state.plain_values import decode_unchecked, encode
 from unisono.replicated._state.replicated_object import CommandContext, Replicated
@@ -67,9 +66,6 @@ class Revisioned(Replicated):
         """Whether the history goes back to `FIRST_REVISION`."""
         self._floor = 0
         """A number above the revisions of all objects that were deleted before this one began."""
-
-    def _on_view(self, index: int, view: ViewRecord) -> None:  # an override
-        self._follow_token_base()
 
     def _follow_token_base(self) -> None:
         if self._revision > FIRST_REVISION:
