@@ -106,7 +106,7 @@ class Hold:
     @property
     def is_inherited(self) -> bool:
         """Whether this is a forked child of the holder."""
-        return self.keeper.is_inherited
+        return self.keeper.is_inherited()
 
     @property
     def is_held(self) -> bool:
@@ -116,7 +116,7 @@ class Hold:
 
     def arm(self, grace: float | None = None, ttl: float | None = None) -> bool:
         """Start enforcing the deadline. Return False if the lease has to be confirmed first."""
-        return not self.keeper.is_inherited and bool(self.keeper.step(self._arm, grace, ttl))
+        return not self.keeper.is_inherited() and bool(self.keeper.step(self._arm, grace, ttl))
 
     def _arm(self, grace: float | None, ttl: float | None) -> bool:
         keeper, now = self.keeper, self.keeper.now()
@@ -134,7 +134,7 @@ class Hold:
 
     def poll(self) -> str:
         """Compare the deadline with the clock, and return the reason if the hold is lost."""
-        if self.keeper.is_inherited:
+        if self.keeper.is_inherited():
             return INHERITED
         if not self.loss and (now := self.keeper.now()) >= self.deadline:
             self.keeper.step(self.check, now)
@@ -142,7 +142,7 @@ class Hold:
 
     def release(self) -> None:
         """Stop renewing the lease for the sake of this hold. This is idempotent."""
-        if not self.keeper.is_inherited:
+        if not self.keeper.is_inherited():
             self.keeper.step(self.keeper.remove, self)
 
     def check(self, now: float) -> None:
@@ -178,7 +178,9 @@ class LeaseKeeper(ABC):
         self.callbacks: deque[Callable[[], object]] = deque()
         """What the driver calls after the current step, so that nothing re-enters the core."""
         self.due = inf
-        self.is_inherited = self.is_closing = False
+        self.is_closing = False
+        self.is_inherited: Callable[[], bool] = lambda: False
+        """Returns True in a forked child, which must neither use nor release the holds."""
         self._ids = count(1)
         self._renewals: dict[int, tuple[LeaseState, float]] = {}
         self._needed_at = -inf

@@ -243,7 +243,9 @@ class Core(ABC):
         """Mark the connection as belonging to the parent process. Called after a fork."""
         self.is_inherited = True
         self.inbox.clear()
-        self.fail("this connection belongs to the parent process; connect again after fork()")
+        self.fail(
+            "this connection belongs to the parent process; join the group again after fork()"
+        )
 
     def describe_leak(self) -> str:
         """Return the warning to issue if the connection is garbage-collected while open."""

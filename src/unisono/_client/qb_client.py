@@ -49,6 +49,7 @@ from unisono._linux.credentials import (
 from unisono._linux.qb.endpoint import Endpoint, abstract_address, datagram_socket
 from unisono._linux.qb.ring import Consumer, Ring, RingBroken, open_ring
 from unisono._linux.semaphore import Semaphore
+from unisono._os import forks
 
 CONNECT_SECONDS: Final = 5.0
 """The default timeout for the handshake."""
@@ -95,13 +96,15 @@ def connect(
         if reply.error:
             raise _refusal_error(abs(reply.error))
         stream.setblocking(False)
-        return _open_transport(stream, reply, server)
+        client = _open_transport(stream, reply, server)
     except (OSError, WireError) as reason:
         stream.close()
         raise ConnectionLost(f"Cannot connect to the daemon at {endpoint}: {reason}") from reason
     except BaseException:
         stream.close()
         raise
+    forks.watch(client)
+    return client
 
 
 def _refusal_error(code: int) -> ClusterError:
@@ -165,10 +168,20 @@ class QbClient(ABC):
     raise ConnectionLost once the connection has ended.
     """
 
-    __slots__ = ("_closed", "_released", "_stream", "events", "message_bytes_max", "server")
+    __slots__ = (
+        "__weakref__",
+        "_closed",
+        "_process",
+        "_released",
+        "_stream",
+        "events",
+        "message_bytes_max",
+        "server",
+    )
 
     def __init__(self, stream: socket.socket, reply: qb.ConnectReply, server: Credentials) -> None:
         self._stream = stream
+        self._process = forks.current()
         self._closed = False
         self._released = False
         self.message_bytes_max = reply.message_bytes_max
@@ -221,7 +234,9 @@ class QbClient(ABC):
 
         This also retries pending announcements, so only the sending thread may call it.
         """
+        forks.check()
         if not self.events:
+            self._check_open()
             self.announce()
             self.fetch()
         return bytes(self.events.popleft()) if self.events else None
@@ -260,12 +275,14 @@ class QbClient(ABC):
 
     def hang_up(self) -> None:
         """Shut the connection down and wake waiting threads. `close` must still be called."""
+        forks.check()
         self._closed = True
         with suppress(OSError):
             self._stream.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
         """Close the connection and release its resources. This is idempotent."""
+        forks.check()
         if not self._released:
             self.hang_up()
             self._remove_files()
@@ -284,7 +301,9 @@ class QbClient(ABC):
         return self._closed
 
     def __del__(self) -> None:
-        if not self._released:
+        if self._process.is_ancestor():
+            self.disown()  # the collector may have removed it from the watch list
+        elif not self._released:
             text = f"unclosed connection to {self.server}"
             warnings.warn(text, ResourceWarning, stacklevel=2, source=self)
             self.close()
@@ -306,6 +325,7 @@ class QbClient(ABC):
         """Remove the files that the client is responsible for."""
 
     def _check_open(self) -> None:
+        forks.check()
         if self._closed:
             raise ConnectionLost("the connection is closed")
 

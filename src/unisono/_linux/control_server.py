@@ -90,6 +90,7 @@ class ControlServer:
 
     def stop(self) -> None:
         """Stop accepting clients, and cancel their requests."""
+        forks.check()
         if self._acceptor is not None:
             self._acceptor.stop()
             self._acceptor = None

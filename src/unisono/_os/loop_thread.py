@@ -122,8 +122,7 @@ class LoopThread:
 
     def __init__(self, goodbye: Callable[[], Awaitable[object]] | None = None) -> None:
         """Start the thread. `goodbye` runs on the loop if the interpreter exits before `close`."""
-        self.is_forked = False
-        """Whether this is a forked child, in which the thread does not exist."""
+        self._process = forks.current()
         self._goodbye = goodbye
         self._exiting_thread = 0
         self._lock = _FairLock()
@@ -141,6 +140,11 @@ class LoopThread:
         started.acquire()
         if self._failure is not None:
             raise self._failure
+
+    @property
+    def is_forked(self) -> bool:
+        """Whether this is a forked child, in which the thread does not exist."""
+        return self._process.is_ancestor()
 
     def _run_loop(self, started: LockType) -> None:
         self._thread_id = native.thread_id()
@@ -248,7 +252,6 @@ class LoopThread:
 
     def disown(self) -> None:
         """Fail all calls in a forked child, and keep it away from the parent's selector."""
-        self.is_forked = True
         _inherited.append(self)
         _running.discard(self)
         self._end()
@@ -261,7 +264,7 @@ class LoopThread:
         return call
 
     def _schedule(self, callback: Callable[[*Ts], object], *arguments: *Ts) -> None:
-        if not self._has_ended:
+        if not (self.is_forked or self._has_ended):
             with suppress(RuntimeError):  # the loop has just closed, and `_end` follows
                 self._loop.call_soon_threadsafe(callback, *arguments)
 
@@ -312,6 +315,7 @@ _paused_for_fork: Final[dict[int, list[_FairLock]]] = {}
 
 def _pause_for_fork() -> None:
     """Keep the child from inheriting a half-finished import, or a socket that is not yet known."""
+    forks.check()
     locks = [each._lock for each in [*_running]]
     _paused_for_fork[native.thread_id()] = [x for x in locks if x.acquire(FORK_SECONDS_MAX)]
 
@@ -323,6 +327,7 @@ def _resume_after_fork() -> None:
 
 @atexit.register
 def _say_goodbye() -> None:
+    forks.check()
     for each in [*_running]:
         each.say_goodbye()
 

@@ -28,6 +28,7 @@ class SocketDriver(ABC, Generic[_Core]):
         "__weakref__",
         "_is_open",
         "_is_write_blocked",
+        "_process",
         "_read_callback",
         "_socket",
         "_waiters",
@@ -36,6 +37,7 @@ class SocketDriver(ABC, Generic[_Core]):
 
     def __init__(self, stream: Socket, core: _Core) -> None:
         self._is_open = False  # for __del__, in case no event loop is running
+        self._process = forks.current()
         self.core = core
         self._waiters = Waiters()
         self._socket = stream
@@ -46,7 +48,9 @@ class SocketDriver(ABC, Generic[_Core]):
         forks.watch(self)
 
     def __del__(self) -> None:
-        if self._is_open:
+        if self._is_open and self._process.is_ancestor():
+            self.disown()  # the collector may have removed it from the watch list
+        elif self._is_open:
             close_leaked(self._describe_leak(), self._waiters.loop, (), self._socket.close)
 
     def disown(self) -> None:
@@ -72,6 +76,7 @@ class SocketDriver(ABC, Generic[_Core]):
         """Report the end of the connection to the core, and call `_close_socket`."""
 
     def _close_socket(self) -> None:
+        forks.check()
         if self._is_open:
             self._is_open = False
             self._socket.close()
@@ -79,6 +84,7 @@ class SocketDriver(ABC, Generic[_Core]):
 
     def _write(self) -> None:
         """Send as much output as the socket accepts, and arrange for the rest to follow."""
+        forks.check()
         core = self.core
         try:
             while core.unsent_bytes and self._is_open:
@@ -100,6 +106,7 @@ class SocketDriver(ABC, Generic[_Core]):
 
     def _receive(self) -> bool:
         """Read once. Return False if no data was available or the connection has ended."""
+        forks.check()
         try:
             count = self._socket.recv_into(self.core.space())
             if not count:

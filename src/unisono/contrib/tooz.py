@@ -15,6 +15,7 @@ from tooz import coordination, utils
 from tooz.coordination import Characteristics, CoordAsyncResult
 
 from unisono import blocking
+from unisono._os import forks
 from unisono.contrib._tooz.errors import translated
 from unisono.contrib._tooz.groups import Groups, capabilities_of, members_of
 from unisono.contrib._tooz.lock import Lock
@@ -76,6 +77,13 @@ class UnisonoDriver(coordination.CoordinationDriver):
         self._undelivered: deque[tuple[bytes, Change]] = deque()
         self._delivering = threading.local()
         self._update_hooks: list[Callable[[], None]] = []
+        forks.watch(self, is_lasting=True)
+
+    def disown(self) -> None:
+        """Start over in a forked child, without the parent's thread, memberships and leadership."""
+        self.heart = coordination.Heart(self)
+        if self._running is not None:
+            self._running = self._run(self._running.client)
 
     # -- life cycle --------------------------------------------------------------------------------
 
@@ -90,12 +98,16 @@ class UnisonoDriver(coordination.CoordinationDriver):
         except blocking.UnisonoError as error:
             message = f"cannot connect to Unisono: {error}"
             raise coordination.ToozConnectionError(message, cause=error) from error
-        member = to_bytes(self._member_id)
+        self._running = self._run(client)
+
+    def _run(self, client: blocking.Cluster) -> _Running:
+        settings, member = self._settings, to_bytes(self._member_id)
         groups = Groups(client, settings.name, member, settings.membership_seconds)
-        self._running = _Running(client, groups, ThreadPoolExecutor(1, "unisono-tooz"))
+        return _Running(client, groups, ThreadPoolExecutor(1, "unisono-tooz"))
 
     def stop(self) -> None:
         """Leave all groups, release all locks and disconnect. This also works without quorum."""
+        forks.check()
         self._is_stopping = True
         super().stop()
 
@@ -282,6 +294,7 @@ class UnisonoDriver(coordination.CoordinationDriver):
 
     @property
     def _open(self) -> _Running:
+        forks.check()
         if self._running is None:
             raise coordination.ToozError("the coordinator is not running: call start() first")
         return self._running

@@ -18,8 +18,10 @@ from signal import SIGKILL
 from typing import TYPE_CHECKING, Final
 from weakref import finalize
 
+from unisono._base.errors import UsageError
 from unisono._base.ids import MS, SECOND, Nanos
 from unisono._linux import guardian
+from unisono._os import forks
 from unisono.sam import machine, messages
 from unisono.sam.lease import Lease
 from unisono.sam.machine import Machine, Outcome, Policy
@@ -39,14 +41,23 @@ class Driver:
         """The data most recently stored by the program."""
         self._program = program
         self._policy = policy
-        self._wakeup = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
-        finalize(self, os.close, self._wakeup)
+        self._open_wakeup()
         self._stop_requests: deque[machine.StopRequested] = deque(maxlen=1)
         self._interrupts: deque[int] = deque(maxlen=1)
         self._signals: deque[int] = deque(maxlen=_SIGNALS_PENDING_MAX)
+        forks.watch(self, is_lasting=True)
+
+    def disown(self) -> None:
+        """Give a forked child an eventfd of its own, or it would consume its parent's wake-ups."""
+        self._open_wakeup()
+
+    def _open_wakeup(self) -> None:
+        self._wakeup = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
+        finalize(self, os.close, self._wakeup)
 
     def wake(self) -> None:
         """Make `run` read its lease and its requests again."""
+        forks.check()
         os.eventfd_write(self._wakeup, 1)
 
     def stop(self, signal: int | None = None) -> None:
@@ -82,9 +93,12 @@ class _Run:
         self._process: Process | None = None
         self._lease_end = guardian.NEVER if lease is None else 0
         self._revocations = 0
+        self._supervisor = forks.current()
 
     def run_to_completion(self) -> Outcome:
         while True:
+            if self._supervisor.is_ancestor():  # a signal handler has forked
+                raise UsageError("the program is supervised by the parent process")
             self._read_events()
             self._machine.expire(_now())
             for effect in self._machine.drain():
@@ -103,7 +117,7 @@ class _Run:
 
     def close_process(self) -> None:
         process, self._process = self._process, None
-        if process is not None:
+        if process is not None and not self._supervisor.is_ancestor():
             process.close()
 
     def _start(self, run: int) -> None:

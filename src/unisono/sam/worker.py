@@ -16,6 +16,7 @@ from threading import Thread
 from typing import Final, NoReturn
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
+from unisono._os import forks
 from unisono.sam import messages
 from unisono.sam._limits import SAM_DATA_BYTES_MAX
 
@@ -43,7 +44,8 @@ def attach() -> "Worker":
 class Worker:
     """A supervised process's connection to its supervisor.
 
-    A supervised function receives it as its argument; other programs call `attach`.
+    A supervised function receives it as its argument; other programs call `attach`. In a forked
+    child, its methods raise `UsageError`, so that the child's heartbeats cannot hide a hung parent.
 
     Example:
         >>> import sys
@@ -53,11 +55,11 @@ class Worker:
         (0, b'step 1')
     """
 
-    __slots__ = ("_socket", "data", "interval", "run")
+    __slots__ = ("_process", "_socket", "data", "interval", "run")
 
     def __init__(self, supervisor: socket.socket) -> None:
         os.set_inheritable(supervisor.fileno(), False)
-        self._socket = supervisor
+        self._socket, self._process = supervisor, forks.current()
         handshake = messages.decode_handshake(supervisor.recv(2 * SAM_DATA_BYTES_MAX))
         self.run: int = handshake.run
         """The number of this run, which is 1 at first and increases with each restart."""
@@ -86,6 +88,7 @@ class Worker:
         Args:
             is_healthy: Called four times per `interval`. Returns a true value if all is well.
         """
+        self._check_process()
         if self.interval:
             Thread(target=self._check, args=(is_healthy,), name="unisono.sam", daemon=True).start()
 
@@ -134,7 +137,12 @@ class Worker:
         while True:  # wait for SIGKILL
             time.sleep(1)
 
+    def _check_process(self) -> None:
+        if self._process.is_ancestor():
+            raise UsageError("the worker belongs to the parent process: report from there")
+
     def _send(self, message: bytes, flags: int = 0) -> None:
+        self._check_process()
         try:
             self._socket.send(message, socket.MSG_NOSIGNAL | flags)
         except (BrokenPipeError, ConnectionResetError) as reason:

@@ -1,4 +1,4 @@
-"""Tests for the client's connection: daemon authentication, forks and protocol errors."""
+"""Tests for the client's connection: daemon authentication and protocol errors."""
 
 import asyncio
 import socket
@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.ais.client.threaded import in_thread
 from unisono import ais
 from unisono._base.errors import ClusterError, CsError
 from unisono._client import discovery
@@ -23,20 +22,6 @@ listener.bind(sys.argv[1] + "/ais.sock")
 listener.listen()
 print("listening", flush=True)
 sys.stdin.read()
-"""
-FORKING = """
-import os, sys
-from unisono import ConnectionLost, ais
-with ais.blocking.connect(sys.argv[1]) as session, session.lock("x") as lock:
-    child = os.fork()
-    if not child:
-        try:
-            session.view()
-        except ConnectionLost as reason:
-            print(reason, flush=True)
-        os._exit(0)
-    os.waitpid(child, 0)
-    print(session.view().members, lock.is_held)
 """
 
 
@@ -59,14 +44,6 @@ def test_client_rejects_daemon_run_by_another_user(
             with pytest.raises(ClusterError, match="served by uid 1234"):
                 ais.blocking.connect().open()
             impostor.stdin.close()
-
-
-def test_connection_stays_with_parent_after_fork(tmp_path: Path) -> None:
-    with in_thread({tmp_path / "alice": (1, 1001)}):
-        argv = [sys.executable, "-c", FORKING, tmp_path / "alice"]
-        answer = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=100)
-    lines = ["The AIS session belongs to the parent process: connect again after fork()", "1 True"]
-    assert (answer.stdout.splitlines(), answer.stderr) == (lines, "")
 
 
 def test_protocol_violation_closes_connection(tmp_path: Path) -> None:

@@ -1,6 +1,8 @@
 """What tooz's suite leaves out: processes, failures, and cases in which its drivers differ."""
 
 import multiprocessing
+import subprocess
+import sys
 import uuid
 from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
@@ -305,3 +307,9 @@ def test_heartbeat_restores_groups_after_the_cluster_lost_its_data(start: Start)
 def test_invalid_option_is_refused() -> None:
     with pytest.raises(coordination.ToozError, match="timeout must be a positive number"):
         coordination.get_coordinator("unisono://?timeout=soon", b"a")
+
+
+@pytest.mark.parametrize("forker", ["python", "c"])
+def test_forked_child_leaves_membership_and_lock_to_parent(url: str, forker: str) -> None:
+    program = "-m", "tests.client.forks.programs", "tooz_coordinator"
+    subprocess.run([sys.executable, *program, forker, url], check=True, timeout=120)

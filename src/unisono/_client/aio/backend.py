@@ -57,6 +57,7 @@ class QbConnection:
         "_is_awaiting_reply",
         "_is_flush_scheduled",
         "_is_paused",
+        "_process",
         "_reference",
         "_sending",
         "_waiters",
@@ -70,6 +71,7 @@ class QbConnection:
         self.add: Callable[[Buffer, bool], AddResult] = self.core.add
         self.add_many: Callable[[Sequence[Buffer], int, bool], int] = self.core.add_many
         self._client = client
+        self._process = forks.current()
         self._descriptors: tuple[int, ...] = ()
         self._reference = weakref.ref(self)
         self._waiters = Waiters()
@@ -84,7 +86,7 @@ class QbConnection:
         forks.watch(self)
 
     def __del__(self) -> None:
-        if self._descriptors:
+        if self._descriptors and not self._process.is_ancestor():
             close_leaked(
                 self.core.describe_leak(), self._waiters.loop, self._descriptors, self._client.close
             )
@@ -153,6 +155,7 @@ class QbConnection:
 
     def _send_some(self) -> None:
         """Send requests that need no reply while there is space, unless `flush` is running."""
+        forks.check()
         self._is_flush_scheduled = False
         if self._sending.locked() or self.core.state is State.LOST:
             return
@@ -202,6 +205,7 @@ class QbConnection:
     # -- receiving ---------------------------------------------------------------------------------
 
     def _on_readable(self) -> None:
+        forks.check()
         if self._is_paused or self.core.state is State.LOST:
             return
         events: list[Buffer] = []
@@ -248,6 +252,7 @@ class QbConnection:
             self._on_readable()
 
     def _end(self, reason: str) -> None:
+        forks.check()
         self.core.fail(reason)
         self._waiters.wake()
         # Unregister and close without yielding, so that no descriptor number is reused in between.

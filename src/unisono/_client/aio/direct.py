@@ -93,6 +93,7 @@ class DirectConnection:
 
     def __init__(self, member: MemberEnd) -> None:
         self._member = member
+        self._process = forks.current()
         self._waiters = member.waiters
         self._is_flush_scheduled = False
         self.core = member.core
@@ -100,7 +101,7 @@ class DirectConnection:
         forks.watch(self)
 
     def __del__(self) -> None:
-        if self.core.state is not State.LOST:
+        if self.core.state is not State.LOST and not self._process.is_ancestor():
             close_leaked(self.core.describe_leak(), self._waiters.loop, (), self._member.hang_up)
 
     def disown(self) -> None:
@@ -153,6 +154,7 @@ class DirectConnection:
 
     def close(self) -> None:
         """Close the connection. The messages that are already queued are still sent."""
+        forks.check()
         if self.core.state is not State.LOST:
             self.core.finish()
             self.core.fail("closed")

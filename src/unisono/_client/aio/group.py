@@ -39,6 +39,7 @@ from unisono._client.aio.session import retry_while_busy
 from unisono._client.aio.stream import DatagramReceiver  # only with an event loop
 from unisono._client.commits import Commit
 from unisono._client.core import AddResult, State
+from unisono._os import forks
 
 _TRANSIENT_ERRORS: Final = frozenset(
     {
@@ -159,6 +160,7 @@ class Group:
         """
         if self._connection is not None:
             raise UsageError(f"group {self._name!r} is already joined")
+        self._reconnect_lock = Lock()  # a thread of the parent process may have held the last
         self._adopt(await self._connect_and_join(now() + self._node._timeout))
 
     async def leave(self) -> None:
@@ -171,6 +173,7 @@ class Group:
             ClusterTimeout: If the node's timeout expires.
             ConnectionLost: If the daemon is lost in the meantime.
         """
+        forks.check()
         connection = self._connection
         if connection is None:
             return
@@ -186,6 +189,7 @@ class Group:
 
     def close(self) -> None:
         """Disconnect immediately, without leaving. The other members see `Reason.PROCDOWN`."""
+        forks.check()
         connection, self._connection = self._connection, None
         self._add = _raise_not_joined
         self._relay.attach(None)  # only with an event loop
@@ -288,8 +292,10 @@ class Group:
 
     async def _current_ring(self) -> RingId | None:
         """Return the current ring ID over libqb, or None if the protocol makes it unnecessary."""
-        connection = self._connection
-        if connection is None or connection.core.reports_transitional_delivery:
+        if (connection := self._connection) is None:
+            return None
+        _check_process(connection)
+        if connection.core.reports_transitional_delivery:
             return None
         if self._ring_probe is None:
             self._ring_probe = RingProbe(self._node)
@@ -339,6 +345,7 @@ class Group:
     async def _flush(self, connection: Connection | None, added: AddResult) -> None:
         """Flush as `added` requires. If the daemon is lost, reconnect or raise ConnectionLost."""
         while connection is not None:
+            _check_process(connection)
             try:
                 if added is not AddResult.FIRST or not connection.flush_soon():
                     await connection.flush()
@@ -355,7 +362,7 @@ class Group:
 
     async def _events(self) -> AsyncGenerator[Event, None]:
         while True:
-            for messages in tuple(self._unread):
+            for messages in self._list_unread():
                 for message in messages:
                     yield message
                 self._drop_iterator(messages)
@@ -366,6 +373,11 @@ class Group:
                 self._unread.append(_split(item))
             else:
                 yield item
+
+    def _list_unread(self) -> tuple[Iterator[Message], ...]:
+        if self._unread and self._connection is not None:
+            _check_process(self._connection)
+        return tuple(self._unread)
 
     def _drop_iterator(self, messages: Iterator[Message]) -> None:
         with suppress(ValueError):  # another reader has already removed it
@@ -383,7 +395,7 @@ class Group:
             ConnectionLost: If the daemon is lost and the node does not reconnect.
         """
         while True:
-            for messages in tuple(self._unread):
+            for messages in self._list_unread():
                 if rest := list(messages):
                     first = rest[0]
                     yield Batch(
@@ -414,7 +426,7 @@ class Group:
         """
         deadline = None if timeout is None else now() + timeout
         while True:
-            for messages in tuple(self._unread):
+            for messages in self._list_unread():
                 for message in messages:
                     return message
                 self._drop_iterator(messages)
@@ -430,6 +442,7 @@ class Group:
 
     async def _take(self, deadline: float | None) -> BatchEvent | None:
         """Wait for the next batch or other event. Return None once the group has been left."""
+        forks.check()
         while True:
             connection = self._connection
             if connection is None:
@@ -550,6 +563,13 @@ class RingProbe:
     def close(self) -> None:
         """Close the private group."""
         self._group.close()
+
+
+def _check_process(connection: Connection) -> None:
+    """Raise UsageError in a forked child: the membership is its parent's."""
+    forks.check()
+    if connection.core.is_inherited:
+        connection.core.check()
 
 
 def _split(batch: Batch) -> Iterator[Message]:

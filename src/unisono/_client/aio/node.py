@@ -20,6 +20,7 @@ from unisono._client.aio.group import Group
 from unisono._client.aio.session import open_session, wait_until
 from unisono._client.core import Core, Response, cs_error
 from unisono._client.discovery import find_instance, parse_protocol
+from unisono._os import forks
 
 if TYPE_CHECKING:
     from unisono.replicated._log.interfaces import PairedReplica
@@ -48,6 +49,7 @@ class Node:
     """
 
     __slots__ = (
+        "__weakref__",
         "_connection",
         "_directory",
         "_groups",
@@ -73,6 +75,11 @@ class Node:
         self._timeout = timeout
         self._groups: WeakSet[Group] = WeakSet()
         """The groups that are joined through this node."""
+        forks.watch(self, is_lasting=True)
+
+    def disown(self) -> None:
+        """Replace the lock in a forked child, whose first query opens a connection of its own."""
+        self._reconnect_lock = Mutex()
 
     async def __aenter__(self) -> Self:
         await self.open()
@@ -102,6 +109,7 @@ class Node:
 
     async def ensure_open(self) -> None:
         """Open the node, unless it is open already."""
+        forks.check()
         async with self._reconnect_lock:
             if self._connection is None:
                 await self.open()
@@ -233,10 +241,12 @@ class Node:
         return self._connection
 
     async def _query(self, query: Query) -> tuple[Connection, Response]:
+        forks.check()
         deadline = now() + self._timeout
         connection = self._control_connection
         try:
-            return connection, await _query_once(connection, query, deadline)
+            if not connection.core.is_inherited:
+                return connection, await _query_once(connection, query, deadline)
         except ConnectionLost:
             if not self._reconnect:
                 raise

@@ -100,18 +100,22 @@ class Connection(ABC):
 
         Raises ClusterTimeout if the lock is not free in time.
         """
+        forks.check()
         return self._locked_until(deadline, self._write_lock, operation)
 
     def add(self, data: Buffer, safe: bool) -> AddResult:
         """Queue one message under the write lock."""
+        forks.check()
         return self._locked(self._write_lock, self.core.add, data, safe)
 
     def add_many(self, payloads: Sequence[Buffer], start: int, safe: bool) -> int:
         """Queue messages from index `start` under the write lock, and return the next index."""
+        forks.check()
         return self._locked(self._write_lock, self.core.add_many, payloads, start, safe)
 
     def flush_soon(self) -> bool:
         """Send everything immediately, because there is no event loop to defer to. Return True."""
+        forks.check()
         self._locked(self._write_lock, self._send_all, None)
         self.core.check()
         return True
@@ -123,11 +127,13 @@ class Connection(ABC):
             ClusterTimeout: If `deadline` passes, or the application has stopped reading.
             ConnectionLost: If the connection has ended.
         """
+        forks.check()
         self._locked_until(deadline, self._write_lock, self._send_all, deadline)
         self.core.check()
 
     def wait_for_change(self, seen: int, deadline: float | None) -> None:
         """Read until the core's version differs from `seen`, or raise ClusterTimeout."""
+        forks.check()
         self._locked_until(deadline, self._read_lock, self._read_until_change, seen, deadline)
 
     def resume(self) -> None:  # noqa: B027  asyncio's connections have something to do here
@@ -139,6 +145,7 @@ class Connection(ABC):
         This reads whenever no other thread does, but holds the read lock only briefly, so that
         other threads can meet their deadlines.
         """
+        forks.check()
         settled = threading.Event()
         commit.on_settled = settled.set
         core, taken, start = self.core, -1, 0.0
@@ -159,6 +166,7 @@ class Connection(ABC):
 
     def close(self) -> None:
         """Close the connection and wake any thread that is waiting on it."""
+        forks.check()
         self._end("closed")
         self._release_if_unused()
 

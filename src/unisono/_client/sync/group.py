@@ -38,6 +38,7 @@ from unisono._client.core import AddResult, State
 from unisono._client.sync.backend import Connection, Lock, now
 from unisono._client.sync.retry import retry
 from unisono._client.sync.session import retry_while_busy
+from unisono._os import forks
 
 _TRANSIENT_ERRORS: Final = frozenset(
     {
@@ -153,6 +154,7 @@ class Group:
         """
         if self._connection is not None:
             raise UsageError(f"group {self._name!r} is already joined")
+        self._reconnect_lock = Lock()  # a thread of the parent process may have held the last
         self._adopt(self._connect_and_join(now() + self._node._timeout))
 
     def leave(self) -> None:
@@ -165,6 +167,7 @@ class Group:
             ClusterTimeout: If the node's timeout expires.
             ConnectionLost: If the daemon is lost in the meantime.
         """
+        forks.check()
         connection = self._connection
         if connection is None:
             return
@@ -178,6 +181,7 @@ class Group:
 
     def close(self) -> None:
         """Disconnect immediately, without leaving. The other members see `Reason.PROCDOWN`."""
+        forks.check()
         connection, self._connection = self._connection, None
         self._add = _raise_not_joined
         self._unread.clear()
@@ -277,8 +281,10 @@ class Group:
 
     def _current_ring(self) -> RingId | None:
         """Return the current ring ID over libqb, or None if the protocol makes it unnecessary."""
-        connection = self._connection
-        if connection is None or connection.core.reports_transitional_delivery:
+        if (connection := self._connection) is None:
+            return None
+        _check_process(connection)
+        if connection.core.reports_transitional_delivery:
             return None
         if self._ring_probe is None:
             self._ring_probe = RingProbe(self._node)
@@ -326,6 +332,7 @@ class Group:
     def _flush(self, connection: Connection | None, added: AddResult) -> None:
         """Flush as `added` requires. If the daemon is lost, reconnect or raise ConnectionLost."""
         while connection is not None:
+            _check_process(connection)
             try:
                 if added is not AddResult.FIRST or not connection.flush_soon():
                     connection.flush()
@@ -342,7 +349,7 @@ class Group:
 
     def _events(self) -> Generator[Event, None]:
         while True:
-            for messages in tuple(self._unread):
+            for messages in self._list_unread():
                 yield from messages
                 self._drop_iterator(messages)
             item = self._take(None)
@@ -352,6 +359,11 @@ class Group:
                 self._unread.append(_split(item))
             else:
                 yield item
+
+    def _list_unread(self) -> tuple[Iterator[Message], ...]:
+        if self._unread and self._connection is not None:
+            _check_process(self._connection)
+        return tuple(self._unread)
 
     def _drop_iterator(self, messages: Iterator[Message]) -> None:
         with suppress(ValueError):  # another reader has already removed it
@@ -369,7 +381,7 @@ class Group:
             ConnectionLost: If the daemon is lost and the node does not reconnect.
         """
         while True:
-            for messages in tuple(self._unread):
+            for messages in self._list_unread():
                 if rest := list(messages):
                     first = rest[0]
                     yield Batch(
@@ -398,7 +410,7 @@ class Group:
         """
         deadline = None if timeout is None else now() + timeout
         while True:
-            for messages in tuple(self._unread):
+            for messages in self._list_unread():
                 for message in messages:
                     return message
                 self._drop_iterator(messages)
@@ -414,6 +426,7 @@ class Group:
 
     def _take(self, deadline: float | None) -> BatchEvent | None:
         """Wait for the next batch or other event. Return None once the group has been left."""
+        forks.check()
         while True:
             connection = self._connection
             if connection is None:
@@ -523,6 +536,13 @@ class RingProbe:
     def close(self) -> None:
         """Close the private group."""
         self._group.close()
+
+
+def _check_process(connection: Connection) -> None:
+    """Raise UsageError in a forked child: the membership is its parent's."""
+    forks.check()
+    if connection.core.is_inherited:
+        connection.core.check()
 
 
 def _split(batch: Batch) -> Iterator[Message]:

@@ -19,6 +19,7 @@ from unisono._client.sync.backend import Connection, now
 from unisono._client.sync.backend import Lock as Mutex
 from unisono._client.sync.group import Group
 from unisono._client.sync.session import open_session, wait_until
+from unisono._os import forks
 
 TIMEOUT_SECONDS: Final = 15.0
 Query: TypeAlias = Callable[[Core], int]
@@ -44,6 +45,7 @@ class Node:
     """
 
     __slots__ = (
+        "__weakref__",
         "_connection",
         "_directory",
         "_groups",
@@ -69,6 +71,11 @@ class Node:
         self._timeout = timeout
         self._groups: WeakSet[Group] = WeakSet()
         """The groups that are joined through this node."""
+        forks.watch(self, is_lasting=True)
+
+    def disown(self) -> None:
+        """Replace the lock in a forked child, whose first query opens a connection of its own."""
+        self._reconnect_lock = Mutex()
 
     def __enter__(self) -> Self:
         self.open()
@@ -98,6 +105,7 @@ class Node:
 
     def ensure_open(self) -> None:
         """Open the node, unless it is open already."""
+        forks.check()
         with self._reconnect_lock:
             if self._connection is None:
                 self.open()
@@ -183,10 +191,12 @@ class Node:
         return self._connection
 
     def _query(self, query: Query) -> tuple[Connection, Response]:
+        forks.check()
         deadline = now() + self._timeout
         connection = self._control_connection
         try:
-            return connection, _query_once(connection, query, deadline)
+            if not connection.core.is_inherited:
+                return connection, _query_once(connection, query, deadline)
         except ConnectionLost:
             if not self._reconnect:
                 raise

@@ -89,6 +89,7 @@ class Route:
         raise UsageError(self.destination.explain_missing_member())
 
     def _stop_background(self) -> None:
+        forks.check()
         with self._start_lock:
             background, self._background = self._background, None
         if background is not None:

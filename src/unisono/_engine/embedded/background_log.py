@@ -7,7 +7,6 @@ with their original timestamp and context variables.
 
 import asyncio
 import logging
-import os
 import threading
 from collections import Counter, deque
 from contextlib import suppress
@@ -15,6 +14,7 @@ from contextvars import Context, copy_context
 from typing import Final
 
 from unisono._engine.embedded.member_log import LOGGER
+from unisono._os import forks
 
 RECORDS_MAX: Final = 1_000
 """Maximum number of queued records. Further records are dropped and counted."""
@@ -29,10 +29,14 @@ class BackgroundLog(logging.Filter):
         super().__init__()
         self._logger = logger
         self._loggers = {each.name: each for each in (logger, *others)}
-        self.reset()
+        self._reset()
+        forks.watch(self, is_lasting=True)
 
-    def reset(self) -> None:
-        """Discard all state. A forked child calls this, since it inherits no threads."""
+    def disown(self) -> None:
+        """Discard all state in a forked child, which inherits no threads."""
+        self._reset()
+
+    def _reset(self) -> None:
         self._lock = threading.Lock()
         self._members: Counter[int] = Counter()
         """The number of running members, by thread ID."""
@@ -42,6 +46,7 @@ class BackgroundLog(logging.Filter):
 
     def acquire(self) -> None:
         """Divert the calling thread's records until it calls `release`."""
+        forks.check()
         with self._lock:
             self._members[threading.get_ident()] += 1
             for logger in self._loggers.values():
@@ -50,11 +55,13 @@ class BackgroundLog(logging.Filter):
 
     def release(self) -> None:
         """Undo one call to `acquire`."""
+        forks.check()
         with self._lock:
             self._members -= Counter([threading.get_ident()])
 
     async def flush(self) -> None:
         """Wait for a limited time until the queued records have been handled."""
+        forks.check()
         with suppress(TimeoutError):
             async with asyncio.timeout(FLUSH_SECONDS_MAX):
                 while self._is_delivering:  # the delivering thread clears it
@@ -62,6 +69,7 @@ class BackgroundLog(logging.Filter):
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Queue the record and return False, unless the calling thread may handle it itself."""
+        forks.check()
         if threading.get_ident() not in self._members:
             return True
         with self._lock:
@@ -95,4 +103,3 @@ class BackgroundLog(logging.Filter):
 
 
 BACKGROUND_LOG: Final = BackgroundLog(LOGGER, LOGGER.getChild("audit"))
-os.register_at_fork(after_in_child=BACKGROUND_LOG.reset)

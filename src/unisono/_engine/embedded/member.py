@@ -180,6 +180,7 @@ class Member:
     @property
     def server(self) -> LocalServer:
         """The source of connections. Raises ConnectionLost if the member has stopped."""
+        forks.check()
         if self.stopped.done():
             raise ConnectionLost(f"the embedded member has stopped: {self.stopped.result()}")
         return self._server

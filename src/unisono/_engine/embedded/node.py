@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from contextlib import suppress
 from types import TracebackType
 
@@ -17,6 +16,7 @@ from unisono._engine.embedded.running_member import (
     start_member,
     starter,
 )
+from unisono._os import forks
 from unisono.replicated._log.interfaces import DirectChannel, DirectReceiver, PairedReplica
 from unisono.replicated._log.protocol.configuration import Authority, ProcessId
 from unisono.replicated._log.protocol.pair import Setup
@@ -25,13 +25,13 @@ from unisono.replicated._log.protocol.pair import Setup
 class EmbeddedNode(Node):
     """A node backed by a member in this process."""
 
-    __slots__ = ("_owner_pid", "_ring_member", "_spec", "_stop_task")
+    __slots__ = ("_process", "_ring_member", "_spec", "_stop_task")
 
     def __init__(self, spec: MemberSpec, *, timeout: float) -> None:
         super().__init__(None, protocol="stream", reconnect=False, timeout=timeout)
         self._spec = spec
         self._ring_member: RunningMember | None = None
-        self._owner_pid = 0
+        self._process = forks.current()
         self._stop_task: asyncio.Task[None] | None = None
 
     async def __aexit__(
@@ -56,7 +56,7 @@ class EmbeddedNode(Node):
             await self._stop_task
         start = starter.get() or start_member
         self._ring_member = await start(self._spec, now() + self._timeout)
-        self._owner_pid = os.getpid()
+        self._process = forks.current()
         try:
             await super().open()
         except BaseException:
@@ -83,7 +83,7 @@ class EmbeddedNode(Node):
         super().close()
         member, self._ring_member = self._ring_member, None
         # After a fork, the member belongs to the parent, and the child has no event loop.
-        if member is not None and self._owner_pid == os.getpid():
+        if member is not None and not self._process.is_ancestor():
             self._stop_task = asyncio.ensure_future(member.stop())
 
     async def _cluster_name(self) -> str:

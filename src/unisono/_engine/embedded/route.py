@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import socket
 from collections.abc import AsyncGenerator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, closing
@@ -27,6 +26,7 @@ from unisono._engine.embedded.preload import (
     STORAGE_MODULES,
     preload,
 )
+from unisono._os import forks
 from unisono._os.watched_socket import Socket, WatchedSocket
 from unisono.replicated._client.member_options import MemberOptions, check_storage
 from unisono.replicated._server.serve_options import ServeOptions
@@ -58,7 +58,7 @@ class EmbeddedRoute(Route):
         super().__init__(destination, node)
         self._spec = spec
         self._stack = AsyncExitStack()
-        self._owner_pid = 0
+        self._process = forks.current()
         self._gateway: Gateway
         self._is_serving = False
 
@@ -66,7 +66,7 @@ class EmbeddedRoute(Route):
         """Start the member. Its client connects at the first call."""
         spec, node = self._spec, self.node
         await preload(*MEMBER_MODULES, *(STORAGE_MODULES if spec.options.data_dir else ()))
-        self._owner_pid = os.getpid()
+        self._process = forks.current()
         self.session.bind()  # even if the first call comes from another thread
         await self._stack.enter_async_context(node)
         member = await self._start_member()
@@ -111,14 +111,14 @@ class EmbeddedRoute(Route):
 
     async def _disconnect(self) -> None:
         self.member = None
-        if self._owner_pid == os.getpid():  # after a fork, the member belongs to the parent
+        if not self._process.is_ancestor():  # after a fork, the member belongs to the parent
             await self._stack.pop_all().aclose()
 
     @property
     def _running(self) -> Member:
         if self.member is None:
             raise UsageError(self.destination.explain_missing_member())
-        if self._owner_pid != os.getpid():
+        if self._process.is_ancestor():
             raise UsageError("the member belongs to the parent process: use connect() after fork()")
         return self.member
 

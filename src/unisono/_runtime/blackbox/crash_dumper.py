@@ -91,6 +91,7 @@ class CrashDumper:
 
     def start(self, recorder: Blackbox, history: Blackbox | None = None) -> bool:
         """Start the dumper for an open recorder. On failure, report it and return False."""
+        forks.check()
         if self._control is not None:
             return True
         if recorder.descriptor < 0:
@@ -131,6 +132,7 @@ class CrashDumper:
     @property
     def descriptor(self) -> int:
         """A descriptor that is readable when `receive` has results, or -1 if not running."""
+        forks.check()
         return -1 if self._control is None else self._control.fileno()
 
     @property
@@ -159,6 +161,7 @@ class CrashDumper:
         self._send(COMMAND_ALIVE)
 
     def _send(self, command: bytes) -> bool:
+        forks.check()
         if self._control is None:
             return False
         try:
@@ -172,6 +175,7 @@ class CrashDumper:
 
         If the dumper has exited, that is reported, and `start` may be called again.
         """
+        forks.check()
         responses: list[DumpWritten | DumpRendered | DumpFailed | SaveFinished] = []
         while self._control is not None:
             try:
@@ -199,6 +203,7 @@ class CrashDumper:
 
     def finish(self) -> None:
         """Tell the dumper to exit without writing a dump, and wait for it."""
+        forks.check()
         if self._control is not None:
             with suppress(OSError):  # it has exited already, or will be killed on timeout
                 self._control.send(COMMAND_END)

@@ -14,6 +14,7 @@ from pathlib import Path
 from struct import Struct
 from typing import Final
 
+from unisono._os import forks
 from unisono._runtime.blackbox.control import PRIORITIES
 from unisono._runtime.blackbox.recorder import Blackbox
 from unisono._runtime.blackbox.wire.dump_file import DIED, REQUESTED, encode_dump
@@ -43,9 +44,18 @@ class FileBlackbox:
         self._thread: threading.Thread | None = None
         self._directory: Path | None = None
         self._is_closing = False
+        forks.watch(self)
+
+    def disown(self) -> None:
+        """Leave the file to the parent in a forked child, whose crash it must not report."""
+        if self._directory is not None:
+            faulthandler.disable()
+        self._lock, self._has_changed = threading.Lock(), threading.Event()
+        self._thread = self._directory = None
 
     def listener(self, level: Level, subsystem: str, text: str) -> None:
         """Record a log message."""
+        forks.check()
         with self._lock:
             for line in text.splitlines():
                 self._recorder.log(PRIORITIES.get(level, 2), subsystem, line)
@@ -66,6 +76,7 @@ class FileBlackbox:
 
     def discard(self) -> None:
         """Remove the file. Call this while the directory is still the member's own. Blocks."""
+        forks.check()
         if self._directory is not None:
             with suppress(OSError):
                 (self._directory / CURRENT).unlink()
@@ -79,6 +90,7 @@ class FileBlackbox:
 
     def close(self) -> None:
         """Wait a limited time for the last lines to reach the file."""
+        forks.check()
         self._is_closing = True
         self._has_changed.set()
         if self._thread is not None:

@@ -71,11 +71,13 @@ def _make_ring_writer(end: int, write: Callable[[BlackboxRecord], None]) -> _Rin
     make each event 50% slower, and the daemon records one on every token visit.
     """
     pack, now, pack_error = EVENT_LAYOUT.pack_into, time.monotonic_ns, struct.error
-    last = end - CELL_BYTES
+    last, is_checked = end - CELL_BYTES, forks.IS_CHECKED
     view, offset, number = _CLOSED_BUFFER, HEADER_BYTES, 0
 
     def on_log(event: int, a: int = 0, b: int = 0, /) -> None:
         nonlocal offset, number
+        if not is_checked[0]:
+            forks.check()
         try:
             pack(view, offset, number, now(), b, a, event, EVENT_CELL, number)
         except pack_error:  # the recorder is closed, or a value is out of range
@@ -97,6 +99,8 @@ def _make_ring_writer(end: int, write: Callable[[BlackboxRecord], None]) -> _Rin
             if entry.text or event_id in logged or event_id in notable:
                 slow_path(entry)
                 return
+            if not is_checked[0]:
+                forks.check()
             try:
                 pack(view, offset, number, now(), entry.b, entry.a, event_id, EVENT_CELL, number)
             except pack_error:
@@ -159,6 +163,7 @@ class Blackbox:
 
         Call this after daemonising, because forking closes the recorder in the child.
         """
+        forks.check()
         if self._memory is not None:
             return True
         try:
@@ -180,6 +185,7 @@ class Blackbox:
         This redirects the process-wide fault handler until `close`. Forked children are not
         affected.
         """
+        forks.check()
         if self._memory is None:
             return
         # The size is sealed, so an oversized report fails to write instead of blocking.
@@ -204,6 +210,7 @@ class Blackbox:
     @property
     def descriptor(self) -> int:
         """The descriptor of the shared memory, for the crash dumper, or -1 if closed."""
+        forks.check()
         return -1 if self._memory is None else self._memory.descriptor
 
     @property
@@ -236,6 +243,7 @@ class Blackbox:
         self._write(BlackboxRecord(0, 0, 0, 0, 0, priority, function, line, tag, text))
 
     def _write(self, record: BlackboxRecord) -> None:
+        forks.check()
         if self._memory is None:
             self.missed += 1
             return

@@ -134,6 +134,8 @@ class Core:
         self._requeued: dict[int, deque[Received]] = {}
         """Messages that arrived for an abandoned request, by queue handle."""
         self.keeper = Keeper(now, self._output.extend)
+        self.is_inherited = False
+        """Whether this is a forked child of the process that has connected."""
         self._withheld: dict[int, Response] = {}
         """The grants that are waiting for a renewal, by request number."""
         self._withheld_notices: deque[LockWanted] = deque(maxlen=AIS_NOTIFICATIONS_UNREAD_MAX)
@@ -395,13 +397,17 @@ class Core:
         self.fail(ConnectionLost("The AIS session is closed"), is_closed=True)
 
     def disown(self) -> None:
-        """Mark the connection as belonging to the parent process. Called after a fork."""
-        self.fail(
-            ConnectionLost(
-                "The AIS session belongs to the parent process: connect again after fork()"
-            ),
-            is_closed=True,
-        )
+        """Keep only what a forked child may open again for itself on a connection of its own.
+
+        Locks, queues, subscriptions and unread messages stay with the parent.
+        """
+        self.is_inherited = True
+        self.fail(ConnectionLost("The connection to unisono-aisd belongs to the parent process"))
+        reason = ClusterError(CsError.BAD_HANDLE, "The handle belongs to the parent process")
+        for inbox in self.inboxes.values():
+            inbox.abort(reason)
+        self.inboxes, self._requeued, self._abandoned = {}, {}, set()
+        self.handles.disown(reason)
 
     def _on_frame(self, frame: Frame) -> None:
         if self.lost is not None:

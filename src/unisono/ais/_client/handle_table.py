@@ -176,6 +176,13 @@ class HandleTable:
         for lock in locks:
             del self.locks[lock]
 
+    def disown(self, reason: ClusterError) -> None:
+        """Forget the locks and subscriptions in a forked child, and invalidate the queues."""
+        self.locks, self.lost, self.subscriptions = {}, set(), {}
+        for number, request in list(self.open_requests.items()):
+            if isinstance(request, msg.OpenQueue | msg.TrackGroup):
+                self.invalidate(number, reason)
+
     def on_reconnect(self) -> None:
         """Discard the previous daemon's IDs after a reconnection."""
         self._has_reconnected = True

@@ -73,6 +73,11 @@ class Inbox:
             del self._retained[next(iter(self._retained))]
         return False
 
+    def abort(self, reason: ClusterError) -> None:
+        """Discard what is unread, and fail the stream."""
+        self._notifications, self._merged = deque(), MergedNotifications()
+        self._events, self.error = DeliveryQueue(0), reason
+
     def take(self) -> Any:
         """Return the next notification or None.
 

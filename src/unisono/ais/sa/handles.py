@@ -11,6 +11,7 @@ from itertools import count
 from typing import Final, TypeVar
 
 from unisono._base.errors import ClusterError, CsError
+from unisono._os import forks
 
 _numbers: Final = count(1)
 _handles: Final[dict[int, Handle]] = {}
@@ -31,6 +32,7 @@ class Handle:
     @property
     def is_valid(self) -> bool:
         """Whether the application may still use the handle."""
+        forks.check()
         return self.handle in _handles
 
     def invalidate(self) -> None:
@@ -47,6 +49,7 @@ _H = TypeVar("_H", bound=Handle)
 
 def find(handle: int, kind: type[_H]) -> _H:
     """Return what `handle` refers to, or raise BAD_HANDLE unless that is exactly of type `kind`."""
+    forks.check()
     found = _handles.get(handle)
     if type(found) is not kind:
         raise ClusterError(CsError.BAD_HANDLE)
@@ -55,4 +58,10 @@ def find(handle: int, kind: type[_H]) -> _H:
 
 def find_all(kind: type[_H]) -> list[_H]:
     """Return all valid handles of type `kind`."""
+    forks.check()
     return [each for each in list(_handles.values()) if type(each) is kind]
+
+
+def forget_all() -> None:
+    """Invalidate every handle without closing anything. A forked child has none of its parent's."""
+    _handles.clear()

@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
 from unisono._base.ids import SECOND
 from unisono._client.discovery import find_instance
+from unisono._os import forks
 from unisono.ais._client.core import Refusal
 from unisono.ais._client.inbox import Inbox
 from unisono.ais._client.sync.backend import Connection, now
@@ -27,7 +28,7 @@ from unisono.ais._limits import AIS_DELIVERY_QUEUE_EVENTS_MAX, AIS_NOTIFICATIONS
 from unisono.ais._wire.evt import EventDelivered
 from unisono.ais._wire.msg import Send
 from unisono.ais._wire.objects import Cancel, Close
-from unisono.ais.sa.handles import Handle, find
+from unisono.ais.sa.handles import Handle, find, forget_all
 
 DISPATCH_ONE, DISPATCH_ALL, DISPATCH_BLOCKING = 1, 2, 3
 Invocation: TypeAlias = tuple[Connection, int]
@@ -97,7 +98,19 @@ class Service(Handle):
         self._poll = select.epoll()
         self._poll.register(self._wakeup_fd, select.EPOLLIN)
         self._polled: Connection | None = None
+        forks.watch(self)
         super().__init__(None)
+
+    def disown(self) -> None:
+        """Release the descriptors in a forked child, in which no thread can own the old lock."""
+        forget_all()
+        self.mutex = threading.RLock()
+        if not self._poll.closed:
+            self._close_descriptors()
+
+    def _close_descriptors(self) -> None:
+        self._poll.close()
+        os.close(self._wakeup_fd)
 
     @property
     def connection(self) -> Connection:
@@ -122,8 +135,7 @@ class Service(Handle):
                 raise ClusterError(CsError.BAD_HANDLE)
             self.invalidate()
             self.link.close()
-            os.close(self._wakeup_fd)
-            self._poll.close()
+            self._close_descriptors()
 
     # -- requests ----------------------------------------------------------------------------------
 
@@ -249,6 +261,7 @@ class Service(Handle):
                 return False
             arguments = callback.arguments()
         self.callbacks[callback.name](*arguments)
+        forks.check()  # the callback may have forked
         return True
 
     def _take_callback(self) -> _Callback | None:

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from unisono._base.errors import ClusterError, CsError
 from unisono._base.ids import SECOND
+from unisono._os import forks
 from unisono._os.wall_clock import wall_time
 from unisono.ais._services.tmr import Clocks, Expired, Timers, Timing
 from unisono.ais.sa.service import DISPATCH_ALL, DISPATCH_BLOCKING, DISPATCH_ONE
@@ -42,9 +43,19 @@ class TimerService:
         self.wakeup_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         """An eventfd that is readable while expirations are pending."""
         self._alarm: threading.Timer | None = None
+        forks.watch(self)
+
+    def disown(self) -> None:
+        """Invalidate the handles in a forked child, which would drain the parent's descriptor."""
+        _services.clear()
+        self.condition, self._alarm = threading.Condition(), None
+        if self.is_open:
+            self.is_open = False
+            os.close(self.wakeup_fd)
 
     def poll_timers(self) -> None:
         """Collect expired timers and set an alarm for the next deadline."""
+        forks.check()
         with self.condition:
             if self._alarm is not None:
                 self._alarm.cancel()
@@ -110,6 +121,7 @@ def _function(
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
         @wraps(function)
         def wrapper(handle: int, *arguments: Any) -> Any:
+            forks.check()
             service = _services.get(handle)
             if service is None:
                 return (

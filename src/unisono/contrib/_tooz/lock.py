@@ -11,6 +11,7 @@ from tooz import locking, utils
 
 import unisono
 from unisono import blocking
+from unisono._os import forks
 from unisono.contrib._tooz.errors import translated
 
 
@@ -40,6 +41,11 @@ class Lock(locking.Lock):
         self._request_seconds = request_seconds
         self._mutex = threading.Lock()
         self._holds: list[_Hold] = []
+        forks.watch(self, is_lasting=True)
+
+    def disown(self) -> None:
+        """Leave the holds to the parent in a forked child."""
+        self._mutex, self._holds = threading.Lock(), []
 
     def acquire(
         self, blocking: bool | float = True, shared: bool = False, timeout: float | None = None
@@ -51,6 +57,7 @@ class Lock(locking.Lock):
             shared: Whether other shared holders are admitted.
             timeout: Maximum time to wait, in seconds. It does not limit how long the lock is held.
         """
+        forks.check()
         waits, seconds = utils.convert_blocking(blocking, timeout)
         if not waits or (seconds is not None and seconds <= 0):
             waits, seconds = False, self._request_seconds
@@ -69,6 +76,7 @@ class Lock(locking.Lock):
 
     def release(self) -> bool:
         """Undo one `acquire`. Return False if the lock was not held, or was lost or broken."""
+        forks.check()
         with self._mutex:
             hold = self._find_hold()
             if hold is None:
@@ -83,6 +91,7 @@ class Lock(locking.Lock):
 
     def is_still_owner(self) -> bool:
         """Return True if the cluster confirms in time that the lock is held."""
+        forks.check()
         with self._mutex:
             hold = self._find_hold()
         with blocking.timeout(self._request_seconds):

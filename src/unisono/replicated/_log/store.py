@@ -91,6 +91,7 @@ class ThreadedStore:
 
     def begin_write(self, transaction: Transaction, done: _Done) -> None:
         """Start a `write`, and have the loop call `done` with its error or None."""
+        forks.check()
         if (thread := self._thread) is not None:
             thread.on_written = done
             thread.jobs.put(transaction)
@@ -112,6 +113,7 @@ class ThreadedStore:
 
     async def close(self) -> None:
         """Wait for any write in progress and release the store. This is idempotent."""
+        forks.check()
         task, self._inline_write = self._inline_write, None
         if task is not None:
             task.cancel()
@@ -130,6 +132,7 @@ class ThreadedStore:
         self._thread = self._closed = None
 
     async def _call(self, function: Callable[[], _T]) -> _T:
+        forks.check()
         if self._thread is not None:
             return await self._thread.call(function)
         if not run_inline.get():

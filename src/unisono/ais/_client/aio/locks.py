@@ -7,6 +7,8 @@ from types import TracebackType
 from typing import Final, Self
 
 from unisono._base.errors import ClusterError, ClusterTimeout, CsError, LeaseLost, UsageError
+from unisono._base.holds import INHERITED
+from unisono._os import forks
 from unisono._os.loss_guard import LossGuard  # only with an event loop
 from unisono.ais._client.aio.backend import now
 from unisono.ais._client.aio.link import Link
@@ -158,6 +160,7 @@ class Lock:
         self._lock_id = 0
         self._handle = 0
         self._token = 0
+        self._holder = forks.current()
         self._label = resource.name.decode(errors="backslashreplace")
         self._guard: LossGuard | None = None  # only with an event loop
 
@@ -172,7 +175,7 @@ class Lock:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        reason = self._find_loss() if self._lock_id else None
+        reason = self._find_loss() if self.token else None
         guard, self._guard = self._guard, None  # only with an event loop
         try:
             if guard is not None:  # only with an event loop
@@ -193,7 +196,7 @@ class Lock:
         Do not use the token of a shared lock for fencing: it may be higher than the token of the
         next exclusive holder.
         """
-        return self._token
+        return 0 if self._holder.is_ancestor() else self._token
 
     @property
     def is_held(self) -> bool:
@@ -235,7 +238,7 @@ class Lock:
                 return False
             if locked.status is not LockStatus.GRANTED:
                 raise LockRefused(locked.status)
-            self._lock_id, self._handle = locked.lock, request.handle
+            self._lock_id, self._handle, self._holder = locked.lock, request.handle, forks.current()
             # Lock IDs come from a replicated counter, and exclusive requests are granted in order.
             self._token = self._link.connection.core.handles.daemon_id(locked.lock)
         finally:
@@ -252,7 +255,7 @@ class Lock:
             self._guard.stop()  # only with an event loop
         connection = self._link.connection
         was_lost = connection.run_locked(lambda: connection.core.release_lock(lock_id))
-        if not was_lost and self._resource._handle == self._handle:
+        if not (was_lost or self._holder.is_ancestor()) and self._resource._handle == self._handle:
             await self._link.release(wire.Unlock(lock_id))
         if self._owns_resource:
             await self._resource.close()
@@ -301,6 +304,8 @@ class Lock:
                 raise self._lost_error(error) from error
 
     def _find_loss(self) -> ClusterError | None:
+        if self._lock_id and self._holder.is_ancestor():
+            return ClusterError(CsError.BAD_HANDLE, INHERITED)
         if self._lock_id and self._resource._handle != self._handle:
             return ClusterError(CsError.BAD_HANDLE, "its resource was closed")
         return self._link.find_loss()

@@ -48,6 +48,8 @@ class Notices(Generic[T]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
+        if self._link.connection.core.inboxes.get(self._key, self._inbox) is not self._inbox:
+            return  # a forked child has started a stream of its own
         self._unregister()
         with suppress(ClusterError):  # already stopped with its object or connection
             await self._link.release(self._stop_request)

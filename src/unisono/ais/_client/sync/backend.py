@@ -59,6 +59,7 @@ class Connection(SocketDriver[Core]):
 
     def disown(self) -> None:
         """Release the descriptors in a forked child, in which no thread can own the old lock."""
+        self.request_slots = threading.Semaphore(AIS_REQUEST_WINDOW)
         self._condition = threading.Condition()
         self._ended = threading.Event()
         self.core.disown()
@@ -67,6 +68,7 @@ class Connection(SocketDriver[Core]):
 
     def run_locked(self, operation: Callable[[], _T]) -> _T:
         """Call `operation` with exclusive access to the core, then send without blocking."""
+        forks.check()
         with self._condition:
             result = operation()
             if not self._has_renewer and self.core.keeper.due < inf and self.core.lost is None:

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from unisono._base.errors import ClusterError, ClusterTimeout, ConnectionLost, CsError, UsageError
 from unisono._client.sync.retry import retry
+from unisono._os import forks
 from unisono.ais._client.core import (
     BLOCKING_REQUESTS,
     Refusal,
@@ -44,6 +45,11 @@ class Link:
         self._reconnect_lock = Mutex()
         """Serialises reconnection attempts."""
         self._is_closed = False
+        forks.watch(self, is_lasting=True)
+
+    def disown(self) -> None:
+        """Replace the lock in a forked child, whose first request opens a connection of its own."""
+        self._reconnect_lock = Mutex()
 
     def open(self) -> None:
         """Connect. Raises ConnectionLost if there is no daemon, or ClusterError if it refuses."""
@@ -53,6 +59,7 @@ class Link:
 
     def close(self) -> None:
         """Close the connection and prevent reconnection."""
+        forks.check()
         self._is_closed = True
         if self._connection is not None:
             self._connection.close()
@@ -60,6 +67,7 @@ class Link:
     @property
     def connection(self) -> Connection:
         """The current connection, which is replaced on each reconnection."""
+        forks.check()
         if self._connection is None:
             raise UsageError(
                 "the session is not open: use `with ais.blocking.connect() as session`"
@@ -133,6 +141,8 @@ class Link:
         """Send a request that releases something. Without quorum, defer it and return."""
         connection = self.connection
         core = connection.core
+        if core.is_inherited:
+            return
         try:
             if core.keeper.is_stalled:
                 connection.run_locked(lambda: core.abandon(core.send_request(request)))
@@ -171,6 +181,8 @@ class Link:
             number, result = self._send(connection, request, deadline)
             if result is not None:
                 return unwrap_result(result)
+            if number and connection.core.is_inherited:  # the parent has made this request
+                connection.core.check()
             self.reconnect(connection, deadline)
             if number and type(request) not in IDEMPOTENT_REQUESTS:
                 assert connection.core.welcome is not None
@@ -220,7 +232,8 @@ class Link:
 
     def reconnect(self, lost: Connection, deadline: float | None) -> None:
         """Replace the connection `lost`, or raise its error if reconnection is not allowed."""
-        if not self.reconnects or lost.core.is_closed or self._is_closed:
+        may_reconnect = self.reconnects or lost.core.is_inherited
+        if not may_reconnect or lost.core.is_closed or self._is_closed:
             lost.core.check()
         lost.core.handles.check()
         with self._reconnect_lock:
@@ -240,7 +253,7 @@ class Link:
             messages = new_connection.core.resume_from(lost.core)
             self._restore(new_connection, deadline)
             assert lost.core.welcome is not None
-            if lost.core.keeper.is_used:
+            if lost.core.keeper.is_used and not lost.core.is_inherited:
                 release = EndLease(lost.core.welcome.connection)
                 self._request_with_retry(new_connection, release, deadline)
             for number, queue in messages.items():

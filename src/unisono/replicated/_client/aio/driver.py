@@ -13,7 +13,7 @@ from threading import get_ident
 from typing import Any, Final
 
 from unisono._base.errors import UsageError
-from unisono._os import leaks
+from unisono._os import forks, leaks
 from unisono.replicated._client.aio.dial import Dialer
 from unisono.replicated._client.command_future import CommandFuture
 from unisono.replicated._client.deadlines import context_without_deadline
@@ -116,6 +116,7 @@ class Driver(BaseDriver):
 
     def bind(self) -> bool:
         """Adopt the caller's loop. Return False if the client still has another one."""
+        forks.check()
         if self._thread and not self._loop.is_closed():
             return False
         if self._lacks_own_loop():
@@ -142,7 +143,7 @@ class Driver(BaseDriver):
         if type(request) is Query and request.waits:
             future.add_done_callback(partial(self._withdraw, self.core, request))
         if self._is_flush_scheduled:
-            self.core.submit(request)
+            self._core.submit(request)
         else:
             self._submit(request)
         return future  # type: ignore[no-any-return]  # a coroutine by protocol, not by descent
@@ -178,6 +179,8 @@ class Driver(BaseDriver):
 
     def step(self, action: Callable[[*Ts], T], *arguments: *Ts) -> T:
         """Run something that changes the core, and do the I/O that follows. This never waits."""
+        if not forks.IS_CHECKED[0]:
+            forks.check()
         if self._thread != get_ident() or self._loop.is_closed():
             if self._thread and self._loop.is_closed() and asyncio._get_running_loop() is None:
                 return action(*arguments)  # a finalizer; the next loop, if any, does the I/O
@@ -185,7 +188,7 @@ class Driver(BaseDriver):
                 return action(*arguments)  # the child is leaving its parent's blocks
             if not self.bind():
                 raise UsageError(_OTHER_LOOP)
-        result, core = action(*arguments), self.core
+        result, core = action(*arguments), self._core
         if self._is_flush_scheduled and not core.keeper.callbacks and self._loop.is_running():
             return result  # sending now would split the batch
         core.advance()

@@ -1,6 +1,5 @@
 """Cluster-wide locks and semaphores. Their replicated state is in `_state.lock_table`."""
 
-import os
 import weakref
 from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
@@ -8,6 +7,7 @@ from types import TracebackType
 from typing import Final, Self
 
 from unisono._base.errors import CommitUnknown, LeaseLost, Unavailable, UsageError
+from unisono._os import forks
 from unisono.replicated._client import deadlines, fences
 from unisono.replicated._client.aio.lock_claims import Claim, Terms
 from unisono.replicated._client.aio.primitives import IS_BLOCKING, Call, LossGuard
@@ -83,7 +83,7 @@ class Lock:
         if shared and permits != 1:
             raise UsageError(f"a shared lock has no limit on its holders: omit permits={permits}")
         self._timeout = None if timeout is None else check_seconds("timeout", timeout)
-        self._user_pid = 0
+        self._user: forks.Process | None = None
         """The process that is holding or acquiring this object. A forked child may use it anew."""
         self._claim: Claim | None = None
         self._fence: Fence | None = None
@@ -94,7 +94,7 @@ class Lock:
     @property
     def token(self) -> int:
         """The fencing token, which increases with each grant, or 0 if the lock is not acquired."""
-        return self._claim.token if self._claim and self._user_pid == os.getpid() else 0
+        return self._claim.token if self._claim and self._user is forks.current() else 0
 
     @property
     def is_held(self) -> bool:
@@ -155,11 +155,11 @@ class Lock:
     async def _acquire(self, wait: bool, timeout: float | None) -> bool:
         seconds = self._timeout if timeout is None else check_seconds("timeout", timeout)
         with self._session.mutex:
-            if self._user_pid == os.getpid():
+            if self._user is forks.current():
                 raise UsageError(
                     f"lock {self._name!r} is already in use: call cluster.lock() for each user"
                 )
-            self._user_pid, self._claim = os.getpid(), None
+            self._user, self._claim = forks.current(), None
         try:
             if seconds:
                 with deadlines.timeout(seconds):
@@ -210,7 +210,7 @@ class Lock:
         With asyncio it returns immediately. The blocking version waits as at the end of a block.
         Inside a block, the rest of the block runs without the lock.
         """
-        if not self.token and self._user_pid == os.getpid():
+        if not self.token and self._user is forks.current():
             return  # it is still being acquired
         claim = self._let_go()
         if IS_BLOCKING and claim and claim.left:
@@ -225,7 +225,7 @@ class Lock:
             self._end_claim(claim)
             raise
         finally:
-            self._user_pid, self._exit_watch = 0, None
+            self._user = self._exit_watch = None
         return claim
 
     def _on_exit_aborted(self, _watch: object) -> None:

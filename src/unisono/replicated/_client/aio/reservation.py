@@ -242,5 +242,6 @@ class Reservation(Generic[V]):
         """End the reservation in the background."""
         consumer, lease = self._consumer, self._shared.hold.lease
         arguments = self._ticket, *arguments
-        consumer.session.clean_up(KIND, consumer.name, command, arguments, lease=lease)
+        if not self._shared.hold.is_inherited:
+            consumer.session.clean_up(KIND, consumer.name, command, arguments, lease=lease)
         self._shared.leave(self._ticket)

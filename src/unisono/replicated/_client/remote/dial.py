@@ -20,7 +20,7 @@ from struct import Struct
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from unisono._base.errors import ConfigError, PermissionDenied, UsageError
-from unisono._os import native
+from unisono._os import forks, native
 from unisono._os.trusted_path import (
     Role,
     UntrustedPath,
@@ -64,13 +64,13 @@ class Job:
 
     def __init__(self, work: Callable[[], Any]) -> None:
         self._outcome: tuple[Any, Exception | None] | None = None
-        self._pid = os.getpid()
+        self._process = forks.current()
         native.start_thread(partial(self._run, work), "unisono-dial")
 
     @property
     def is_running(self) -> bool:
         """Whether the call has yet to return in this process."""
-        return self._outcome is None and self._pid == os.getpid()
+        return self._outcome is None and not self._process.is_ancestor()
 
     def _run(self, work: Callable[[], Any]) -> None:
         try:

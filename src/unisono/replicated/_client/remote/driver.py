@@ -5,6 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from itertools import count
 from typing import Any, Final, NoReturn, TypeVar, TypeVarTuple
 
 from unisono._base.errors import UsageError
@@ -42,8 +43,16 @@ class BaseDriver(ABC):
             raise UsageError(f"invalid lease {lease!r}: expected {low:g} to {high:g} seconds")
         self.addresses, self.timeout = [*dict.fromkeys(addresses)], timeout
         self._dial, self._lease, self._namespace = dial, lease, namespace
+        self.next_number: Callable[[], int] = count(1).__next__
+        """Numbers tickets. It continues in a forked child, which may already have drawn one."""
         self._reset()
         forks.watch(self, is_lasting=True)
+
+    @property
+    def core(self) -> ClientCore:
+        """The core of the calling process. Hot paths check for forks inline and use `_core`."""
+        forks.check()
+        return self._core
 
     def _raise(self, error: Exception) -> NoReturn:
         """Raise the error with which a call ends."""
@@ -51,19 +60,19 @@ class BaseDriver(ABC):
 
     def _reset(self) -> None:
         """Create the state that belongs to one process."""
-        count = self._dial.count if isinstance(self._dial, BaseDialer) else lambda _: 1
-        roster = Roster(self.addresses, self._namespace, count, self._connect)
+        count_peers = self._dial.count if isinstance(self._dial, BaseDialer) else lambda _: 1
+        roster = Roster(self.addresses, self._namespace, count_peers, self._connect)
         if isinstance(self._dial, BaseDialer):
             roster.poll_credentials = self._dial.poll_credentials
-        self.core = ClientCore(self, roster, self.step, self._lease or 0)
+        self._core = ClientCore(self, roster, self.step, self._lease or 0)
+        self._core.keeper.is_inherited = forks.current().is_ancestor
         self._is_calling_back = False
 
     def disown(self) -> None:
         """Start over in a forked child, without the parent's session, calls and holds."""
-        inherited = self.core
-        inherited.keeper.is_inherited = True
+        inherited = self._core
         self._reset()
-        self.core.is_closed, self.core.roster.pin = inherited.is_closed, inherited.roster.pin
+        self._core.is_closed, self._core.roster.pin = inherited.is_closed, inherited.roster.pin
 
     @abstractmethod
     def step(self, action: Callable[[*Ts], T], *arguments: *Ts) -> T:

@@ -49,6 +49,7 @@ class Link:
         """Start reading. `on_progress` is called whenever a write that had blocked continues."""
         self._on_input, self._on_closed, self._on_progress = on_input, on_closed, on_progress
         self._loop, self._buffer = asyncio.get_running_loop(), _read_buffer.view
+        self._process = forks.current()
         self._socket, self.is_open = stream, True
         self._queued: list[bytes] = []
         self._sending: bytes | memoryview = b""
@@ -57,7 +58,9 @@ class Link:
         forks.watch(self)
 
     def __del__(self) -> None:
-        if self.is_open:
+        if self.is_open and self._process.is_ancestor():
+            self.disown()  # the collector may have removed it from the watch list
+        elif self.is_open:
             warning = "a connection between a client and a member was never closed"
             leaks.close_leaked(warning, self._loop, (), self._socket.close)
 
@@ -83,6 +86,7 @@ class Link:
         self._socket.disown()
 
     def _read(self) -> None:
+        forks.check()
         try:
             count = self._socket.recv_into(self._buffer)
         except BlockingIOError:
@@ -111,6 +115,7 @@ class Link:
         return True
 
     def _on_writable(self) -> None:
+        forks.check()
         sending = self._sending
         if self._write():
             self._socket.watch_writable(None)
@@ -119,6 +124,7 @@ class Link:
 
     def _finish(self, reason: str) -> None:
         """Close after a failed write. The peer's last frames may say why."""
+        forks.check()
         with suppress(OSError):
             while self.is_open and (count := self._socket.recv_into(self._buffer)):
                 self._on_input(self._buffer[:count].tobytes())

@@ -24,7 +24,7 @@ from msgspec import Struct
 
 from unisono._base.errors import UnisonoError, UsageError
 from unisono._base.limits import KIB
-from unisono._os import native
+from unisono._os import forks, native
 from unisono.replicated._client.deadlines import timeout
 from unisono.replicated._client.remote.channel import TICK_SECONDS, Channel
 from unisono.replicated._client.remote.dial import Wait
@@ -221,7 +221,7 @@ class Driver(BaseDriver):
 
     def _reset(self) -> None:
         super()._reset()
-        self.mutex = native.new_rlock()
+        self._mutex = native.new_rlock()
         self._buffer = memoryview(bytearray(READ_BYTES))
         self._connections: tuple[_Connection, ...] = ()
         self._sockets: dict[int, list[socket.socket]] = {0: []}
@@ -244,6 +244,12 @@ class Driver(BaseDriver):
         super().disown()
 
     @property
+    def mutex(self) -> threading.RLock:
+        """Excludes steps and callbacks. A forked child has its own: the parent's may be held."""
+        forks.check()
+        return self._mutex
+
+    @property
     def _is_dormant(self) -> bool:
         """Whether no thread has been following the connection, so that its state is out of date."""
         is_unattended = self._leader is None and self._keeper is None
@@ -259,8 +265,10 @@ class Driver(BaseDriver):
 
     def step(self, action: Callable[[*Ts], T], *arguments: *Ts) -> T:
         """Run something that changes the core, and do the I/O that follows. This never waits."""
-        with self.mutex:
-            core = self.core
+        if not forks.IS_CHECKED[0]:
+            forks.check()
+        with self._mutex:
+            core = self._core
             if self._is_stepping:  # a finalizer or a signal handler is releasing something
                 core.keeper.callbacks.append(partial(self.step, action, *arguments))
                 return None  # type: ignore[return-value]  # such actions have no result
@@ -291,17 +299,17 @@ class Driver(BaseDriver):
         if self._needs_repair:
             for each in self._connections:
                 each.close()
-            self.core.repair()
+            self._core.repair()
         self._needs_repair = True
         if self._is_dormant:
-            self.core.channel.refresh()
+            self._core.channel.refresh()
         self._receive()
 
     def _receive(self) -> None:
         for each in self._connections:
             if not each.is_closed and each.receive(self._buffer):
-                self.core.on_event(each.channel)
-        self._read_at = self.core.now()
+                self._core.on_event(each.channel)
+        self._read_at = self._core.now()
 
     def _discard(self, connection: _Connection) -> None:
         polled = [wait.stream for each in (self._front, self._back) if each for wait in each.waits]
@@ -313,7 +321,7 @@ class Driver(BaseDriver):
 
     def _alert_pollers(self) -> None:
         """Wake the pollers whose plans are out of date, and start the thread if it is needed."""
-        core, front, back = self.core, self._front, self._back
+        core, front, back = self._core, self._front, self._back
         if front is not None and front.until > -inf:
             is_over = self._leader is None or self._leader.is_done or core.due < front.until
             if is_over or front.waits != _list_waits(core.channel):
@@ -336,10 +344,10 @@ class Driver(BaseDriver):
     def _call(self, request: Command | Query | Condition) -> Any:
         if self.before_call is not None:
             self.before_call()
-        caller, core = request.waiter, self.core
+        caller, core = request.waiter, self._core
         assert isinstance(caller, _Caller)
         convert, request.convert = request.convert, None  # it must not run under the mutex
-        if self.mutex._is_owned():  # type: ignore[attr-defined]  # missing from the stubs
+        if self._mutex._is_owned():  # type: ignore[attr-defined]  # missing from the stubs
             raise UsageError(
                 "cannot wait for the cluster in a signal handler or callback that has interrupted "
                 "the same connection: set a flag or raise an exception instead"
@@ -348,7 +356,7 @@ class Driver(BaseDriver):
             self.step(core.submit, request)
             while not caller.is_done:
                 self._wait(caller, request.deadline)
-                if self.core is not core:
+                if self._core is not core:
                     raise UsageError("the call belongs to the parent process")
         finally:
             caller.is_done = True
@@ -364,14 +372,16 @@ class Driver(BaseDriver):
 
     def _wait(self, caller: _Caller, deadline: float) -> None:
         """Wait once, as the leader or as a follower."""
-        core = self.core
-        with self.mutex:
+        core = self._core
+        with self._mutex:
             if caller.is_done:
                 return
             wait = self._plan_wait(caller, deadline)
         wait()
-        with self.mutex:
-            if self.core is not core:
+        if not forks.IS_CHECKED[0]:  # a signal handler may have forked
+            forks.check()
+        with self._mutex:
+            if self._core is not core:
                 return
             if self._leader is caller and self._front is not None:
                 self._front.waits, self._front.until = [], -inf
@@ -384,21 +394,23 @@ class Driver(BaseDriver):
             self._log_warnings()
 
     def _plan_wait(self, caller: _Caller, deadline: float) -> Callable[[], None]:
-        now, leader, caller.owner = self.core.now(), self._leader, threading.get_ident()
+        now, leader, caller.owner = self._core.now(), self._leader, threading.get_ident()
         is_absent = now - self._led_at > 2 * WAIT_SECONDS_MAX
         # With the same owner, this is a signal handler that has interrupted the leader.
         if leader is None or leader.is_done or leader.owner == caller.owner or is_absent:
             self._front = front = self._front or _Poller(self._sockets[0], _find_cooperative)
             self._leader, self._led_at = caller, now
-            front.waits = _list_waits(self.core.channel)
-            front.until = min(self.core.due, now + WAIT_SECONDS_MAX)
+            front.waits = _list_waits(self._core.channel)
+            front.until = min(self._core.due, now + WAIT_SECONDS_MAX)
             return partial(front.wait, front.waits, front.until - now)
         wakeup = caller.wakeup = native.Wakeup()
         self._followers[caller] = None
         return partial(wakeup.wait, min(max(deadline - now, UNREAD_SECONDS_MAX), WAIT_SECONDS_MAX))
 
     def _leave(self, caller: _Caller, request: Command | Query | Condition) -> None:
-        with self.mutex:
+        if not forks.IS_CHECKED[0]:
+            forks.check()
+        with self._mutex:
             self._followers.pop(caller, None)
             if self._leader is caller and self._front is not None:
                 self._leader, self._front.waits, self._front.until = None, [], -inf
@@ -408,15 +420,15 @@ class Driver(BaseDriver):
                         follower.wake()
                         break
             if isinstance(request, Query) and request.waits:
-                self.step(self.core.withdraw, request)
-            if self.core.is_closed:
+                self.step(self._core.withdraw, request)
+            if self._core.is_closed:
                 self._release_sockets()
 
     # -- the background thread ---------------------------------------------------------------------
 
     def _plan_keeper(self) -> list[Wait]:
         """Return what the thread polls. It leaves the callers' connection to them if it can."""
-        core = self.core
+        core = self._core
         if self._leader is None and core.needs_attention:
             return _list_waits(core.keeper.channel) + _list_waits(core.channel)
         return _list_waits(core.keeper.channel)
@@ -424,7 +436,7 @@ class Driver(BaseDriver):
     def _keep(self, token: object) -> None:
         try:
             while plan := self._step_keeper(token):
-                if self.core.warnings:
+                if self._core.warnings:
                     self._log_warnings()
                 plan()
         finally:
@@ -436,7 +448,7 @@ class Driver(BaseDriver):
         with self.mutex:
             if self._keeper is not token:
                 return None
-            core = self.core
+            core = self._core
             self._back = back = self._back or _Poller(self._sockets[0], _find_blocking)
             back.waits, back.until = [], -inf
             self.step(self._receive)

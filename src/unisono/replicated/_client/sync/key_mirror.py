@@ -7,12 +7,12 @@ at which the request was sent. The age of the copy is therefore measured on the 
 
 from __future__ import annotations
 
-import os
 from collections.abc import ItemsView, Iterator, Mapping, ValuesView
 from math import ceil, inf
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from unisono._base.errors import Compacted, Unavailable, UnisonoError, UsageError
+from unisono._os import forks
 from unisono.replicated._client import fences
 from unisono.replicated._client.deadlines import current_deadline
 from unisono.replicated._client.sync.primitives import IS_BLOCKING, sleep, spawn
@@ -81,7 +81,7 @@ class DictMirror(Mapping[K, V]):
         self._failure: UnisonoError | None = None
         self._tokens: dict[int, None] = {}
         """The grants after which the copy has caught up."""
-        self._pid = 0
+        self._process: forks.Process | None = None
 
     def __repr__(self) -> str:
         return f"<DictMirror {self._name!r} at revision {self.revision}>"
@@ -156,7 +156,7 @@ class DictMirror(Mapping[K, V]):
             return items.copy()
 
     def _read(self) -> dict[Any, bytes]:
-        if self._pid != os.getpid() or self._list_new_grants():
+        if self._process is not forks.current() or self._list_new_grants():
             if not IS_BLOCKING:
                 raise UsageError(
                     f"the mirror of {self._name!r} may predate the enclosing lock: call its "
@@ -200,8 +200,8 @@ class DictMirror(Mapping[K, V]):
         """Start the background work, also in a process that has inherited the mirror."""
         self._raise_if_failed()
         with self._session.mutex:
-            previous, self._pid = self._pid, os.getpid()
-        if previous != self._pid:
+            previous, self._process = self._process, forks.current()
+        if previous is not self._process:
             spawn(self._follow, "unisono mirror")
 
     def _follow(self) -> None:

@@ -173,7 +173,7 @@ class Claim:
         """Remove the ticket without waiting for the cluster. This is idempotent."""
         session, hold = self._session, self.hold
         with session.mutex:
-            if self.left is None and self._may_have_ticket:
+            if self.left is None and self._may_have_ticket and not hold.is_inherited:
                 name, arguments = self._terms.name, (self._number,)
                 self.left = session.clean_up(KIND, name, "leave", arguments, lease=hold.lease)
                 if self.token:

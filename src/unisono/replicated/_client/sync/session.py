@@ -5,7 +5,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from itertools import count
 from math import inf
 from typing import Any, Final
 
@@ -13,6 +12,7 @@ from msgspec.structs import replace
 
 from unisono._base.errors import LeaseLost, Unavailable, UnisonoError, UsageError
 from unisono._base.holds import Hold, LeaseState
+from unisono._os import forks
 from unisono.replicated._client import fences
 from unisono.replicated._client.deadlines import current_deadline, current_scope, is_duration
 from unisono.replicated._client.remote import wire
@@ -75,7 +75,6 @@ class Session(Driver):
     def _reset(self) -> None:
         super()._reset()
         self.now = self.core.now
-        self.next_number: Callable[[], int] = count(1).__next__
 
     @property
     def status(self) -> wire.Status:
@@ -145,7 +144,9 @@ class Session(Driver):
         hold: Hold | None = None,
     ) -> Any:
         """Ask a member, and return `convert(answer)`. Raises LeaseLost once `hold` is lost."""
-        if self.core.backlog >= COMMANDS_WAITING_MAX:
+        if not forks.IS_CHECKED[0]:
+            forks.check()
+        if self._core.backlog >= COMMANDS_WAITING_MAX:
             raise describe_backlog(COMMANDS_WAITING_MAX)
         name, data = encode_name(name), encode_plain([*arguments])
         if len(data) > wire.OPERATION_BYTES_MAX:
@@ -198,7 +199,9 @@ class Session(Driver):
         timeout: float | None = None,
     ) -> Any:
         """Execute a command like `command`, for a caller that keeps its destination."""
-        if len(self.core.writer.queue) >= COMMANDS_WAITING_MAX:
+        if not forks.IS_CHECKED[0]:
+            forks.check()
+        if len(self._core.writer.queue) >= COMMANDS_WAITING_MAX:
             raise describe_backlog(COMMANDS_WAITING_MAX)
         if is_fenced and fences.attached():
             to = replace(to, fences=fences.current())
@@ -241,6 +244,7 @@ class Session(Driver):
         needs_session: bool = False,
     ) -> Any:
         """Keep the connection going until it is in some state. Raises Unavailable."""
+        forks.check()
         deadline = self._find_deadline(timeout, waits)
         return self._call(Condition(self._create_waiter(), deadline, None, is_met, needs_session))
 

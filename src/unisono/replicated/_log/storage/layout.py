@@ -135,6 +135,7 @@ class ExclusiveLock:
 
     def close(self) -> None:
         """Release the lock, even if a forked child still has the descriptor open."""
+        forks.check()
         if self.descriptor >= 0:
             fcntl.flock(self.descriptor, fcntl.LOCK_UN)
         self.disown()

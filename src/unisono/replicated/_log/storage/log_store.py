@@ -197,6 +197,7 @@ class LogStore:
 
     def close(self) -> None:
         """Move the journal into the database and release the log. This is idempotent."""
+        forks.check()
         try:
             if self._writer is not None:
                 with suppress(OSError, sqlite3.Error, StorageError):  # the journal keeps the data
@@ -207,6 +208,7 @@ class LogStore:
 
     def abort(self) -> None:
         """Close the files and release their locks, without another transaction."""
+        forks.check()
         self._writer = self._stored = None
         self._resources.close()
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import os
 from collections.abc import AsyncGenerator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -14,6 +13,7 @@ from unisono._base.errors import UnisonoError, UsageError
 from unisono._base.ipc_interface import Credentials
 from unisono._linux.control_server import OWNER, ControlServer, Response
 from unisono._linux.qb.endpoint import Endpoint
+from unisono._os import forks
 from unisono.replicated._server.admin.live import REQUESTS, Member, StoreAdmin, parse_request
 from unisono.replicated._server.audit import describe_call
 
@@ -43,7 +43,7 @@ async def serve_admin(
         return {"result": to_builtins(await StoreAdmin(member).call(method, arguments, timeout))}
 
     server = ControlServer(admin_endpoint(directory), OWNER, execute=execute)
-    pid = os.getpid()
+    process = forks.current()
     try:
         try:
             await asyncio.to_thread(server.listen)
@@ -53,5 +53,5 @@ async def serve_admin(
         yield
     finally:
         server.stop()
-        if os.getpid() == pid:  # a forked child has no worker threads, and must leave the socket
+        if not process.is_ancestor():  # a child has no worker threads, and must leave the socket
             await asyncio.to_thread(server.close)
