@@ -421,6 +421,13 @@ def test_removal_that_would_leave_no_working_majority_is_ignored() -> None:
     assert voter_ids(view) == "abc"
 
 
+@pytest.mark.parametrize("merges", [False, True])
+def test_newcomer_cannot_impose_its_mode_as_coordinator(*, merges: bool) -> None:
+    others = (report(name, THREE, is_mergeable=merges) for name in "bc")
+    view = start(report("a", is_mergeable=not merges, size=1), *others)
+    assert [each for each, _ in view.rejected] == [process("a")]
+
+
 def test_mergeable_state_needs_all_members_only_to_begin() -> None:
     assert is_blocked(report("a", is_mergeable=True))
     assert voter_ids(start(report("a", THREE, is_mergeable=True))) == "a"

@@ -90,6 +90,7 @@ class ViewChange:
         self, proposal: Proposal, join_entries_max: int, *, is_mergeable: bool
     ) -> StartView | Blocked:
         """Return the message that starts the view, or the reason why it cannot start."""
+        is_mergeable = _choose_mode(self.reports, default=is_mergeable)
         rejected = {
             process: "some replicas merge partitions and others do not: pass `merge` to all or none"
             for process, report in self.reports.items()
@@ -150,6 +151,19 @@ class ViewChange:
             commit,
             bystanders,
         )
+
+
+def _choose_mode(reports: Reports, *, default: bool) -> bool:
+    """Return True if most replicas merge partitions, counting those with a history first.
+
+    If the coordinator's own setting decided, one misconfigured newcomer could stop all the others.
+    """
+
+    def support(is_mergeable: bool) -> tuple[int, int]:  # a key function
+        alike = [each for each in reports.values() if each.is_mergeable == is_mergeable]
+        return sum(map(has_history, alike)), len(alike)
+
+    return max(default, not default, key=support)
 
 
 def _choose_primary(record: ViewRecord, reports: Reports) -> ProcessId:
