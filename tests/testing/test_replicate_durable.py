@@ -219,6 +219,29 @@ def test_last_directory_can_force_a_new_cluster(tmp_path: Path) -> None:
     fleet.cluster.run(main())
 
 
+@both_modes
+def test_backup_can_be_verified_and_restored(tmp_path: Path, *, merges: bool) -> None:
+    fleet, backup = Fleet(tmp_path, merges=merges), tmp_path / "words.backup"
+
+    async def main() -> None:
+        applications = await fleet.start(*NODES)
+        await applications[0].commit(b"kept")
+        await applications[0].stop()
+        admin.backup_store(fleet.directory(1), backup)
+        for node, each in zip(NODES, applications, strict=True):
+            await each.stop()
+            shutil.rmtree(fleet.directory(node))
+        report = admin.inspect_store(backup)
+        assert (report.service, report.problems) == ("application", ())
+        with pytest.raises(unisono.UsageError, match="only its application can read"):
+            admin.read_object(backup, "words")
+        admin.restore_backup(backup, fleet.directory(2))
+        for each in await fleet.start(*NODES):
+            assert await each.commit() == [b"kept"]
+
+    fleet.cluster.run(main())
+
+
 def test_partitions_merge_after_all_nodes_have_restarted(tmp_path: Path) -> None:
     """Each replica has run alone, which `merge` allows while the daemons have quorum."""
     fleet = Fleet(tmp_path, merges=True)
@@ -248,6 +271,21 @@ def test_directory_cannot_change_its_mode(tmp_path: Path, *, merges: bool) -> No
             assert "`merge`, which cannot be changed" in str(each.error)
         one, _, _ = await fleet.start(*NODES)
         assert await one.commit() == [b"kept"]
+
+    fleet.cluster.run(main())
+
+
+@both_modes
+def test_newcomer_in_the_other_mode_is_refused(tmp_path: Path, *, merges: bool) -> None:
+    fleet = Fleet(tmp_path, merges=merges)
+
+    async def main() -> None:
+        await fleet.populate()
+        one, two = await fleet.start(1, 2)
+        (new,) = await fleet.start(3, merges=not merges, data_dir=tmp_path / "new", voters=1)
+        assert (one.error, two.error) == (None, None)
+        assert await one.commit(b"more") == [b"kept", b"more"]
+        assert "`merge`" in str(new.error)
 
     fleet.cluster.run(main())
 

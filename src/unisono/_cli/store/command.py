@@ -104,8 +104,8 @@ def _objects(options: Namespace) -> _Outcome:
             report = offline.inspect_store(options.path, progress=progress)
         if report.problems:
             raise StorageError(f"{options.path}: {report.problems[0]}")
-        if report.is_ais:
-            raise UsageError(offline.NO_OBJECTS)
+        if report.service != "store":
+            raise UsageError(offline.NO_OBJECTS[report.service])
         objects = report.objects
     return _Outcome([each._asdict() for each in objects], format_objects(objects))
 
@@ -145,14 +145,15 @@ def _verify(options: Namespace) -> _Outcome:
     summary = {
         "is_intact": not report.problems,
         "problems": report.problems,
-        "objects": None if report.is_ais else len(report.objects),
+        "objects": len(report.objects) if report.service == "store" else None,
         "last_index": report.status.last_index,
     }
     if report.problems:
         lines = [f"{options.path}: {each}" for each in report.problems]
         lines.append("Restart the member to repair it from its peers, or else restore a backup.")
         return _Outcome(summary, lines, EXIT_FAILED)
-    contents = "AIS state" if report.is_ais else f"objects: {len(report.objects)}"
+    others = {"ais": "AIS state", "application": "an application's state"}
+    contents = others.get(report.service, f"objects: {len(report.objects)}")
     details = f"{contents}, last index: {report.status.last_index}"
     return _Outcome(summary, [f"{options.path} is intact ({details})"])
 

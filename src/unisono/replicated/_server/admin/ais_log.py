@@ -33,7 +33,7 @@ class _Member:
     @property
     def catalog(self) -> Catalog:
         """Raise UsageError. Requests that concern objects get this before they change anything."""
-        raise UsageError(NO_OBJECTS)
+        raise UsageError(NO_OBJECTS["ais"])
 
     def list_waits(self) -> tuple[StoreWait, ...]:
         """Return what keeps the replica from committing."""

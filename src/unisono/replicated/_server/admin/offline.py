@@ -4,9 +4,10 @@ import os
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, Literal, TypeAlias
 
 from unisono._base.errors import StorageError, UsageError, WireError
+from unisono._base.limits import REPLICA_GROUP_PREFIX
 from unisono.replicated._levels import LEVELS
 from unisono.replicated._log.protocol.negotiation import check_level
 from unisono.replicated._log.status import StoreMember, StoreStatus
@@ -16,10 +17,14 @@ from unisono.replicated._state.catalog import Catalog, ObjectInfo
 
 StrPath: TypeAlias = str | os.PathLike[str]
 Progress: TypeAlias = Callable[[int, int], None]
+Service: TypeAlias = Literal["store", "ais", "application"]
 
 AIS_LOG_NAME: Final = b"unisono-aisd"
 """The name of the AIS daemon's log, whose entries only that daemon can execute."""
-NO_OBJECTS: Final = "this is the state of unisono-aisd: use `unisono ais list` to see its objects"
+NO_OBJECTS: Final = {
+    "ais": "this is the state of unisono-aisd: use `unisono ais list` to see its objects",
+    "application": "this is the state of a `replicate()` group: only its application can read it",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,8 +46,9 @@ class StoreReport:
     """The objects, sorted by name. There are none if the log is damaged."""
     problems: tuple[str, ...]
     """The damage that was found, if any."""
-    is_ais: bool = False
-    """Whether this is the state of `unisono-aisd`. Its objects are not listed."""
+    service: Service = "store"
+    """Whose data this is: the store's, `unisono-aisd`'s, or that of an application that uses
+    `replicate`. Only the store's objects are listed."""
 
 
 def inspect_store(path: StrPath, *, progress: Progress | None = None) -> StoreReport:
@@ -65,13 +71,13 @@ def inspect_store(path: StrPath, *, progress: Progress | None = None) -> StoreRe
     log = maintenance.read_log(Path(path), progress)
     problems = [*filter(None, [maintenance.find_problem(log)])]
     objects: list[ObjectInfo] = []
-    is_ais = log.name == AIS_LOG_NAME
-    if not (is_ais or log.contents.damage):
+    service = _identify(log)
+    if service == "store" and not log.contents.damage:
         try:
             objects = _replay(log, progress).describe()
         except StorageError as error:
             problems.append(str(error))
-    return StoreReport(_describe(log), tuple(objects), tuple(problems), is_ais)
+    return StoreReport(_describe(log), tuple(objects), tuple(problems), service)
 
 
 def read_status(path: StrPath, *, progress: Progress | None = None) -> StoreStatus:
@@ -159,10 +165,17 @@ def force_new_cluster(
     maintenance.force_new_cluster(Path(data_dir), progress, salvage=salvage)
 
 
+def _identify(log: NamedLog) -> Service:
+    if log.name == AIS_LOG_NAME:
+        return "ais"
+    is_name_lost = log.contents.damage and log.contents.metadata is None
+    return "store" if is_name_lost or log.name.startswith(REPLICA_GROUP_PREFIX) else "application"
+
+
 def _replay(log: NamedLog, progress: Progress | None) -> Catalog:
     name, contents = log
-    if name == AIS_LOG_NAME:
-        raise UsageError(NO_OBJECTS)
+    if (service := _identify(log)) != "store":
+        raise UsageError(NO_OBJECTS[service])
     if metadata := contents.metadata:
         label = f"log {name.decode(errors='replace')!r}"
         check_level(metadata.level, LEVELS, label, metadata.release)
