@@ -9,7 +9,7 @@ from unisono._base.errors import UsageError
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono._base.limits import KIB, MIB
 from unisono.replicated._log.links import endpoint, relay
-from unisono.replicated._log.links.inbound import EARLY_SEGMENTS_MAX, Inbound
+from unisono.replicated._log.links.link import EARLY_SEGMENTS_MAX, Inbound
 from unisono.replicated._log.links.wire import (
     BACKLOG_BYTES_MAX,
     DATA,

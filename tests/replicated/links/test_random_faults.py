@@ -6,9 +6,7 @@ from tests.mutants.mutant import Mutant
 from tests.replicated.links.world import Process, World
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono.replicated._log.links.endpoint import Links
-from unisono.replicated._log.links.inbound import Inbound
-from unisono.replicated._log.links.link import Link
-from unisono.replicated._log.links.outbound import Outbound
+from unisono.replicated._log.links.link import Inbound, Link, Outbound
 from unisono.replicated._log.links.wire import HEADER_BYTES
 
 SEEDS = range(25)

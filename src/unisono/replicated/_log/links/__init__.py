@@ -1,6 +1,6 @@
 """Reliable FIFO messages between two processes of a group, outside the ring's total order.
 
-`link` has the protocol, which `outbound`, `inbound` and `congestion` serve. They do no I/O, and
+`link` has the protocol, and `congestion` its window and timeouts. They do no I/O, and
 take the time in microseconds. `endpoint` connects them to the event loop.
 """
 

@@ -10,8 +10,7 @@ from typing import Final
 from unisono._base.errors import UsageError, WireError
 from unisono._os.entropy import random_bytes
 from unisono.replicated._log.interfaces import DirectProvider, OrderedGroup
-from unisono.replicated._log.links.inbound import CorruptStream
-from unisono.replicated._log.links.link import NEVER, Link, Outputs
+from unisono.replicated._log.links.link import NEVER, CorruptStream, Link, Outputs
 from unisono.replicated._log.links.relay import Relay
 from unisono.replicated._log.links.wire import (
     BACKLOG_BYTES_MAX,

@@ -9,35 +9,53 @@ If the stream then stalls, it probes through the group. A reply shows that the p
 the link falls back. Without a reply the peer is hung, and sending the data again would not help.
 Offsets are common to both paths, so the order survives each switch.
 
+Streams: `Outbound` keeps each byte until the peer has it, and `Inbound` orders the segments and
+cuts them into messages. A segment is lost if a later datagram has arrived and it has not (RACK, RFC
+8985). A timeout alone never causes a retransmission, so a slow or hung peer is sent nothing twice.
+
 Acknowledgements: every packet carries one. The sender of a segment says how long it may be delayed,
 as in QUIC's acknowledgement frequency extension, and sends a probe when it is overdue (RFC 9002).
 On a reliable path, the reports that end an exchange ask for none, since the next exchange reveals
 their loss (compare Birrell and Nelson, "Implementing Remote Procedure Calls").
 """
 
-from collections import Counter
+from bisect import bisect_right
+from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Final
+from heapq import heappop, heappush
+from operator import itemgetter
+from typing import Final, TypeAlias
 
 from unisono._base.errors import WireError
-from unisono._base.limits import MIB
-from unisono.replicated._log.links.congestion import ACK_DELAY_US_MAX
-from unisono.replicated._log.links.inbound import Inbound
-from unisono.replicated._log.links.outbound import Outbound
+from unisono._base.limits import KIB, MIB
+from unisono.replicated._log.links.congestion import ACK_DELAY_US_MAX, Congestion
 from unisono.replicated._log.links.wire import (
     ACK,
+    BACKLOG_BYTES_MAX,
     DATA,
     HEADER,
     HEADER_BYTES,
     HELLO,
+    LENGTH,
+    LENGTH_BYTES,
+    MESSAGE_BYTES_MAX,
     NO_ACK,
     PROBE,
+    RANGE,
+    RANGES_MAX,
     Data,
     decode_ranges,
 )
 from unisono.replicated._log.protocol.configuration import ProcessId
 
+FLIGHT_SEGMENTS_MAX: Final = 256
+"""The limit for small datagrams, each of which takes about a kilobyte of a socket's buffer."""
+RELAYED_SEGMENT_BYTES: Final = 128 * KIB
+
+Segment: TypeAlias = tuple[int, bytes, int, int]
+"""The offset and the bytes of a segment, its stamp, and the delay allowed for acknowledging it."""
+EARLY_SEGMENTS_MAX: Final = 2_048
 NEVER: Final = 1 << 63
 GAP_REPORT_US: Final = 1_000
 """How long a gap may last before it is reported, since datagrams are often slightly reordered."""
@@ -50,6 +68,233 @@ GROUP_PROBE_US_MIN: Final = 1_000_000
 GROUP_PROBE_US_MAX: Final = 16_000_000
 RELAYED_BYTES_MAX: Final = MIB
 """The unacknowledged bytes in the group above which acknowledgements are not delayed."""
+
+
+class Outbound:
+    """The sending half. Each unacknowledged byte is in `queue`, `flight`, `lost` and `relayed`."""
+
+    __slots__ = (
+        "_busy_at", "_flight_bytes", "acknowledged", "congestion", "flight", "length", "lost",
+        "overtaken_at", "progress_at", "queue", "relayed", "sent", "owed",
+    )  # fmt: skip
+
+    def __init__(self, now: int) -> None:
+        self.congestion = Congestion()
+        self.queue: deque[Data] = deque()
+        """The messages that have not been sent, with their length prefixes."""
+        self.flight: deque[Segment] = deque()
+        """The segments on the direct path, by stamp."""
+        self.lost: list[tuple[int, bytes]] = []
+        """A heap of the segments to send again."""
+        self.relayed: deque[Segment] = deque()
+        """The segments that were sent through the group, by stamp."""
+        self.acknowledged = self.sent = self.length = 0
+        """Offsets in the stream, in ascending order."""
+        self.owed = 0
+        """The offset up to which the peer must acknowledge. Only reports follow it."""
+        self.progress_at = now
+        """When the wait for the byte at `acknowledged` began."""
+        self.overtaken_at = 0
+        """The stamp up to which the segments in `flight` are known not to have arrived."""
+        self._flight_bytes = 0
+        self._busy_at = 0
+        """When half of the window was last in use. An unused window must not grow (RFC 7661)."""
+
+    def demand(self, now: int) -> None:
+        """Expect an acknowledgement for everything that has been queued."""
+        if self.acknowledged >= self.owed:
+            self.progress_at = now
+        self.owed = self.length
+
+    def take_direct(self, stamp: int) -> Segment | None:
+        """Return the next segment, which must exist, or None if the window is full."""
+        congestion, flight = self.congestion, self.flight
+        size = congestion.segment_bytes
+        if self._flight_bytes + size > congestion.window or len(flight) >= FLIGHT_SEGMENTS_MAX:
+            self.demand(stamp)
+            return None
+        offset, data = self._take_lost(size) if self.lost else self._take_new(size, stamp)
+        self._flight_bytes += len(data)
+        delay = congestion.ack_delay_us
+        if 2 * self._flight_bytes >= congestion.window:
+            self._busy_at, delay = stamp, 0
+        elif 2 * len(flight) >= FLIGHT_SEGMENTS_MAX:
+            delay = 0
+        if not delay or stamp < congestion.reliable_at:
+            self.demand(stamp)
+        flight.append(segment := (offset, data, stamp, delay))
+        return segment
+
+    def take_relayed(self, stamp: int) -> tuple[int, bytes]:
+        """Return the next offset and bytes for the group, which has its own flow control."""
+        size = RELAYED_SEGMENT_BYTES
+        offset, data = self._take_lost(size) if self.lost else self._take_new(size, stamp)
+        self.demand(stamp)
+        self.relayed.append((offset, data, stamp, 0))
+        return offset, data
+
+    def _take_new(self, size: int, now: int) -> tuple[int, bytes]:
+        offset, queue = self.sent, self.queue
+        if offset == self.acknowledged:
+            self.progress_at = now
+        parts: list[Data] = []
+        while queue and size:
+            part = queue.popleft()
+            if len(part) > size:
+                queue.appendleft(memoryview(part)[size:])
+                part = memoryview(part)[:size]
+            parts.append(part)
+            size -= len(part)
+        data = b"".join(parts)
+        self.sent += len(data)
+        return offset, data
+
+    def _take_lost(self, size: int) -> tuple[int, bytes]:
+        offset, data = heappop(self.lost)
+        if len(data) > size:
+            heappush(self.lost, (offset + size, data[size:]))
+        return offset, data[:size]
+
+    def acknowledge(self, received: int, now: int) -> None:
+        """Release the stream up to `received`, which must exceed `acknowledged`."""
+        self.acknowledged, self.progress_at = received, now
+        flight, relayed, lost = self.flight, self.relayed, self.lost
+        size = urgent_size = sent_at = 0
+        while flight and flight[0][0] + len(flight[0][1]) <= received:
+            _, data, stamp, delay = flight.popleft()
+            self._flight_bytes -= len(data)
+            if stamp <= self._busy_at:
+                size, sent_at = size + len(data), sent_at or stamp
+                urgent_size += 0 if delay else len(data)
+        if size:
+            self.congestion.on_delivered(size, urgent_size, sent_at, now)
+        while relayed and relayed[0][0] + len(relayed[0][1]) <= received:
+            relayed.popleft()
+        while lost and lost[0][0] + len(lost[0][1]) <= received:
+            heappop(lost)
+
+    def acknowledge_ranges(self, ranges: list[tuple[int, int]], echo: int) -> None:
+        """Release `ranges`, which is all that the peer had after a gap once it had seen `echo`."""
+        self.overtaken_at = echo
+        ranges = [(0, self.acknowledged), *ranges]
+        missing: list[Segment] = []
+        while self.flight and self.flight[0][2] <= echo:
+            offset, data, _, _ = segment = self.flight.popleft()
+            if any(start <= offset <= end - len(data) for start, end in ranges):
+                self._flight_bytes -= len(data)
+            else:
+                missing.append(segment)
+        self.flight.extendleft(reversed(missing))
+
+    def detect_losses(self, now: int) -> int:
+        """Give up on the segments that were overtaken long enough ago, and return their number."""
+        limit, before = min(self.overtaken_at, now - self.congestion.reordering_us), len(self.lost)
+        while self.flight and self.flight[0][2] <= limit:
+            segment = self.flight.popleft()
+            self._flight_bytes -= len(segment[1])
+            if self._requeue(segment):
+                self.congestion.on_lost(segment[2], now)
+        return len(self.lost) - before
+
+    def abandon_flight(self) -> None:
+        """Give up on all segments on the direct path."""
+        self._flight_bytes = 0
+        while self.flight:
+            self._requeue(self.flight.popleft())
+
+    def abandon_relayed(self, stamp: int) -> None:
+        """Give up on the segments that were sent through the group before `stamp`."""
+        while self.relayed and self.relayed[0][2] < stamp:
+            self._requeue(self.relayed.popleft())
+
+    def _requeue(self, segment: Segment) -> bool:
+        offset, data, _, _ = segment
+        if is_needed := offset + len(data) > self.acknowledged:
+            heappush(self.lost, (offset, data))
+        return is_needed
+
+
+class CorruptStream(Exception):
+    """The stream has an invalid length prefix, so the start of the next message is unknown."""
+
+
+class Inbound:
+    """The receiving half. Segments may overlap, because the sender splits lost ones."""
+
+    __slots__ = ("_early_bytes", "_missing", "_partial", "early", "received")
+
+    def __init__(self) -> None:
+        self.received = 0
+        """The length of the stream up to the first gap."""
+        self.early: list[tuple[int, Data]] = []
+        """The segments after a gap, by offset. The sender relies on none being discarded."""
+        self._early_bytes = 0
+        self._partial: list[Data] = []
+        """The start of the next message, with its length prefix."""
+        self._missing = 0
+        """The number of bytes that complete that message, or its prefix."""
+
+    def add(self, offset: int, data: Data) -> list[Data]:
+        """Add a segment and return the messages that it completes. Raises CorruptStream."""
+        if offset != self.received or self.early:
+            data = self._reorder(offset, data)
+        self.received += len(data)
+        if self._partial and data:
+            self._partial.append(data)
+            self._missing -= len(data)
+            if self._missing > 0:
+                return []
+            data, self._partial = memoryview(b"".join(self._partial)), []
+        messages: list[Data] = []
+        start, size = 0, len(data)
+        while start < size:
+            end = start + LENGTH_BYTES
+            if end <= size:
+                end += LENGTH.unpack_from(data, start)[0]
+            if end - start > LENGTH_BYTES + MESSAGE_BYTES_MAX:
+                raise CorruptStream
+            if end > size:
+                self._partial, self._missing = [data[start:]], end - size
+                break
+            messages.append(data[start + LENGTH_BYTES : end])
+            start = end
+        return messages
+
+    def encode_ranges(self) -> bytes:
+        """Return the body of an ACK."""
+        ranges: list[list[int]] = []
+        for offset, data in self.early:
+            if ranges and offset <= ranges[-1][1]:
+                ranges[-1][1] = max(ranges[-1][1], offset + len(data))
+            else:
+                ranges.append([offset, offset + len(data)])
+        return b"".join(RANGE.pack(*each) for each in ranges[:RANGES_MAX])
+
+    def _reorder(self, offset: int, data: Data) -> Data:
+        """Return the bytes by which a segment extends the stream, and keep it if it is early."""
+        if offset > self.received:
+            self._keep(offset, data)
+            return b""
+        parts = [data[self.received - offset :]]
+        end = self.received + len(parts[0])
+        for start, segment in self.early:
+            if start > end:
+                break
+            parts.append(segment[end - start :])
+            end += len(parts[-1])
+            self._early_bytes -= len(segment)
+        del self.early[: len(parts) - 1]
+        return memoryview(b"".join(parts))
+
+    def _keep(self, offset: int, data: Data) -> None:
+        early, end = self.early, offset + len(data)
+        index = bisect_right(early, offset, key=itemgetter(0))
+        if index and early[index - 1][0] + len(early[index - 1][1]) >= end:
+            return
+        needed = max(end - self.received, self._early_bytes + len(data))
+        if needed <= BACKLOG_BYTES_MAX and len(early) < EARLY_SEGMENTS_MAX:
+            early.insert(index, (offset, data))
+            self._early_bytes += len(data)
 
 
 @dataclass(slots=True)
