@@ -12,13 +12,11 @@ from unisono.replicated._log.protocol import (
     view_change,
     write_queue,
 )
-from unisono.replicated._log.protocol.active_view import ActiveView
-from unisono.replicated._log.protocol.backup import Backup
 from unisono.replicated._log.protocol.client import Client
 from unisono.replicated._log.protocol.configuration import Configuration
 from unisono.replicated._log.protocol.executor import Executor
 from unisono.replicated._log.protocol.local_state import LocalState
-from unisono.replicated._log.protocol.primary import Primary
+from unisono.replicated._log.protocol.normal_operation import ActiveView, Backup, Primary
 from unisono.replicated._log.protocol.read_index import ReadIndex
 from unisono.replicated._log.protocol.replica import ReplicaCore
 from unisono.replicated._log.protocol.transfer import Donation, Fetch

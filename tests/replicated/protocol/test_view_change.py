@@ -14,10 +14,10 @@ from tests.replicated.protocol.builders import (
     settings,
     voters,
 )
-from unisono.replicated._log.protocol.active_view import ActiveView
 from unisono.replicated._log.protocol.configuration import Configuration, Reconfiguration
 from unisono.replicated._log.protocol.local_state import LocalState
 from unisono.replicated._log.protocol.messages import DoViewChange, StartView
+from unisono.replicated._log.protocol.normal_operation import ActiveView
 from unisono.replicated._log.protocol.planning import Blocked, Proposal
 from unisono.replicated._log.protocol.view_change import ViewChange
 

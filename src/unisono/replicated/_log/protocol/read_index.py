@@ -16,10 +16,10 @@ from typing import Final
 
 from unisono._base.errors import CommitUnknown
 from unisono.replicated._limits import READ_ROUNDS_MAX
-from unisono.replicated._log.protocol.active_view import ActiveView
 from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._log.protocol.configuration import ProcessId
 from unisono.replicated._log.protocol.messages import Addressed, CheckView, ViewOk, encode_message
+from unisono.replicated._log.protocol.normal_operation import ActiveView
 
 ROUNDS_PER_CHOICE: Final = 32
 """How often all voters are asked, in case another has become the quickest."""

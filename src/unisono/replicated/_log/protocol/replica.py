@@ -11,8 +11,6 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import StorageError, WireError
 from unisono._base.levels import Levels, describe_mismatch
-from unisono.replicated._log.protocol.active_view import ActiveView
-from unisono.replicated._log.protocol.backup import Backup
 from unisono.replicated._log.protocol.catch_up import CatchUp, is_busy
 from unisono.replicated._log.protocol.client import Client
 from unisono.replicated._log.protocol.configuration import (
@@ -52,10 +50,10 @@ from unisono.replicated._log.protocol.messages import (
     find_foreign_version,
 )
 from unisono.replicated._log.protocol.negotiation import find_incompatible
+from unisono.replicated._log.protocol.normal_operation import ActiveView, Backup, Primary
 from unisono.replicated._log.protocol.pair import Pair, is_sole
 from unisono.replicated._log.protocol.peer_timer import PeerTimer
 from unisono.replicated._log.protocol.planning import Blocked, Proposal, is_foreign, select_kin
-from unisono.replicated._log.protocol.primary import Primary
 from unisono.replicated._log.protocol.read_index import ReadIndex
 from unisono.replicated._log.protocol.rivals import Rival, describe_stranger
 from unisono.replicated._log.protocol.settings import ReplicaSettings

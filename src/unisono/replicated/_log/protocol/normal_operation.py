@@ -1,0 +1,359 @@
+"""Normal operation: the primary, the backups and the rule that commits their entries.
+
+This is section 4.1 of Viewstamped Replication. An entry is committed once a majority of the voters
+has stored it. A slow disk in the minority therefore delays nothing. In a cluster that keeps its
+data in memory, to receive is to store.
+
+The primary sends entries while it stores them (Ongaro, "Consensus: Bridging Theory and Practice",
+section 10.2.1), and tells the backups how far it has stored. With up to three voters, a voting
+backup and the primary are a majority, so that backup commits without another round trip.
+
+The view record must also have reached every participant, which each announces through the group.
+Point-to-point messages are sent only after that, so none can arrive before its view.
+
+If partitions merge, any one replica can start a view. Commits and reads then need an answer from
+every participant, so that the quorums still intersect (Howard et al., "Flexible Paxos").
+"""
+
+from collections import deque
+from dataclasses import dataclass
+from typing import Final
+
+from unisono.replicated._log.protocol.client import OPERATION_BYTES_MAX
+from unisono.replicated._log.protocol.configuration import Configuration, ProcessId, is_quorum
+from unisono.replicated._log.protocol.local_state import LocalState
+from unisono.replicated._log.protocol.log import ENTRY_OVERHEAD_BYTES, Entry, follows, make_entry
+from unisono.replicated._log.protocol.messages import (
+    BATCH_BYTES,
+    Addressed,
+    CheckView,
+    Prepare,
+    PrepareOk,
+    Request,
+    StartView,
+    ViewStarted,
+    encode_message,
+)
+
+_PAIR: Final = 2
+
+
+class ActiveView:
+    """A view in which this replica takes part, and the acknowledgements received in it."""
+
+    def __init__(
+        self, start: StartView, configurations: tuple[Configuration, ...], *, needs_all: bool
+    ) -> None:
+        configuration = start.record.configuration
+        self.id = start.view_id
+        self.record = start.record
+        self.primary = start.primary
+        self.warning = start.warning
+        self.first_index = start.position.index + 1
+        """The index of the view record."""
+        self.participants = {each.process: each for each in start.record.participants}
+        self.voters = start.record.voting_processes
+        self.quorum_size = configuration.quorum_size
+        self.needs_all = needs_all
+        """Whether every participant must receive each entry and confirm each read."""
+        self.confirmers = (*self.participants,) if needs_all else self.voters
+        """The participants whose confirmation of a read counts."""
+        self.confirmations_needed = len(self.confirmers) if needs_all else self.quorum_size
+        self.received = dict.fromkeys(self.participants, 0)
+        """With `needs_all`, the last index that each participant is known to have received."""
+        self.is_durable = configuration.is_durable
+        self.is_established = False
+        """Whether the view record has been executed here, after which requests may be sent."""
+        self.commit_index = 0
+        """The highest index that this view is known to have committed, or 0."""
+        self.awaited = {*self.participants}
+        """The participants that are not known to have the view record."""
+        self.stored = dict.fromkeys(self.voters, 0)
+        """The last index of this view that each voter has acknowledged."""
+        self.surveyed: dict[ProcessId, int] = {}
+        """The same according to `ViewOk`, for operators. Reads rely on it committing nothing."""
+        self.announced: ViewStarted | None = None
+        self._configurations = configurations
+        self._have_stored_record: set[bytes] = set()
+
+    def on_started(self, process: ProcessId, *, is_stored: bool) -> None:
+        """Record that a participant has the view record.
+
+        Entries from earlier views commit only together with it. Until a majority has stored it, a
+        later view could still prefer a log without them.
+        """
+        self.awaited.discard(process)
+        if is_stored:
+            self._have_stored_record.add(self.participants[process].member)
+        if not self.awaited and is_quorum(self._configurations, self._have_stored_record):
+            self.on_committed(self.first_index)
+
+    def on_committed(self, index: int) -> None:
+        """Record that the view has committed up to `index`, which retires the earlier voters."""
+        self.commit_index = max(self.commit_index, index)
+        self._configurations = self._configurations[-1:]
+        self.awaited.clear()
+
+    def on_stored(self, process: ProcessId, index: int) -> None:
+        """Record that a participant has stored this view's log up to `index`."""
+        stored = self.stored
+        if process in stored and index > stored[process]:
+            stored[process] = index
+            if index > self.commit_index > 0:
+                self._count()
+
+    def on_received(self, process: ProcessId, index: int) -> None:
+        """Record that a participant has this view's log up to `index`."""
+        if self.needs_all and self.commit_index and index > self.received[process]:
+            self.received[process] = index
+            self._count()
+
+    def _count(self) -> None:
+        index = sorted(self.stored.values())[-self.quorum_size]
+        if self.needs_all:
+            index = min(index, *self.received.values())
+        self.commit_index = max(self.commit_index, index)
+
+    def has_stored(self, process: ProcessId, index: int) -> bool:
+        """Return True if a participant has reported that it has stored up to `index`."""
+        if (
+            index <= self.first_index
+            and self.participants[process].member in self._have_stored_record
+        ):
+            return True
+        return max(self.stored.get(process, 0), self.surveyed.get(process, 0)) >= index
+
+    def take_announcement(self, stored: int) -> ViewStarted | None:
+        """Return what the others have yet to hear about this replica's view record."""
+        announcement = ViewStarted(self.id, stored >= self.first_index)
+        if announcement == self.announced:
+            return None
+        self.announced = announcement
+        return announcement
+
+    def can_spare(self, late: set[ProcessId]) -> bool:
+        """Return True if a view could start without the given participants."""
+        others = {each.member for each in self.record.participants if each.process not in late}
+        return bool(others) if self.needs_all else is_quorum(self._configurations, others)
+
+    def check_invariants(self, me: ProcessId) -> None:
+        """Assert the rules for quorums. Each message names the failure."""
+        voters, commit = len(self.record.configuration.current_ids), self.commit_index
+        assert 2 * self.quorum_size > voters, "two disjoint quorums could commit different entries"
+        assert len(self.stored) <= voters, "a disk counts that the next view need not ask"
+        if self.needs_all:
+            needed = len(self.participants)
+            assert self.confirmations_needed == needed, "a read could miss a lone replica's view"
+        if commit:
+            assert commit >= self.first_index, "a later view could drop a committed entry"
+            assert not self.awaited, "a message could reach a participant before its view"
+        if commit > self.first_index and me == self.primary:  # a backup also takes its word
+            copies = sum(index >= commit for index in self.stored.values())
+            assert 2 * copies > voters, "the loss of a minority would lose a committed entry"
+            if self.needs_all:
+                received = min(self.received.values())
+                assert received >= commit, "a participant could continue without a committed entry"
+
+
+@dataclass(slots=True)
+class _Progress:
+    """What the primary knows about one backup."""
+
+    commits_by_itself: bool
+    told_stored: int
+    told_commit: int
+    needed: int = 0
+    """The highest index whose commit the backup is known to be waiting for."""
+    received_bytes: int = 0
+    has_answered: bool = False
+    """Whether it has acknowledged anything since the last tick."""
+
+
+class Primary:
+    """Orders the requests of a view and keeps its backups informed."""
+
+    def __init__(self, view: ActiveView, state: LocalState, window_bytes: int) -> None:
+        self._view = view
+        self._state = state
+        self._window_bytes = window_bytes
+        first, is_pair = view.first_index, view.quorum_size == _PAIR and not view.needs_all
+        self._progress = {
+            process: _Progress(is_pair and process in view.voters, first, first)
+            for process in view.participants
+            if process != view.primary
+        }
+        self._backups = tuple(self._progress)
+        self._may_trail_backups = is_pair
+        self._queue: deque[tuple[ProcessId, int, bytes]] = deque()
+        self._queued_bytes = self._sent_bytes = self._awaited_at_tick = 0
+        self._queued_bytes_max = len(view.participants) * (window_bytes + 2 * OPERATION_BYTES_MAX)
+
+    def on_request(self, request: Request, sender: ProcessId) -> bool:
+        """Queue operations. Return False if the participants have overrun their windows."""
+        if self._queued_bytes > self._queued_bytes_max:
+            return False
+        for number, data in enumerate(request.operations, request.number):
+            self._queue.append((sender, number, data))
+            self._queued_bytes += len(data) + ENTRY_OVERHEAD_BYTES
+        return True
+
+    def on_prepare_ok(self, message: PrepareOk, sender: ProcessId) -> None:
+        """Count a backup's acknowledgement."""
+        if progress := self._progress.get(sender):
+            progress.received_bytes = max(progress.received_bytes, message.received_bytes)
+            progress.has_answered = True
+            received = min(message.received, self._state.log.head.index)
+            self._view.on_received(sender, received)
+            self._view.on_stored(sender, min(message.stored, received))
+
+    def choose_read_index(self, reader: ProcessId) -> int:
+        """Return an index that covers everything that any participant has committed."""
+        view = self._view
+        index = view.commit_index
+        if self._may_trail_backups:
+            index = max(index, view.stored[view.primary])
+        if progress := self._progress.get(reader):
+            progress.needed = max(progress.needed, index)
+        return index
+
+    def send(self, outbox: list[Addressed]) -> None:
+        """Order the queued operations that the window allows, and add the messages that are due."""
+        view = self._view
+        while self._queue and (entries := self._order()):
+            self._prepare(self._backups, entries, outbox)
+        stored, commit = view.stored[view.primary], view.commit_index
+        uninformed = []
+        for process, each in self._progress.items():
+            if not each.commits_by_itself:
+                is_due = commit > each.told_commit
+            elif max(stored, commit) > max(each.told_stored, each.told_commit):
+                is_due = True
+            elif not view.is_durable:
+                is_due = False
+            else:  # it will commit as soon as it has stored, which may take too long
+                acknowledged = view.stored[process]
+                known = max(acknowledged, each.told_commit)
+                is_due = commit > known and (each.needed > known or acknowledged < known)
+            if is_due:
+                uninformed.append(process)
+        if uninformed:
+            self._prepare(tuple(uninformed), [], outbox)
+
+    def _order(self) -> list[Entry]:
+        view, state, queue = self._view, self._state, self._queue
+        start = self._sent_bytes
+        end = start + BATCH_BYTES
+        for each in self._progress.values():
+            end = min(end, each.received_bytes + self._window_bytes)
+        entries = []
+        while queue and self._sent_bytes < end:
+            sender, number, data = queue.popleft()
+            client = view.participants[sender].client
+            entry = make_entry(state.log.head, client, number, sender, data)
+            state.append(entry)
+            entries.append(entry)
+            self._sent_bytes += len(data) + ENTRY_OVERHEAD_BYTES
+            if progress := self._progress.get(sender):
+                progress.needed = entry.index
+        self._queued_bytes -= self._sent_bytes - start
+        view.on_received(view.primary, state.log.head.index)
+        if not view.is_durable:
+            view.on_stored(view.primary, state.log.head.index)
+        return entries
+
+    def _prepare(
+        self, backups: tuple[ProcessId, ...], entries: list[Entry], outbox: list[Addressed]
+    ) -> None:
+        view = self._view
+        stored, commit = view.stored[view.primary], view.commit_index
+        for process in backups:
+            progress = self._progress[process]
+            progress.told_stored, progress.told_commit = stored, commit
+        if backups:
+            message = Prepare(view.id, entries, stored, commit)
+            outbox.append((backups, encode_message(message), not entries))
+
+    @property
+    def needs_tick(self) -> bool:
+        """Whether operations are queued, or a backup may not know of a commit."""
+        view = self._view
+        if self._queue or not view.is_durable:
+            return bool(self._queue)
+        return any(
+            each.commits_by_itself
+            and view.commit_index > max(each.told_commit, view.stored[process])
+            for process, each in self._progress.items()
+        )
+
+    def tick(self, outbox: list[Addressed]) -> set[ProcessId]:
+        """Return the backups that have been silent since the last tick and may hold others up.
+
+        If nothing has committed since then, ask them for an answer, which reveals any lost report.
+        """
+        commit = self._view.commit_index
+        awaited = commit + 1 if self._queue or commit < self._state.log.head.index else 0
+        if awaited and awaited == self._awaited_at_tick and self._backups:
+            outbox.append((self._backups, encode_message(CheckView(self._view.id, 0)), False))
+        self._awaited_at_tick = awaited
+        silent, lag_bytes_max = set(), 0 if self._view.needs_all else self._window_bytes // 4
+        for process, each in self._progress.items():
+            is_behind = self._sent_bytes - each.received_bytes > lag_bytes_max
+            if is_behind and not each.has_answered:
+                silent.add(process)
+            each.has_answered, each.needed = False, max(each.needed, commit)
+        return silent
+
+
+class Backup:
+    """Keeps the local log a prefix of the primary's, and acknowledges what it has stored."""
+
+    needs_tick = False
+
+    def __init__(
+        self, view: ActiveView, state: LocalState, window_bytes: int, me: ProcessId
+    ) -> None:
+        self._view = view
+        self._state = state
+        self._unreported_bytes_max = 0 if view.needs_all else window_bytes // 8
+        self._me = me
+        self._received_bytes = self._reported_bytes = 0
+        self._reported_stored = view.first_index
+        self.silent_ticks = 0
+        """How long this replica has waited without hearing from the primary."""
+
+    def on_prepare(self, message: Prepare) -> bool:
+        """Append the primary's entries. Return False if they do not continue the log."""
+        view, state, log = self._view, self._state, self._state.log
+        self.silent_ticks = 0
+        for entry in message.entries:
+            if entry.index > log.head.index:
+                if not (entry.client and follows(entry, log.head)):
+                    return False
+                state.append(entry)
+                self._received_bytes += len(entry.data) + ENTRY_OVERHEAD_BYTES
+        head = log.head.index
+        if message.commit > view.commit_index:
+            view.on_committed(min(message.commit, head))
+        view.on_stored(view.primary, min(message.stored, head))
+        if not view.is_durable:
+            view.on_stored(self._me, head)
+        return True
+
+    def send(self, outbox: list[Addressed]) -> None:
+        """Add an acknowledgement if it can commit entries, or is needed to keep the window open."""
+        view = self._view
+        stored = view.stored.get(self._me, 0)
+        unreported_bytes = self._received_bytes - self._reported_bytes
+        if stored > self._reported_stored or unreported_bytes > self._unreported_bytes_max:
+            self._reported_stored, self._reported_bytes = stored, self._received_bytes
+            message = PrepareOk(view.id, self._state.log.head.index, self._received_bytes, stored)
+            outbox.append(((view.primary,), encode_message(message), True))
+
+    def tick(self, outbox: list[Addressed], *, is_waiting: bool) -> set[ProcessId]:
+        """Return the primary if it has been awaited and silent for a whole tick."""
+        self.silent_ticks = self.silent_ticks + 1 if is_waiting else 0
+        if self.silent_ticks <= 1:
+            return set()
+        # It may itself be waiting for others, so give it something that it can answer.
+        outbox.append(((self._view.primary,), encode_message(CheckView(self._view.id, 0)), False))
+        return {self._view.primary}
