@@ -6,11 +6,11 @@ from tests.mutants.mutant import Mutant
 from unisono.replicated._log.protocol import (
     bootstrap,
     configuration,
+    local_state,
     planning,
     reconfiguration,
     refill,
     view_change,
-    write_queue,
 )
 from unisono.replicated._log.protocol.client import Client
 from unisono.replicated._log.protocol.configuration import Configuration
@@ -649,7 +649,7 @@ REPLICATION: Final = (
     Mutant(
         "checkpoint-drops-log",
         "A checkpoint deletes the entries that follow it.",
-        write_queue,
+        local_state,
         "_checkpoint_changes",
         "discards_log=False",
         "discards_log=True",
