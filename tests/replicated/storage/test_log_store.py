@@ -30,7 +30,7 @@ from tests.replicated.storage.model import (
 from unisono._base.errors import StorageError
 from unisono._base.limits import KIB, MIB
 from unisono.replicated._log.protocol.storage import Transaction
-from unisono.replicated._log.storage import log_store, records, writer
+from unisono.replicated._log.storage import log_store, records
 from unisono.replicated._log.storage.database import PAGE_BYTES
 from unisono.replicated._log.storage.layout import LogFiles
 from unisono.replicated._log.storage.log_store import LogStore
@@ -63,7 +63,7 @@ def change(model: Model, kind: str, data: Any, argument: Any) -> None:
 
 def fail_to_commit(store: LogStore, transaction: Transaction) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(writer, "COMMIT", "not SQL")
+        patch.setattr(log_store, "COMMIT", "not SQL")
         patch.setattr(os, "pwrite", lambda *_: os.close(-1))
         with pytest.raises(StorageError):
             store.write(transaction)
@@ -74,7 +74,7 @@ def test_store_matches_model(steps: list[Any]) -> None:
     model = Model()
     with directory_in_memory() as directory, pytest.MonkeyPatch.context() as patch:
         patch.setattr(records, "BATCH_BYTES", 600)
-        patch.setattr(writer, "GARBAGE_STEP_BYTES", 1)
+        patch.setattr(log_store, "GARBAGE_STEP_BYTES", 1)
         with closing(LogStore(LogFiles(directory), NAME)) as store:
             store.open()
             for changes, event in steps:
@@ -167,8 +167,8 @@ def test_full_disk_is_an_error_until_there_is_room(tmp_path: Path) -> None:
 
 
 def test_space_is_reclaimed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(writer, "FREE_BYTES_MIN", 0)
-    monkeypatch.setattr(writer, "CHECKPOINT_BYTES", 256 * KIB)
+    monkeypatch.setattr(log_store, "FREE_BYTES_MIN", 0)
+    monkeypatch.setattr(log_store, "CHECKPOINT_BYTES", 256 * KIB)
     model, files = Model(), LogFiles(tmp_path)
     with opened(tmp_path) as store:
         for _ in range(20):
@@ -186,7 +186,7 @@ def test_space_is_reclaimed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_reader_does_not_block_the_writer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(writer, "CHECKPOINT_BYTES", 0)
+    monkeypatch.setattr(log_store, "CHECKPOINT_BYTES", 0)
     with opened(tmp_path) as store:
         model = fill(store)
         before = model.contents
