@@ -11,8 +11,8 @@ import pytest
 
 from tests.replicated.storage.model import NAME, Model
 from unisono._base.errors import StorageError
-from unisono.replicated._log import disk_writer
-from unisono.replicated._log.disk_writer import DiskWriter
+from unisono.replicated._log import driver
+from unisono.replicated._log.driver import DiskWriter
 from unisono.replicated._log.storage.log_store import LogStore
 from unisono.replicated._log.store import open_store
 
@@ -59,7 +59,7 @@ async def test_refused_write_suspends_the_replica_and_is_retried(
     harness, full = Harness(tmp_path), StorageError("full")
     write = Mock(side_effect=[full, full, None])
     monkeypatch.setattr(LogStore, "write", write)
-    monkeypatch.setattr(disk_writer, "WRITE_RETRY_SECONDS", 0)
+    monkeypatch.setattr(driver, "WRITE_RETRY_SECONDS", 0)
     async with harness.running():
         errors = [harness.writer.error]
         await harness.polled.acquire()
@@ -81,8 +81,8 @@ async def test_slow_write_is_reported_while_it_lasts_and_afterwards(
 ) -> None:
     warned = threading.Event()
     warning = Mock(side_effect=lambda *_: warned.set())
-    monkeypatch.setattr(disk_writer, "LOG", Mock(warning=warning))
-    monkeypatch.setattr(disk_writer, "SLOW_WRITE_SECONDS", 0)
+    monkeypatch.setattr(driver, "LOG", Mock(warning=warning))
+    monkeypatch.setattr(driver, "SLOW_WRITE_SECONDS", 0)
     monkeypatch.setattr(LogStore, "write", lambda *_: warned.wait())
     async with Harness(tmp_path).running():
         during, afterwards = (call.args[0] for call in warning.call_args_list)
