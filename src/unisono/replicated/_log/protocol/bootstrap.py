@@ -30,6 +30,7 @@ def plan_bootstrap(
 ) -> Plan | Blocked:
     """Return the first view of a new cluster, or the reason why it cannot start."""
     is_durable = any(report.is_durable for report in reports.values())
+    # A damaged store may have belonged to a cluster, which an empty one must not replace.
     if is_durable and any(report.is_damaged for report in reports.values()):
         return NO_INTACT_LOG
     size = max((report.size for report in reports.values()), default=1)
@@ -38,6 +39,7 @@ def plan_bootstrap(
         for report in reversed([*reports.values()])
         if can_vote(report, is_durable=is_durable)
     }
+    # A member that is absent or silent may hold the data, or may be starting a second cluster.
     if len(candidates) < size or not is_complete:
         reason = _explain_missing_members(reports, size, is_durable=is_durable)
         return Blocked(reason, max(size - len(candidates), 0))

@@ -16,7 +16,7 @@ ProcessId: TypeAlias = tuple[int, int]
 
 
 def majority(count: int) -> int:
-    """Return the smallest number that is more than half of `count`."""
+    """Return the smallest number that is more than half of `count`, so that any two overlap."""
     return count // 2 + 1
 
 
@@ -91,7 +91,10 @@ class Configuration(Struct, frozen=True, array_like=True):
 
 
 def is_quorum(configurations: Iterable[Configuration], members: Collection[bytes]) -> bool:
-    """Return True if the members are a majority in each configuration (joint consensus)."""
+    """Return True if the members are a majority in each configuration (joint consensus).
+
+    With one of them, the old and the new voters could commit different entries at the same time.
+    """
     return all(configuration.has_majority(members) for configuration in configurations)
 
 

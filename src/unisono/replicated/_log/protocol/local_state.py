@@ -138,7 +138,7 @@ class LocalState:
                 self.check_configuration(decode_view_record(entry.data).configuration)
             self.log.append(entry)
             self.writes.log_bytes += len(entry.data) + ENTRY_OVERHEAD_BYTES
-            self.advance_commit(min(entry.index, metadata.commit))
+            self.advance_commit(min(entry.index, metadata.commit))  # the rest may yet be replaced
             if not defers_replay:
                 self.execute()
             yield
@@ -157,7 +157,11 @@ class LocalState:
 
     @property
     def configurations(self) -> tuple[Configuration, ...]:
-        """The configurations in force: the last committed one and all that follow it in the log."""
+        """The configurations in force: the last committed one and all that follow it in the log.
+
+        If one were dropped before its successor commits, the old and the new voters could each
+        form a majority of their own.
+        """
         if self.is_damaged:
             return ()
         committed = self.executor.configuration
@@ -329,7 +333,10 @@ class LocalState:
 
     @property
     def stored_index(self) -> int:
-        """The last durable index of the current view, or 0 if its record is not durable yet."""
+        """The last durable index of the current view, or 0 if its record is not durable yet.
+
+        The stored log of an earlier view may have other entries at the same indexes.
+        """
         stored = self._stored
         return stored.head.index if stored and stored.normal_view == self.normal_view else 0
 
@@ -592,6 +599,7 @@ def _checkpoint_changes(
     count = 0
     for count, chunk in enumerate(chunks, 1):
         yield StageChunk(count - 1, chunk)
+    # Entries have been stored and acknowledged since the snapshot was taken, and must stay.
     yield InstallSnapshot(header, count, discards_log=False)
 
 

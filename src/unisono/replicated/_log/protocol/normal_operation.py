@@ -69,7 +69,8 @@ class ActiveView:
         self.awaited = {*self.participants}
         """The participants that are not known to have the view record."""
         self.stored = dict.fromkeys(self.voters, 0)
-        """The last index of this view that each voter has acknowledged."""
+        """The last index of this view that each voter has acknowledged. A spare's disk does not
+        count, because the next view need not ask it."""
         self.surveyed: dict[ProcessId, int] = {}
         """The same according to `ViewOk`, for operators. Reads rely on it committing nothing."""
         self.announced: ViewStarted | None = None
@@ -99,6 +100,7 @@ class ActiveView:
         stored = self.stored
         if process in stored and index > stored[process]:
             stored[process] = index
+            # Until the view record commits, the outgoing voters could still start a rival view.
             if index > self.commit_index > 0:
                 self._count()
 
@@ -109,6 +111,7 @@ class ActiveView:
             self._count()
 
     def _count(self) -> None:
+        """Commit what a quorum has stored, so that any later quorum has a voter that holds it."""
         index = sorted(self.stored.values())[-self.quorum_size]
         if self.needs_all:
             index = min(index, *self.received.values())
@@ -202,6 +205,7 @@ class Primary:
         if progress := self._progress.get(sender):
             progress.received_bytes = max(progress.received_bytes, message.received_bytes)
             progress.has_answered = True
+            # Counting what is only received would lose a committed entry in a power failure.
             received = min(message.received, self._state.log.head.index)
             self._view.on_received(sender, received)
             self._view.on_stored(sender, min(message.stored, received))
@@ -210,7 +214,7 @@ class Primary:
         """Return an index that covers everything that any participant has committed."""
         view = self._view
         index = view.commit_index
-        if self._may_trail_backups:
+        if self._may_trail_backups:  # one may have answered a write that is not committed here
             index = max(index, view.stored[view.primary])
         if progress := self._progress.get(reader):
             progress.needed = max(progress.needed, index)
@@ -327,11 +331,13 @@ class Backup:
         self.silent_ticks = 0
         for entry in message.entries:
             if entry.index > log.head.index:
+                # An entry that continues another log would make the states diverge unnoticed.
                 if not (entry.client and follows(entry, log.head)):
                     return False
                 state.append(entry)
                 self._received_bytes += len(entry.data) + ENTRY_OVERHEAD_BYTES
         head = log.head.index
+        # Entries may have been lost on the way, and the last ones here may not be committed yet.
         if message.commit > view.commit_index:
             view.on_committed(min(message.commit, head))
         view.on_stored(view.primary, min(message.stored, head))
@@ -342,7 +348,7 @@ class Backup:
     def send(self, outbox: list[Addressed]) -> None:
         """Add an acknowledgement if it can commit entries, or is needed to keep the window open."""
         view = self._view
-        stored = view.stored.get(self._me, 0)
+        stored = view.stored.get(self._me, 0)  # a crash must not lose what has been acknowledged
         unreported_bytes = self._received_bytes - self._reported_bytes
         if stored > self._reported_stored or unreported_bytes > self._unreported_bytes_max:
             self._reported_stored, self._reported_bytes = stored, self._received_bytes

@@ -47,7 +47,11 @@ NO_INTACT_LOG: Final = Blocked(
 
 
 def rank(report: DoViewChange) -> tuple[int, int]:
-    """Order logs by recency: the latest view first, then the length."""
+    """Order logs by recency: the latest view first, then the length.
+
+    A longer log of an earlier view lacks what a later view has committed. Within a view, all logs
+    are prefixes of the primary's, so a shorter one may lack committed entries.
+    """
     return report.normal_view, report.head.index
 
 
@@ -89,7 +93,7 @@ def find_rejected(
         report = reports[process]
         if is_foreign(report, configuration):
             rejected[process] = _explain_foreign_data(report, configuration)
-        elif report.member in seen:
+        elif report.member in seen:  # one voter could otherwise be part of two majorities
             rejected[process] = (
                 f"another running member has ID {report.member.hex()}, so this data directory is "
                 "a clone: use an empty one to join as a new member"
@@ -129,7 +133,10 @@ def select_kin(reports: Reports, configuration: Configuration) -> Reports:
 
 
 def is_foreign(report: DoViewChange, configuration: Configuration) -> bool:
-    """Return True if the replica holds data of a cluster other than `configuration`'s."""
+    """Return True if the replica holds data of a cluster other than `configuration`'s.
+
+    If it joined, either its own log or the cluster's would be overwritten.
+    """
     if not has_history(report):
         return False
     if report.cluster and not is_provisional(report):

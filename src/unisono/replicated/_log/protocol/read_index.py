@@ -56,6 +56,7 @@ class ReadIndex:
             self._number += 1
             if self._number % ROUNDS_PER_CHOICE == 0:
                 self._peers = None
+            # A spare may still be in a view that the voters have left, so it proves nothing.
             voters = {me} if me in view.confirmers else set()
             self.rounds.append(_Round(self._number, self.unsent, voters, index))
             self.unsent = []
@@ -79,9 +80,10 @@ class ReadIndex:
         if sender not in view.confirmers:
             return
         for each in self.rounds:
-            if each.number > message.round:
+            if each.number > message.round:  # a new view may have begun since it was confirmed
                 break
             each.confirmed_by.add(sender)
+            # Only the primary knows of every commit. A backup's index could allow a stale read.
             if each.index is None and sender == view.primary:
                 each.index = message.index
             if (
@@ -121,7 +123,7 @@ class ReadIndex:
         return set()
 
     def restart(self) -> None:
-        """Keep the unfinished reads for the next view."""
+        """Keep the unfinished reads for the next view, whose commits their indexes would miss."""
         self.unsent[:0] = [callback for each in self.rounds for callback in each.callbacks]
         self.rounds.clear()
         self._peers = None

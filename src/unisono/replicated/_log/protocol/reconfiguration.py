@@ -23,7 +23,10 @@ from unisono.replicated._log.protocol.messages import DoViewChange
 
 
 def can_vote(report: DoViewChange, *, is_durable: bool) -> bool:
-    """Return True if a replica may become a voter in a cluster with the given durability."""
+    """Return True if a replica may become a voter in a cluster with the given durability.
+
+    In a durable cluster, a voter without a disk would forget the entries that it has acknowledged.
+    """
     return report.is_durable == is_durable
 
 

@@ -223,6 +223,7 @@ class ReplicaCore:
             return
         if handler := self._handlers.get(type(message)):
             view = self.view
+            # A late message of an earlier view could commit, or append to, a log that was replaced.
             if view is not None and message.view_id == view.id and sender in view.participants:
                 handler(message, sender, view)
                 if self.state.executor.position.index < self.state.commit:
@@ -263,6 +264,7 @@ class ReplicaCore:
             case StartViewChange():
                 self._on_start_view_change(message, sender)
             case DoViewChange() if self._view_change and message.view_id == self._view_change.id:
+                # The report for an earlier attempt would lack what has been committed since.
                 self._view_change.reports[sender] = self.peers[sender] = message
                 self._try_to_start_view()
             case StartView():
@@ -293,6 +295,7 @@ class ReplicaCore:
         """Return the messages to multicast next."""
         state, messages = self.state, self._outbox
         view_change = self._view_change
+        # With the promise only in memory, a restart could report for the same view number again.
         if view_change and not view_change.has_reported and state.can_report:
             view_change.has_reported = True
             self.pair.reported, self._reported_evidence = self.pair.setup, self.pair.evidence
@@ -311,6 +314,7 @@ class ReplicaCore:
         """
         view, role = self.view, self._role
         if view is not None and role is not None:
+            # Until its record has run, a view may lack the effects of earlier views' commits.
             if view.is_established and self.reads.unsent:
                 index = role.choose_read_index(self._me) if isinstance(role, Primary) else None
                 self.reads.start_round(view, self._me, index, self._direct)
@@ -346,6 +350,7 @@ class ReplicaCore:
             view.on_committed(view.first_index)  # or the sender would not have sent a request
 
     def _on_prepare(self, message: Prepare, sender: ProcessId, view: ActiveView) -> None:
+        # A second source of entries could put different ones at the same index.
         if sender != view.primary or not isinstance(self._role, Backup):
             self.counters["malformed_messages"] += 1
         elif not self._role.on_prepare(message):
@@ -463,10 +468,11 @@ class ReplicaCore:
 
     def _on_start_view_change(self, message: StartViewChange, sender: ProcessId) -> None:
         self._highest_view = max(self._highest_view, message.number)
+        # Two views with one number would have logs that no later view could rank.
         if message.number <= self.state.view or self.is_suspended:
             return
         was_blocked = self.blocked is not None
-        self._leave_view()
+        self._leave_view()  # or it could commit entries that are missing from its report
         self.counters["view_changes"] += 1
         self.state.promise(message.number)
         self._view_change = ViewChange(
@@ -555,7 +561,7 @@ class ReplicaCore:
         view_change = self._view_change
         if view_change is None or start.view_id != view_change.id:
             return
-        if sender != view_change.coordinator:
+        if sender != view_change.coordinator:  # two decisions could choose two different logs
             return
         voters = {*start.record.voting_processes}
         is_viable = (
@@ -613,6 +619,7 @@ class ReplicaCore:
         if any(each.member == state.copy_of for each in start.record.participants):
             state.copy_of = b""  # the original has not moved here, so this copy must not succeed it
         state.start_view(start.position, start.record)
+        # Without the donor's commits, the view could wait for voters that have been replaced.
         state.advance_commit(min(start.commit, start.position.index))
         self.view = view = ActiveView(
             start, state.configurations, needs_all=self.settings.is_mergeable
@@ -626,6 +633,7 @@ class ReplicaCore:
             self._on_view_started(ack, sender)
 
     def _on_view_started(self, message: ViewStarted, sender: ProcessId) -> None:
+        # The announcement of an earlier record would commit this one without a quorum.
         if self._start is None or message.view_id != self._start.view_id:
             return
         if self.view is None:
@@ -792,6 +800,7 @@ class ReplicaCore:
         """Handle the completion of a transaction."""
         self.state.on_stored()
         if self.view is not None:
+            # Entries that were appended during the write are not durable yet.
             self.view.on_stored(self._me, self.state.stored_index)
             self._commit(self.view.commit_index)
         elif self.is_suspended and not self._is_disk_behind:

@@ -73,7 +73,7 @@ class Donation:
 
     def _can_respond(self, state: LocalState) -> bool:
         until = self._request.until
-        if state.is_damaged or self.is_finished:
+        if state.is_damaged or self.is_finished:  # a wrong state must not spread
             return False
         if until is None:
             # The executed entries must cover all that earlier views committed, because they may
@@ -243,7 +243,7 @@ class Fetch:
             is_valid = self._header.position == position
         else:
             is_valid = not state.is_damaged and state.log.contains(position)
-        for entry in self._entries:
+        for entry in self._entries:  # a gap or a foreign entry would make the states diverge
             is_valid = is_valid and follows(entry, position)
             position = entry.position
         if self.until is not None:

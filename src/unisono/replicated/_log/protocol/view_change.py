@@ -273,6 +273,7 @@ def _plan_cluster(
         return Plan(donor, participants, planned, is_forced=False)
     if takeover := _plan_takeover(members):
         return takeover
+    # A silent process may be a voter that still has its data, and the only copy of some commits.
     refill = plan_refill(members, donor, counted, proposal.wall_time_us) if is_complete else None
     return refill or _explain_missing_quorum(best.configurations, counted, members)
 
