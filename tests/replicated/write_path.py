@@ -16,6 +16,8 @@ from types import FrameType
 from typing import Final
 
 import unisono
+from unisono.replicated._log.driver import core_factory
+from unisono.replicated._log.protocol.replica import ReplicaCore
 from unisono.testing import Cluster, Process
 
 PACKAGE: Final = "unisono.replicated."
@@ -34,6 +36,7 @@ def trace_write(directory: Path) -> dict[str, list[str]]:
             calls[module.removeprefix(PACKAGE), function] += 1
 
     async def serve(process: Process) -> None:
+        core_factory.set(ReplicaCore)  # production checks no invariants
         own = directory / str(process.node)
         async with unisono.embedded(
             "path",
