@@ -22,6 +22,7 @@ from unisono.replicated._log.protocol.configuration import Configuration
 from unisono.replicated._log.protocol.log import Entry, Participant, ViewRecord
 from unisono.replicated._state import outcomes
 from unisono.replicated._state.catalog import Catalog
+from unisono.replicated._state.keys.records import SESSION_LEASE
 from unisono.replicated._state.leases import derive_verifier
 from unisono.replicated._state.operations import (
     Connect,
@@ -218,3 +219,23 @@ def test_result_that_does_not_fit_fails_alone(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(outcomes, "RESULT_BYTES_MAX", 1_000)
     first, second, third = decode_results(outcomes.encode_results([bytes(900), bytes(900), 1]))
     assert (first, type(second.error), third) == (bytes(900), CommitUnknown, 1)
+
+
+@pytest.mark.parametrize("kind", ["Dict", "Queue"])
+def test_object_can_be_emptied_and_deleted_while_an_ended_lease_is_swept(
+    kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "HOLDINGS_PER_STEP_MAX", 1)
+    holder, other = Client(log := Log()), Client(log)
+    if kind == "Dict":
+        holder.write("Dict", ("_put", "key", b"", None, SESSION_LEASE))
+        removal: tuple[Any, ...] = ("_delete", "key")
+    else:
+        holder.reserve(1)
+        removal = ("_discard", holder.catalog.read_builtin(kind, NAME)._last_id)
+    holder.lock()
+    log.append(holder.expiry)  # this step removes only the lock
+    assert other.write(kind, removal)
+    assert other.write("objects", ("delete",))
+    log.append(Expire(0, ()))
+    assert not other.catalog.leases.ending

@@ -75,6 +75,7 @@ def test_no_step_grows_with_the_number_of_objects() -> None:
         for number in range(count):
             log.call(("_put", "key", b"1", None, -1), name=b"%03d" % number)
     steps: Callable[[Requests], Iterator[object]]
+    count_calls(transfer(Requests()))  # the first one also builds the decoders
     for steps in checkpoint, transfer, change_views, end_session:
         assert count_calls(steps(large)) <= 1.2 * count_calls(steps(small)), steps.__name__
 

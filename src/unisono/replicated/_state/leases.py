@@ -214,8 +214,11 @@ class LeaseTable:
             self.observer.on_attached(record)
 
     def detach(self, lease: int, name: bytes) -> None:
-        """Record that the object `name` holds nothing for a lease any more."""
-        if record := self.live.get(lease):
+        """Record that the object `name` holds nothing for a lease any more.
+
+        This includes an ended lease, whose sweep would otherwise visit a deleted object.
+        """
+        if record := self.live.get(lease) or self.ending.get(lease):
             record.holdings.pop(name, None)
 
     def notify(self, lease: int, kind: str, number: int) -> None:
@@ -312,8 +315,7 @@ class ObjectLeases:
 
     def detach(self, lease: int) -> None:
         """Note that the object has dropped something that it held for a lease."""
-        if lease in self.table.live:
-            self.marked[lease] = None
+        self.marked[lease] = None
 
 
 NO_LEASES: Final = ObjectLeases(LeaseTable())

@@ -77,8 +77,10 @@ class Tables:
         target.row.charged_bytes = size
         if marked := machine.leases.marked:
             for lease in marked:
-                is_held = machine.object._has_lease(lease)
-                (self.leases.attach if is_held else self.leases.detach)(lease, name)
+                if not machine.object._has_lease(lease):
+                    self.leases.detach(lease, name)
+                elif lease in self.leases.live:
+                    self.leases.attach(lease, name)
             marked.clear()
         history_bytes = 0
         if issubclass(machine.cls, Clocked):
@@ -111,8 +113,7 @@ class Tables:
             return False
         self.used_bytes -= target.row.charged_bytes
         for lease in target.machine.object._list_leases():
-            if record := self.leases.find(lease) or self.leases.ending.get(lease):
-                record.holdings.pop(name, None)
+            self.leases.detach(lease, name)
         self.floor = max(self.floor, target.machine.object._find_last_number()) + 1
         self.on_deleted(name)
         self.on_wake(name)
