@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager, ExitStack, suppress
 from typing import TYPE_CHECKING, Any
 
 from unisono._base.errors import ConnectionLost, UsageError
-from unisono._os import native
+from unisono._os import forks, native
 from unisono.replicated._client.sync.dial import Dial, Dialer
 from unisono.replicated._client.sync.session import Session
 
