@@ -8,15 +8,15 @@ from tests.client.remote import test_gateway as gateway
 from tests.mutants.mutant import Mutant
 from tests.replicated.core import test_requests as requests
 from unisono.replicated._server.lease_expiry import LeaseExpiry
-from unisono.replicated._state.requests import Requests
+from unisono.replicated._state.catalog import Catalog
 
 CASES = [
     (
         Mutant(
             "old-connection-writes",
             "Resuming fences nothing.",
-            Requests,
-            "execute",
+            Catalog,
+            "run_request",
             "(session.attempt,",
             "(request.attempt,",
         ),
@@ -26,7 +26,7 @@ CASES = [
         Mutant(
             "one-fence",
             "Inner locks fence nothing.",
-            Requests,
+            Catalog,
             "_check_fences",
             "in tokens",
             "in tokens[:1]",
@@ -37,7 +37,7 @@ CASES = [
         Mutant(
             "expiry-ignores-renewal",
             "An expiry overrides a later renewal.",
-            Requests,
+            Catalog,
             "_expire",
             "== renewed_at",
             ">= renewed_at",
@@ -48,7 +48,7 @@ CASES = [
         Mutant(
             "expiry-ignores-view",
             "An expiry from before an outage counts.",
-            Requests,
+            Catalog,
             "_expire",
             "view_index ==",
             "view_index <=",

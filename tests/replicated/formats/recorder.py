@@ -39,14 +39,13 @@ from unisono.replicated._log.protocol.snapshot import SnapshotHeader
 from unisono.replicated._log.protocol.transfer import Trailer
 from unisono.replicated._log.storage import database, records
 from unisono.replicated._log.storage.maintenance import read_log
+from unisono.replicated._state import catalog as catalog_module
 from unisono.replicated._state import (
-    catalog_snapshot,
     operations,
     outcomes,
-    requests,
 )
 from unisono.replicated._state.builtin_types import BUILTIN_TYPES, list_commands
-from unisono.replicated._state.catalog import Catalog
+from unisono.replicated._state.catalog import FORMAT, Catalog, CatalogHeader
 from unisono.replicated._state.key_encoding import encode_key
 from unisono.replicated._state.leases import LeaseRecord
 from unisono.replicated._state.lock_table import Row
@@ -71,14 +70,13 @@ def describe_layouts() -> list[str]:
     versions = (
         f"replication protocol {messages.PROTOCOL_VERSION}, client protocol {wire.VERSION}, "
         f"control protocol {control.LEVELS}, storage format {records.FORMAT_VERSION}, "
-        f"snapshot layout {catalog_snapshot.FORMAT}"
+        f"snapshot layout {FORMAT}"
     )
     layouts = describe(
         *(messages.Message, Trailer),
         *(wire.FromClient, wire.FromMember, StoreStatus),
-        *(operations.Tick, operations.LeaseOperation, operations.SetQuota),
-        *(operations.Delete,),
-        *(operations.Request, LeaseRecord, catalog_snapshot.Header, ObjectRecord, Row),
+        operations.Operation,
+        *(LeaseRecord, CatalogHeader, ObjectRecord, Row),
         *(
             records.Manifest,
             SnapshotHeader,
@@ -116,7 +114,7 @@ def without_error_texts() -> Iterator[None]:
 
     with (
         patch.object(outcomes, "encode_error", encode_type),
-        patch.object(requests, "encode_error", encode_type),
+        patch.object(catalog_module, "encode_error", encode_type),
     ):
         yield
 

@@ -38,7 +38,7 @@ class Audit:
         """Follow what the replicated state decides about clients."""
         self._session, self._loop = session, asyncio.get_running_loop()
         session.catalog.leases.on_denied = self._on_denied
-        session.catalog.requests.on_abandoned = self._on_abandoned
+        session.catalog.on_abandoned = self._on_abandoned
         session.on_ended.append(self._end_window)
 
     def record(self, who: object, action: str) -> None:

@@ -36,7 +36,7 @@ class HandOver:
         self._heard_at = 0.0
         self._held: list[tuple[Connect, CommitCallback]] = []
         self._timer: asyncio.TimerHandle | None = None
-        session.catalog.requests.on_inherit = self._on_inherit
+        session.catalog.on_inherit = self._on_inherit
         session.on_synced.append(self._announce)
         session.on_ended.append(self._release)
 

@@ -41,7 +41,7 @@ class Submitter:
         self.stopwatch = Stopwatch()
         self.connection_demand, self.identity_demand = Demand(), Demand()
         self._session = session
-        self._requests = session.catalog.requests
+        self._catalog = session.catalog
         self._loop = asyncio.get_running_loop()
         self._executions: dict[_Key, Execution] = {}
         self._renewals: list[tuple[int, CommitCallback]] = []
@@ -71,10 +71,10 @@ class Submitter:
         execution = self._executions.get((request.lease, request.attempt, request.number))
         if execution is None:
             self.note_demand()
-            self._requests.execute(entry, request)
+            self._catalog.run_request(entry, request)
             return
         started_at = self.stopwatch.start()
-        execution.outcome = self._requests.execute(entry, request)
+        execution.outcome = self._catalog.run_request(entry, request)
         execution.was_seen, execution.cpu_seconds = True, self.stopwatch.stop(started_at)
 
     def note_demand(self) -> None:

@@ -1,39 +1,87 @@
-"""The catalog: the state machine that holds all objects of a log."""
+"""The catalog: the state machine that holds a cluster's objects, leases and locks.
 
-from collections.abc import Callable, Iterator
+Every member executes the same committed entries here, so nothing may depend on a clock or on the
+member. A client's write arrives as a `Request`, and takes these steps:
+
+1. Its session accepts it only once, in order, and from the client's latest connection.
+2. Its fencing tokens must be those of current grants.
+3. Its commands run on an object, on the lock table or on the lease table.
+4. The quota and the leases' holdings are brought up to date.
+5. The session keeps the outcome until the client has acknowledged it.
+
+The other operations come from the members, which watch the time: they renew and expire leases, and
+advance the clocks of objects.
+"""
+
+from collections.abc import Callable, Hashable, Iterator, Sequence
+from functools import partial
 from itertools import chain
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from msgspec import DecodeError, msgpack
+from msgspec import DecodeError, Struct, msgpack
 
-from unisono._base.errors import UsageError, WireError
-from unisono.replicated._limits import (
-    ADDED_BYTES_PER_TURN,
-    FREED_BYTES_PER_TURN,
-    PLAIN_DEPTH_MAX,
+from unisono._base.errors import (
+    LeaseLost,
+    QuotaExceeded,
+    StorageError,
+    UnisonoError,
+    UsageError,
+    WireError,
 )
+from unisono._base.levels import Levels, describe_mismatch
+from unisono._base.permissions import WRITES_NOTHING
+from unisono.replicated import _limits as limits
+from unisono.replicated._levels import NO_LEVEL
 from unisono.replicated._log.protocol.log import Entry, ViewRecord
-from unisono.replicated._state.catalog_snapshot import (
-    FORMAT,
-    HEADER_TAG,
-    LEASE_TAG,
-    LOCKS_TAG,
-    CatalogReceiver,
-    Header,
+from unisono.replicated._state.builtin_types import list_commands
+from unisono.replicated._state.command_batch import Run, split_run
+from unisono.replicated._state.command_machine import decode_runs
+from unisono.replicated._state.keys.clock import Clocked
+from unisono.replicated._state.leases import (
+    LOCK_TABLE,
+    LeaseRecord,
+    LeaseTable,
+    Outcome,
+    check_seconds,
+    decode_lease,
+)
+from unisono.replicated._state.lock_table import LockTable, Row, decode_rows
+from unisono.replicated._state.object_table import (
+    CatalogObject,
+    ObjectLoader,
+    ObjectRow,
+    ObjectTable,
 )
 from unisono.replicated._state.operations import (
+    Connect,
     Delete,
+    EndDelay,
     Evict,
     Expire,
-    LeaseOperation,
+    Inherit,
+    Renewal,
     Request,
     SetQuota,
     Tick,
     decode_entry,
 )
+from unisono.replicated._state.outcomes import Failure, encode_error, encode_results
 from unisono.replicated._state.plain_values import copy_plain
-from unisono.replicated._state.requests import Requests
-from unisono.replicated._state.tables import Tables
+from unisono.replicated._state.replicated_object import QUOTA_MESSAGE, CommandContext
+
+FORMAT: Final = 2
+
+# The first byte of the snapshot records that are not an object's.
+_HEADER_TAG: Final = b"H"
+_LOCKS_TAG: Final = b"L"
+_LEASE_TAG: Final = b"E"
+
+_HISTORY_SHARE: Final = 8
+"""The watch histories get this fraction of the quota, in addition to it."""
+_HISTORIES_DROPPED_MAX: Final = 8
+"""The number of idle watch histories that one change may discard."""
+_OBJECT_COST: Final = 16
+"""The number of holdings that take as long to remove as an object takes to unpack and visit."""
 
 
 class ObjectInfo(NamedTuple):
@@ -61,17 +109,50 @@ class ObjectPage(NamedTuple):
     following: bytes | None
 
 
-class Catalog(Tables):
+class Catalog:
     """All objects, leases and locks of one log."""
 
     def __init__(self) -> None:
-        super().__init__()
-        self.requests = Requests(self)
-        self.on_restored: Callable[[], object] = lambda: None
-        self.execute_request: Callable[[Entry, Request], object] = self.requests.execute
-        """A member wraps this in order to learn the outcomes and the costs of its own requests."""
+        self.leases = LeaseTable()
+        self.locks = LockTable(self.leases, self.wake)
+        self.objects = ObjectTable(self.leases)
+        self.participants: tuple[bytes, ...] = ()
+        """The client IDs of the members that take part in the current view."""
+        self.level = NO_LEVEL
+        """The format level of the current view."""
+        self.view_index = 0
+        self.used_bytes = 0
+        """The approximate memory of all objects, which is the same on every member."""
+        self.quota_bytes = limits.QUOTA_BYTES
+        """The limit for `used_bytes`."""
+        self.floor = 0
+        """A number above every revision and ID that a deleted object has used.
 
-    # -- execution ---------------------------------------------------------------------------------
+        New objects start from it, so nothing has to be kept about the names of deleted ones.
+        """
+        self.malformed_operations = 0
+        self.execute_request: Callable[[Entry, Request], object] = self.run_request
+        """A member wraps this in order to learn the outcomes and the costs of its own requests."""
+        self.on_wake: Callable[[Hashable], object] = lambda topic: None
+        self.on_deleted: Callable[[bytes], object] = lambda name: None
+        self.on_dict_changed: Callable[[CatalogObject], object] = lambda target: None
+        self.on_restored: Callable[[], object] = lambda: None
+        self.on_abandoned: Callable[[LeaseRecord, bool], object] = lambda session, has_exited: None
+        """Called before the members end a session that its client has not closed."""
+        self.on_inherit: Callable[[bytes], object] = bool
+        self._empty: dict[str, CatalogObject] = {}
+        """An empty object of each type, for reads of names that do not exist."""
+
+    @property
+    def token_base(self) -> int:
+        """The offset from log indexes to fencing tokens, revisions and lease IDs."""
+        return self.leases.token_base
+
+    def wake(self, topic: Hashable) -> None:
+        """Wake the queries that wait for `topic`."""
+        self.on_wake(topic)
+
+    # -- entries of the log ------------------------------------------------------------------------
 
     def apply(self, entry: Entry) -> bool:
         """Execute an operation. One that is malformed is counted and ignored.
@@ -85,27 +166,41 @@ class Catalog(Tables):
                 self.execute_request(entry, operation)
                 if operation.kind == "leases":  # it may have removed thousands of holdings
                     return True
-            elif self._dispatch(entry, operation):
-                return True
+            else:
+                self._maintain(entry, operation)
+                if isinstance(operation, Tick | Expire | Evict):  # or thousands of timers
+                    return True
         except (DecodeError, UnicodeDecodeError, WireError):
             self.malformed_operations += 1
-        return not -FREED_BYTES_PER_TURN <= self.used_bytes - used_bytes <= ADDED_BYTES_PER_TURN
+        growth = self.used_bytes - used_bytes
+        return not -limits.FREED_BYTES_PER_TURN <= growth <= limits.ADDED_BYTES_PER_TURN
 
-    def _dispatch(self, entry: Entry, operation: object) -> bool:
-        """Return True for a tiny operation that may have touched thousands of timers or tickets."""
-        if isinstance(operation, LeaseOperation):
-            self.requests.maintain(entry, operation)
-        elif isinstance(operation, Tick):
-            self.tick(entry, operation)
-        elif isinstance(operation, SetQuota):
-            self.quota_bytes = operation.bytes_max
-        elif isinstance(operation, Delete):
-            self.delete_object(operation.name)
-        return isinstance(operation, Tick | Expire | Evict)
-
-    def merge(self, records: Iterator[bytes]) -> None:
-        """Never called, because the log of a catalog needs a majority."""
-        raise NotImplementedError
+    def _maintain(self, entry: Entry, operation: object) -> None:
+        """Execute an operation that a member has composed."""
+        match operation:
+            case Connect():
+                self._connect(entry, operation)
+            case Renewal(numbers):
+                for lease in filter(None, map(self.leases.find, numbers)):
+                    self.leases.renew(lease)
+            case Expire():
+                self._expire(operation)
+            case Evict(number):
+                if session := self.leases.find(number):
+                    self.on_abandoned(session, True)
+                    self.leases.end(session)
+                self._sweep()
+            case EndDelay(began_at, seconds):
+                self.locks.end_delay(began_at, seconds)
+            case Inherit(cluster, seconds, token):
+                self.locks.inherit(cluster, seconds, token)
+                self.on_inherit(entry.client)
+            case Tick():
+                self._tick(entry, operation)
+            case SetQuota(bytes_max):
+                self.quota_bytes = bytes_max
+            case Delete(name):
+                self._delete_object(name)
 
     def start_view(self, index: int, view: ViewRecord) -> None:
         """Execute a view record."""
@@ -117,54 +212,291 @@ class Catalog(Tables):
         for name in self.objects.running if token_base != self.token_base else ():
             self.objects.follow_token_base(self.objects[name])
         if view.is_forced:
-            self.requests.end_sessions()
+            self._end_sessions()
         self._notify_all()
+
+    def merge(self, records: Iterator[bytes]) -> None:
+        """Never called, because the log of a catalog needs a majority."""
+        raise NotImplementedError
 
     def _notify_all(self) -> None:
         self.leases.observer.on_reset()
         self.on_wake(None)
 
-    # -- snapshots ---------------------------------------------------------------------------------
+    # -- clients' requests -------------------------------------------------------------------------
 
-    def snapshot(self) -> Iterator[bytes]:
-        """Return the state as of this call. The records are encoded as they are consumed."""
-        header = Header(
-            FORMAT,
+    def run_request(self, entry: Entry, request: Request) -> Outcome | None:
+        """Execute a request if it is the next one of its session's latest connection."""
+        # A request that the client has sent again would otherwise take effect twice, and one that
+        # an earlier connection delivers late would take effect after the client had given it up.
+        session = self.leases.live.get(request.lease)
+        expected = session and session.client and (session.attempt, session.number + 1)
+        if session is None or (request.attempt, request.number) != expected:
+            return None
+        session.number = request.number
+        self.leases.renew(session)
+        outcome = self._decide(entry, session, request)
+        if not session.has_ended:
+            self.leases.remember(session, request.received, outcome)
+        return outcome
+
+    def _decide(self, entry: Entry, session: LeaseRecord, request: Request) -> Outcome:
+        if request.refusal:
+            return False, request.refusal
+        try:
+            if request.fences:
+                self._check_fences(request.fences)
+            return True, encode_results(self._run(entry, session, request) if request.runs else [])
+        except WireError:  # its text may depend on the version of a library
+            self.malformed_operations += 1
+            return False, encode_error(UsageError("the commands are malformed"))
+        except UnisonoError as error:
+            return False, encode_error(error)
+
+    def _check_fences(self, tokens: Sequence[int]) -> None:
+        """Keep a holder that has lost its lock from overwriting the work of the next one."""
+        for token in tokens:
+            if not self.locks.is_current(token):
+                text = f"the lock with fencing token {token} is no longer held"
+                hint = "start a task that should outlive its lock inside `cluster.unfenced()`"
+                raise LeaseLost(f"the write was rejected: {text} ({hint})")
+
+    def _run(self, entry: Entry, session: LeaseRecord, request: Request) -> list[Any]:
+        if not (runs := decode_runs(request.runs)):
+            raise WireError("malformed batch")
+        if request.kind == "locks":
+            return _run_each(partial(self.locks.execute, session, request.name), runs)
+        if request.kind == "leases":
+            results = _run_each(partial(self._run_lease_command, session), runs)
+            self._sweep()
+            return results
+        if request.kind == "objects":
+            return _run_each(partial(self._run_object_command, request.name), runs)
+        return self._run_on_object(entry, session, request, runs)
+
+    def _run_object_command(self, name: bytes, command: str, arguments: Sequence[Any]) -> bool:
+        if command != "delete" or arguments:
+            raise UsageError(f"malformed object command {command[:40]!a}")
+        return self._delete_object(name)
+
+    def _run_lease_command(
+        self, session: LeaseRecord, command: str, arguments: Sequence[Any]
+    ) -> float | None:
+        table = self.leases
+        match [command, *arguments]:
+            case ["grant", seconds]:
+                return self._grant(session, seconds)
+            case ["renew", int(number)]:
+                if lease := self._find_own(session, number):
+                    table.renew(lease)
+                return lease.seconds if lease else 0
+            case ["revoke", int(number)]:
+                if lease := self._find_own(session, number):
+                    table.end(lease)
+                return lease is not None
+            case ["close"]:
+                table.end_session(session.id)
+                return None
+            case _:
+                raise UsageError(f"malformed lease command {command[:40]!a}")
+
+    def _grant(self, session: LeaseRecord, seconds: object) -> int:
+        table = self.leases
+        if session.scope == WRITES_NOTHING:
+            raise table.deny(session, "may not create a lease: it has no write permission")
+        if len(table.live) - len(table.sessions) >= limits.GRANTED_LEASES_MAX:
+            raise QuotaExceeded(f"too many leases (maximum {limits.GRANTED_LEASES_MAX})")
+        lease = table.grant(check_seconds(seconds, is_session=False))
+        lease.identity, lease.scope = session.identity, session.scope
+        return lease.id
+
+    def _find_own(self, session: LeaseRecord, number: int) -> LeaseRecord | None:
+        lease = self.leases.find(number)
+        if lease is not None and lease.client and lease is not session:
+            problem = f"may not use lease {number}, which is the session of another client"
+            raise self.leases.deny(session, problem)
+        self.leases.check_use(session.id, number)
+        return lease
+
+    # -- objects -----------------------------------------------------------------------------------
+
+    def _run_on_object(
+        self, entry: Entry, session: LeaseRecord, request: Request, runs: list[Run]
+    ) -> list[Any]:
+        """Run commands on an object, which comes to exist only if they change it."""
+        target = self._find_object(request.kind, request.name)
+        is_new = target is None
+        target = target or self._create_object(request.kind, request.name)
+        context = CommandContext(
+            entry.index,
             self.token_base,
-            self.participants,
-            self.quota_bytes,
-            self.level,
-            self.view_index,
-            self.leases.last_id,
-            self.floor,
-            self.objects.history_growth,
+            lease=session.id,
+            creation_bytes=target.measure() if is_new else 0,
         )
-        return chain(
-            [HEADER_TAG + msgpack.encode(header)],
-            self.objects.snapshot(),
-            (LEASE_TAG + record for record in self.leases.snapshot()),
-            (LOCKS_TAG + record for record in self.locks.snapshot()),
+        room = self.quota_bytes - self.used_bytes
+        empty = [*target.machine.snapshot()] if is_new else []
+        results = target.machine.run_commands(context, runs, self.level, room)
+        if is_new:
+            if [*target.machine.snapshot()] == empty:
+                return results
+            if room <= 0:
+                raise QuotaExceeded(QUOTA_MESSAGE)
+            self.objects[request.name] = target
+        self._settle(target)
+        return results
+
+    def _find_object(self, kind: str, name: bytes) -> CatalogObject | None:
+        """Return an object, if it exists. Raises UsageError if it has another type."""
+        target = self.objects.get(name)
+        if target is not None and target.row.kind != kind:
+            problem = f"this name is used for a {target.row.kind}, not a {kind}"
+            raise UsageError(f"{problem}: choose another name")
+        return target
+
+    def _create_object(self, kind: str, name: bytes) -> CatalogObject:
+        """Return an empty object that is not in the catalog yet. Raises UsageError."""
+        if not list_commands(kind, self.level):
+            raise UsageError(f"there is no built-in type {kind!a} at format level {self.level}")
+        if name == LOCK_TABLE:
+            raise UsageError("the name of an object must not be empty")
+        target = CatalogObject(ObjectRow(name, kind), self.leases)
+        target.machine.run_hook(0, 0, lambda new: new._start_after(self.floor))
+        return target
+
+    def _tick(self, entry: Entry, tick: Tick) -> None:
+        """Advance the clock of an object, if it has one."""
+        target = self.objects.get(tick.name)
+        if target is not None and issubclass(target.machine.cls, Clocked):
+            target.machine.tick(tick, entry.client, entry.index, self.token_base)
+            self._settle(target)
+
+    def _settle(self, target: CatalogObject) -> None:
+        """Update the quota, the leases and the waiting queries after an object has changed."""
+        size, name, machine = target.measure(), target.row.name, target.machine
+        self.used_bytes += size - target.row.charged_bytes
+        target.row.charged_bytes = size
+        if marked := machine.leases.marked:
+            for lease in marked:
+                if not machine.object._has_lease(lease):
+                    self.leases.detach(lease, name)
+                elif lease in self.leases.live:
+                    self.leases.attach(lease, name)
+            marked.clear()
+        history_bytes = 0
+        if issubclass(machine.cls, Clocked):
+            self.on_dict_changed(target)
+            history_bytes = machine.object.__dict__.get("_history_bytes", 0)
+        self.objects.on_changed(target, history_bytes)
+        self.on_wake(name)
+        if history_bytes and self.objects.history_bytes > limits.WATCH_HISTORIES_BYTES_MIN:
+            self._reclaim_histories(name)
+
+    def _reclaim_histories(self, written: bytes) -> None:
+        """Keep the watch histories within their budget, at the expense of the idlest ones."""
+        budget = max(limits.WATCH_HISTORIES_BYTES_MIN, self.quota_bytes // _HISTORY_SHARE)
+        for _ in range(_HISTORIES_DROPPED_MAX):
+            if self.objects.history_bytes <= budget:
+                return
+            self._drop_history(self.objects.find_oldest_history())
+        if self.objects.history_bytes > 2 * budget:  # the idle ones are too small to keep up
+            self._drop_history(written)
+
+    def _drop_history(self, name: bytes) -> None:
+        target = self.objects[name]
+        target.machine.run_hook(0, 0, lambda state: state._forget_history(state._revision))
+        self._settle(target)
+
+    def _delete_object(self, name: bytes) -> bool:
+        """Remove an object of any type. Return False if there is none."""
+        target = self.objects.pop(name, None)
+        if target is None:
+            return False
+        self.used_bytes -= target.row.charged_bytes
+        for lease in target.machine.object._list_leases():
+            self.leases.detach(lease, name)
+        self.floor = max(self.floor, target.machine.object._find_last_number()) + 1
+        self.on_deleted(name)
+        self.on_wake(name)
+        return True
+
+    # -- sessions and leases -----------------------------------------------------------------------
+
+    def _connect(self, entry: Entry, operation: Connect) -> None:
+        """Open a session, or move it to a connection that is later than its current one."""
+        table = self.leases
+        row = table.sessions.get(operation.client)
+        if not operation.lease and operation.client:
+            row = table.open_session(operation.client, operation.seconds, operation.identity)
+        elif row is not None and (row.id != operation.lease or row.attempt >= operation.attempt):
+            return
+        if row is not None:
+            row.attempt, row.gateway, row.origin = operation.attempt, entry.client, operation.origin
+            row.process = entry.sender[0], operation.pid
+            row.level_max, row.release = operation.level_max, operation.release
+            row.host, row.scope = operation.host, operation.scope
+            table.rename(row, operation.identity)
+            table.renew(row)
+
+    def _expire(self, operation: Expire) -> None:
+        """End the leases that have been silent, unless the member's knowledge is out of date.
+
+        After a later renewal the holder counts on a new period, and before a later view it may
+        have been unable to renew. Ending the lease could then give its lock two holders.
+        """
+        if operation.view_index == self.view_index:
+            for number, renewed_at in operation.leases:
+                if (lease := self.leases.find(number)) and lease.renewed_at == renewed_at:
+                    if lease.client:
+                        self.on_abandoned(lease, False)
+                    self.leases.end(lease)
+        self._sweep()
+
+    def _end_sessions(self) -> None:
+        """Handle a view that may have lost entries, and with them writes and renewals."""
+        for lease in [*self.leases.live.values()]:
+            if lease.client:
+                self.leases.end(lease)
+            else:
+                self.leases.renew(lease)
+        self._sweep()
+
+    def _sweep(self) -> None:
+        """Remove one step's worth of the holdings of ended leases, which take turns."""
+        ending, allowance = self.leases.ending, limits.HOLDINGS_PER_STEP_MAX
+        while ending and allowance > 0:
+            _, lease = ending.popitem(last=False)
+            while lease.holdings and allowance > 0:
+                allowance -= _OBJECT_COST + self._release(lease, allowance)
+            if lease.holdings:
+                ending[lease.id] = lease
+
+    def _release(self, lease: LeaseRecord, count_max: int) -> int:
+        """Remove holdings from one object, starting with the locks, and return their number."""
+        if LOCK_TABLE in lease.holdings:
+            count = self.locks.end_lease(lease.id, count_max)
+            if not self.locks.has_lease(lease.id):
+                del lease.holdings[LOCK_TABLE]
+            return count
+        target = self.objects[name := next(reversed(lease.holdings))]
+        counts: list[int] = []
+        target.machine.run_hook(
+            self.leases.index,
+            self.token_base,
+            lambda state: counts.append(state._end_lease(lease.id, count_max)),
         )
+        if not target.machine.object._has_lease(lease.id):
+            del lease.holdings[name]
+        self._settle(target)
+        return counts[0]
 
-    def begin_restore(self) -> CatalogReceiver:
-        """Return a receiver for a snapshot."""
-        return CatalogReceiver(self._restore, self.leases)
+    # -- reads -------------------------------------------------------------------------------------
 
-    def _restore(self, snapshot: CatalogReceiver) -> None:
-        if (header := snapshot.header) is None:
-            raise WireError("the snapshot has no header")
-        self.leases.token_base = header.token_base
-        self.participants, self.quota_bytes = header.participants, header.quota_bytes
-        self.level, self.view_index = header.level, header.view_index
-        self.leases.load(header.last_lease, snapshot.leases)
-        self.locks.load(snapshot.locks)
-        self.floor, self.used_bytes = header.floor, snapshot.used_bytes
-        self.objects = snapshot.objects
-        self.objects.history_growth = header.history_growth
-        self.on_restored()
-        self._notify_all()
-
-    # -- inspection --------------------------------------------------------------------------------
+    def read_builtin(self, kind: str, name: bytes) -> Any:
+        """Return the state of an object, or an empty one. Raises UsageError."""
+        target = self._find_object(kind, name) or self._empty.get(kind)
+        if target is None:
+            target = self._empty[kind] = self._create_object(kind, name)
+        return target.machine.object
 
     def describe(self) -> list[ObjectInfo]:
         """Return a summary of each object, sorted by name. A running member lists them in pages."""
@@ -188,4 +520,112 @@ class Catalog(Tables):
             raise UsageError(f"there is no object named {name!r}")
         contents = target.machine.object._export()
         is_lazy = isinstance(contents, Iterator)
-        return copy_plain([*contents] if is_lazy else contents, PLAIN_DEPTH_MAX + 1)
+        return copy_plain([*contents] if is_lazy else contents, limits.PLAIN_DEPTH_MAX + 1)
+
+    # -- snapshots ---------------------------------------------------------------------------------
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Return the state as of this call. The records are encoded as they are consumed."""
+        header = CatalogHeader(
+            FORMAT,
+            self.token_base,
+            self.participants,
+            self.quota_bytes,
+            self.level,
+            self.view_index,
+            self.leases.last_id,
+            self.floor,
+            self.objects.history_growth,
+        )
+        return chain(
+            [_HEADER_TAG + msgpack.encode(header)],
+            self.objects.snapshot(),
+            (_LEASE_TAG + record for record in self.leases.snapshot()),
+            (_LOCKS_TAG + record for record in self.locks.snapshot()),
+        )
+
+    def begin_restore(self) -> "CatalogReceiver":
+        """Return a receiver for a snapshot."""
+        return CatalogReceiver(self)
+
+    def _restore(self, snapshot: "CatalogReceiver") -> None:
+        if (header := snapshot.header) is None:
+            raise WireError("the snapshot has no header")
+        self.leases.token_base = header.token_base
+        self.participants, self.quota_bytes = header.participants, header.quota_bytes
+        self.level, self.view_index = header.level, header.view_index
+        self.leases.load(header.last_lease, snapshot.leases)
+        self.locks.load(snapshot.locks)
+        self.floor, self.used_bytes = header.floor, snapshot.objects.charged_bytes
+        self.objects = snapshot.objects.finish()
+        self.objects.history_growth = header.history_growth
+        self.on_restored()
+        self._notify_all()
+
+
+class _Format(Struct, frozen=True, array_like=True):
+    format: int
+
+
+class CatalogHeader(_Format, frozen=True):
+    """The first record of a snapshot."""
+
+    token_base: int
+    participants: tuple[bytes, ...]
+    quota_bytes: int
+    level: int
+    view_index: int
+    last_lease: int
+    floor: int
+    history_growth: int
+
+
+class CatalogReceiver:
+    """Collects a snapshot beside the catalog, which keeps its state until `finish`."""
+
+    def __init__(self, catalog: Catalog) -> None:
+        self._catalog = catalog
+        self.header: CatalogHeader | None = None
+        self.objects = ObjectLoader(catalog.leases)
+        self.leases: list[LeaseRecord] = []
+        self.locks: list[Row] = []
+
+    def add(self, record: bytes) -> None:
+        """Add the next record. Raises WireError if it is malformed."""
+        tag = record[:1]
+        try:
+            if tag == _HEADER_TAG:
+                _check_format(msgpack.decode(record[1:], type=_Format).format)
+                self.header = msgpack.decode(record[1:], type=CatalogHeader)
+            elif tag == _LEASE_TAG:
+                self.leases.append(decode_lease(record[1:]))
+            elif tag == _LOCKS_TAG:
+                self.locks += decode_rows(record[1:])
+            else:
+                self.objects.add(record)
+        except (DecodeError, UnicodeDecodeError) as error:
+            raise WireError(f"malformed snapshot record: {error}") from error
+
+    def finish(self) -> None:
+        """Replace the state of the catalog."""
+        self._catalog._restore(self)
+
+
+def _check_format(found: int) -> None:
+    if found != FORMAT:
+        theirs, ours = Levels(found, found), Levels(FORMAT, FORMAT)
+        remedy = "Use the release that wrote it"
+        raise StorageError(
+            describe_mismatch("layout", "the snapshot", theirs=theirs, ours=ours, remedy=remedy)
+        )
+
+
+def _run_each(execute: Callable[[str, Sequence[Any]], Any], runs: list[Run]) -> list[Any]:
+    results = []
+    for command, width, flat in runs:
+        for arguments in split_run(width, flat):
+            try:
+                results.append(execute(command, arguments))
+            except UnisonoError as error:
+                results.append(Failure(error))
+    return results

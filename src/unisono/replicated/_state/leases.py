@@ -16,7 +16,7 @@ from typing import Final, TypeAlias
 
 from msgspec import Struct, msgpack
 
-from unisono._base.errors import LeaseLost, PermissionDenied
+from unisono._base.errors import LeaseLost, PermissionDenied, UsageError
 from unisono._base.limits import KIB
 from unisono._base.permissions import WRITES_ALL, WRITES_NOTHING
 from unisono.replicated import _limits as limits
@@ -37,6 +37,14 @@ Outcome: TypeAlias = tuple[bool, bytes]
 def derive_verifier(secret: bytes) -> bytes:
     """Return what is stored of a session's secret. It is also the session's client ID."""
     return blake2b(secret, digest_size=CLIENT_ID_BYTES, person=b"unisono client").digest()
+
+
+def check_seconds(seconds: object, *, is_session: bool) -> float:
+    """Return the length of a lease. Raises UsageError if it is out of range."""
+    limit = limits.REMOTE_LEASE_SECONDS_MAX if is_session else limits.TTL_SECONDS_MAX
+    if not (isinstance(seconds, int | float) and 0 < seconds <= limit):
+        raise UsageError(f"a lease must last more than 0 and at most {limit:.0f} seconds")
+    return float(seconds)
 
 
 class LeaseRecord(Struct, array_like=True, gc=False):

@@ -14,18 +14,19 @@ from weakref import ref
 
 from msgspec import Struct, msgpack
 
+from unisono._base.errors import WireError
 from unisono._base.limits import KIB
 from unisono.replicated import _limits as limits
 from unisono.replicated._log.protocol.snapshot import LastInChunk
 from unisono.replicated._state.builtin_types import BUILTIN_TYPES
-from unisono.replicated._state.command_machine import CommandMachine
+from unisono.replicated._state.command_machine import CommandMachine, Loader
 from unisono.replicated._state.keys.history import Revisioned
 from unisono.replicated._state.keys.sorted_list import SortedList
 from unisono.replicated._state.leases import LeaseTable, ObjectLeases
 
 # The first byte of an object's snapshot records.
-OBJECT_TAG: Final = b"O"
-IMAGE_TAG: Final = b"I"
+_OBJECT_TAG: Final = b"O"
+_IMAGE_TAG: Final = b"I"
 
 PACKED_OBJECTS_PER_CHUNK: Final = 256
 _RUNNING_COST: Final = 16
@@ -81,7 +82,7 @@ class CatalogObject:
         return size <= limits.PACKED_BYTES_MAX and not self.has_timers
 
 
-decode_object: Final = msgpack.Decoder(ObjectRecord).decode
+_decode_object: Final = msgpack.Decoder(ObjectRecord).decode
 _decode_packed: Final = msgpack.Decoder(list[bytes]).decode
 
 
@@ -148,7 +149,7 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
         """Return the row of an object, without unpacking it."""
         if (target := self.running.get(name)) is not None:
             return target.row
-        return decode_object(_decode_packed(self._packed[name])[0][1:]).row
+        return _decode_object(_decode_packed(self._packed[name])[0][1:]).row
 
     # -- indexes -----------------------------------------------------------------------------------
 
@@ -199,7 +200,7 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
 
     def _unpack(self, name: bytes) -> CatalogObject:
         first, *image = _decode_packed(self._packed[name])
-        target = CatalogObject(decode_object(first[1:]).row, self._leases)
+        target = CatalogObject(_decode_object(first[1:]).row, self._leases)
         loader = target.machine.load()
         for each in image:
             loader.add(each[1:])
@@ -239,6 +240,54 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
             return self._packed.get(name, ())
         records = snapshot_object(target)
         return tuple(records) if target.is_packable else records
+
+
+class ObjectLoader:
+    """Builds a table from the records of `ObjectTable.snapshot`, without unpacking any object."""
+
+    def __init__(self, leases: LeaseTable) -> None:
+        self.charged_bytes = 0
+        """What the objects count against the quota."""
+        self._leases = leases
+        self._table = ObjectTable(leases)
+        self._row: ObjectRow | None = None
+        self._packed: list[bytes] = []
+        self._loader: Loader | None = None
+
+    def add(self, record: bytes) -> None:
+        """Add the next record. Raises WireError or DecodeError if it is malformed."""
+        tag = record[:1]
+        if tag == _OBJECT_TAG:
+            self._begin_object(record)
+        elif tag == _IMAGE_TAG and self._packed:
+            self._packed.append(record)
+        elif tag == _IMAGE_TAG and self._loader is not None:
+            self._loader.add(record[1:])
+        else:
+            raise WireError(f"unexpected snapshot record of type {tag!r}")
+
+    def _begin_object(self, record: bytes) -> None:
+        self._end_object()
+        head = _decode_object(record[1:])
+        self._row = row = head.row
+        if row.kind not in BUILTIN_TYPES:
+            raise WireError(f"the snapshot has an object of the unknown type {row.kind!a}")
+        self.charged_bytes += row.charged_bytes
+        if head.is_packable:
+            self._packed = [record]
+        else:
+            target = self._table[row.name] = CatalogObject(row, self._leases)
+            self._loader = target.machine.load()
+
+    def _end_object(self) -> None:
+        if self._row is not None and self._packed:
+            self._table.add_packed(self._row, self._packed)
+        self._row, self._packed, self._loader = None, [], None
+
+    def finish(self) -> ObjectTable:
+        """Return the table."""
+        self._end_object()
+        return self._table
 
 
 class _Image:
@@ -286,5 +335,5 @@ def _pack(records: list[bytes]) -> bytes:
 
 def snapshot_object(target: CatalogObject) -> Iterator[bytes]:
     """Return the records of an object as of this call."""
-    head = OBJECT_TAG + msgpack.encode(ObjectRecord(target.row, target.is_packable))
-    return chain([head], (IMAGE_TAG + record for record in target.machine.snapshot()))
+    head = _OBJECT_TAG + msgpack.encode(ObjectRecord(target.row, target.is_packable))
+    return chain([head], (_IMAGE_TAG + record for record in target.machine.snapshot()))

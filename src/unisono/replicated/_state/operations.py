@@ -100,7 +100,9 @@ class Delete(_Record, frozen=True, tag=52):
     name: bytes
 
 
-LeaseOperation: TypeAlias = Connect | Renewal | Expire | Evict | EndDelay | Inherit
+Operation: TypeAlias = (
+    Request | Connect | Renewal | Expire | Evict | EndDelay | Inherit | Tick | SetQuota | Delete
+)
 
 encode_operation: Final = msgpack.Encoder().encode
-decode_entry: Final = msgpack.Decoder(Request | Tick | LeaseOperation | SetQuota | Delete).decode
+decode_entry: Final = msgpack.Decoder(Operation).decode

@@ -20,11 +20,10 @@ from unisono.replicated._server.gateway.host import Peer
 from unisono.replicated._server.gateway.write_permissions import DATA_KINDS, authorize
 from unisono.replicated._server.submitter import Execution
 from unisono.replicated._state.decoding_cost import check_client_batch
-from unisono.replicated._state.leases import LeaseRecord, Outcome, derive_verifier
+from unisono.replicated._state.leases import LeaseRecord, Outcome, check_seconds, derive_verifier
 from unisono.replicated._state.operations import Connect, Request
 from unisono.replicated._state.outcomes import RESULT_LOST, encode_error, encode_value
 from unisono.replicated._state.plain_values import encode
-from unisono.replicated._state.requests import check_seconds
 
 _NOT_EXECUTED: Final = encode_error(Unavailable("the session ended before the write was executed"))
 _IN_DOUBT: Final = encode_error(CommitUnknown("the session ended while the write was in flight"))

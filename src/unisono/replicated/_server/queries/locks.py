@@ -8,9 +8,9 @@ from typing import Any
 from unisono._base.errors import UsageError
 from unisono.replicated import _limits as limits
 from unisono.replicated._server.queries import Need, Query, answers
+from unisono.replicated._state.catalog import Catalog
 from unisono.replicated._state.lock_records import Key, LockQueue, Ticket
 from unisono.replicated._state.lock_table import KIND
-from unisono.replicated._state.tables import Tables
 
 
 @answers(KIND, "grant", needs=Need.WRITE)
@@ -86,7 +86,7 @@ def list_readable(query: Query, start: bytes) -> Iterator[bytes]:
 
 
 def describe_holders(
-    catalog: Tables, queue: LockQueue | None, count: int | None = None
+    catalog: Catalog, queue: LockQueue | None, count: int | None = None
 ) -> tuple[list[Any], int]:
     """Return a row for each of the oldest holders, and the total size of their tickets."""
     holders = [*islice(queue.holders, count or limits.HOLDERS_LISTED_MAX)] if queue else []
