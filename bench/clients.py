@@ -131,7 +131,7 @@ def attack_once(stream: socket.socket, attack: str, deadline: float) -> None:
             if attack == "never reads":
                 stream.sendall(scan)
             elif attack == "huge batches":
-                write = wire.Write(number, number, number - 1, (), "Dict", b"prices", None, runs)
+                write = wire.Write(number, number, number - 1, (), "Dict", b"prices", runs)
                 stream.sendall(wire.encode_frame(write))
             elif attack == "ping flood":
                 stream.sendall(wire.encode_frame(wire.Ping(0)) * 1_000)

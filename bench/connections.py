@@ -52,7 +52,7 @@ def visit(doors: Doors, number: int, lease_seconds: float = LEASE_SECONDS) -> No
     if number % 3:
         commands += [("locks", lock, ["leave", 1, [1]]), ("leases", b"", ["close", 0, [None]])]
     writes = [
-        wire.Write(order, order, 0, (), kind, name, None, encode([run]))
+        wire.Write(order, order, 0, (), kind, name, encode([run]))
         for order, (kind, name, run) in enumerate(commands, 1)
     ]
     opening = wire.OpenSession(1, os.urandom(wire.SECRET_BYTES), lease_seconds)

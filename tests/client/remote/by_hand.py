@@ -79,7 +79,7 @@ class RawClient:
 
     def write(self, kind: str, name: bytes, command: str, *arguments: Any, times: int = 1) -> int:
         runs, request = encode([[command, len(arguments), arguments * times]]), next(self.ids)
-        self.send(wire.Write(request, next(self.numbers), 0, (), kind, name, None, runs))
+        self.send(wire.Write(request, next(self.numbers), 0, (), kind, name, runs))
         return request
 
     def _on_input(self, data: bytes) -> None:
