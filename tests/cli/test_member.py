@@ -161,7 +161,7 @@ def test_data_of_another_release_is_a_permanent_failure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr(records, "FORMAT_VERSION", records.JOURNALED_VERSION + 1)
+        patch.setattr(records, "FORMAT_VERSION", records.FORMAT_VERSION + 1)
         create(tmp_path / "data")
     result = command("member", "--data-dir", tmp_path / "data")
     assert result.returncode == EXIT_REFUSED

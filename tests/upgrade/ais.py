@@ -8,6 +8,7 @@ from tests.upgrade.load import AIS_INSTANCE, KEY_FILE
 from tests.upgrade.releases import Release
 
 CONFIGURATION: Final = "/run/aisd.conf"
+STATE_DIR: Final = f"{AIS_INSTANCE}/ais-state"
 
 
 class Ais(OnRing):

@@ -76,11 +76,14 @@ class StandaloneMembers(Members):
     def process(self, n: int) -> str:
         return f"member{n}"
 
-    def start_clients(self, release: Release) -> list[str]:
-        """All clients use credentials that the old release has issued."""
+    def issue_credentials(self) -> None:
+        """Let the old release issue the credentials that all clients use."""
         if not self.hosts.path(CLIENT_HOST, CREDENTIALS).exists():
             argv = ("auth", "credentials", "load", "--key-file", KEY_FILE, "-o", CREDENTIALS)
             self.hosts.query(CLIENT_HOST, self.old, *argv)
+
+    def start_clients(self, release: Release) -> list[str]:
+        self.issue_credentials()
         start = partial(self.hosts.start_client, CLIENT_HOST, release)
         addresses = SERVED if release is self.old else [*SERVED[1:], SERVED[0]]
         names = [start("remote", *addresses, progress=("written", "locked"))]

@@ -1,8 +1,8 @@
 """The protocol of the control sockets, through which commands reach a daemon or a member.
 
 A connection carries one JSON request and one JSON response, after which the server closes it. The
-request has the keys of `HEADER`, a "command" and its arguments. The response has the server's
-`HEADER` under "control", and "error" if the command failed. A status socket has only one thing to
+request has the keys of `make_header`, a "command" and its arguments. The response has the server's
+header under "control", and "error" if the command failed. A status socket has only one thing to
 say, so it responds without waiting for a request.
 """
 
@@ -14,9 +14,14 @@ from unisono._base.limits import KIB, MIB
 from unisono._base.version import VERSION
 
 LEVELS: Final = Levels(1, 1)
-HEADER: Final = {"release": VERSION, "levels": [*LEVELS]}
+"""The levels of the daemons' sockets. A member's admin socket has a range of its own."""
 REQUEST_BYTES_MAX: Final = 16 * KIB
 RESPONSE_BYTES_MAX: Final = 64 * MIB
+
+
+def make_header(levels: Levels = LEVELS) -> dict[str, object]:
+    """Return the release and the levels that a request or a response states."""
+    return {"release": VERSION, "levels": [*levels]}
 
 
 def find_mismatch(name: str, *, client: object, server: object) -> str:
@@ -31,7 +36,10 @@ def find_mismatch(name: str, *, client: object, server: object) -> str:
         ours=ours,
         their_release=release,
         our_release=our_release,
-        remedy=f"Restart {name}, and install the libvirt hook again if this host has one",
+        remedy=(
+            f"Use the commands of release {release}. After an upgrade, restart {name}, and install "
+            "the libvirt hook again if this host has one"
+        ),
     )
 
 

@@ -5,8 +5,9 @@ import socket
 from contextlib import suppress
 from typing import Any
 
-from unisono._base.control import HEADER, RESPONSE_BYTES_MAX, find_mismatch
+from unisono._base.control import LEVELS, RESPONSE_BYTES_MAX, find_mismatch, make_header
 from unisono._base.errors import ClusterError, ClusterTimeout, CsError, UnisonoError, WireError
+from unisono._base.levels import Levels
 from unisono._base.limits import MIB
 from unisono._linux.qb.endpoint import Endpoint, shorten_path
 
@@ -19,15 +20,17 @@ class NotRunning(ControlError):
     """Nothing listens on the control socket."""
 
 
-def send_request(endpoint: Endpoint, seconds: float, /, **request: object) -> dict[str, Any]:
+def send_request(
+    endpoint: Endpoint, seconds: float, levels: Levels = LEVELS, /, **request: object
+) -> dict[str, Any]:
     """Send a command to the socket at a path, and return the response. Raises ControlError."""
     name, path = endpoint.name, endpoint.path
     assert path is not None
     try:
         with shorten_path(path) as short, Endpoint(name, short).connect(seconds) as stream:
             with suppress(ConnectionError):  # the response says why the server has hung up
-                stream.sendall(json.dumps({**HEADER, **request}).encode())
-            response = read_response(stream, name, seconds)
+                stream.sendall(json.dumps(make_header(levels) | request).encode())
+            response = read_response(stream, name, seconds, levels)
     except (FileNotFoundError, NotADirectoryError, ConnectionRefusedError):
         raise NotRunning(f"cannot reach {name} at {path}") from None
     except PermissionError:
@@ -41,7 +44,9 @@ def send_request(endpoint: Endpoint, seconds: float, /, **request: object) -> di
     return response
 
 
-def read_response(stream: socket.socket, name: str, seconds: float) -> dict[str, Any]:
+def read_response(
+    stream: socket.socket, name: str, seconds: float, levels: Levels = LEVELS
+) -> dict[str, Any]:
     """Return the response of the server `name`, without its header.
 
     Raises:
@@ -64,6 +69,6 @@ def read_response(stream: socket.socket, name: str, seconds: float) -> dict[str,
     if not isinstance(response, dict):
         raise WireError(f"invalid response from {name}: expected a JSON object")
     header = response.pop("control", None)
-    if mismatch := find_mismatch(name, client=HEADER, server=header):
+    if mismatch := find_mismatch(name, client=make_header(levels), server=header):
         raise ClusterError(CsError.VERSION, mismatch)
     return response

@@ -9,10 +9,16 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import ExitStack, closing, suppress
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from unisono._base.control import HEADER, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, find_mismatch
+from unisono._base.control import (
+    LEVELS,
+    REQUEST_BYTES_MAX,
+    RESPONSE_BYTES_MAX,
+    find_mismatch,
+    make_header,
+)
 from unisono._base.errors import UnisonoError, WireError
 from unisono._base.ipc_interface import Credentials
-from unisono._base.levels import clean_release
+from unisono._base.levels import Levels, clean_release
 from unisono._base.version import VERSION
 from unisono._linux.acceptor import Acceptor
 from unisono._linux.credentials import peer_credentials
@@ -47,6 +53,7 @@ class ControlServer:
         execute: Returns the response to a client's request, or None if it is invalid. The text of a
             UnisonoError is sent to the client. The call is cancelled if the client hangs up.
         connections_max: How many clients to serve at a time. Others wait in the kernel's backlog.
+        levels: The levels of the requests and responses.
     """
 
     def __init__(
@@ -57,11 +64,13 @@ class ControlServer:
         status: Callable[[], Response] = dict,
         execute: Callable[[dict[str, Any], Credentials], Awaitable[Response | None]] | None = None,
         connections_max: int = CONNECTIONS_MAX,
+        levels: Levels = LEVELS,
     ) -> None:
         self.counters: Counter[str] = Counter()
         self._endpoint, self._access = endpoint, access
         self._status, self._execute = status, execute
         self._connections_max = connections_max
+        self._header = make_header(levels)
         self._connections: dict[asyncio.Task[None], socket.socket] = {}
         self._resources = ExitStack()
         self._listener: socket.socket | None = None
@@ -131,7 +140,8 @@ class ControlServer:
                     return
                 response = {"error": f"permission denied for user {peer.uid}: run this as root"}
             async with asyncio.timeout(TRANSFER_SECONDS_MAX):
-                await asyncio.get_running_loop().sock_sendall(stream, _encode(response))
+                data = _encode(response, self._header)
+                await asyncio.get_running_loop().sock_sendall(stream, data)
         except OSError:
             self.counters["lost_connections"] += 1
 
@@ -140,7 +150,7 @@ class ControlServer:
             return self._status()
         request, name = await _receive(stream), self._endpoint.name
         with suppress(WireError):
-            if mismatch := find_mismatch(name, client=request, server=HEADER):
+            if mismatch := find_mismatch(name, client=request, server=self._header):
                 return {"error": mismatch}
             response = await _run_while_connected(stream, self._execute(request, peer))
             if response is not None:
@@ -186,9 +196,9 @@ async def _run_while_connected(
         loop.remove_reader(stream)
 
 
-def _encode(response: Response) -> bytes:
-    data = json.dumps({**response, "control": HEADER}, separators=(",", ":")).encode()
+def _encode(response: Response, header: object) -> bytes:
+    data = json.dumps({**response, "control": header}, separators=(",", ":")).encode()
     if len(data) > RESPONSE_BYTES_MAX:
         problem = f"response too large: {len(data)} bytes (maximum {RESPONSE_BYTES_MAX})"
-        return _encode({"error": problem})
+        return _encode({"error": problem}, header)
     return data

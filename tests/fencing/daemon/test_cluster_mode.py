@@ -15,7 +15,7 @@ import pytest
 
 from tests.fencing.core.simulation import Disk
 from unisono._base.config.diagnostics import ConfigErrors
-from unisono._base.control import HEADER
+from unisono._base.control import make_header
 from unisono._base.errors import StorageError, UsageError
 from unisono._base.ids import SECOND, Nanos, Pid
 from unisono._base.ipc_interface import Credentials
@@ -199,7 +199,7 @@ async def server(tmp_path: Path, frozen_time: None) -> AsyncIterator[tuple[Path,
     created.close()
 
 
-async def ask(path: Path, data: bytes, header: object = HEADER) -> dict[str, str]:
+async def ask(path: Path, data: bytes, header: object = make_header()) -> dict[str, str]:
     if header and data.startswith(b"{"):
         data = json.dumps(header).encode()[:-1] + b"," + data[1:]
     loop = asyncio.get_running_loop()
@@ -208,7 +208,7 @@ async def ask(path: Path, data: bytes, header: object = HEADER) -> dict[str, str
         await loop.sock_connect(stream, str(path))
         await loop.sock_sendall(stream, data)
         response = dict(json.loads(await loop.sock_recv(stream, 10_000)))
-    assert response.pop("control") == HEADER
+    assert response.pop("control") == make_header()
     return response
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.descriptors import descriptors_left
-from unisono._base.control import HEADER
+from unisono._base.control import make_header
 from unisono._base.ids import Nanos
 from unisono._fencing.cli import hook
 from unisono._fencing.cli.command import run
@@ -61,7 +61,7 @@ def test_hook_obeys_the_daemon(tmp_path: Path, reply: bytes, status: int) -> Non
         with listener.accept()[0] as stream:
             request = json.loads(stream.recv(4096))
             stream.sendall(reply)
-    assert request == {**HEADER, "command": "admit", "name": "web 1", "uuid": UUID}
+    assert request == {**make_header(), "command": "admit", "name": "web 1", "uuid": UUID}
     assert called.result().returncode == status
 
 

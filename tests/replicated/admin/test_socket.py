@@ -13,7 +13,8 @@ from typing import Any
 import pytest
 
 from unisono import ClusterError, UsageError
-from unisono._base.control import HEADER, REQUEST_BYTES_MAX
+from unisono._base.control import REQUEST_BYTES_MAX, make_header
+from unisono._base.errors import WireError
 from unisono._base.version import VERSION
 from unisono._client.control import ControlError, NotRunning, read_response, send_request
 from unisono._linux import control_server
@@ -22,7 +23,7 @@ from unisono._linux.qb.endpoint import shorten_path
 from unisono.replicated._server.admin.control_socket import SOCKET_NAME, admin_endpoint, serve_admin
 from unisono.replicated._server.admin.downloads import DOWNLOADS_MAX, PART_BYTES, Downloads
 
-ECHO = json.dumps({**HEADER, "command": "echo", "text": "x"}).encode()
+ECHO = json.dumps({**make_header(), "command": "echo", "text": "x"}).encode()
 
 
 async def echo(request: dict[str, Any], _peer: object) -> dict[str, Any] | None:
@@ -75,7 +76,13 @@ async def test_other_users_are_rejected(tmp_path: Path, monkeypatch: pytest.Monk
 
 
 async def test_malformed_requests_are_counted_and_dropped(tmp_path: Path) -> None:
-    requests = [b"\xff", b"[" * 5_000, b"{}", b"{" * REQUEST_BYTES_MAX, json.dumps(HEADER).encode()]
+    requests = [
+        b"\xff",
+        b"[" * 5_000,
+        b"{}",
+        b"{" * REQUEST_BYTES_MAX,
+        json.dumps(make_header()).encode(),
+    ]
     loop = asyncio.get_running_loop()
     with serve(tmp_path) as server:
         for data in requests:
@@ -148,7 +155,9 @@ def test_response_is_checked_for_its_version() -> None:
                 theirs.sendall(json.dumps(response).encode())
             return read_response(ours, "unisonod", 60)
 
-    assert read({"a": 1}) == read({"a": 1, "control": HEADER}) == {"a": 1}
+    with pytest.raises(WireError, match="states no version"):
+        read({"a": 1})
+    assert read({"a": 1, "control": make_header()}) == {"a": 1}
     with pytest.raises(ClusterError, match=r"unisonod \(release 9\.0\)"):
         read({"control": {"release": "9.0", "levels": [8, 9]}})
 

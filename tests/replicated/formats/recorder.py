@@ -28,7 +28,6 @@ from tests.ais.wire.formats import describe
 from tests.client.remote.simulation import Members
 from tests.client.remote.test_fuzzing import Fuzzer
 from unisono import Counter, Dict, Put, Queue, Set
-from unisono._base import control
 from unisono.admin import StoreStatus
 from unisono.replicated._client.remote import wire
 from unisono.replicated._levels import LEVELS
@@ -39,6 +38,7 @@ from unisono.replicated._log.protocol.snapshot import SnapshotHeader
 from unisono.replicated._log.protocol.transfer import Trailer
 from unisono.replicated._log.storage import database, records
 from unisono.replicated._log.storage.maintenance import read_log
+from unisono.replicated._server.admin.control_socket import ADMIN_LEVELS
 from unisono.replicated._state import catalog as catalog_module
 from unisono.replicated._state import (
     operations,
@@ -69,7 +69,7 @@ def describe_layouts() -> list[str]:
     """Return the version numbers, and the fields of everything that is sent or stored."""
     versions = (
         f"replication protocol {messages.PROTOCOL_VERSION}, client protocol {wire.VERSION}, "
-        f"control protocol {control.LEVELS}, storage format {records.FORMAT_VERSION}, "
+        f"control protocol {ADMIN_LEVELS}, storage format {records.FORMAT_VERSION}, "
         f"snapshot layout {FORMAT}"
     )
     layouts = describe(

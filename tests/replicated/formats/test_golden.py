@@ -83,8 +83,7 @@ def test_recorded_files_are_read_and_encoded_as_before(
         assert {name: admin.read_object(path, name) for name in CONTENTS} == CONTENTS, ADVICE
     manifest = find_latest([files["main.witness"]], tmp_path)
     assert manifest is not None
-    sealed = seal(manifest, is_journaled="main.journal" in files)  # the member was still running
-    assert files["main.witness"].startswith(sealed), ADVICE
+    assert files["main.witness"].startswith(seal(manifest)), ADVICE
     log = read_backup_file(backup, lambda *_: None)
     write_backup_file(backup, log, lambda *_: None)
     assert backup.read_bytes() == files["backup"], ADVICE

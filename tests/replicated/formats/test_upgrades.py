@@ -1,4 +1,4 @@
-"""Upgrades and rollbacks under load, with a next release that also supports format level 3."""
+"""Upgrades and rollbacks under load, with a next release that also supports format level 4."""
 
 import asyncio
 from collections.abc import Callable
@@ -23,7 +23,7 @@ from unisono.replicated._server.admin.voters import propose
 from unisono.testing import Cluster
 
 OLD, NEXT, LATER = "1.0", "2.0", "3.0"
-LEVELS = {OLD: Levels(2, 2), NEXT: Levels(2, 3), LATER: Levels(3, 4)}
+LEVELS = {OLD: Levels(3, 3), NEXT: Levels(3, 4), LATER: Levels(4, 5)}
 PAUSE = 0.1
 
 Install = Callable[[str], None]
@@ -75,11 +75,11 @@ def test_members_roll_back_until_the_level_is_raised(
         for release in (NEXT, OLD, NEXT):
             install(release)
             await restart(fleet, 1, 2, 3)
-            assert await versions(fleet, 1) == (2, [release] * 3)
-        assert (await fleet[2].raise_level()).level == 3
-        assert (await fleet[3].raise_level()).level == 3
+            assert await versions(fleet, 1) == (3, [release] * 3)
+        assert (await fleet[2].raise_level()).level == 4
+        assert (await fleet[3].raise_level()).level == 4
         await restart(fleet, 3)
-        assert await versions(fleet, 3) == (3, [NEXT] * 3)
+        assert await versions(fleet, 3) == (4, [NEXT] * 3)
 
     simulate(3, scenario, data_dir=lambda n: tmp_path / str(n) if is_durable else None, pause=PAUSE)
 
@@ -89,15 +89,15 @@ def test_level_waits_for_old_and_absent_voters(install: Install) -> None:
         await fleet.start(1, 2, 3)
         install(NEXT)
         await restart(fleet, 1, 2)
-        with pytest.raises(UsageError, match=r"from 2 to 3: node3 runs release 1\.0"):
+        with pytest.raises(UsageError, match=r"from 3 to 4: node3 runs release 1\.0"):
             await fleet[1].raise_level()
         await fleet.stop(3)
         await fleet.wait_for_writes()
         with pytest.raises(UsageError, match="node3 is not running"):
             await fleet[1].raise_level()
-        assert await versions(fleet, 1) == (2, [NEXT, NEXT, ""])
+        assert await versions(fleet, 1) == (3, [NEXT, NEXT, ""])
         await fleet[1].remove_member("node3")
-        assert (await fleet[1].raise_level()).level == 3
+        assert (await fleet[1].raise_level()).level == 4
         await fleet.check()
 
     simulate(3, scenario, pause=PAUSE)
@@ -109,12 +109,12 @@ def test_old_release_is_refused_while_the_others_keep_writing(
     async def scenario(cluster: Cluster, fleet: Fleet) -> None:
         install(NEXT)
         await fleet.start(1, 2, 3)
-        assert await versions(fleet, 1) == (3, [NEXT] * 3)
+        assert await versions(fleet, 1) == (4, [NEXT] * 3)
         await fleet[1].backup(tmp_path / "backup")
         await fleet.stop(3)
         install(OLD)
         files = read_files(tmp_path / "3")
-        by_file = r"\(release [\w.]+\) uses format level 3, but this process .* supports level 2"
+        by_file = r"\(release [\w.]+\) uses format level 4, but this process .* supports level 3"
         await expect_refusal(cluster, 3, tmp_path / "3", by_file)
         with pytest.raises(StorageError, match=by_file):
             admin.force_new_cluster(tmp_path / "3")
@@ -122,7 +122,7 @@ def test_old_release_is_refused_while_the_others_keep_writing(
             admin.restore_backup(tmp_path / "backup", tmp_path / "restored")
         assert read_files(tmp_path / "3") == files
         assert not (tmp_path / "restored").exists()
-        by_peers = r"node3 \(release 1.0\) supports format level 2, .* \(release 2.0\) uses level 3"
+        by_peers = r"node3 \(release 1.0\) supports format level 3, .* \(release 2.0\) uses level 4"
         await expect_refusal(cluster, 3, tmp_path / "empty", by_peers)
         assert admin.inspect_store(tmp_path / "empty").status.last_index == 0
         await fleet.check()
@@ -138,7 +138,7 @@ def test_release_cannot_be_skipped(install: Install, tmp_path: Path) -> None:
         admin.backup_store(tmp_path / "3", tmp_path / "backup")
         install(LATER)
         files = read_files(tmp_path / "3")
-        text = r"\(release 1.0\) uses format level 2, .* level 3 to 4. .* Run the previous release"
+        text = r"\(release 1.0\) uses format level 3, .* level 4 to 5. .* Run the previous release"
         await expect_refusal(cluster, 3, tmp_path / "3", text)
         with pytest.raises(StorageError, match=text):
             admin.force_new_cluster(tmp_path / "3")
@@ -146,7 +146,7 @@ def test_release_cannot_be_skipped(install: Install, tmp_path: Path) -> None:
             admin.restore_backup(tmp_path / "backup", tmp_path / "restored")
         assert read_files(tmp_path / "3") == files
         assert not (tmp_path / "restored").exists()
-        await expect_refusal(cluster, 3, None, "supports format level 3 to 4, .* uses level 2")
+        await expect_refusal(cluster, 3, None, "supports format level 4 to 5, .* uses level 3")
         await fleet.check()
 
     simulate(3, scenario, data_dir=lambda number: tmp_path / str(number), pause=PAUSE)
@@ -175,10 +175,10 @@ def test_clients_of_both_releases_work_until_the_level_is_raised(install: Instal
                 with pytest.raises(UsageError, match=r"clients that lack it \(1\), .* release 1.0"):
                     await store.raise_level()
                 await old.close()
-                assert (await store.raise_level()).level == 3
+                assert (await store.raise_level()).level == 4
                 assert await same.add() == 8
         install(OLD)
-        with pytest.raises(ClusterError, match=r"level 3, .* \(release 1.0\) supports level 2"):
+        with pytest.raises(ClusterError, match=r"level 4, .* \(release 1.0\) supports level 3"):
             await unisono.connect(members.url).__aenter__()
 
     cluster.run(main())
@@ -197,8 +197,8 @@ def test_client_that_is_overtaken_by_a_raise_stops_with_the_reason(install: Inst
             driver = members.gateways[1].member.driver
             driver.core.settings = replace(driver.core.settings, levels=LEVELS[NEXT])
             driver.core.state._settings = driver.core.settings
-            await propose(driver, Reconfiguration(level=3))
-            with pytest.raises(ClusterError, match="uses format level 3") as refusal:
+            await propose(driver, Reconfiguration(level=4))
+            with pytest.raises(ClusterError, match="uses format level 4") as refusal:
                 await visits.get()
             assert refusal.value.code is CsError.VERSION
 

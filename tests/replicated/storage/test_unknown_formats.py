@@ -49,29 +49,17 @@ def assert_refused(directory: Path, message: str) -> None:
 
 
 @pytest.mark.parametrize("prepare", [create, create_crashed])
-@pytest.mark.parametrize("step", [-1, 2])
+@pytest.mark.parametrize("step", [-1, 1])
 def test_other_storage_format(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, prepare: Callable[[Path], object], step: int
 ) -> None:
     version = records.FORMAT_VERSION + step
     with monkeypatch.context() as patch:
         patch.setattr(records, "FORMAT_VERSION", version)
-        patch.setattr(records, "JOURNALED_VERSION", version)
         prepare(tmp_path)
     for missing in ("nothing", "main.witness", "main.db-shm"):
         (tmp_path / missing).unlink(missing_ok=True)
         assert_refused(tmp_path, f"storage format level {version}, but")
-
-
-def test_release_without_a_journal_reads_only_a_closed_log(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    model = create(tmp_path / "closed")
-    create_crashed(tmp_path / "crashed")
-    monkeypatch.setattr(records, "JOURNALED_VERSION", records.FORMAT_VERSION)
-    (tmp_path / "closed" / "main.journal").unlink()
-    assert load(tmp_path / "closed") == model.contents
-    assert_refused(tmp_path / "crashed", "storage format level 3, but")
 
 
 @pytest.mark.parametrize("changes", [[], [StageChunk(0, b"")]], ids=["journal", "wal"])

@@ -11,7 +11,7 @@ from msgspec import ValidationError, convert, to_builtins
 from unisono._base.errors import UsageError, WireError
 from unisono._cli.client_command import connect_blocking, has_location
 from unisono._client.control import NotRunning, send_request
-from unisono.replicated._server.admin.control_socket import admin_endpoint
+from unisono.replicated._server.admin.control_socket import ADMIN_LEVELS, admin_endpoint
 
 RESPONSE_MARGIN_SECONDS: Final = 5.0
 """How much longer than the request's own timeout the client waits for the response."""
@@ -39,7 +39,7 @@ def request(options: Namespace, method: str, arguments: tuple[object, ...], resu
     endpoint = admin_endpoint(options.path)
     fields = {"command": method, "arguments": to_builtins(arguments), "timeout": seconds}
     try:
-        response = send_request(endpoint, seconds + RESPONSE_MARGIN_SECONDS, **fields)
+        response = send_request(endpoint, seconds + RESPONSE_MARGIN_SECONDS, ADMIN_LEVELS, **fields)
         return convert(response.get("result"), result)
     except NotRunning:
         raise NotRunning(f"no member is running in {options.path}: start it first") from None

@@ -65,6 +65,6 @@ class _MembersGroup(SealedGroup):
 
     def _on_excluded(self, processes: frozenset[Process]) -> None:
         if new := processes - self._reported:
-            hint = "all members need the same --key-file, and release 0.3.0 or later"
+            hint = "all members need the same --key-file"
             LOG.warning("%s; %s", describe_exclusion(new), hint)
         self._reported = processes

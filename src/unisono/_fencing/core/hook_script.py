@@ -14,7 +14,7 @@ import shlex
 from pathlib import PurePath
 from typing import Final
 
-from unisono._base.control import HEADER
+from unisono._base.control import make_header
 from unisono._fencing.limits import FENCING_CONTROL_SECONDS_MAX
 
 HOOK_PATH: Final = "/etc/libvirt/hooks/qemu.d/unisono-fenced"
@@ -31,7 +31,7 @@ try:
     with socket.socket(socket.AF_UNIX) as stream:
         stream.settimeout({FENCING_CONTROL_SECONDS_MAX + 1})
         stream.connect(path)
-        request = dict({json.dumps(HEADER)}, command="admit", name=name, uuid=uuid)
+        request = dict({json.dumps(make_header())}, command="admit", name=name, uuid=uuid)
         stream.sendall(json.dumps(request).encode())
         reply = json.load(stream.makefile())
 except (FileNotFoundError, ConnectionRefusedError):

@@ -23,7 +23,7 @@ CLIENT_LEVELS: Final = Levels(4, 4)
 GROUP_PROTOCOL: Final = 3
 NO_LEVEL: Final = 0
 """The format level of a state that is still empty. Every release supports it."""
-LEVELS: Final = Levels(3, 3)
+LEVELS: Final = Levels(4, 4)
 """The format levels that this release supports."""
 _VERSIONS: Final = Struct("<III")
 

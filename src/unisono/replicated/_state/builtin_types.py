@@ -14,7 +14,7 @@ BUILTIN_TYPES: Final[dict[str, type[Replicated]]] = {
     cls._stored_name: cls for cls in (CounterState, DictState, QueueState, SetState)
 }
 COMMANDS_ADDED: Final[dict[int, dict[str, str]]] = {
-    2: {
+    3: {
         "Counter": "add",
         "Dict": (
             "_add_to _clear _delete _delete_prefix _evict _expire _pop _put _set_limits "

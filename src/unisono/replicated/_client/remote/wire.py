@@ -16,7 +16,7 @@ from unisono._base.levels import RELEASE_CHARS_MAX, Levels
 from unisono._base.limits import CPG_ATOMIC_BYTES_MAX, KIB, MIB
 from unisono.replicated._limits import RESULT_BYTES_MAX, WRITES_UNACKNOWLEDGED_MAX
 
-VERSION: Final = 3
+VERSION: Final = 4
 """It changes only if nothing else will do. New messages belong to a new format level instead."""
 LENGTH_BYTES: Final = 4
 FRAME_BYTES_MAX: Final = MIB + 4 * KIB

@@ -74,7 +74,7 @@ def find_incompatible(reports: Reports, level: int) -> dict[ProcessId, str]:
             + (
                 f"Upgrade {report.name}"
                 if report.levels.high < level
-                else "Upgrade the other members first, and run `unisono admin raise-level`"
+                else "Run the release of the other members, and see the upgrade guide"
             )
         )
         for process, report in refused.items()

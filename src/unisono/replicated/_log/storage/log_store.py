@@ -287,7 +287,7 @@ class Writer:
             manifest = replace(
                 manifest, sequence=manifest.sequence + 1, metadata=transaction.metadata
             )
-            sealed = seal(manifest, is_journaled=True)
+            sealed = seal(manifest)
             if self._journal.append(sealed, stored.head, entries):
                 self._manifest = manifest
             else:
@@ -300,7 +300,7 @@ class Writer:
     def finish(self) -> None:
         """Leave a database that is complete without the journal, unless nothing was written."""
         if self._has_written and (metadata := self._manifest.metadata):
-            sealed = self._write_rows(Transaction(metadata, []), [], is_last=True)
+            sealed = self._write_rows(Transaction(metadata, []), [])
             self._witness.update(sealed, is_last=True)
             self._journal.truncate()
 
@@ -316,9 +316,7 @@ class Writer:
             return entries if entries[0].index == stored.head.index + 1 else None
         return None
 
-    def _write_rows(
-        self, transaction: Transaction, appended: list[Entry] | None, *, is_last: bool = False
-    ) -> bytes:
+    def _write_rows(self, transaction: Transaction, appended: list[Entry] | None) -> bytes:
         """Commit the journal's entries and a transaction to the database, and return the manifest.
 
         `appended` is the result of `_find_plain_append`.
@@ -330,7 +328,7 @@ class Writer:
             self._manifest = replace(
                 self._manifest, sequence=sequence, metadata=transaction.metadata
             )
-            sealed = seal(self._manifest, is_journaled=not is_last)
+            sealed = seal(self._manifest)
             self._database.execute(COMMIT, (sealed, key, data))
             self._database.commit()
         except BaseException:

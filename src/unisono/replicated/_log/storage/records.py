@@ -20,13 +20,8 @@ from unisono.replicated._log.protocol.negotiation import check_level
 from unisono.replicated._log.protocol.snapshot import SnapshotHeader
 from unisono.replicated._log.protocol.storage import Metadata
 
-FORMAT_VERSION: Final = 2
+FORMAT_VERSION: Final = 4
 """The version of the database, the witness and backups. `Metadata.level` covers what they hold."""
-JOURNALED_VERSION: Final = 3
-"""The version of a manifest whose log may continue in the journal, until it is closed cleanly.
-
-A release that would overlook the journal refuses such a log.
-"""
 BATCH_BYTES: Final = MIB
 """The size at which a batch of entries is closed."""
 STORE_ID_BYTES: Final = 16
@@ -97,13 +92,10 @@ class Manifest(Struct, frozen=True, array_like=True):
     is_rolled_back: bool = False
 
 
-def seal(manifest: Manifest, *, is_journaled: bool = False) -> bytes:
+def seal(manifest: Manifest) -> bytes:
     """Encode a manifest with the format version and a checksum."""
     payload = msgpack.encode(manifest)
-    body = (
-        _ENVELOPE.pack(JOURNALED_VERSION if is_journaled else FORMAT_VERSION, len(payload))
-        + payload
-    )
+    body = _ENVELOPE.pack(FORMAT_VERSION, len(payload)) + payload
     return _UINT32.pack(crc32(body)) + body
 
 
@@ -120,8 +112,7 @@ def find_latest(copies: Iterable[object], path: Path) -> Manifest | None:
         if isinstance(data, bytes) and len(data) >= start:
             version, length = _ENVELOPE.unpack_from(data, _UINT32.size)
             if _UINT32.unpack_from(data) == (crc32(data[_UINT32.size : start + length]),):
-                if version != JOURNALED_VERSION:
-                    check_version(version, path)
+                check_version(version, path)
                 with known_encoding(path):
                     manifests.append(msgpack.decode(data[start : start + length], type=Manifest))
     latest = max(manifests, key=lambda manifest: manifest.sequence, default=None)
@@ -149,7 +140,7 @@ def check_version(version: int, path: Path) -> None:
     """Raise StorageError unless this release can read the given format version."""
     if version != FORMAT_VERSION:
         theirs, ours = Levels(version, version), Levels(FORMAT_VERSION, FORMAT_VERSION)
-        remedy = "It is unchanged. Use the release that wrote it"
+        remedy = "It is unchanged. Use the release that wrote it, and see the upgrade guide"
         raise StorageError(
             describe_mismatch("storage format", str(path), theirs=theirs, ours=ours, remedy=remedy)
         )

@@ -11,6 +11,7 @@ from msgspec import to_builtins
 
 from unisono._base.errors import UnisonoError, UsageError
 from unisono._base.ipc_interface import Credentials
+from unisono._base.levels import Levels
 from unisono._linux.control_server import OWNER, ControlServer, Response
 from unisono._linux.qb.endpoint import Endpoint
 from unisono._os import forks
@@ -19,6 +20,8 @@ from unisono.replicated._server.audit import describe_call
 
 LOG: Final = logging.getLogger("unisono")
 SOCKET_NAME: Final = "admin.sock"
+ADMIN_LEVELS: Final = Levels(2, 2)
+"""The levels of the requests and their results."""
 
 
 def admin_endpoint(directory: Path) -> Endpoint:
@@ -42,7 +45,7 @@ async def serve_admin(
             audit(f"unix:{peer.uid} on the control socket", describe_call(method, arguments))
         return {"result": to_builtins(await StoreAdmin(member).call(method, arguments, timeout))}
 
-    server = ControlServer(admin_endpoint(directory), OWNER, execute=execute)
+    server = ControlServer(admin_endpoint(directory), OWNER, execute=execute, levels=ADMIN_LEVELS)
     process = forks.current()
     try:
         try:
