@@ -60,6 +60,7 @@ class Fuzzer:
         entry = Entry(next(self.indexes), b"", MEMBER, 0, (1, 1), data)
         for replica in self.replicas:
             replica.apply(entry)
+            replica.check_invariants()
 
     def start_view(self) -> None:
         index, configuration = (
@@ -160,14 +161,6 @@ class Fuzzer:
                 data[random.randrange(len(data))] = random.randrange(256)
             self.write(row, kind, name, bytes(data))
 
-    def check_holdings(self) -> None:
-        """Check that the lease table knows exactly which objects hold something for a lease."""
-        catalog = self.replicas[0]
-        for lease in catalog.leases.live.values():
-            for kind in BUILTIN_TYPES:
-                if (target := catalog.objects.get(name := kind.encode())) and target.machine:
-                    assert target.machine.object._has_lease(lease.id) == (name in lease.holdings)
-
     def transfer_state(self) -> None:
         """Compare the replica that was last copied, and copy it again."""
         records = [*self.replicas[0].snapshot()]
@@ -185,7 +178,6 @@ def fuzz(seed: int) -> Catalog:
     for _ in range(6):
         for _ in range(50):
             fuzzer.step()
-        fuzzer.check_holdings()
         fuzzer.transfer_state()
     return fuzzer.replicas[0]
 

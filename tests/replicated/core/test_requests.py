@@ -59,6 +59,7 @@ class Log:
         self.index += 1
         for catalog in self.catalogs:
             catalog.apply(Entry(self.index, b"", MEMBER, 0, (1, 1), encode_operation(operation)))
+            catalog.check_invariants()
 
 
 class Client:

@@ -16,7 +16,8 @@ from tests.replicated.aio.conftest import shrink_chunks
 from tests.replicated.keys.lab import Members, simulate
 from unisono.replicated import _limits as limits
 from unisono.replicated._log.protocol.log import Entry
-from unisono.replicated._state import object_table, tables
+from unisono.replicated._state import catalog as catalog_module
+from unisono.replicated._state import object_table
 from unisono.replicated._state.builtin_types import BUILTIN_TYPES
 from unisono.replicated._state.operations import encode_operation
 
@@ -29,6 +30,7 @@ class DeletingFuzzer(Fuzzer):
         for replica, count in zip(self.replicas, (1, 100), strict=False):
             with patch.object(limits, "UNPACKED_OBJECTS_MAX", count):
                 replica.apply(entry)
+            replica.check_invariants()
 
     def commands(self) -> tuple[str, bytes, list[Any]]:
         kind, name, runs = super().commands()
@@ -49,16 +51,13 @@ class DeletingFuzzer(Fuzzer):
         states = {x.row.name: x.machine.object for x in objects}
         histories = sum(vars(each).get("_history_bytes", 0) for each in states.values())
         assert histories == catalog.objects.history_bytes <= 2 * limits.WATCH_HISTORIES_BYTES_MIN
-        for lease in catalog.leases.live.values():
-            holdings = {name for name, each in states.items() if each._has_lease(lease.id)}
-            assert holdings == lease.holdings.keys() - {b""}
 
 
 def fuzz(seed: int) -> None:
     """Check that replicas agree, and that a snapshot ignores what happens while it is read."""
     with pytest.MonkeyPatch.context() as monkeypatch:
         monkeypatch.setattr(limits, "WATCH_HISTORIES_BYTES_MIN", 800)
-        monkeypatch.setattr(tables, "_HISTORY_SHARE", 2**60)
+        monkeypatch.setattr(catalog_module, "_HISTORY_SHARE", 2**60)
         monkeypatch.setattr(object_table, "_EPOCH_BYTES", 200)
         monkeypatch.setattr(object_table, "PACKED_OBJECTS_PER_CHUNK", 2)
         fuzzer = DeletingFuzzer(seed)

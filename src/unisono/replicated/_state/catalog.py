@@ -82,6 +82,8 @@ _HISTORIES_DROPPED_MAX: Final = 8
 """The number of idle watch histories that one change may discard."""
 _OBJECT_COST: Final = 16
 """The number of holdings that take as long to remove as an object takes to unpack and visit."""
+_ROWS_CHECKED_MAX: Final = 64
+"""The number of objects, leases and tickets beyond which invariants are checked only at times."""
 
 
 class ObjectInfo(NamedTuple):
@@ -561,6 +563,35 @@ class Catalog:
         self.objects.history_growth = header.history_growth
         self.on_restored()
         self._notify_all()
+
+    # -- invariants --------------------------------------------------------------------------------
+
+    def check_invariants(self) -> None:
+        """Assert what holds between two entries. Each message names the failure behind the rule.
+
+        Only simulations call this. A large catalog is checked at fewer log indexes, so that the
+        cost per entry stays constant.
+        """
+        leases, objects = self.leases, self.objects
+        rows = len(objects) + len(leases.live) + len(leases.ending) + len(self.locks.tickets)
+        if leases.index % (1 + rows // _ROWS_CHECKED_MAX):
+            return
+        leases.check_invariants()
+        self.locks.check_invariants()
+        objects.check_invariants()
+        charged = sum(objects.peek(name).charged_bytes for name in objects)
+        assert charged == self.used_bytes, "after a transfer, members would refuse different writes"
+        holders = {LOCK_TABLE: {*self.locks.accounts}}
+        for name, target in objects.running.items():
+            holders[name] = {*target.machine.object._list_leases()}
+        for lease in chain(leases.live.values(), leases.ending.values()):
+            for name in lease.holdings:
+                if name in holders:
+                    assert lease.id in holders[name], "a sweep could visit an object that has gone"
+                    holders[name].remove(lease.id)
+                else:
+                    assert name in objects, "a sweep would stop all members at a missing object"
+        assert not any(holders.values()), "a lock, key or reservation would outlive its lease"
 
 
 class _Format(Struct, frozen=True, array_like=True):

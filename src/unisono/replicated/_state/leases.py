@@ -303,6 +303,38 @@ class LeaseTable:
         for row in rows:
             self._add(row)
 
+    # -- invariants --------------------------------------------------------------------------------
+
+    def check_invariants(self) -> None:
+        """Assert what holds between two entries. Each message names the failure behind the rule."""
+        live = self.live.values()
+        for lease in live:
+            assert not lease.has_ended, "an ended lease could still fence writes"
+            assert lease.id <= self.last_id, "a new lease could get the ID of this one"
+            numbers = [*lease.outcomes]
+            assert numbers == [*range(lease.number + 1 - len(numbers), lease.number + 1)], (
+                "a repeated write would get no outcome, or that of another write"
+            )
+            size = sum(_RESULT_OVERHEAD_BYTES + len(data) for _, data in lease.outcomes.values())
+            assert size == lease.outcome_bytes, "a session's results could grow without bound"
+        for lease in self.ending.values():
+            assert lease.has_ended, "a transfer would revive a lease whose locks have moved on"
+            assert lease.id not in self.live, "a sweep would take the locks of a live lease"
+        sessions = [lease for lease in live if lease.client]
+        assert len(sessions) == len(self.sessions), "a client could get each write executed twice"
+        for each in sessions:
+            assert self.sessions.get(each.client) is each, "a client would resume another session"
+        # The rest is derived from the rows, and a member that has loaded them would disagree.
+        assert self._identities == Counter(each.identity for each in sessions), (
+            "after a transfer, members would admit different clients"
+        )
+        assert self._outcome_bytes == sum(lease.outcome_bytes for lease in live), (
+            "after a transfer, members would discard different results"
+        )
+        assert self._notices == sum(len(lease.notices) for lease in live), (
+            "after a transfer, members would discard different notices"
+        )
+
 
 class ObjectLeases:
     """The lease table as the commands of one built-in object see it.

@@ -285,6 +285,38 @@ class LockTable:
             else:
                 self.counters = row
 
+    # -- invariants --------------------------------------------------------------------------------
+
+    def check_invariants(self) -> None:
+        """Assert what holds between two entries. Each message names the failure behind the rule."""
+        tickets, queues = self.tickets.values(), self.queues.values()
+        for queue in queues:
+            self._check_queue(queue)
+        holders = [each for queue in queues for each in queue.holders]
+        assert len(holders) == len(self._grants), "a former holder's token would still fence writes"
+        for each in holders:
+            assert self._grants.get(each.token) == each.key[0], "a holder could not write"
+        waiting = [each for queue in queues for each in queue.waiters]
+        waiting += (each for parties in self._barriers.values() for each in parties)
+        assert {*holders, *waiting} == {*tickets}, "a transfer would lose or revive a ticket"
+        attached = {each for account in self.accounts.values() for each in account.tickets}
+        assert attached == {*tickets}, "a ticket would outlive its lease"
+        assert self._bytes == sum(each.size for each in tickets), (
+            "after a transfer, members would refuse different tickets"
+        )
+        assert self.names == sorted(self.queues), "the end of a lock delay would skip a lock"
+
+    def _check_queue(self, queue: LockQueue) -> None:
+        shared = [each.is_shared for each in queue.holders]
+        is_exclusive = not any(shared) and len(shared) <= queue.permits
+        assert is_exclusive or all(shared), "a lock would have more holders than it allows"
+        tokens = [each.token for each in queue.holders]
+        assert tokens == sorted(tokens), "a resource would prefer an earlier holder's token"
+        assert max(tokens, default=0) <= self.counters.token, "a fencing token could be used twice"
+        first = next(iter(queue.waiters), None)
+        if first and not self.counters.delayed_at and first.key[0] in self._leases.live:
+            assert not queue.admits(first), "a client would wait forever for a free lock"
+
 
 def _check_agreement(ticket: Ticket, argument: str, count: int) -> None:
     if ticket.permits != count:

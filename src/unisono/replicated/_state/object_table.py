@@ -184,6 +184,20 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
         key: bytes = next(self._histories.starting_at(b""))
         return key[_EPOCH_KEY_BYTES:]
 
+    def check_invariants(self) -> None:
+        """Assert that the rows and the indexes agree with the objects."""
+        names = [*self]
+        assert names == sorted([*self.running, *self._packed]), "a snapshot would miss an object"
+        rows = [row for row in map(self.peek, names) if row.history_bytes]
+        assert sum(row.history_bytes for row in rows) == self.history_bytes, (
+            "after a transfer, members would discard different watch histories"
+        )
+        assert sorted(map(_rank_history, rows)) == [*self._histories.starting_at(b"")], (
+            "a watch history could never be reclaimed"
+        )
+        for target in self.running.values():
+            assert target.row.charged_bytes == target.measure(), "the quota would miss a change"
+
     # -- packing -----------------------------------------------------------------------------------
 
     def add_packed(self, row: ObjectRow, records: list[bytes]) -> None:

@@ -1,0 +1,57 @@
+"""Mutants that the catalog's invariants must catch, in a simulation that asserts nothing itself."""
+
+import asyncio
+
+import pytest
+
+import unisono
+from tests.mutants.mutant import Mutant
+from unisono.replicated._state.catalog import Catalog
+from unisono.replicated._state.leases import LeaseTable
+from unisono.replicated._state.lock_records import LockQueue
+from unisono.replicated._state.lock_table import LockTable
+from unisono.replicated._state.object_table import ObjectTable
+from unisono.testing import Cluster, PropertyBroken
+
+CASES = {
+    "refuse different writes": (Catalog, "_delete_object", "-= target.row.charged_bytes", "-= 0"),
+    "the quota would miss": (Catalog, "_release", "self._settle(target)", "pass"),
+    "outlive its lease": (Catalog, "_settle", "self.leases.attach(lease, name)", "pass"),
+    "at a missing object": (Catalog, "_delete_object", "self.leases.detach(lease, name)", "pass"),
+    "would get no outcome": (Catalog, "run_request", "not session.has_ended", "request.number % 2"),
+    "watch histories": (ObjectTable, "__delitem__", "-= target.row.history_bytes", "-= 0"),
+    "admit different clients": (LeaseTable, "end", "self._discount(lease.identity)", "pass"),
+    "more holders": (LockQueue, "admits", "< self.permits", "<= self.permits"),
+    "wait forever": (LockTable, "_remove", "self._grant(ticket.name)", "pass"),
+    "still fence writes": (LockTable, "_dequeue", "del self._grants[ticket.token]", "pass"),
+    "used twice": (LockTable, "_grant", "ticket.token = counters.token =", "ticket.token ="),
+}
+"""Each bug, by the failure that the invariant names."""
+
+
+def use_the_store() -> None:
+    cluster = Cluster(1)
+
+    async def hold(client: unisono.Cluster) -> None:
+        async with client.lock("lock"):
+            await asyncio.sleep(0.1)
+
+    async def main() -> None:
+        async with cluster.member(1) as member:
+            await asyncio.gather(hold(member), hold(member))
+            for name in ("deleted", "kept"):
+                await (await member.open(name, unisono.Dict)).set("key", 1, ephemeral=True)
+            await member.delete("deleted")
+
+    cluster.run(main())
+
+
+def test_invariants_hold_without_a_mutant() -> None:
+    use_the_store()
+
+
+@pytest.mark.parametrize("failure", CASES)
+def test_mutant_breaks_an_invariant(failure: str) -> None:
+    mutant = Mutant(failure, failure, *CASES[failure])
+    with mutant.applied(), pytest.raises(PropertyBroken, match=failure):
+        use_the_store()
