@@ -60,11 +60,11 @@ async def requests() -> AsyncIterator[str]:
         yield line
 
 
-async def run_member(network: str, number: str) -> None:
+async def run_member(network: str, number: str, data: str) -> None:
     peers = [f"{network}.{each + 1}:17800" for each in range(MEMBERS)]
     options = {"peers": peers, "key": KEY, "serve": [address(network, int(number))], "timeout": 60}
     async with unisono.embedded(
-        "bench", listen=peers[int(number)], in_memory=True, **options
+        "bench", listen=peers[int(number)], data_dir=f"{data}/{number}", **options
     ) as cluster:
         prices = await cluster.open("prices", Dict)
         await cluster.ready()
@@ -183,7 +183,9 @@ async def run(directory: Path, size: int, seconds: float) -> dict[str, dict[str,
         ring = own["ring"]
 
     async with AsyncExitStack() as stack:
-        members = [await stack.enter_async_context(start("member", network, n)) for n in range(3)]
+        data = stack.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm"))
+        starts = (start("member", network, n, data) for n in range(3))
+        members = [await stack.enter_async_context(each) for each in starts]
         await asyncio.gather(*(each.ask() for each in members))
         client = unisono.connect(f"tls://{address(network, 0)}", credentials=directory / "probe")
         prices = await (await stack.enter_async_context(client)).open("prices", Dict)

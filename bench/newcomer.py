@@ -10,6 +10,7 @@ import argparse
 import asyncio
 import json
 import select
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -38,7 +39,11 @@ async def run_member(number: int, directory: str, megabytes: int) -> None:
     """Run one member. Member 0 writes and measures; member 2 is the one that gets restarted."""
     peers = [f"127.0.0.1:{PORT + index}" for index in range(3)]
     async with unisono.embedded(
-        "newcomer", listen=peers[number], peers=peers, key_file=f"{directory}/key", in_memory=True
+        "newcomer",
+        listen=peers[number],
+        peers=peers,
+        key_file=f"{directory}/key",
+        data_dir=f"{directory}/{number}",
     ) as cluster:
         begin = time.perf_counter()
         await cluster.ready()
@@ -68,7 +73,7 @@ def main() -> int:
         asyncio.run(run_member(options.member, options.directory, options.megabytes))
         return 0
     members: list[subprocess.Popen[str]] = []
-    with tempfile.TemporaryDirectory() as directory:
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as directory:
 
         def start(number: int) -> subprocess.Popen[str]:
             command = [sys.executable, "-m", "bench.newcomer", "--member", str(number)]
@@ -90,6 +95,7 @@ def main() -> int:
             before = read(writer, "before")
             third.kill()
             time.sleep(3)  # Let the other members detect the failure.
+            shutil.rmtree(f"{directory}/2")
             assert writer.stdin is not None
             writer.stdin.write("\n")
             writer.stdin.flush()

@@ -28,21 +28,19 @@ def report(rate: float, alone_us: float) -> None:
 
 
 async def measure_objects(
-    number: int, seconds: float, writers: int, window: int, directory: str, *, has_file: bool
+    number: int, seconds: float, writers: int, window: int, directory: str
 ) -> None:
     import unisono
     from unisono import Dict
 
     peers = [f"127.0.0.1:{PORT + index}" for index in range(3)]
     key = f"{directory}/key"
-    data_dir = f"{directory}/{number}" if has_file else None
     async with unisono.embedded(
         "bench",
         listen=peers[number],
         peers=peers,
         key_file=key,
-        data_dir=data_dir,
-        in_memory=not has_file,
+        data_dir=f"{directory}/{number}",
     ) as cluster:
         items = await cluster.open("items", Dict)
         await cluster.ready()
@@ -113,4 +111,4 @@ if __name__ == "__main__":
         measure_pysyncobj(int(number), float(seconds), int(window))
     else:
         numbers = int(number), float(seconds), int(writers), int(window)
-        asyncio.run(measure_objects(*numbers, directory, has_file=system == "unisono-file"))
+        asyncio.run(measure_objects(*numbers, directory))

@@ -58,7 +58,8 @@ def run_members(
     system: str, programs: Programs, seconds: float, writers: int, window: int
 ) -> Metrics:
     """Run three Unisono or PySyncObj members and return their performance and resource usage."""
-    with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
+    parent = None if system == "unisono-file" else "/dev/shm"  # noqa: S108  # only the parent
+    with tempfile.TemporaryDirectory(dir=parent) as directory, ExitStack() as stack:
         environment = {"PYTHONPATH": str(programs.directory / "python")}
         members = []
         for number in range(3):

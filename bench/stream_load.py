@@ -157,9 +157,7 @@ async def read_line() -> str:
 def connect() -> unisono.Cluster:
     if embedded := os.environ.get("LOAD_EMBEDDED"):
         listen, peers, key_file = json.loads(embedded)
-        return unisono.embedded(
-            "load", listen=listen, peers=peers, key_file=key_file, in_memory=True, timeout=60
-        )
+        return unisono.embedded("load", listen=listen, peers=peers, key_file=key_file, timeout=60)
     return unisono.connect(timeout=60)
 
 

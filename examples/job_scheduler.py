@@ -1,8 +1,8 @@
 """Run a periodic job on one of several hosts, with automatic failover.
 
-    python examples/job_scheduler.py --listen 127.0.0.1:7001 --every 10 ./backup.sh
-    python examples/job_scheduler.py --listen 127.0.0.1:7002 --every 10 ./backup.sh
-    python examples/job_scheduler.py --listen 127.0.0.1:7003 --every 10 ./backup.sh
+    python examples/job_scheduler.py --listen 127.0.0.1:7001 --data-dir jobs1 --every 10 ./backup.sh
+    python examples/job_scheduler.py --listen 127.0.0.1:7002 --data-dir jobs2 --every 10 ./backup.sh
+    python examples/job_scheduler.py --listen 127.0.0.1:7003 --data-dir jobs3 --every 10 ./backup.sh
 
 Every ten seconds, one of the schedulers runs the command. If its host fails before the job is
 recorded as complete, another scheduler runs the job again (at-least-once execution). A
@@ -56,7 +56,7 @@ async def main(arguments: argparse.Namespace) -> None:
         listen=arguments.listen,
         peers=arguments.peers,
         key_file=arguments.key_file,
-        in_memory=True,
+        data_dir=arguments.data_dir,
     ) as cluster:
         await schedule(cluster, arguments.command, arguments.every)
 
@@ -66,6 +66,7 @@ if __name__ == "__main__":
     parser.add_argument("--listen", help="address of this process; one of --peers")
     parser.add_argument("--peers", nargs="+", default=PEERS, help="addresses of all schedulers")
     parser.add_argument("--key-file", default="jobs.key", help="shared key; created if missing")
+    parser.add_argument("--data-dir", required=True, help="directory of this process's data")
     parser.add_argument("--every", type=float, default=60, help="seconds between two runs")
     parser.add_argument("command", nargs=argparse.REMAINDER, help="command to run")
     arguments = parser.parse_args()

@@ -81,7 +81,6 @@ async def main(arguments: argparse.Namespace) -> None:
             listen=arguments.listen,
             peers=arguments.peers,
             key_file=arguments.key_file,
-            in_memory=True,
         ) as cluster,
         replicated.replicate(
             cluster, "ledger", ledger, data_dir=arguments.data_dir, watch=watch

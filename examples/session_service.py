@@ -1,8 +1,8 @@
 """Run a web service with replicated sessions, so that any process can serve any request.
 
-    python examples/session_service.py --listen 127.0.0.1:7001 --http 8001
-    python examples/session_service.py --listen 127.0.0.1:7002 --http 8002
-    python examples/session_service.py --listen 127.0.0.1:7003 --http 8003
+    python examples/session_service.py --listen 127.0.0.1:7001 --data-dir web1 --http 8001
+    python examples/session_service.py --listen 127.0.0.1:7002 --data-dir web2 --http 8002
+    python examples/session_service.py --listen 127.0.0.1:7003 --data-dir web3 --http 8003
 
     curl -c jar -d name=ann http://127.0.0.1:8001/login
     curl -b jar http://127.0.0.1:8002/
@@ -58,12 +58,16 @@ class Service:
         return web.Response(text="bye\n")
 
 
-async def serve(listen: str, peers: list[str], key_file: str, port: int, idle: float) -> None:
+async def serve(arguments: argparse.Namespace) -> None:
     async with unisono.embedded(
-        "web", listen=listen, peers=peers, key_file=key_file, in_memory=True
+        "web",
+        listen=arguments.listen,
+        peers=arguments.peers,
+        key_file=arguments.key_file,
+        data_dir=arguments.data_dir,
     ) as cluster:
         await cluster.ready()
-        service = Service(await cluster.open("sessions", Dict[str, str]), idle)
+        service = Service(await cluster.open("sessions", Dict[str, str]), arguments.idle)
         app = web.Application()
         app.add_routes(
             [
@@ -75,8 +79,8 @@ async def serve(listen: str, peers: list[str], key_file: str, port: int, idle: f
         runner = web.AppRunner(app)
         await runner.setup()
         try:
-            await web.TCPSite(runner, "127.0.0.1", port).start()
-            print(f"ready on http://127.0.0.1:{port}", flush=True)
+            await web.TCPSite(runner, "127.0.0.1", arguments.http).start()
+            print(f"ready on http://127.0.0.1:{arguments.http}", flush=True)
             await asyncio.Event().wait()
         finally:
             await runner.cleanup()
@@ -87,19 +91,12 @@ if __name__ == "__main__":
     parser.add_argument("--listen", required=True, help="address of this process; one of --peers")
     parser.add_argument("--peers", nargs="+", default=PEERS, help="addresses of all processes")
     parser.add_argument("--key-file", default="web.key", help="shared key; created if missing")
+    parser.add_argument("--data-dir", required=True, help="directory of this process's data")
     parser.add_argument("--http", type=int, default=8001, help="HTTP port")
     parser.add_argument("--idle", type=float, default=1800, help="seconds until a session expires")
     arguments = parser.parse_args()
     try:
-        asyncio.run(
-            serve(
-                arguments.listen,
-                arguments.peers,
-                arguments.key_file,
-                arguments.http,
-                arguments.idle,
-            )
-        )
+        asyncio.run(serve(arguments))
     except KeyboardInterrupt:
         sys.exit(130)
     except unisono.UnisonoError as error:

@@ -16,6 +16,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Generator, Iterator, Sequence
 from contextlib import ExitStack
 from functools import cache
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -89,6 +90,7 @@ def anyio_backend() -> str:
 
 DESELECTED: pytest.StashKey[Counter[str]] = pytest.StashKey()
 """Number of deselected tests by mark. Every xdist worker arrives at the same counts."""
+STATE_HOMES: pytest.StashKey[Iterator[str]] = pytest.StashKey()
 
 
 class _ImmediateFailureReporter:
@@ -115,11 +117,20 @@ def pytest_configure(config: pytest.Config) -> None:
         stack = ExitStack()
         stack.enter_context(process_group.anchored())
         config.add_cleanup(stack.close)
+    state = tempfile.TemporaryDirectory(prefix="unisono-state-")
+    config.add_cleanup(state.cleanup)
+    config.stash[STATE_HOMES] = (f"{state.name}/{number}" for number in count())
     config.stash[DESELECTED] = Counter()
     config.pluginmanager.register(Quarantine())
     reporter = config.pluginmanager.get_plugin("terminalreporter")
     if reporter is not None and not hasattr(config, "workerinput"):
         config.pluginmanager.register(_ImmediateFailureReporter(reporter))
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Give each test an empty default directory for `unisono member`, outside the real home."""
+    os.environ["XDG_STATE_HOME"] = next(item.config.stash[STATE_HOMES])
 
 
 @cache

@@ -60,30 +60,21 @@ def measure_table(table: str, rows: list[Row], options: argparse.Namespace) -> r
         return measure(fleet.Plan(programs, data.resolve(), sessions, seconds, options.repeats))
     with tempfile.TemporaryDirectory(dir=options.data) as directory, ExitStack() as stack:
         lab = Lab(stack, Path(directory), is_durable=options.storage == "disk")
-        systems = lock_systems = start_systems(table, lab, options.programs)
+        systems = start_systems(table, lab, options.programs)
         if any("lock" in row.name for row in rows):
-            if report.TLS in systems:  # locks over TCP require a data directory
-                lock_systems = systems | {report.TLS: lab.client(tls=True, has_data_dir=True)}
-            for system in lock_systems.values():
+            for system in systems.values():
                 system.measure(HAND_OVER, 0.1)  # fails unless the lock excludes
         seconds = options.seconds or (1.5 if table == "members" else 0.5)
-        return {
-            row.name: measure_row(
-                row, lock_systems if "lock" in row.name else systems, seconds, options.repeats
-            )
-            for row in rows
-        }
+        return {row.name: measure_row(row, systems, seconds, options.repeats) for row in rows}
 
 
 def write_docs(table: str, text: str, metadata: dict[str, Any]) -> None:
     """Replace a table in the manual."""
-    storage = "on its disk" if table in DURABLE_TABLES else "in memory"
+    storage = "on its disk" if table in DURABLE_TABLES else "in memory or on tmpfs"
     caption = (
         f"Measured at commit {metadata['commit']} with Python {metadata['python']}. All processes "
         f"share {metadata['processors']} cores of one machine, and the data is {storage}."
     )
-    if table == "clients":
-        caption += " For locks over TLS, the members have data directories on tmpfs."
     start, end = f"<!-- bench.applications: {table} -->\n", "<!-- end -->"
     new = f"{start}\n{text}\n{caption}\n\n{end}"
     PAGE.write_text(re.sub(f"{start}.*?{end}", new, PAGE.read_text(), flags=re.DOTALL))

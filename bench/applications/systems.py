@@ -91,6 +91,10 @@ class Lab:
         self._stack = stack
         self._directory = directory
         self._is_durable = is_durable
+        self._data = directory
+        """The parent of the members' data directories."""
+        if not is_durable:
+            self._data = Path(stack.enter_context(TemporaryDirectory(dir="/dev/shm")))
         self._key = directory / "key"
         self._key.touch(0o600)
         self._key.write_bytes(secrets.token_bytes(256))
@@ -136,23 +140,14 @@ class Lab:
         peers, members = _free_addresses(), []
         for peer in peers:
             options: dict[str, Any] = {"listen": peer, "peers": peers, "key_file": self._key}
-            if self._is_durable:
-                options["data_dir"] = self._directory / peer
+            options["data_dir"] = self._data / peer
             members.append(self._start_worker("unisono_store", "member", source, **options))
         for member in members:
             read_line(member)
         return System(members[0], members)
 
-    def members(
-        self, *, tls: bool, has_data_dir: bool = False, network: Network | None = None
-    ) -> Servers:
-        """Start three standalone members, on the hosts of `network` if one is given.
-
-        With `has_data_dir`, members that would keep their data in memory store it on tmpfs.
-        """
-        data = self._directory if self._is_durable else None
-        if has_data_dir and data is None:
-            data = Path(self._stack.enter_context(TemporaryDirectory(dir="/dev/shm")))
+    def members(self, *, tls: bool, network: Network | None = None) -> Servers:
+        """Start three standalone members, on the hosts of `network` if one is given."""
         peers, members = _free_addresses(), []
         if network:
             peers = [f"{network.addresses(n)[0]}:7001" for n in network.numbers]
@@ -163,14 +158,14 @@ class Lab:
         for index, (peer, address) in enumerate(zip(peers, served, strict=True)):
             command = [*UNISONO, "member", *cluster, "--listen", peer, "--peers", *peers]
             command += ["--serve", address]
-            command += ["--data-dir", data / peer] if data else ["--in-memory"]
+            command += ["--data-dir", self._data / peer]
             command = _on_host(network, index, command)
             members.append(self._start(command, ROOT / "src", errors=log.fileno()))
         return Servers(members, served, ROOT / "src", network)
 
-    def client(self, *, tls: bool, has_data_dir: bool = False) -> System:
+    def client(self, *, tls: bool) -> System:
         """Start three standalone members and a client of the first one."""
-        members = self.members(tls=tls, has_data_dir=has_data_dir)
+        members = self.members(tls=tls)
         served = members.addresses
         options: dict[str, Any] = {"url": "tls://" * tls + served[0], "timeout": SECONDS_MAX}
         if tls:

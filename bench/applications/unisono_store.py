@@ -51,8 +51,7 @@ async def _open_objects(cluster: unisono.Cluster) -> Store:
 @asynccontextmanager
 async def member(**options: Any) -> AsyncIterator[Store]:
     """Run an embedded member."""
-    in_memory = "data_dir" not in options
-    async with unisono.embedded("applications", in_memory=in_memory, **options) as cluster:
+    async with unisono.embedded("applications", **options) as cluster:
         store = await _open_objects(cluster)
         await cluster.barrier("start", len(options["peers"])).wait()
         yield store

@@ -36,7 +36,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} sees a member of another release or cluster."
       - alert: UnisonoLocksDelayed
-        expr: unisono_store_waiting{kind=~"lock-delay|hand-over"} == 1
+        expr: unisono_store_waiting{kind="lock-delay"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -21,7 +21,6 @@ from tests.simulation.replication.intruders import run_intruder_seed
 from tests.simulation.replication.run import run_seed
 from tests.testing import test_kv_store
 from tests.testing.simulator.full_stack import run_on_full_stack
-from unisono.replicated._client.aio.session import Session
 from unisono.testing import Process
 
 replication = run_seed
@@ -101,9 +100,7 @@ def leases(seed: int) -> Counter[str]:
 
 
 def remote_locks(seed: int) -> None:
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Session, "may_outlive_locks", False)  # the members have no disks
-        test_locks.test_readers_and_writers_never_conflict_under_random_faults(seed)
+    test_locks.test_readers_and_writers_never_conflict_under_random_faults(seed)
 
 
 def remote(seed: int) -> Counter[str]:

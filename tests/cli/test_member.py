@@ -14,14 +14,15 @@ from pathlib import Path
 import pytest
 
 import unisono
-from tests.cli.member_process import SECONDS_MAX, Member, command, member
+from tests.cli.member_process import SECONDS_MAX, command, member
 from tests.engine.embedded.cluster import unique_addresses
 from tests.replicated.storage.model import create
 from tests.support.cases import in_one_test
-from unisono import Dict, LeaseLost, blocking
+from unisono import Counter, Dict, LeaseLost, blocking
 from unisono._cli.member.command import parse
 from unisono._cli.member.health import Health
-from unisono._runtime.cli_arguments import EXIT_REFUSED
+from unisono._cli.member.service import choose_data_dir
+from unisono._runtime.cli_arguments import EXIT_REFUSED, EXIT_USAGE
 from unisono.replicated._log.protocol.replica import ReplicaCore
 from unisono.replicated._log.storage import records
 from unisono.testing import Cluster
@@ -44,7 +45,7 @@ def test_command_line_overrides_the_environment() -> None:
     environment = {
         "UNISONO_KEY": KEY,
         "UNISONO_MEMBER_NAME": "shop",
-        "UNISONO_MEMBER_IN_MEMORY": "1",
+        "UNISONO_MEMBER_DATA_DIR": "data",
         "UNISONO_MEMBER_PEERS": "a:1,b:1 c:1",
         "UNISONO_MEMBER_SERVE": "unix:old",
         "UNISONO_MEMBER_JSON": "true",
@@ -62,9 +63,8 @@ def test_command_line_overrides_the_environment() -> None:
         ("--daemon --peers a:1", {}),
         ("--daemon --allow-user root", {}),
         ("--instance here", {}),
-        ("--peers a:1 b:1 --in-memory", {}),
+        ("--peers a:1 b:1 --data-dir d", {}),
         ("--peers a:1 b:1", {"UNISONO_KEY": KEY}),
-        ("--in-memory --data-dir d", {}),
         ("", {"UNISONO_MEMBER_SIZE": "many"}),
         ("", {"UNISONO_MEMBER_DAEMON": "perhaps"}),
     ],
@@ -95,13 +95,39 @@ def test_development_member_is_found_without_an_address(tmp_path: Path) -> None:
         with blocking.connect("unix:") as client, client.lock("job"):
             client.open("config", Dict).set("a", 1)
         assert "config" in command("admin", "objects", running.info["store"]).stdout
-        assert "another server is listening" in command("member").stderr
+        assert "another server is listening" in command("member", "--name", "other").stderr
         soft, hard = resource.prlimit(running.process.pid, resource.RLIMIT_NOFILE)
         assert soft == hard
         status, log = running.stop()
     assert status == 0
     assert {json.loads(line)["level"] for line in log.splitlines()} == {"info"}
-    assert {each.name for each in directory.iterdir()} <= {"member.sock.leases"}
+    assert not [*directory.iterdir()]
+
+
+def test_development_member_keeps_its_data_when_it_is_killed(tmp_path: Path) -> None:
+    environment = os.environ | {"HOME": str(tmp_path), "XDG_STATE_HOME": "relative"}
+    for expected in (1, 2):
+        with member(env=environment) as running, blocking.connect("unix:") as client:
+            assert running.info["store"] == f"{tmp_path}/.local/state/unisono/member-default"
+            assert client.open("visits", Counter).add() == expected
+            second = command("member", "--serve", f"unix:{tmp_path}/other", env=environment)
+            assert second.returncode == EXIT_REFUSED
+            assert "is in use by a running member" in second.stderr
+
+
+def test_each_cluster_and_namespace_has_its_own_default_directory() -> None:
+    cases = ["", "--name ..", "--name a/b", "--name a+b", "--name a --namespace b", "--daemon"]
+    cases += ["--name daemon", "--daemon --instance /a", "--daemon --namespace .."]
+    directories = {choose_data_dir(parse(each.split(), {})).resolve() for each in cases}
+    assert len(directories) == len(cases)
+    assert {each.parent for each in directories} == {Path(os.environ["XDG_STATE_HOME"], "unisono")}
+
+
+def test_member_without_a_writable_home_does_not_start() -> None:
+    result = command("member", env=os.environ | {"XDG_STATE_HOME": "", "HOME": "/proc"})
+    assert result.returncode == EXIT_USAGE
+    assert "cannot create the data directory /proc/.local/state" in result.stderr
+    assert "pass --data-dir" in result.stderr
 
 
 def test_socket_directory_that_others_can_write_is_refused(tmp_path: Path) -> None:
@@ -176,22 +202,13 @@ def test_io_error_is_not_a_permanent_failure(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_rejection_by_the_cluster_is_a_permanent_failure(tmp_path: Path) -> None:
-    """The member has started by then. It has a data directory, but the cluster has none."""
-    peers = unique_addresses(3)
-
-    def start(index: int, *arguments: str | Path) -> Member:
-        ring = ("--listen", peers[index], "--peers", *peers, "--size", "2")
-        serve = ("--serve", f"unix:{tmp_path}/{index}.sock")
-        environment = os.environ | {"UNISONO_KEY": KEY}
-        return stack.enter_context(member(*ring, *serve, *arguments, env=environment))
-
-    with ExitStack() as stack:
-        first, _ = start(0, "--in-memory"), start(1, "--in-memory")
-        assert command("admin", "ready", "--url", first.address, "--timeout", "60").returncode == 0
-        status, log = start(2, "--data-dir", tmp_path / "data").wait()
+def test_loss_of_the_data_directory_is_a_permanent_failure(tmp_path: Path) -> None:
+    """Unlike the failures above, this one happens after the member has started."""
+    with member("--data-dir", tmp_path / "data") as running:
+        (tmp_path / "data").rename(tmp_path / "moved")
+        status, log = running.wait()
     assert status == EXIT_REFUSED
-    assert "the cluster keeps its data in memory" in log
+    assert "has been deleted, moved or replaced" in log
 
 
 # -- readiness -------------------------------------------------------------------------------------
@@ -227,7 +244,7 @@ def test_member_without_a_majority_is_live_but_not_ready(tmp_path: Path) -> None
         members = []
         for index, peer in enumerate(peers):
             arguments = (
-                "--in-memory",
+                f"--data-dir={tmp_path}/{index}",
                 "--listen",
                 peer,
                 "--peers",

@@ -133,11 +133,11 @@ def test_scrape_explains_a_missing_dependency(monkeypatch: pytest.MonkeyPatch) -
 @pytest.mark.slow
 def test_tools_reach_an_embedded_member(tmp_path: Path) -> None:
     option = f"--url=unix:{tmp_path}/s"
-    cluster = blocking.embedded("shop", serve=[f"unix:{tmp_path}/s"])
+    cluster = blocking.embedded("shop", data_dir=tmp_path / "data", serve=[f"unix:{tmp_path}/s"])
     with cluster, cluster.lock("nightly"):
         assert await_output("healthy", "status", option).stdout.count("nightly") == 1
         await_output("unisono_store_locks 1", "metrics", option)
-        assert "nightly" in await_output("only in memory", "doctor", option).stdout
+        assert await_output("nightly", "doctor", option)
         with follow("status", "--watch", option) as output:
             assert any("nightly" in line for line in output)
 
@@ -146,7 +146,8 @@ def test_tools_reach_an_embedded_member(tmp_path: Path) -> None:
 def test_doctor_explains_why_a_new_cluster_does_not_form(tmp_path: Path) -> None:
     peers = unique_addresses(2)
     first, second = (
-        f"--in-memory --listen={peer} --peers={','.join(peers)} --key-file={tmp_path}/key{index} "
+        f"--data-dir={tmp_path}/data{index} --listen={peer} "
+        f"--peers={','.join(peers)} --key-file={tmp_path}/key{index} "
         f"--serve=unix:{tmp_path}/{index}".split()
         for index, peer in enumerate(peers)
     )

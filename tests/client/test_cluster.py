@@ -58,12 +58,27 @@ def test_invalid_url_is_refused(url: Any, options: Any, message: str) -> None:
             connect(url, **options)
 
 
-def test_several_members_need_a_data_directory_or_an_opt_out() -> None:
-    with pytest.raises(UsageError, match="3 members needs `data_dir`"):
-        unisono.embedded("shop", peers=["a:1", "b:1", "c:1"], key="0" * 64)
-    sim = testing.Cluster(2)
-    with pytest.raises(UsageError, match="2 members needs `data_dir`"):
-        sim.run(unisono.embedded(sim.process(1)).__aenter__())
+async def test_embedded_member_without_a_data_directory_has_only_groups() -> None:
+    async with unisono.embedded("shop") as cluster:
+        async with cluster.group("orders") as group:
+            await group.send(b"order")
+        items = await cluster.open("items", unisono.Dict)
+        for call in (
+            items.count,
+            cluster.lock("job").acquire,
+            cluster.ready,
+            cluster.admin.objects,
+        ):
+            with pytest.raises(UsageError, match="need `data_dir`"):
+                await call()
+        assert "unisono_store" not in await cluster.admin.metrics()
+
+
+def test_blocking_member_without_a_data_directory_refuses_locks() -> None:
+    with blocking.embedded("shop") as cluster, pytest.raises(UsageError, match="need `data_dir`"):
+        cluster.lock("job").acquire()
+    with pytest.raises(UsageError, match="`serve` needs `data_dir`"):
+        blocking.embedded("shop", serve=["unix:s"])
 
 
 def test_second_member_in_one_process_is_refused() -> None:

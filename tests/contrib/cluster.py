@@ -1,5 +1,6 @@
 """`unisono member` processes on loopback, which serve clients on Unix sockets and over TLS."""
 
+import shutil
 import subprocess
 import sys
 import time
@@ -17,11 +18,10 @@ _UNISONO = (sys.executable, "-m", "unisono")
 
 
 class Cluster:
-    def __init__(self, directory: Path, size: int, *, is_durable: bool) -> None:
+    def __init__(self, directory: Path, size: int) -> None:
         port = next(_ports)
         hosts = [f"{LOOP}.78.{number + 1}" for number in range(size)]
         self.directory = directory
-        self.is_durable = is_durable
         self.peers = [f"{host}:{port}" for host in hosts]
         self.tls = [f"{host}:{port + 1}" for host in hosts]
         self.sockets = [f"unix:{directory}/{number}.sock" for number in range(size)]
@@ -34,9 +34,7 @@ class Cluster:
         command = [*_UNISONO, "member", "--listen", self.peers[number], "--peers", *self.peers]
         command += ["--key-file", str(self.key_file), "--failover-timeout", "3"]
         command += ["--serve", self.sockets[number], self.tls[number]]
-        command += (
-            ["--data-dir", f"{self.directory}/{number}"] if self.is_durable else ["--in-memory"]
-        )
+        command += ["--data-dir", f"{self.directory}/{number}"]
         self.processes[number] = subprocess.Popen(command)
         with blocking.connect(self.sockets[number], timeout=90):
             pass
@@ -47,11 +45,16 @@ class Cluster:
             process.kill()
             process.wait()
 
+    def wipe(self, number: int) -> None:
+        """Kill a member and delete its data."""
+        self.kill(number)
+        shutil.rmtree(self.directory / str(number))
+
 
 @contextmanager
-def members(size: int, *, is_durable: bool = False) -> Iterator[Cluster]:
+def members(size: int) -> Iterator[Cluster]:
     with TemporaryDirectory() as directory:  # short enough for the path of a socket
-        cluster = Cluster(Path(directory), size, is_durable=is_durable)
+        cluster = Cluster(Path(directory), size)
         try:
             for number in range(size):
                 cluster.start(number)

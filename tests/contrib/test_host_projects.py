@@ -87,7 +87,7 @@ def test_django_base_cache_tests(environment: Environment) -> None:
 
 def test_tooz_functional_suite(environment: Environment) -> None:
     """The one skip is a test that runs only for three of tooz's own driver classes."""
-    with members(3, is_durable=True) as cluster:
+    with members(3) as cluster:
         outcome = environment.pytest(
             *("--pyargs", "tooz.tests.test_coordination", "tooz.tests.test_partitioner"),
             TOOZ_TEST_URL=f"unisono://{','.join(cluster.tls)}?credentials={cluster.credentials}",

@@ -5,12 +5,13 @@ Usage: object_member.py MEMBERS ADDITIONS
 
 import asyncio
 import sys
+import tempfile
 
 import unisono
 
 
-async def main(members: int, additions: int) -> None:
-    async with unisono.embedded("daemon:", in_memory=True) as cluster:
+async def main(members: int, additions: int, data_dir: str) -> None:
+    async with unisono.embedded("daemon:", data_dir=data_dir) as cluster:
         await cluster.ready()
         counter = await cluster.open("counter", unisono.Counter)
         await asyncio.gather(*(counter.add(1) for _ in range(additions)))
@@ -22,4 +23,5 @@ async def main(members: int, additions: int) -> None:
         await cluster.barrier("done", members).wait()
 
 
-asyncio.run(main(int(sys.argv[1]), int(sys.argv[2])))
+with tempfile.TemporaryDirectory() as directory:
+    asyncio.run(main(int(sys.argv[1]), int(sys.argv[2]), directory))

@@ -48,7 +48,8 @@ def start_member(
     container: Namespace, index: int, directory: Path, stack: ExitStack
 ) -> "subprocess.Popen[str]":
     command = container.command(
-        *(sys.executable, "-m", "unisono", "member", "--json", "--in-memory", "--peers", *PEERS),
+        *(sys.executable, "-m", "unisono", "member", "--json", "--peers", *PEERS),
+        *("--data-dir", f"{directory}/{index}"),
         *("--listen", "0.0.0.0:7000", "--advertise", PEERS[index]),
         *("--key-file", f"{directory}/key", "--serve", f"unix:{directory}/{index}.sock"),
     )

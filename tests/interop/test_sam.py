@@ -195,7 +195,7 @@ def test_partitioned_holder_stops_before_the_lock_moves(
     peers = [f"{lab.network.addresses(n)[0]}:7000" for n in lab.nodes]
     command = [sys.executable, "-m", "unisono._cli.main", "lock", "job", "--restart", "always"]
     command += ["--lease", "4", "--grace", "0.1"]
-    member = [sys.executable, "-m", "unisono", "member", "--in-memory"]
+    member = [sys.executable, "-m", "unisono", "member"]
     member += ["--daemon"] if has_daemons else ["--peers", *peers, "--key-file", f"{tmp_path}/key"]
     if has_daemons:
         lab.form()
@@ -203,7 +203,8 @@ def test_partitioned_holder_stops_before_the_lock_moves(
         hosts = {}
         for n in lab.nodes:
             host, path = lab.network.host(n), tmp_path / f"{n}.sock"
-            server = subprocess.Popen(host.command(*member, "--serve", f"unix:{path}"))
+            own = "--serve", f"unix:{path}", "--data-dir", f"{tmp_path}/data{n}"
+            server = subprocess.Popen(host.command(*member, *own))
             stack.callback(stack.enter_context(server).kill)
             wait_until(path.exists)
             argv = host.command(*command, "--url", f"unix:{path}", "--", *tree.command())

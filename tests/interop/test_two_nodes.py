@@ -52,12 +52,11 @@ for write in (in_ais, in_store):
 
 
 class Site:
-    """An AIS daemon and a member on each of two nodes."""
+    """An AIS daemon and a member on each of two nodes. `is_durable` concerns only AIS."""
 
     def __init__(self, lab: Lab, *, is_durable: bool) -> None:
         self.lab = lab
         self.processes: dict[tuple[int, str], subprocess.Popen[bytes]] = {}
-        self._storage = "--data-dir=/run/store" if is_durable else "--in-memory"
         self._writes = 0
         key = os.urandom(256)
         for n in lab.nodes:
@@ -89,7 +88,8 @@ class Site:
 
     def start(self, n: int) -> None:
         self.spawn(n, "aisd", f"{UNISONO}-aisd", "-f", "-c", "/run/aisd.conf")
-        self.spawn(n, "member", UNISONO, "member", "--daemon", "--key-file=/run/key", self._storage)
+        options = "--daemon", "--key-file=/run/key", "--data-dir=/run/store"
+        self.spawn(n, "member", UNISONO, "member", *options)
         # A client that finds no member would start one of its own.
         self.wait("the member", lambda: "unisono.connect()" in self.read_logs(n)[1])
 
@@ -146,9 +146,7 @@ class Site:
         assert reason in self.store_status(n)
 
     def store_status(self, n: int) -> str:
-        in_memory = self.path(n, "unisono-member").glob("*.store")
-        store = next((f"/run/unisono-member/{each.name}" for each in in_memory), "/run/store")
-        return self.run(n, UNISONO, "admin", "status", store)
+        return self.run(n, UNISONO, "admin", "status", "/run/store")
 
     def expect_pair(self, n: int) -> None:
         """Wait until node `n` is in sync, and ready to take over."""
@@ -237,7 +235,7 @@ def test_two_node_continues_after_fencing(
     site.expect_refusal(1, "to be fenced")
     assert "confirmed as off" in site.run(1, UNISONO, "admin", "pair", "confirm", "--yes")
     site.expect_service(1)
-    for directory in ("state", "store") * is_durable:
+    for directory in ("state", "store") if is_durable else ("store",):
         shutil.rmtree(site.path(2, directory))
     site.boot(2)
     site.expect_pair(2)

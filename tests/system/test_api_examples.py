@@ -218,7 +218,10 @@ def test_blocking_examples(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
         with ExitStack() as stack:
             names: dict[str, object] = {}
             if "cluster" in docstring.variables:
-                names["cluster"] = stack.enter_context(blocking.embedded("daemon:"))
+                data_dir = stack.enter_context(TemporaryDirectory())
+                names["cluster"] = stack.enter_context(
+                    blocking.embedded("daemon:", data_dir=data_dir)
+                )
             if "session" in docstring.variables:
                 names["session"] = stack.enter_context(ais.blocking.connect())
             docstring.run_blocking(**names)

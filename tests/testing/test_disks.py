@@ -16,14 +16,15 @@ from unisono.testing import Cluster, Process
 class Members:
     """One program per node, each of which opens the same dict."""
 
-    def __init__(self, nodes: int, directory: Path) -> None:
+    def __init__(self, nodes: int, directory: Path | None) -> None:
         self.cluster = Cluster(nodes)
         self.nodes: dict[int, unisono.Cluster] = {}
         self.dicts: dict[int, Dict] = {}
         self._directory = directory
 
     async def _serve(self, process: Process) -> None:
-        async with process.member(data_dir=self._directory / str(process.node)) as node:
+        data_dir = self._directory and self._directory / str(process.node)
+        async with process.member(data_dir=data_dir) as node:
             await node.ready()
             self.nodes[process.node] = node
             self.dicts[process.node] = await node.open("d", Dict)
@@ -89,8 +90,35 @@ def test_wipe_disk_deletes_only_the_store(tmp_path: Path) -> None:
     assert (tmp_path / "1" / "notes").exists()
 
 
-def test_damaged_disk_is_repaired(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    members = Members(3, tmp_path)
+def test_member_without_a_directory_uses_the_disk_of_its_node() -> None:
+    cluster = Cluster(1)
+
+    async def add() -> int:
+        cluster.start(1)
+        cluster.start_members()
+        async with unisono.connect(cluster.url) as client:
+            return await (await client.open("visits", unisono.Counter)).add()
+
+    async def main() -> None:
+        assert await add() == 1
+        cluster.power_off(1)
+        assert await add() == 2
+        await cluster.stop_member(1)  # this replaces the entries with a snapshot
+        assert await add() == 3
+        async with cluster.member(1) as second:
+            await second.ready()
+            assert [each.role for each in await second.admin.members()].count("spare") == 1
+        cluster.wipe_disk(1)
+        assert await add() == 1
+
+    cluster.run(main(), hours=0.1)
+
+
+@pytest.mark.parametrize("has_files", [False, True])
+def test_damaged_disk_is_repaired(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, has_files: bool
+) -> None:
+    members = Members(3, tmp_path if has_files else None)
 
     async def test() -> None:
         members.cluster.damage_disk(3)
@@ -101,8 +129,9 @@ def test_damaged_disk_is_repaired(tmp_path: Path, caplog: pytest.LogCaptureFixtu
     assert "is damaged" in caplog.text
 
 
-def test_member_that_took_a_lock_recovers_from_a_full_disk(tmp_path: Path) -> None:
-    members = Members(3, tmp_path)
+@pytest.mark.parametrize("has_files", [False, True])
+def test_member_that_took_a_lock_recovers_from_a_full_disk(tmp_path: Path, has_files: bool) -> None:
+    members = Members(3, tmp_path if has_files else None)
 
     async def test() -> None:
         async with members.nodes[3].lock("job"):

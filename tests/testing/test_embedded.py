@@ -25,7 +25,7 @@ class Shop:
         number = instance.node
         async with (
             unisono.embedded(
-                "shop", listen=PEERS[number - 1], peers=PEERS, in_memory=True, key_file="shop.key"
+                "shop", listen=PEERS[number - 1], peers=PEERS, key_file="shop.key"
             ) as node,
             node.group("orders") as group,
         ):
@@ -77,7 +77,6 @@ def test_commit_succeeds_only_in_majority_partition(
             "shop",
             listen=PEERS[instance.node - 1],
             peers=PEERS,
-            in_memory=True,
             key_file="shop.key",
         )
         async with node, node.group("orders") as group:
@@ -103,9 +102,7 @@ def test_commit_succeeds_only_in_majority_partition(
 
 def test_mismatched_embedded_member_raises_usage_error(cluster: MakeCluster) -> None:
     async def start(_instance: Process, *peers: str) -> None:
-        async with unisono.embedded(
-            "shop", listen=peers[0], peers=peers, in_memory=True, key_file="shop.key"
-        ):
+        async with unisono.embedded("shop", listen=peers[0], peers=peers, key_file="shop.key"):
             pass
 
     async def main(simulated: unisono.testing.Cluster, words: str, peers: list[str]) -> None:

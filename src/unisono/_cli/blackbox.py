@@ -361,10 +361,8 @@ def _ask_member(options: argparse.Namespace) -> tuple[Path | str, bytes]:
         with reach_member(options):
             return url, request(options, "blackbox", (options.request,), bytes)
     except (ConnectionLost, Unavailable) as error:
-        directories = [Path(f"{each}.store") for each in sockets]
-        directories += [MEMBER_DATA_DIR for each in sockets if each.parent == MEMBER_RUN_DIR]
-        for directory in filter(os.path.isdir, directories):
-            return _read_member_directory(directory, is_current=options.request)
+        if any(each.parent == MEMBER_RUN_DIR for each in sockets) and MEMBER_DATA_DIR.is_dir():
+            return _read_member_directory(MEMBER_DATA_DIR, is_current=options.request)
         raise DumpError(f"{error}; pass its data directory if the member has stopped") from None
 
 

@@ -40,6 +40,8 @@ from unisono.replicated._client.deadlines import context_without_deadline
 from unisono.replicated._client.remote.addresses import UNIX
 from unisono.replicated._client.remote.dial import dialer
 from unisono.replicated._log.driver import core_factory
+from unisono.replicated._log.interfaces import Store
+from unisono.replicated._log.storage.layout import LogFiles
 from unisono.replicated._log.store import store_factory
 from unisono.replicated._server.gateway.listeners import listener
 from unisono.testing._simulator import cluster as simulated
@@ -54,7 +56,7 @@ from unisono.testing.ipc_server import SimulatedIpcServer
 from unisono.testing.labels import Labels
 from unisono.testing.loop import Deadlock, VirtualLoop, task_owner, waiting_location
 from unisono.testing.process import Process, ProcessState
-from unisono.testing.simulated_disk import SimulatedDisk
+from unisono.testing.simulated_disk import SimulatedDisk, UnsyncedStore
 from unisono.testing.simulated_host import SimulatedHost
 from unisono.testing.simulated_member import SimulatedMember, start_simulated
 from unisono.testing.simulated_socket import Direction
@@ -128,8 +130,9 @@ class Cluster:
     `"0.0.0.0:7000"` on node 2 is reached at `"node2:7000"`. Partitions apply to spawned clients,
     but not to those that the test's own coroutine opens.
 
-    A spawned program may use `data_dir`. Give each node its own temporary directory: the files are
-    real, but writes take virtual time, so the run stays deterministic.
+    Each node has a simulated disk, on which its member keeps its data. A spawned program may pass
+    `data_dir` instead. Give each node its own temporary directory: the files are real, but writes
+    take virtual time, so the run stays deterministic.
 
     Args:
         nodes: The number of nodes. Their IDs are 1 to `nodes`.
@@ -287,7 +290,7 @@ class Cluster:
         Args:
             *nodes: The IDs of the nodes. The default is all of them.
             data_dir: The directory under which each member gets its own, such as `node1`. Without
-                one, the members keep their data in memory.
+                one, the members use their nodes' simulated disks, which is faster.
             **options: `voters`, as for `unisono.embedded`.
 
         Returns:
@@ -412,7 +415,7 @@ class Cluster:
             self._ais.start(node)
 
     def wipe_disk(self, node: int) -> None:
-        """Power off a node and delete the stores in the data directories of its spawned programs.
+        """Power off a node and delete the stores on its disk and those of its spawned programs.
 
         Args:
             node: The ID of the node.
@@ -424,9 +427,9 @@ class Cluster:
         self._disks[self._validate_node(node)].wipe()
 
     def damage_disk(self, node: int) -> None:
-        """Power off a node and overwrite a random page in each store of its spawned programs.
+        """Power off a node and damage the stores on its disk and those of its spawned programs.
 
-        As on a real disk, the page may happen to be unused.
+        In a `data_dir`, this overwrites a random page, which may happen to be unused.
 
         Args:
             node: The ID of the node.
@@ -438,7 +441,7 @@ class Cluster:
         self._disks[self._validate_node(node)].damage()
 
     def fill_disk(self, node: int, *, full: bool = True) -> None:
-        """Make all writes to the data directories of a node's spawned programs fail.
+        """Make all writes to a node's disk and to the directories of its spawned programs fail.
 
         Args:
             node: The ID of the node.
@@ -724,6 +727,12 @@ class Cluster:
                 owner, address = find(str(path.parent)), f"{UNIX}{MEMBER_RUN_DIR / path.name}"
             return await self._clients.dial(owner, address)
 
+        def open_store(files: LogFiles, name: bytes) -> Store:
+            owner = self._processes.get(str(files.directory.parent), process)
+            if owner is None:
+                return UnsyncedStore(files, name)
+            return self._disks[owner.node].open_store(owner, files, name)
+
         def wall_time() -> int:
             return self._world.now + (self._clocks[process.node] if process else EPOCH_NS)
 
@@ -747,8 +756,7 @@ class Cluster:
         context.run(process_table.set, host)
         context.run(run_inline.set, True)
         context.run(core_factory.set, partial(CheckedReplica, on_broken=self._on_broken_invariant))
-        if process is not None:
-            context.run(store_factory.set, partial(self._disks[process.node].open_store, process))
+        context.run(store_factory.set, open_store)
         context.run(entropy.set, Random(f"{self.seed}/{process}").randbytes)
         context.run(task_owner.set, None if process is None else process.tasks)
         return context

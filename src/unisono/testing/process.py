@@ -7,6 +7,7 @@ connections of a process share one process ID, and a killed process cannot open 
 import asyncio
 from collections.abc import Callable
 from contextvars import Context
+from pathlib import Path
 from typing import Any
 from weakref import WeakSet
 
@@ -19,6 +20,7 @@ from unisono._client.aio.stream import StreamConnection
 from unisono._linux.qb.endpoint import Endpoint
 from unisono.testing.ipc_server import SimulatedIpcServer
 from unisono.testing.local_socket import LocalSocket
+from unisono.testing.simulated_disk import VIRTUAL_ROOT
 from unisono.testing.simulated_socket import SimulatedSocket
 
 
@@ -46,7 +48,7 @@ class Process:
         self._state = state
 
     def __fspath__(self) -> str:
-        return f"/simulated/{self.node}/{self.pid}"
+        return f"{VIRTUAL_ROOT}/{self.node}/{self.pid}"
 
     def __str__(self) -> str:
         return str(self._state)
@@ -101,13 +103,13 @@ class Process:
         """Return a member in this process, on the ring of its node's daemon.
 
         Args:
-            **options: Keyword arguments of `unisono.embedded`. Without `data_dir`, the member keeps
-                its data in memory.
+            **options: Keyword arguments of `unisono.embedded`. Without `data_dir`, the member uses
+                its node's simulated disk, where the next member on that node finds its data.
 
         Returns:
             A `unisono.Cluster`, to be used with `async with`.
         """
-        options.setdefault("in_memory", options.get("data_dir") is None)
+        options["data_dir"] = options.get("data_dir") or Path(self, "data")
         return unisono.embedded(self, **options)
 
     def _node(self, **options: Any) -> Node:

@@ -1,18 +1,40 @@
-"""The disk of a simulated node: the real store and real files, with virtual latency and faults."""
+"""The disk of a simulated node, with its faults.
+
+A directory that the test has chosen holds the real store's files, whose writes take virtual time.
+Any other member gets a directory below `VIRTUAL_ROOT`, which exists only in the simulation and so
+costs a test almost nothing.
+"""
+
+from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from itertools import chain
 from pathlib import Path
 from random import Random
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from unisono._base.errors import StorageError
-from unisono.replicated._log.interfaces import Loader
-from unisono.replicated._log.protocol.storage import Contents, Transaction
+from unisono.replicated._log.interfaces import Loader, Store
+from unisono.replicated._log.protocol.log import Entry
+from unisono.replicated._log.protocol.snapshot import SnapshotHeader
+from unisono.replicated._log.protocol.storage import (
+    AppendEntries,
+    Contents,
+    InstallSnapshot,
+    Metadata,
+    StageChunk,
+    Transaction,
+)
 from unisono.replicated._log.storage.database import PAGE_BYTES
 from unisono.replicated._log.storage.layout import LogFiles
 from unisono.replicated._log.store import ThreadedStore
-from unisono.testing.process import ProcessState
 
+if TYPE_CHECKING:
+    from unisono.testing.process import ProcessState
+
+VIRTUAL_ROOT: Final = Path("/simulated")
+"""The parent of the paths that stand for simulated processes and their nodes' disks."""
 LATENCY_SECONDS: Final = (0.000_1, 0.001)
 """The range of the time until a write is durable, and again of the time until it returns."""
 POLL_SECONDS: Final = 0.02
@@ -27,11 +49,17 @@ class SimulatedDisk:
         """The additional latency of each write, which may be infinite."""
         self._random = random
         self._logs: dict[LogFiles, None] = {}
+        self._virtual_logs: dict[bytes, list[VirtualLog]] = {}
+        """By name. There are several if that many members have run on this node at a time."""
 
-    def open_store(self, process: ProcessState, files: LogFiles, name: bytes) -> "SimulatedStore":
+    def open_store(self, process: ProcessState, files: LogFiles, name: bytes) -> Store:
         """Return a store that stops writing when `process` is killed."""
-        self._logs[files] = None
-        store = SimulatedStore(self, process, files, name)
+        store: SimulatedStore | VirtualStore
+        if files.directory.is_relative_to(VIRTUAL_ROOT):
+            store = VirtualStore(self, process, self._virtual_logs.setdefault(name, []))
+        else:
+            self._logs[files] = None
+            store = SimulatedStore(self, process, files, name)
         process.on_kill.append(store.abort)
         return store
 
@@ -41,12 +69,15 @@ class SimulatedDisk:
 
     def wipe(self) -> None:
         """Delete the files of all logs, and nothing else."""
+        self._virtual_logs.clear()
         for files in self._logs:
             for path in (files.database, files.wal, files.wal_index, files.journal, files.witness):
                 path.unlink(missing_ok=True)
 
     def damage(self) -> None:
         """Overwrite a random page of each database."""
+        for log in chain.from_iterable(self._virtual_logs.values()):
+            log.damage = "a page has been overwritten"
         for path in (files.database for files in self._logs if files.database.exists()):
             _overwrite_page(path, self._random)
 
@@ -57,7 +88,15 @@ def _overwrite_page(path: Path, random: Random) -> None:
         file.write(random.randbytes(PAGE_BYTES))
 
 
-class SimulatedStore(ThreadedStore):
+class UnsyncedStore(ThreadedStore):
+    """A store that does not wait for the disk, for data that need not outlive the kernel."""
+
+    async def _accept(self) -> None:
+        await super()._accept()
+        await self._call(self._log.disable_fsync)
+
+
+class SimulatedStore(UnsyncedStore):
     """A store whose writes take virtual time, so that a crash can interrupt them."""
 
     def __init__(
@@ -75,7 +114,6 @@ class SimulatedStore(ThreadedStore):
     async def _accept(self) -> None:
         await self._process.block_if_killed()
         await super()._accept()
-        self._log.disable_fsync()
 
     async def write(self, transaction: Transaction) -> None:
         """Make a transaction durable. Raises StorageError if the disk is full."""
@@ -94,3 +132,99 @@ class SimulatedStore(ThreadedStore):
     def abort(self) -> None:
         """Release the files immediately, as the kernel does for a killed process."""
         self._log.abort()
+
+
+class VirtualLog:
+    """The contents of a virtual directory, which outlast the processes that open it."""
+
+    def __init__(self) -> None:
+        self.owner: VirtualStore | None = None
+        self.damage = ""
+        self._metadata: Metadata | None = None
+        self._snapshot: SnapshotHeader | None = None
+        self._chunks: list[bytes] = []
+        self._staged: list[bytes] = []
+        self._entries: list[Entry] = []
+
+    def read(self) -> Contents:
+        """Return what a real store would after the same transactions."""
+        if self.damage:
+            return Contents(self._metadata, damage=self.damage)
+        return Contents(self._metadata, self._snapshot, [*self._chunks], [*self._entries])
+
+    def write(self, transaction: Transaction) -> None:
+        """Apply a transaction."""
+        for change in transaction.changes:
+            match change:
+                case AppendEntries(entries):
+                    self._truncate(entries[0].index - 1)
+                    self._entries += entries
+                case StageChunk(number, data):
+                    self._staged[number:] = [data]
+                case InstallSnapshot(header, chunks, discards_log):
+                    self._snapshot, self._chunks, self._staged = header, self._staged[:chunks], []
+                    if discards_log:
+                        self._entries, self.damage = [], ""
+                    self._entries = [x for x in self._entries if x.index > header.position.index]
+        self._metadata = transaction.metadata
+        self._truncate(transaction.metadata.head.index)
+
+    def _truncate(self, last_index: int) -> None:
+        while self._entries and self._entries[-1].index > last_index:
+            self._entries.pop()
+
+
+class VirtualStore:
+    """One process's access to a `VirtualLog`. Its writes take no virtual time."""
+
+    def __init__(self, disk: SimulatedDisk, process: ProcessState, logs: list[VirtualLog]) -> None:
+        self.location = f"the data directory of node {process.node}"
+        self._disk = disk
+        self._process = process
+        self._logs = logs
+        self._log = VirtualLog()
+        self._completion: asyncio.Handle | None = None
+
+    async def open(self, load: Loader | None = None) -> Contents:
+        """Read the first of the node's logs that no other member has open, or else a new one."""
+        await self._process.block_if_killed()
+        if unused := [each for each in self._logs if each.owner is None]:
+            self._log = unused[0]
+        else:
+            self._logs.append(self._log)
+        self._log.owner, contents = self, self._log.read()
+        if load is not None:
+            await load(contents)
+        return contents
+
+    async def watch(self) -> None:
+        """Return immediately, since a virtual directory cannot be deleted while it is open."""
+
+    def begin_write(
+        self, transaction: Transaction, done: Callable[[BaseException | None], object]
+    ) -> None:
+        """Write a transaction, and have the loop call `done` with its error or None."""
+        if self._log.owner is self:
+            self._completion = asyncio.get_running_loop().call_soon(done, self._write(transaction))
+
+    async def write(self, transaction: Transaction) -> None:
+        """Write a transaction. Raises StorageError if the disk is full."""
+        if self._log.owner is self and (error := self._write(transaction)):
+            raise error
+
+    def _write(self, transaction: Transaction) -> StorageError | None:
+        if self._disk.is_full:
+            return StorageError(f"cannot write to {self.location}: No space left on device")
+        self._log.write(transaction)
+        return None
+
+    async def close(self) -> None:
+        """Release the log. This is idempotent."""
+        self.abort()
+
+    def abort(self) -> None:
+        """Release the log, and ignore all further writes."""
+        if self._completion is not None:
+            self._completion.cancel()
+        if self._log.owner is self:
+            self._log.owner = None

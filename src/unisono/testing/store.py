@@ -2,6 +2,7 @@
 
 import tempfile
 from contextlib import ExitStack
+from contextvars import copy_context
 from functools import partial
 from math import isfinite
 from pathlib import Path
@@ -12,7 +13,9 @@ from unisono import blocking
 from unisono._base.errors import UsageError
 from unisono._base.lease_timing import CLOCK_RATE_RATIO_MAX
 from unisono._client.url import format_url
+from unisono.replicated._log.store import store_factory
 from unisono.replicated._server.member import Member
+from unisono.testing.simulated_disk import UnsyncedStore
 
 START_SECONDS_MAX: Final = 60
 TTL_STRETCH: Final = 1.001
@@ -22,8 +25,9 @@ ROUNDING_SECONDS: Final = 0.002
 class Store:
     """One member that runs in a background thread for the duration of a `with` block.
 
-    It keeps its data in memory and serves a Unix socket, so subprocesses can use it too. Unlike
-    `Cluster`, it runs in real time and injects no faults. This class is thread-safe.
+    It keeps its data in a temporary directory, without waiting for the disk, and serves a Unix
+    socket, so subprocesses can use it too. Unlike `Cluster`, it runs in real time and injects no
+    faults. This class is thread-safe.
 
     Args:
         path: Where to create the socket. The default is a temporary directory.
@@ -43,14 +47,18 @@ class Store:
         """The URL for `unisono.connect`, inside the block."""
         self._path = path
         self._stack = ExitStack()
-        self._member = blocking.embedded("test", timeout=START_SECONDS_MAX)
+        self._member: blocking.Cluster
 
     def __enter__(self) -> Self:
         with ExitStack() as stack:
-            path = self._path or Path(stack.enter_context(tempfile.TemporaryDirectory()), "store")
-            # The next store at this path need not wait for the holders of this one's locks.
-            stack.callback(Path(f"{path}.leases").unlink, missing_ok=True)
-            stack.enter_context(self._member)
+            directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+            path = self._path or directory / "store"
+            self._member = blocking.embedded(
+                "test", data_dir=directory / "data", timeout=START_SECONDS_MAX
+            )
+            context = copy_context()
+            context.run(store_factory.set, UnsyncedStore)
+            context.run(stack.enter_context, self._member)
             stack.enter_context(self._member.admin.serve(f"unix:{path}"))
             self._member.ready(START_SECONDS_MAX)
             self.url, self._stack = format_url([f"unix:{path}"]), stack.pop_all()

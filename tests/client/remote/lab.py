@@ -1,6 +1,7 @@
 """Embedded members that serve clients over Unix sockets, all on the test's event loop."""
 
 import asyncio
+import shutil
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import count
@@ -22,6 +23,7 @@ class Members:
         self.nodes: dict[int, unisono.Cluster] = {}
         self.gateways: dict[int, Gateway] = {}
         self._key_file = directory / "shop.key"
+        self._data = directory / "data"
         self._stacks: dict[int, AsyncExitStack] = {}
 
     async def start(self, number: int) -> None:
@@ -31,7 +33,7 @@ class Members:
             listen=self.peers[number],
             peers=self.peers,
             key_file=self._key_file,
-            in_memory=True,
+            data_dir=self._data / str(number),
         )
         self.nodes[number] = await stack.enter_async_context(node)
         self.gateways[number] = await stack.enter_async_context(
@@ -41,6 +43,10 @@ class Members:
     async def stop(self, *numbers: int) -> None:
         for number in numbers or [*self._stacks]:
             await self._stacks.pop(number).aclose()
+
+    def wipe(self) -> None:
+        """Delete the data of all members, which must have stopped."""
+        shutil.rmtree(self._data)
 
     def disconnect_clients(self) -> None:
         for gateway in self.gateways.values():

@@ -6,7 +6,6 @@ from pathlib import Path
 import pytest
 
 import unisono
-from unisono.replicated._client.aio.session import Session
 from unisono.replicated._client.remote import channel
 from unisono.replicated._server.gateway.server import Gateway
 from unisono.testing import Cluster, Process
@@ -34,6 +33,12 @@ class Members:
             self.processes.pop(node).kill()
             self.gateways.pop(node, None)
 
+    def wipe(self) -> None:
+        """Kill all members and delete their data."""
+        self.kill()
+        for disk in self.cluster._disks.values():
+            disk.wipe()
+
     async def wait_until_synced(self) -> None:
         while sum(each.member.session.is_synced for each in self.gateways.values()) < len(
             self.processes
@@ -52,9 +57,3 @@ class Members:
 def in_listed_order(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make clients try their addresses in the order of the URL."""
     monkeypatch.setattr(channel, "random_bytes", bytes)
-
-
-@pytest.fixture
-def locks_in_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let the simulated clients, which only have TCP, take locks without data directories."""
-    monkeypatch.setattr(Session, "may_outlive_locks", False)

@@ -43,15 +43,16 @@ class Site:
         self.port = next(_ports)
         self.address, self.local = f"{HOST}:{self.port}", f"unix:{directory}/m.sock"
         self.key_file, self.pem = directory / "shop.key", directory / "web.pem"
+        self.data_dir = directory / "data"
         self.key_file.write_bytes(KEY)
         self.key_file.chmod(0o400)
         self.pem.write_bytes(Authority(KEY).issue_client("web", NEVER))
 
     @asynccontextmanager
-    async def serve(self, data_dir: Path | None = None, **options: Any) -> AsyncIterator[Gateway]:
+    async def serve(self, **options: Any) -> AsyncIterator[Gateway]:
         async with (
             asyncio.timeout(60),
-            unisono.embedded("shop", key_file=self.key_file, data_dir=data_dir) as node,
+            unisono.embedded("shop", key_file=self.key_file, data_dir=self.data_dir) as node,
             node.admin.serve(self.address, self.local, **options) as gateway,
         ):
             self.node = node
@@ -91,21 +92,6 @@ async def test_large_values_cross_tls(site: Site) -> None:
         async with site.client() as other:
             assert await (await other.open("files", Dict)).get("11") == value
             assert (await site.node.admin.store_status()).clients["connected"] == 2
-
-
-async def test_locks_over_tcp_require_a_data_directory(site: Site, tmp_path: Path) -> None:
-    """Otherwise a cluster that restarts empty would grant the lock while its holder runs."""
-    both = unisono.connect(f"{site.local},tls://{site.address}", credentials=site.pem)
-    async with site.serve(), site.client() as remote, both, unisono.connect(site.local) as local:
-        for client in (remote, both):
-            for request in client.lock("a").acquire, client.lock("b", permits=2).acquire:
-                with pytest.raises(UsageError, match="require members with a data directory"):
-                    await request()
-        async with local.lock("a"):
-            assert not await remote.lock("c").holders()
-            assert [each.name for each in await remote.admin.locks()] == ["a"]
-    async with site.serve(tmp_path / "data"), site.client() as remote, remote.lock("a") as lock:
-        await lock.check()
 
 
 async def test_credentials_must_be_current_and_of_this_cluster(site: Site) -> None:
@@ -288,7 +274,7 @@ async def test_client_checks_the_member(site: Site, monkeypatch: pytest.MonkeyPa
         await assert_refused(unisono.connect(site.local), "member_uid=4242")
 
 
-async def test_mistakes_are_explained(site: Site) -> None:
+async def test_mistakes_are_explained(tmp_path: Path, site: Site) -> None:
     for address in ("tls://shop", "tls://shop:0", "tls://::1:7000", "http://shop:7000"):
         with pytest.raises(UsageError, match=r"invalid (address|URL)"):
             unisono.connect(address, credentials=site.pem)
@@ -296,16 +282,19 @@ async def test_mistakes_are_explained(site: Site) -> None:
         unisono.connect("tls://[::1]:7000")
     with pytest.raises(ConfigError, match="not a credentials file"):
         await site.client(credentials=site.key_file).__aenter__()
-    async with unisono.embedded("shop") as node:
+    async with unisono.embedded("shop", data_dir=tmp_path / "data") as node:
         with pytest.raises(UsageError, match="requires a key"):
             await node.admin.serve(site.address).__aenter__()
 
 
-async def test_credentials_that_everyone_can_read_are_refused(site: Site) -> None:
+async def test_credentials_that_everyone_can_read_are_refused(tmp_path: Path, site: Site) -> None:
     with tempfile.TemporaryDirectory(dir="/tmp") as directory:
         (copy := Path(directory) / "web.pem").write_bytes(site.pem.read_bytes())
         copy.chmod(0o644)
-        async with unisono.embedded("shop", key=KEY) as node, node.admin.serve(site.address):
+        async with (
+            unisono.embedded("shop", key=KEY, data_dir=tmp_path / "data") as node,
+            node.admin.serve(site.address),
+        ):
             async with site.client(credentials=copy) as client:
                 await client.ready(60)
             copy.parent.chmod(0o755)
@@ -313,8 +302,11 @@ async def test_credentials_that_everyone_can_read_are_refused(site: Site) -> Non
                 await site.client(credentials=copy).__aenter__()
 
 
-def test_blocking_node_serves_clients(site: Site) -> None:
-    with blocking.embedded("shop", key=KEY) as node, node.admin.serve(site.address):
+def test_blocking_node_serves_clients(tmp_path: Path, site: Site) -> None:
+    with (
+        blocking.embedded("shop", key=KEY, data_dir=tmp_path / "data") as node,
+        node.admin.serve(site.address),
+    ):
         with blocking.connect(f"tls://{site.address}", credentials=site.pem) as client:
             assert client.open("visits", Counter).add(2) == 2
     with suppress(ConnectionRefusedError), socket.create_connection((HOST, site.port)):

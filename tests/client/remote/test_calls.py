@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 import unisono
-from tests.client.remote.simulation import Members, locks_in_memory  # noqa: F401  # a fixture
+from tests.client.remote.simulation import Members
 from unisono import CommitUnknown, Counter, Dict, LeaseLost, Unavailable, UsageError
 from unisono.replicated._client import fences
 from unisono.replicated._client.aio.session import Session
@@ -17,8 +17,6 @@ from unisono.replicated._client.remote import wire
 from unisono.replicated._client.remote.dial import dialer
 from unisono.replicated._server.gateway.connection import Connection
 from unisono.testing import Cluster
-
-pytestmark = pytest.mark.usefixtures("locks_in_memory")
 
 
 class Site:

@@ -4,19 +4,15 @@ import asyncio
 import sys
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 from types import FrameType
 from typing import Any
 from unittest.mock import Mock
 
-import pytest
-
-from tests.client.remote.simulation import locks_in_memory  # noqa: F401  # a fixture
 from tests.client.remote.test_calls import Site, simulated
 from unisono import Queue, blocking
 from unisono.replicated._client.remote import wire
 from unisono.replicated._server.gateway.pipe import open_pipe
-
-pytestmark = pytest.mark.usefixtures("locks_in_memory")
 
 
 @simulated
@@ -96,9 +92,9 @@ def trace_calls(call: Callable[[], object]) -> list[str]:
     return names
 
 
-def test_blocking_call_sends_and_receives_once() -> None:
+def test_blocking_call_sends_and_receives_once(tmp_path: Path) -> None:
     """The cheapest of several calls is one during which no timer was due."""
-    with blocking.embedded("costs") as cluster:
+    with blocking.embedded("costs", data_dir=tmp_path) as cluster:
         items = cluster.open("items", blocking.Dict)
         for call in (partial(items.set, "a", "b"), partial(items.get, "a")):
             names = min((trace_calls(call) for _ in range(20)), key=len)

@@ -48,7 +48,7 @@ async def test_idle_blocking_client_notices_a_restart_before_it_writes(tmp_path:
         assert await asyncio.to_thread(visits.add) == 1
         await cluster.stop()
         await cluster.start(0)
-        assert await asyncio.to_thread(visits.add) == 1
+        assert await asyncio.to_thread(visits.add) == 2
         await asyncio.to_thread(client.close)
 
 

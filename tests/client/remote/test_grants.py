@@ -67,7 +67,7 @@ async def test_blocking_client_has_what_its_file_grants(site: Site, tmp_path: Pa
                 assert [(x.client, x.host[:4]) for x in lock.holders()] == [("web", "127.")]
 
     assert await asyncio.to_thread(issue, site, "--read=visits", "--write=own/") == 0
-    async with site.serve(tmp_path / "data"):
+    async with site.serve():
         await asyncio.to_thread(work)
 
 
@@ -102,7 +102,7 @@ async def test_grants_of_a_user_and_its_groups_add_up(
     monkeypatch.setattr(listeners, "peer_credentials", lambda _: Credentials(Pid(1), 4242, 4242))
     monkeypatch.setattr(listeners, "peer_groups", lambda _: [77])
     options = {"users": ["4242:read=a:admin", 4243], "groups": ["77:write=v", "78:admin"]}
-    async with site.serve(None, **options) as gateway, unisono.connect(site.local) as client:
+    async with site.serve(**options) as gateway, unisono.connect(site.local) as client:
         await visit(client)
         with pytest.raises(PermissionDenied, match="client unix:4242 may not"):
             await (await client.open("a:admin", Counter)).add()

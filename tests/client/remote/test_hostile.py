@@ -55,6 +55,7 @@ def beside_a_good_client(
     def run(monkeypatch: pytest.MonkeyPatch) -> None:
         cluster = Cluster(1)
         members = Members(cluster)
+        _cpu[0] = 0.0  # rounding would otherwise depend on the tests that ran before
         monkeypatch.setattr(collection_types, "check_stored_key", burn_and_check)
 
         async def open_client(_process: object) -> unisono.Cluster:

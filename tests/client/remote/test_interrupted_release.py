@@ -2,6 +2,7 @@
 
 import sys
 from itertools import count
+from pathlib import Path
 from types import FrameType
 
 import pytest
@@ -30,8 +31,8 @@ def release_with_interrupt(lock: blocking.Lock, position: int) -> bool:
     return False
 
 
-def test_interrupted_release_frees_the_lock_and_lifts_the_fence() -> None:
-    with blocking.embedded("interrupted") as cluster:
+def test_interrupted_release_frees_the_lock_and_lifts_the_fence(tmp_path: Path) -> None:
+    with blocking.embedded("interrupted", data_dir=tmp_path) as cluster:
         position = 0
         while release_with_interrupt(lock := cluster.lock("report"), position):
             assert not lock.holders()
@@ -40,12 +41,12 @@ def test_interrupted_release_frees_the_lock_and_lifts_the_fence() -> None:
         assert position > 3
 
 
-def test_lock_is_freed_while_the_traceback_of_its_aborted_exit_is_alive() -> None:
+def test_lock_is_freed_while_the_traceback_of_its_aborted_exit_is_alive(tmp_path: Path) -> None:
     def interrupt(frame: FrameType, event: str, _argument: object) -> None:
         if (event, frame.f_code.co_name) == ("call", "__exit__"):
             raise KeyboardInterrupt
 
-    with blocking.embedded("interrupted") as cluster:
+    with blocking.embedded("interrupted", data_dir=tmp_path) as cluster:
         with pytest.raises(KeyboardInterrupt) as caught, cluster.lock("report") as lock:
             sys.setprofile(interrupt)
         assert caught.traceback[-2].name == "__exit__"
@@ -54,8 +55,8 @@ def test_lock_is_freed_while_the_traceback_of_its_aborted_exit_is_alive() -> Non
             assert lock.is_held
 
 
-def test_other_references_to_exit_do_not_release_the_lock() -> None:
-    with blocking.embedded("interrupted") as cluster:
+def test_other_references_to_exit_do_not_release_the_lock(tmp_path: Path) -> None:
+    with blocking.embedded("interrupted", data_dir=tmp_path) as cluster:
         with cluster.lock("report") as lock:
             assert hasattr(lock, "__exit__")
             with pytest.raises(UsageError, match="already in use"), lock:

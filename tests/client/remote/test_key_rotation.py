@@ -132,21 +132,6 @@ async def test_remote_administrator_cannot_choose_the_key(
         assert "previous key: ops at " in capsys.readouterr().out
 
 
-async def test_member_that_cannot_save_keys_needs_its_secret_updated(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    site = Site(tmp_path)
-    secret, there = site.key_file.rename(tmp_path / "secret"), ("--url", site.local)
-    site.key_file.symlink_to(secret)
-    async with site.serve():
-        assert await run("install", "--generate", *there) == 1
-        assert await run("install", put(tmp_path / "new", NEW), *there) == 0
-        assert (await run("use", *there), await run("remove", *there)) == (0, 1)
-        assert "would restart without the new key" in capsys.readouterr().err
-        put(secret, NEW)
-        assert await run("remove", *there) == 0
-
-
 async def test_separate_key_file_is_followed(tmp_path: Path) -> None:
     site, file = Site(tmp_path), put(tmp_path / "tls.key", NEW)
     previous = put(tmp_path / "tls.key.previous", KEY)
@@ -161,7 +146,7 @@ async def test_wrong_replacement_and_revoked_predecessor_cost_no_lock(
 ) -> None:
     site = Site(tmp_path)
     leaked = put(tmp_path / "leaked.pem", site.pem.read_bytes())
-    async with site.serve(tmp_path / "data"), working(site.client(lease=60, timeout=60)):
+    async with site.serve(), working(site.client(lease=60, timeout=60)):
         issue(site.pem, NEW)
         await until(lambda: caplog.text.count("Keeping the previous credentials"))
         issue(site.pem, KEY)

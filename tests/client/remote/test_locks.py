@@ -10,12 +10,10 @@ import pytest
 
 import unisono
 from tests.client.remote.lab import members
-from tests.client.remote.simulation import Members, locks_in_memory  # noqa: F401  # a fixture
+from tests.client.remote.simulation import Members
 from tests.replicated.aio.lease_model import Exclusion
 from unisono import LeaseLost, blocking
 from unisono.testing import Cluster
-
-pytestmark = pytest.mark.usefixtures("locks_in_memory")
 
 HOLDER = """
 import sys
@@ -95,7 +93,7 @@ async def test_waiter_holds_back_after_the_cluster_has_lost_its_data(
         while not (await second.admin.locks())[0].waiters:
             pass
         await cluster.stop()
-        (tmp_path / "0.sock.leases").unlink()  # as in a new container
+        cluster.wipe()  # as in a new container
         await cluster.start(0)
         assert "restarted without its data" in await held.lost()
         held.release()

@@ -27,11 +27,11 @@ async def until(condition: Callable[[], object]) -> None:
         await asyncio.sleep(0.01)
 
 
-async def test_socket_and_record_of_leases_return_with_their_directory(tmp_path: Path) -> None:
+async def test_socket_returns_with_its_directory(tmp_path: Path) -> None:
     (run := tmp_path / "run").mkdir(0o711)
     url, mode = f"unix:{run}/m.sock", run.stat().st_mode
     async with (
-        unisono.embedded("shop", timeout=100) as member,
+        unisono.embedded("shop", data_dir=tmp_path / "data", timeout=100) as member,
         member.admin.serve(url),
         unisono.connect(url, timeout=100, lease=100) as old,
         old.lock("job"),
@@ -39,13 +39,11 @@ async def test_socket_and_record_of_leases_return_with_their_directory(tmp_path:
         run.rename(tmp_path / "old")
         async with unisono.connect(url, timeout=100) as new:
             assert len(await new.admin.locks()) == 1
-        assert (run / "m.sock.leases").stat().st_size
         assert run.stat().st_mode == mode
 
 
-@pytest.mark.parametrize("lost", ["data", "m.sock"])
 async def test_member_stops_and_keeps_its_successor_waiting_for_the_holders(
-    tmp_path: Path, lost: str, caplog: pytest.LogCaptureFixture
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     url = f"unix:{tmp_path}/m.sock"
     async with (
@@ -55,16 +53,28 @@ async def test_member_stops_and_keeps_its_successor_waiting_for_the_holders(
         session = (await serving.enter_async_context(member.admin.serve(url))).member.session
         async with unisono.connect(url, timeout=100, lease=200) as client:
             await (held := client.lock("job")).acquire()
-            (tmp_path / lost).rename(tmp_path / "moved")
-            (tmp_path / lost).mkdir(0o755)
+            (tmp_path / "data").rename(tmp_path / "moved")
+            (tmp_path / "data").mkdir(0o755)
             await until(lambda: session.has_ended)
-            assert isinstance(session.error, StorageError if lost == "data" else ConfigError)
+            assert isinstance(session.error, StorageError)
             stopping = asyncio.create_task(serving.aclose())
             await until(lambda: "for the leases of lock holders" in caplog.text)
             assert stopping.cancel()
             await asyncio.wait([stopping])
             held.release()
-    assert not [*(tmp_path / lost).iterdir()]
+    assert not [*(tmp_path / "data").iterdir()]
+
+
+async def test_member_stops_if_its_socket_cannot_be_restored(tmp_path: Path) -> None:
+    path = tmp_path / "m.sock"
+    async with (
+        unisono.embedded("shop", data_dir=tmp_path / "data", timeout=100) as member,
+        member.admin.serve(f"unix:{path}") as gateway,
+    ):
+        path.unlink()
+        path.mkdir()
+        await until(lambda: gateway.member.session.has_ended)
+        assert isinstance(gateway.member.session.error, ConfigError)
 
 
 async def test_client_fails_over_while_names_do_not_resolve(
@@ -82,10 +92,10 @@ async def test_client_fails_over_while_names_do_not_resolve(
     monkeypatch.setattr(socket, "getaddrinfo", answer_once)
     url = f"tls://one.test:{site.port},two.test:{site.port}"
     async with AsyncExitStack() as stack:
-        async with site.serve(tmp_path / "data"):
+        async with site.serve():
             client = unisono.connect(url, credentials=site.pem, timeout=100)
             await stack.enter_async_context(client)
             await until(lambda: not known)
-        async with site.serve(tmp_path / "data"):
+        async with site.serve():
             await visit(client)
             await stack.aclose()

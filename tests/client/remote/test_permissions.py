@@ -10,7 +10,7 @@ import pytest
 
 import unisono
 from tests.client.remote.by_hand import RawClient, until
-from tests.client.remote.simulation import Members, locks_in_memory  # noqa: F401  # a fixture
+from tests.client.remote.simulation import Members
 from unisono import Counter, Dict, PermissionDenied, Queue
 from unisono._base.permissions import Permissions
 from unisono.replicated import _limits
@@ -21,8 +21,6 @@ from unisono.replicated._state.builtin_types import BUILTIN_TYPES
 from unisono.replicated._state.outcomes import decode_error
 from unisono.replicated._state.plain_values import encode
 from unisono.testing import Cluster
-
-pytestmark = pytest.mark.usefixtures("locks_in_memory")
 
 
 class Site:

@@ -1,6 +1,7 @@
 """The in-memory stream between an embedded member and its own client."""
 
 import asyncio
+from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
@@ -38,11 +39,13 @@ def test_error_in_the_client_does_not_reach_the_member() -> None:
     loop.call_exception_handler.assert_called_once()
 
 
-async def test_first_call_from_another_thread_runs_on_the_loop_of_the_member() -> None:
+async def test_first_call_from_another_thread_runs_on_the_loop_of_the_member(
+    tmp_path: Path,
+) -> None:
     async def add() -> int:
         return await visits.add()
 
-    async with unisono.embedded("threads") as cluster:
+    async with unisono.embedded("threads", data_dir=tmp_path) as cluster:
         visits = await cluster.open("visits", unisono.Counter)
         assert await asyncio.to_thread(asyncio.run, add()) == 1
         assert cluster._session._loop is asyncio.get_running_loop()

@@ -39,6 +39,6 @@ with blocking.connect(sys.argv[1], credentials=sys.argv[2]) as client, client.lo
 
 async def test_client_works_without_linux_interfaces(tmp_path: Path) -> None:
     site = await asyncio.to_thread(Site, tmp_path)
-    async with site.serve(tmp_path / "data"):
+    async with site.serve():
         command = [sys.executable, "-c", PROGRAM, f"tls://{site.address}", str(site.pem)]
         assert await asyncio.to_thread(subprocess.check_output, command) == b"3\n"

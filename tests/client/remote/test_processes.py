@@ -30,7 +30,8 @@ def members(tmp_path: Path) -> Iterator[list[subprocess.Popen[bytes]]]:
     with ExitStack() as stack:
         processes = []
         for peer, address in zip(PEERS, ADDRESSES, strict=True):
-            arguments = [*map(str, command), "--listen", peer, "--serve", address, "--in-memory"]
+            arguments = [*map(str, command), "--listen", peer, "--serve", address]
+            arguments += ["--data-dir", str(tmp_path / peer)]
             processes.append(stack.enter_context(subprocess.Popen(arguments)))
             stack.callback(processes[-1].kill)
         yield processes

@@ -8,14 +8,14 @@ import pytest
 from msgspec.structs import replace
 
 import unisono
-from tests.client.remote.simulation import Members, in_listed_order, locks_in_memory  # noqa: F401  # fixtures
+from tests.client.remote.simulation import Members, in_listed_order  # noqa: F401  # a fixture
 from unisono import Counter, Dict
 from unisono.replicated._client.remote.channel import NO_STATUS
 from unisono.replicated._client.remote.cluster_pin import ClusterPin
 from unisono.replicated._client.remote.writer import Writer
 from unisono.testing import Cluster
 
-pytestmark = pytest.mark.usefixtures("locks_in_memory", "in_listed_order")
+pytestmark = pytest.mark.usefixtures("in_listed_order")
 
 
 @pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.long)])
@@ -35,7 +35,7 @@ def test_open_objects_survive_an_empty_restart(size: int, caplog: pytest.LogCapt
                 pass
             await carts.count()
             sent = carts.set("eve", 100)
-            members.kill()
+            members.wipe()
             await asyncio.sleep(3)
             waiting = carts.set("bob", 2)
             members.start()

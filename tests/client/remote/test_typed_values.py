@@ -121,7 +121,7 @@ async def test_blocking_handles_wait_and_return_typed_values(cluster: Members) -
     await asyncio.to_thread(work)
 
 
-async def test_how_to_samples_run(cluster: Members) -> None:
+async def test_how_to_samples_run(cluster: Members, tmp_path: Path) -> None:
     *samples, threaded = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
     names: dict[str, Any] = {"cluster": cluster.nodes[0], "__name__": __name__}
     for sample in samples:
@@ -130,7 +130,7 @@ async def test_how_to_samples_run(cluster: Members) -> None:
             await running
 
     def work() -> None:
-        with blocking.embedded("samples") as client:
+        with blocking.embedded("samples", data_dir=tmp_path / "samples") as client:
             exec(threaded, names | {"cluster": client})  # noqa: S102  # trusted input
 
     await asyncio.to_thread(work)

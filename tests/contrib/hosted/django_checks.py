@@ -158,7 +158,7 @@ def test_cache_outlives_a_cluster_that_lost_its_data() -> None:
     with members(1) as cluster:
         cache = cache_on(cluster.sockets)
         cache.set("old", 1)
-        cluster.kill(0)
+        cluster.wipe(0)
         cluster.start(0)
         assert cache.get("old") is None
         cache.set("new", 2)

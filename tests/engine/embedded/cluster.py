@@ -23,7 +23,7 @@ def unique_addresses(number: int) -> list[str]:
 
 @asynccontextmanager
 async def members(
-    tmp_path: Path, number: int = 3, **more: Any
+    tmp_path: Path, number: int = 3, *, has_store: bool = False, **more: Any
 ) -> AsyncIterator[Sequence[unisono.Cluster]]:
     """Start a cluster and wait until all its members are in one ring."""
     peers = unique_addresses(number)
@@ -33,8 +33,8 @@ async def members(
                 "test",
                 listen=address,
                 peers=peers,
-                in_memory=True,
                 key_file=tmp_path / "key",
+                data_dir=tmp_path / address if has_store else None,
                 **more,
             )
             for address in peers

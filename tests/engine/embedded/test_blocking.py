@@ -28,7 +28,7 @@ def cluster(tmp_path: Path, number: int, **more: float) -> Iterator[Sequence[blo
             "test",
             listen=address,
             peers=peers,
-            in_memory=True,
+            data_dir=tmp_path / address,
             key_file=tmp_path / "key",
             timeout=SECONDS_MAX,
             **more,
@@ -168,7 +168,7 @@ def test_objects_and_locks_also_work_through_a_daemon(tmp_path: Path) -> None:
     try:
         daemon.start()
         await_members([daemon])
-        with blocking.embedded(daemon.directory) as node:
+        with blocking.embedded(daemon.directory, data_dir=tmp_path / "data") as node:
             carts = node.open("carts", Dict)
             carts.set("ann", 1)
             with node.lock("report") as lock:

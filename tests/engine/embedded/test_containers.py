@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+from pathlib import Path
 
 import pytest
 
@@ -39,8 +40,11 @@ def test_wildcard_needs_a_local_peer_with_the_same_port() -> None:
             locate(others, "0.0.0.0:7002", None)
 
 
-async def test_members_without_an_address_are_separate_clusters() -> None:
-    async with unisono.embedded("dev") as one, unisono.embedded("dev") as two:
+async def test_members_without_an_address_are_separate_clusters(tmp_path: Path) -> None:
+    async with (
+        unisono.embedded("dev", data_dir=tmp_path / "one") as one,
+        unisono.embedded("dev", data_dir=tmp_path / "two") as two,
+    ):
         for node in (one, two):
             assert await (await node.open("visits", Counter)).add() == 1
 
@@ -53,7 +57,7 @@ async def test_member_waits_until_dns_lists_it(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(running_member, "RESOLVE_RETRY_SECONDS", 0.001)
     async with (
         asyncio.timeout(60),
-        unisono.embedded("shop", peers=[f"shop:{port}"], size=3, in_memory=True, key=KEY),
+        unisono.embedded("shop", peers=[f"shop:{port}"], size=3, key=KEY),
     ):
         assert next(answers, None) is None
 

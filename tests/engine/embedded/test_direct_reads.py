@@ -28,7 +28,7 @@ def confirmed_reads(node: unisono.Cluster) -> int:
 
 
 async def test_read_follows_a_write_elsewhere(tmp_path: Path) -> None:
-    async with members(tmp_path) as nodes, asyncio.timeout(SECONDS_MAX):
+    async with members(tmp_path, has_store=True) as nodes, asyncio.timeout(SECONDS_MAX):
         counters = await open_counters(nodes)
         while not all(map(confirmed_reads, nodes)):
             for writer, reader in zip(counters, counters[1:] + counters[:1], strict=True):
@@ -46,7 +46,7 @@ async def wait_for_direct_paths(nodes: Sequence[unisono.Cluster]) -> None:
 async def test_lost_datagrams_fall_back_to_the_group(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with members(tmp_path) as nodes, asyncio.timeout(SECONDS_MAX):
+    async with members(tmp_path, has_store=True) as nodes, asyncio.timeout(SECONDS_MAX):
         writer, reader, _ = await open_counters(nodes)
         await wait_for_direct_paths(nodes)
         monkeypatch.setattr(Links, "on_datagram", lambda *_: None)
@@ -57,7 +57,7 @@ async def test_lost_datagrams_fall_back_to_the_group(
 async def test_read_waits_for_a_write_that_has_arrived_only_elsewhere(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with members(tmp_path) as nodes, asyncio.timeout(SECONDS_MAX):
+    async with members(tmp_path, has_store=True) as nodes, asyncio.timeout(SECONDS_MAX):
         counters = await open_counters(nodes)
         drivers: list[Any] = [node._member.driver for node in nodes]
         while not all(each.is_synced for each in drivers):
@@ -102,7 +102,7 @@ async def test_excluded_member_does_not_confirm_a_stale_read(
         return replace(settings, ring=ring)
 
     monkeypatch.setattr(running_member, "make_settings", make_impatient_settings)
-    async with members(tmp_path) as nodes, asyncio.timeout(SECONDS_MAX):
+    async with members(tmp_path, has_store=True) as nodes, asyncio.timeout(SECONDS_MAX):
         reader, writer, _ = await open_counters(nodes)
         driver: Any = nodes[0]._member.driver
         node: Any = nodes[0]._node

@@ -36,7 +36,7 @@ PROGRAM = """
 import asyncio, sys, unisono
 
 async def main(listen, key_file, *peers):
-    node = unisono.embedded("test", listen=listen, peers=peers, in_memory=True, key_file=key_file)
+    node = unisono.embedded("test", listen=listen, peers=peers, key_file=key_file)
     async with node, node.group("orders") as group:
         await group.send(b"here")
         async for _ in group:
@@ -93,9 +93,7 @@ async def test_commit_requires_a_majority(
 ) -> None:
     peers = unique_addresses(3)
     a, b = (
-        unisono.embedded(
-            "test", listen=address, peers=peers, in_memory=True, key_file=tmp_path / "key"
-        )
+        unisono.embedded("test", listen=address, peers=peers, key_file=tmp_path / "key")
         for address in peers[:2]
     )
     async with a, a.group("orders") as group:
@@ -123,9 +121,7 @@ async def test_stopped_member_is_seen_leaving(tmp_path: Path) -> None:
 @pytest.mark.usefixtures("fast_failover")
 async def test_killed_member_is_seen_as_node_down(tmp_path: Path) -> None:
     peers = unique_addresses(2)
-    node = unisono.embedded(
-        "test", listen=peers[0], peers=peers, in_memory=True, key_file=tmp_path / "key"
-    )
+    node = unisono.embedded("test", listen=peers[0], peers=peers, key_file=tmp_path / "key")
     async with node, node.group("orders") as group:
         script = tmp_path / "member.py"
         script.write_text(PROGRAM)
@@ -150,11 +146,9 @@ async def test_peer_with_wrong_key_or_name_is_rejected_with_a_reason(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, name: str, is_same_key: bool, reason: str
 ) -> None:
     peers = unique_addresses(2)
-    here = unisono.embedded(
-        "test", listen=peers[0], peers=peers, in_memory=True, key_file=tmp_path / "key"
-    )
+    here = unisono.embedded("test", listen=peers[0], peers=peers, key_file=tmp_path / "key")
     file = tmp_path / ("key" if is_same_key else "key2")
-    there = unisono.embedded(name, listen=peers[1], peers=peers, in_memory=True, key_file=file)
+    there = unisono.embedded(name, listen=peers[1], peers=peers, key_file=file)
     async with here, there, asyncio.timeout(SECONDS_MAX):
         while f"test: Rejected: {peers[1]} {reason}" not in caplog.text:
             await asyncio.sleep(0.005)
@@ -198,8 +192,8 @@ async def test_metrics_describe_the_embedded_member() -> None:
         assert "\nunisono_quorate 1.0\n" in await node.admin.metrics()
 
 
-async def test_objects_fail_instead_of_hanging_after_member_stops() -> None:
-    async with unisono.embedded("test", listen=unique_addresses(1)[0], reconnect=True) as node:
+async def test_objects_fail_instead_of_hanging_after_member_stops(tmp_path: Path) -> None:
+    async with unisono.embedded("test", data_dir=tmp_path, reconnect=True) as node:
         carts = await node.open("carts", Dict)
         member = cast(EmbeddedNode, node._node)._ring_member
         assert member is not None
@@ -251,18 +245,14 @@ async def test_peer_refresh_survives_running_out_of_descriptors(
 
 async def test_listen_address_must_be_one_of_the_peers(tmp_path: Path) -> None:
     first, second = unique_addresses(2)
-    node = unisono.embedded(
-        "test", listen=second, peers=[first], in_memory=True, key_file=tmp_path / "key"
-    )
+    node = unisono.embedded("test", listen=second, peers=[first], key_file=tmp_path / "key")
     with pytest.raises(UsageError, match=f"address {second} is not one of the peers .{first}"):
         await node.__aenter__()
 
 
 async def test_peer_names_are_resolved(tmp_path: Path) -> None:
     port = int(unique_addresses(1)[0].rpartition(":")[2]) + 1
-    node = unisono.embedded(
-        "test", peers=[f"localhost:{port}"], in_memory=True, key_file=tmp_path / "key"
-    )
+    node = unisono.embedded("test", peers=[f"localhost:{port}"], key_file=tmp_path / "key")
     async with node:
         assert (await node.admin.status())["quorate"]
 
@@ -275,9 +265,7 @@ async def test_peer_is_found_after_its_name_moves(
     monkeypatch.setattr(names, "look_up", lambda name, _family: [found[name]])
     peers = [f"{name}:{PORT}" for name in found]
     one, two = (
-        unisono.embedded(
-            "test", listen=peer, peers=peers, in_memory=True, key_file=tmp_path / "key"
-        )
+        unisono.embedded("test", listen=peer, peers=peers, key_file=tmp_path / "key")
         for peer in peers
     )
     async with one:
@@ -290,9 +278,7 @@ async def test_peer_is_found_after_its_name_moves(
 async def test_dynamic_members_discover_each_other_through_one_seed(tmp_path: Path) -> None:
     seed, *others, late = unique_addresses(4)
     nodes = [
-        unisono.embedded(
-            "test", listen=address, peers=[seed], size=3, in_memory=True, key_file=tmp_path / "key"
-        )
+        unisono.embedded("test", listen=address, peers=[seed], size=3, key_file=tmp_path / "key")
         for address in (seed, *others, late)
     ]
     first, second, third, fourth = nodes
@@ -311,9 +297,7 @@ async def test_dynamic_members_discover_each_other_through_one_seed(tmp_path: Pa
 async def test_members_with_different_peer_lists_form_one_ring(tmp_path: Path) -> None:
     peers = unique_addresses(3)
     old, new = (
-        unisono.embedded(
-            "test", listen=listed[-1], peers=listed, in_memory=True, key_file=tmp_path / "key"
-        )
+        unisono.embedded("test", listen=listed[-1], peers=listed, key_file=tmp_path / "key")
         for listed in (peers[:2], peers)
     )
     async with old, new:
@@ -343,9 +327,7 @@ async def test_normal_start_and_stop_log_no_warnings(
 async def test_diagnosis_includes_the_other_member(tmp_path: Path) -> None:
     peers = unique_addresses(2)
     here, there = (
-        unisono.embedded(
-            "test", listen=address, peers=peers, in_memory=True, key_file=tmp_path / "key"
-        )
+        unisono.embedded("test", listen=address, peers=peers, key_file=tmp_path / "key")
         for address in peers
     )
     async with here, there, asyncio.timeout(SECONDS_MAX):

@@ -42,7 +42,7 @@ async def test_members_exchange_no_frames_with_their_rings(
     framing = Mock(side_effect=AssertionError("the stream protocol's framing was used"))
     monkeypatch.setattr(StreamCore, "__init__", framing)
     monkeypatch.setattr(stream_protocol, "frame_header", framing)
-    async with members(tmp_path) as nodes, asyncio.timeout(SECONDS_MAX):
+    async with members(tmp_path, has_store=True) as nodes, asyncio.timeout(SECONDS_MAX):
         counters = await asyncio.gather(*(node.open("count", unisono.Counter) for node in nodes))
         assert [await counter.add() for counter in counters] == [1, 2, 3]
     framing.assert_not_called()

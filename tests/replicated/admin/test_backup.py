@@ -16,14 +16,11 @@ from unisono.testing import Cluster
 LISTEN = f"{LOOP}.72.1:17472"
 
 
-@pytest.mark.parametrize("is_durable", [pytest.param(False, marks=pytest.mark.long), True])
-def test_live_backup_restores_every_acknowledged_write(tmp_path: Path, is_durable: bool) -> None:
+def test_live_backup_restores_every_acknowledged_write(tmp_path: Path) -> None:
     file, is_restored = tmp_path / "backup", False
 
-    def data_dir(number: int) -> Path | None:
-        if is_restored:
-            return tmp_path / f"new{number}"
-        return tmp_path / str(number) if is_durable else None
+    def data_dir(number: int) -> Path:
+        return tmp_path / f"{'new' if is_restored else 'old'}{number}"
 
     async def scenario(cluster: Cluster, fleet: Fleet) -> None:
         nonlocal is_restored
@@ -60,9 +57,9 @@ def test_only_a_stale_backup_works_without_a_majority(tmp_path: Path) -> None:
     simulate(3, scenario)
 
 
-async def test_writes_during_a_backup_from_memory_are_excluded(tmp_path: Path) -> None:
+async def test_writes_during_a_backup_are_excluded(tmp_path: Path) -> None:
     file = tmp_path / "backup"
-    async with unisono.embedded("shop", listen=LISTEN) as node:
+    async with unisono.embedded("shop", data_dir=tmp_path / "data") as node:
         items = await node.open("items", Dict)
         expected = {key: bytes(200_000) for key in range(20)}
         await asyncio.gather(*(items.set(*item) for item in expected.items()))
@@ -77,7 +74,7 @@ async def test_writes_during_a_backup_from_memory_are_excluded(tmp_path: Path) -
 
 
 async def test_cancelled_backup_leaves_no_file(tmp_path: Path) -> None:
-    async with unisono.embedded("shop", listen=LISTEN) as node:
+    async with unisono.embedded("shop", data_dir=tmp_path / "data") as node:
         items = await node.open("items", Dict)
         await asyncio.gather(*(items.set(key, bytes(200_000)) for key in range(20)))
         backup = asyncio.create_task(
@@ -85,7 +82,7 @@ async def test_cancelled_backup_leaves_no_file(tmp_path: Path) -> None:
         )
         with pytest.raises(asyncio.CancelledError):
             await backup
-        while os.listdir(tmp_path):
+        while os.listdir(tmp_path) != ["data"]:
             assert not (tmp_path / "backup").exists()
             await asyncio.sleep(0.001)
 

@@ -15,7 +15,7 @@ def address(number: int) -> str:
     return f"{LOOP}.71.{number}:17471"
 
 
-def create_fleet(directory: Path, peers: list[int], *, is_durable: bool) -> Fleet:
+def create_fleet(directory: Path, peers: list[int]) -> Fleet:
     """Return a fleet whose members read `peers` when they start."""
 
     def create_node(number: int) -> unisono.Cluster:
@@ -24,24 +24,21 @@ def create_fleet(directory: Path, peers: list[int], *, is_durable: bool) -> Flee
             listen=address(number),
             peers=[*map(address, {*peers, number})],
             key_file=directory / "shop.key",
-            data_dir=directory / str(number) if is_durable else None,
-            in_memory=not is_durable,
+            data_dir=directory / str(number),
             timeout=60,
         )
 
     return Fleet(create_node, pause=0.01)
 
 
-@pytest.mark.parametrize("is_durable", [False, True])
-async def test_three_to_five_to_three_loses_no_write(tmp_path: Path, is_durable: bool) -> None:
-    async with create_fleet(tmp_path, [1, 2, 3], is_durable=is_durable) as fleet:
+async def test_three_to_five_to_three_loses_no_write(tmp_path: Path) -> None:
+    async with create_fleet(tmp_path, [1, 2, 3]) as fleet:
         await grow_and_shrink(fleet, address)
 
 
-@pytest.mark.parametrize("is_durable", [False, True])
-async def test_rolling_update_of_the_peer_list_resizes(tmp_path: Path, is_durable: bool) -> None:
+async def test_rolling_update_of_the_peer_list_resizes(tmp_path: Path) -> None:
     peers = [1, 2, 3]
-    async with create_fleet(tmp_path, peers, is_durable=is_durable) as fleet:
+    async with create_fleet(tmp_path, peers) as fleet:
 
         async def restart(*numbers: int) -> None:
             for number in numbers:

@@ -1,6 +1,7 @@
 """Listing and changing the voters, on simulated nodes under continuous load."""
 
 import asyncio
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,7 @@ import unisono
 from tests.replicated.admin.fleet import Fleet, grow_and_shrink, simulate
 from unisono import Unavailable, UsageError
 from unisono.admin import Admin
+from unisono.replicated._server.admin.voters import _check_candidate
 from unisono.testing import Cluster, Process
 
 
@@ -16,12 +18,12 @@ async def roles(admin: Admin) -> list[str]:
     return [f"{each.name} {each.role} {each.state}" for each in await admin.members()]
 
 
-@pytest.mark.parametrize("is_durable", [False, pytest.param(True, marks=pytest.mark.long)])
-def test_three_to_five_to_three_loses_no_write(tmp_path: Path, is_durable: bool) -> None:
+@pytest.mark.parametrize("has_files", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_three_to_five_to_three_loses_no_write(tmp_path: Path, has_files: bool) -> None:
     simulate(
         5,
         lambda _, fleet: grow_and_shrink(fleet, "node{}".format),
-        data_dir=lambda number: tmp_path / str(number) if is_durable else None,
+        data_dir=lambda number: tmp_path / str(number) if has_files else None,
         pause=0.05,
     )
 
@@ -145,19 +147,17 @@ def test_replacement_that_happened_automatically_succeeds() -> None:
     simulate(4, scenario)
 
 
-def test_invalid_changes_are_refused(tmp_path: Path) -> None:
+def test_invalid_changes_are_refused() -> None:
     async def scenario(_: Cluster, fleet: Fleet) -> None:
         await fleet.start(1, 2, 3)
-        await fleet.start(4)
         await fleet.stop(3)
         await fleet.wait_for_writes()
         admin = fleet[1]
         before = await admin.store_status()
         for call, message in [
-            (lambda: admin.add_member("node9"), r"no member named node9 .*: node4\)"),
+            (lambda: admin.add_member("node9"), r"no member named node9 .*: none\)"),
             (lambda: admin.add_member("node9", timeout=2), "no member named node9"),
-            (lambda: admin.add_member("node4"), "restart it with a data_dir"),
-            (lambda: admin.add_member("node4", timeout=0), "timeout must be positive"),
+            (lambda: admin.add_member("node1", timeout=0), "timeout must be positive"),
             (lambda: admin.remove_member("node9"), "node9 is not a member; the members are node1"),
             (lambda: admin.remove_member("node2"), "no working majority: 1 of 2 .* node3$"),
             (lambda: admin.replace_member("node3", "node3"), "with itself"),
@@ -165,6 +165,10 @@ def test_invalid_changes_are_refused(tmp_path: Path) -> None:
         ]:
             with pytest.raises(UsageError, match=message):
                 await call()
+        # Only an AIS daemon can be a spare without a disk.
+        spare = replace(before.members[0], name="node4", role="spare", is_durable=False)
+        with pytest.raises(UsageError, match="restart it with its state on disk"):
+            _check_candidate("node4", replace(before, members=(*before.members, spare)))
         after = await admin.store_status()
         assert (after.view, after.members) == (before.view, before.members)
         await admin.remove_member("node3")
@@ -172,7 +176,7 @@ def test_invalid_changes_are_refused(tmp_path: Path) -> None:
         with pytest.raises(UsageError, match="the only voter"):
             await admin.remove_member("node1")
 
-    simulate(4, scenario, data_dir=lambda number: tmp_path / str(number) if number < 4 else None)
+    simulate(3, scenario)
 
 
 @pytest.mark.long

@@ -77,6 +77,7 @@ def test_samples_of_the_page_on_locks_work(capsys: pytest.CaptureFixture[str]) -
     exec("".join(re.findall(r"```python\n(.*?)```", page, re.DOTALL)), names)  # noqa: S102  # trusted
 
     async def main() -> None:
+        cluster.start_members()
         async with cluster.connect(1) as node:
             assert [await names["next_invoice"](node) for _ in range(2)] == [1, 2]
             lock = node.lock("jobs/1")

@@ -13,9 +13,8 @@ from typing import Any
 import pytest
 
 import unisono
-from tests.engine.embedded.cluster import unique_addresses
 from tests.replicated.aio.lease_model import Exclusion, SkewedHost
-from unisono import Counter, LeaseLost, Lock
+from unisono import LeaseLost, Lock
 from unisono._base.config.settings import RingSettings
 from unisono._base.errors import StorageError
 from unisono._base.ids import SECOND
@@ -237,21 +236,6 @@ def test_members_that_take_no_locks_expire_a_dead_holder() -> None:
     cluster.run(main(), hours=0.05)
 
 
-def test_first_grant_is_delayed_if_an_earlier_lock_table_may_have_been_lost() -> None:
-    cluster = Cluster(2)
-
-    async def main() -> None:
-        (first, one), (_, two) = [await spawn_member(cluster, n) for n in cluster.nodes]
-        await (await one.open("data", Counter)).add()
-        first.kill()
-        await spawn_member(cluster, 1)
-        began = cluster.now
-        await two.lock("job").acquire()
-        assert cluster.now - began == pytest.approx(1.1 * two._session.lease_seconds, abs=1)
-
-    cluster.run(main(), hours=0.05)
-
-
 def test_storage_failure_ends_locks_until_the_disk_recovers(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -463,7 +447,7 @@ def test_ttl_starts_at_grant_not_at_request() -> None:
     ("options", "reason"), [({"ttl": 0.02}, "longer than its ttl"), ({"lease": 0.2}, "stalled")]
 )
 def test_stalled_holder_is_cancelled_before_next_step(
-    options: dict[str, float], reason: str
+    tmp_path: Path, options: dict[str, float], reason: str
 ) -> None:
     steps: list[str] = []
 
@@ -474,9 +458,7 @@ def test_stalled_holder_is_cancelled_before_next_step(
             steps.append("a step that the next holder may also take")
 
     async def main() -> None:
-        async with unisono.embedded(
-            "test", listen=unique_addresses(1)[0], lease=options.get("lease")
-        ) as node:
+        async with unisono.embedded("test", data_dir=tmp_path, lease=options.get("lease")) as node:
             with pytest.raises(LeaseLost, match=reason):
                 await stall(node.lock("report", ttl=options.get("ttl")))
 

@@ -17,8 +17,10 @@ from unisono import (
     Dict,
     StorageError,
 )
+from unisono.replicated._log.replica import create_driver
 from unisono.replicated._log.storage import maintenance
-from unisono.replicated._log.store import ThreadedStore
+from unisono.replicated._log.store import ThreadedStore, open_store
+from unisono.replicated._state.catalog import Catalog
 from unisono.testing import Cluster, Process
 
 
@@ -203,18 +205,29 @@ def test_no_read_shows_a_write_before_a_majority_has_stored_it(
 
 
 def test_voter_restarted_without_its_data_dir_is_warned(
-    durable: Members, caplog: pytest.LogCaptureFixture
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async def scenario() -> None:
-        await durable.open()
-        async with durable.cluster.member(3) as script:
-            await script.ready()
-            assert not caplog.text
-            await durable.stop(3)
-            await asyncio.sleep(1)
+    """Members of the store cannot do that, but the replicas of AIS and applications can."""
+    cluster = Cluster(3)
+
+    async def run_replica(process: Process, has_store: bool) -> None:
+        store = open_store(tmp_path / str(process.node), b"log") if has_store else None
+        async with process.connect() as connection:
+            driver = await create_driver(connection._node, Catalog(), store=store)
+            async with driver.run(connection._node, b"log"):
+                await asyncio.Event().wait()
+
+    async def main() -> None:
+        *_, voter = (cluster.spawn(node, run_replica, True) for node in cluster.nodes)
+        await asyncio.sleep(5)
+        cluster.spawn(3, run_replica, False)
+        await asyncio.sleep(5)
+        assert not caplog.text
+        voter.kill()
+        await asyncio.sleep(5)
         assert caplog.text.count("node3 is absent, and this process cannot take its place") == 1
 
-    durable.run(scenario)
+    cluster.run(main())
 
 
 def test_wait_for_a_lost_daemon_is_logged(caplog: pytest.LogCaptureFixture) -> None:

@@ -91,7 +91,6 @@ def test_client_cannot_batch_expensive_commands() -> None:
     "command",
     [
         ("end_delay", 0, 1.0),
-        ("inherit", b"old", 60.0, 1_000),
         ("leave",),
         ("leave", [1]),
         ("arrive", 2**64, 2),
@@ -163,25 +162,3 @@ def test_restored_table_behaves_like_the_original() -> None:
             for each in (original, copy)
         )
         assert first == second
-
-
-def test_only_another_cluster_passes_on_leases_and_tokens() -> None:
-    table = Table()
-    table.counters.cluster = b"new"
-    table.inherit(b"new", 60, 1_000)
-    assert 0 < table.enter(ONE, 1, b"first") < 1_000
-    table.inherit(b"old", 60, 1_000)
-    assert table.enter(ONE, 2) == 0
-    table.end_delay(table.counters.delayed_at, 1)
-    assert table.holders() == [1]
-    table.end_delay(table.counters.delayed_at, 60)
-    assert table.tickets[ONE, 2].token == 1_001
-
-
-def test_record_of_the_same_cluster_prolongs_a_delay_for_lost_entries() -> None:
-    table = Table()
-    table.counters.cluster, table.counters.delayed_at = b"same", 5
-    table.inherit(b"same", 60, 1_000)
-    table.end_delay(5, 0)
-    assert table.counters.delayed_at
-    assert table.counters.seconds_max > 50

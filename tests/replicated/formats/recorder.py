@@ -27,7 +27,7 @@ import unisono
 from tests.ais.wire.formats import describe
 from tests.client.remote.simulation import Members
 from tests.client.remote.test_fuzzing import Fuzzer
-from unisono import Counter, Dict, Put, Queue, Set
+from unisono import Counter, Dict, Put, Queue, Set, admin
 from unisono.admin import StoreStatus
 from unisono.replicated._client.remote import wire
 from unisono.replicated._levels import LEVELS
@@ -169,7 +169,7 @@ async def _use_keys(keys: Dict) -> None:
     await keys.transaction(require={"new": 0}, put={"refused": 5})
 
 
-async def _use_cluster(members: Members, backup: Path) -> None:
+async def _use_cluster(members: Members) -> None:
     members.start()
     await members.wait_until_synced()
     members.kill(3)
@@ -182,7 +182,7 @@ async def _use_cluster(members: Members, backup: Path) -> None:
         await _use_keys(await client.open("keys", Dict))
         members.start(3)
         await asyncio.sleep(3)
-    await members.nodes[1].admin.backup(backup)
+    await asyncio.sleep(1)
 
 
 def collect_samples() -> dict[str, Any]:
@@ -194,7 +194,8 @@ def collect_samples() -> dict[str, Any]:
         patch.object(wire, "_encode", wraps=wire._encode) as encode,
     ):
         root = Path(name)
-        cluster.run(_use_cluster(Members(cluster, directory=root), root / "backup"))
+        cluster.run(_use_cluster(Members(cluster, directory=root)))
+        admin.backup_store(root / "1", root / "backup")
         files = {path.name: path.read_bytes() for path in (root / "1").glob("main.*")}
         files["backup"] = (root / "backup").read_bytes()
         contents = read_log(root / "backup").contents

@@ -46,6 +46,12 @@ class Members:
     def connect(self, **options: Any) -> unisono.Cluster:
         return unisono.connect(self.cluster.url, **options)
 
+    def wipe(self) -> None:
+        """Kill all members and delete their data."""
+        self.kill()
+        for disk in self.cluster._disks.values():
+            disk.wipe()
+
     async def wait_until_synced(self) -> None:
         running = self.running.values()
         while sum(each._member.session.is_synced for each in running) < len(self._processes):

@@ -155,7 +155,7 @@ def test_revisions_do_not_repeat_after_all_data_is_lost() -> None:
         async with open_items(members) as items:
             await asyncio.gather(*(items.set("a", number) for number in range(50)))
             old = await items.revision()
-        members.kill()
+        members.wipe()
         await asyncio.sleep(1)
         members.start()
         async with open_items(members) as items:
@@ -188,7 +188,7 @@ def test_watch_reports_that_the_cluster_has_lost_its_data() -> None:
         async with open_items(members) as items:
             await items.set("a", 1)
             waiting, idle = asyncio.ensure_future(anext(await items.watch())), await items.watch()
-            members.kill()
+            members.wipe()
             members.start()
             for event in waiting, anext(idle):
                 with pytest.raises(Compacted):

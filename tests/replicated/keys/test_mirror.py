@@ -67,7 +67,7 @@ def test_mirror_starts_again_after_the_data_is_lost() -> None:
         async with open_items(members) as items:
             await items.set("a", 1)
             local = await items.mirror()
-            members.kill()
+            members.wipe()
             members.start()
             assert await local.latest() == {}
             await items.set("b", 2)

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -22,7 +23,7 @@ class Members:
     async def _serve(self, process: Process) -> None:
         listen, key = PEERS[process.node - 1], bytes(range(256))
         async with unisono.embedded(
-            "t", listen=listen, peers=PEERS, key=key, in_memory=True
+            "t", listen=listen, peers=PEERS, key=key, data_dir=Path(process, "data")
         ) as node:
             self.items[process.node] = await node.open("items", unisono.Dict)
             self.cores[process.node] = node._member.driver.core

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -11,8 +12,8 @@ from unisono import Job, LeaseLost, Unavailable, blocking
 
 
 @pytest.fixture
-def jobs() -> Iterator[blocking.Queue[int]]:
-    with blocking.embedded("queue") as cluster:
+def jobs(tmp_path: Path) -> Iterator[blocking.Queue[int]]:
+    with blocking.embedded("queue", data_dir=tmp_path) as cluster:
         yield cluster.open("jobs", blocking.Queue[int])
 
 

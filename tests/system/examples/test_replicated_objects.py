@@ -24,7 +24,8 @@ def start(name: str, tmp_path: Path, *arguments: str) -> Iterator[list[Program]]
     with ExitStack() as stack:
         programs = []
         for peer in peers:
-            own = [item.replace("%", peer[-1]) for item in arguments]
+            own = ["--data-dir", str(tmp_path / peer)]
+            own += [item.replace("%", peer[-1]) for item in arguments]
             programs.append(stack.enter_context(Program(name, *common, "--listen", peer, *own)))
         yield programs
 

@@ -35,9 +35,7 @@ async def run(node_id: int, key_file: str, source: Path | None, peers: list[str]
     numbers: dict[int, int] = {node_id_of(peer): n for n, peer in enumerate(parse_peers(peers), 1)}
     store, finish = Store(numbers), asyncio.Event()
     async with (
-        unisono.embedded(
-            "demo", listen=peers[node_id - 1], peers=peers, key_file=key_file, in_memory=True
-        ) as node,
+        unisono.embedded("demo", listen=peers[node_id - 1], peers=peers, key_file=key_file) as node,
         unisono.replicated.replicate(node, GROUP, store, watch=store.on_event) as replica,
         asyncio.TaskGroup() as tasks,
     ):

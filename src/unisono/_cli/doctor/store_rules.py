@@ -37,7 +37,7 @@ def format_wait(wait: StoreWait) -> str:
 def find_faults(store: Overview) -> Iterator[Finding]:
     """Yield what makes calls fail or wait, or has cost the cluster a voter. Causes come first."""
     yield from _check_voters(store)
-    if store.disk_latency and (seconds := store.disk_latency.pending_seconds) >= STALL_SECONDS:
+    if (seconds := store.disk_latency.pending_seconds) >= STALL_SECONDS:
         text = f"A disk write on {store.name} has been pending for {seconds:.0f} s"
         yield Finding(text, _CHECK_DISK, Cause.SLOW_DISK)
     for wait in store.waits:
@@ -55,7 +55,7 @@ def find_risks(store: Overview) -> Iterator[Finding]:
     """Yield what needs attention although calls succeed."""
     if QUOTA_SHARE_MAX * store.quota_bytes <= store.used_bytes < store.quota_bytes:
         yield _describe_quota(store)
-    if store.disk_latency and _is_slow(store.disk_latency):
+    if _is_slow(store.disk_latency):
         text = f"Disk writes on {store.name} take {store.disk_latency.median_seconds:.1f} s"
         yield Finding(text, _CHECK_DISK, Cause.SLOW_DISK)
     elif _is_slow(store.commit_latency):
@@ -76,8 +76,6 @@ def find_risks(store: Overview) -> Iterator[Finding]:
 
 def list_notes(store: Overview) -> Iterator[str]:
     """Yield the limitations of a cluster that works as configured."""
-    if not store.is_durable:
-        yield "the data is only in memory, and is at risk whenever a majority restarts"
     if store.warning:
         yield store.warning
     if len(store.keys) > 1:

@@ -25,10 +25,10 @@ _RING_OPTIONS: Final = ("name", "listen", "advertise", "peers", "failover_timeou
 _BOOLEANS: Final = {"1": True, "true": True, "yes": True, "0": False, "false": False, "no": False}
 DESCRIPTION: Final = (
     "Run a member that stores replicated objects and locks, and serves them to clients. Without "
-    "options, it is a single node for development: it keeps its data in memory, and listens on a "
-    "private Unix socket whose URL is a plain `unix:`. Every option can also be set in "
-    f"the environment, as in {VARIABLE_PREFIX}DATA_DIR for --data-dir; separate the items of a "
-    "list with commas or spaces. UNISONO_KEY may hold the key in place of --key-file."
+    "options, it is a single node for development: it stores its data in ~/.local/state/unisono, "
+    "and listens on a private Unix socket whose URL is a plain `unix:`. Every option can also be "
+    f"set in the environment, as in {VARIABLE_PREFIX}DATA_DIR for --data-dir; separate the items "
+    "of a list with commas or spaces. UNISONO_KEY may hold the key in place of --key-file."
 )
 
 
@@ -104,13 +104,12 @@ def _add_cluster(group: argparse._ArgumentGroup) -> None:
 
 
 def _add_data(group: argparse._ArgumentGroup) -> None:
-    group.add_argument("--data-dir", type=Path, metavar="DIR", help="store the data here")
     group.add_argument(
-        "--in-memory",
-        action="store_true",
-        default=None,
-        help="accept that the data is at risk whenever a majority restarts; several members need "
-        "either this or --data-dir",
+        "--data-dir",
+        type=Path,
+        metavar="DIR",
+        help="store the data here; required with several --peers (default: a directory for each "
+        "--name and --namespace in $XDG_STATE_HOME/unisono or ~/.local/state/unisono)",
     )
     group.add_argument(
         "--namespace",
@@ -176,18 +175,12 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> argparse.
         command_parser.error(f"--name {options.name} looks like a daemon's URL: use --daemon")
     elif (options.size or len(options.peers)) > 1 and not has_key:
         command_parser.error("a cluster with several members needs --key-file or UNISONO_KEY")
-    _check_data(command_parser, options)
+    if (options.size or len(options.peers)) > 1 and not options.data_dir:
+        command_parser.error("a cluster with several members needs --data-dir")
     for name, value in DEFAULTS.items():
         if getattr(options, name) is None:
             setattr(options, name, value)
     return options
-
-
-def _check_data(command_parser: CommandParser, options: argparse.Namespace) -> None:
-    if options.data_dir and options.in_memory:
-        command_parser.error("pass either --data-dir or --in-memory, not both")
-    if (options.size or len(options.peers)) > 1 and not (options.data_dir or options.in_memory):
-        command_parser.error("a cluster with several members needs --data-dir, or else --in-memory")
 
 
 def _read_variable(

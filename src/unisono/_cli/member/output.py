@@ -3,7 +3,6 @@
 import json
 import logging
 import os
-import shlex
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -60,16 +59,15 @@ def start_logging(*, as_json: bool) -> DaemonLog:
 
 
 def announce(
-    addresses: Sequence[str], call: str, store: Path | None, probe: str, *, as_json: bool
+    addresses: Sequence[str], call: str, data_dir: Path, probe: str, *, as_json: bool
 ) -> None:
     """Print how to reach the member. `call` is the Python expression that connects to it."""
     if as_json:
-        fields = {"addresses": addresses, "store": store and str(store), "probe": probe or None}
+        fields = {"addresses": addresses, "store": str(data_dir), "probe": probe or None}
         lines = [json.dumps({"event": "serving", "pid": os.getpid(), **fields})]
     else:
         lines = [f"Serving clients on {', '.join(addresses)}", f"  Python:  {call}"]
-        if store is not None:
-            lines.append(f"  Inspect: unisono admin status {shlex.quote(str(store))}")
+        lines.append(f"  Data:    {data_dir}")
         if probe:
             lines.append(f"  Probes:  {probe}/readyz and {probe}/livez")
     with suppress(OSError):  # the process that started the member may have exited

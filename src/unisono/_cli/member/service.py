@@ -2,11 +2,13 @@
 
 import argparse
 import asyncio
-from collections.abc import AsyncGenerator, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager, suppress
+import os
+from collections.abc import AsyncGenerator
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
+from urllib.parse import quote
 
 import unisono
 import unisono._client.cmap_settings  # now, because an upgrade may replace it before its first use
@@ -16,14 +18,15 @@ from unisono._cli.member.health import Health, preload_metrics
 from unisono._cli.member.output import announce, start_logging
 from unisono._client.discovery import find_instance, member_socket
 from unisono._client.url import DAEMON, format_url, private_socket
+from unisono._linux.atomic_file import create_directory
 from unisono._linux.listen_socket import UNIX, Listener
 from unisono._linux.qb.endpoint import check_instance_directory, make_instance_directory
 from unisono._runtime.blackbox.file_blackbox import FileBlackbox
 from unisono._runtime.cli_arguments import EXIT_FAILED, EXIT_REFUSED, EXIT_USAGE
 from unisono._runtime.daemon import Daemon, RunningDaemon
+from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
 from unisono.replicated._log.driver import LOG
 from unisono.replicated._log.storage.records import is_io_error
-from unisono.replicated._server.admin.control_socket import serve_admin
 from unisono.replicated._server.gateway.server import Gateway
 from unisono.replicated._server.member import Member
 
@@ -71,8 +74,8 @@ class _Service:
         self._blackbox = blackbox
         self._running = running
         self._addresses, self._python_call = _choose_addresses(options)
+        self._data_dir = choose_data_dir(options)
         self._cluster = self._create_member()
-        self._cluster._route.will_serve = True
         self._is_stopping = False
 
     async def run(self) -> None:
@@ -92,10 +95,10 @@ class _Service:
 
     def _create_member(self) -> unisono.Cluster:
         options = self._options
-        names = ["data_dir", "in_memory", "key_file", "namespace", "timeout"]
+        names = ["key_file", "namespace", "timeout"]
         if not options.daemon:
             names += ["listen", "advertise", "peers", "size", "failover_timeout"]
-        given = {name: getattr(options, name) for name in names}
+        given = {name: getattr(options, name) for name in names} | {"data_dir": self._data_dir}
         if options.daemon:
             return unisono.embedded(
                 find_instance(options.instance) or DAEMON, voters=options.size, **given
@@ -118,9 +121,9 @@ class _Service:
                 revoked_file=options.revoked_file,
             )
             gateway = await stack.enter_async_context(serving)
-            store = await stack.enter_async_context(self._open_directory(gateway.member))
+            await stack.enter_async_context(self._keep_blackbox(gateway.member))
             url = probe.display_address if probe else ""
-            announce(self._addresses, self._python_call, store, url, as_json=options.json)
+            announce(self._addresses, self._python_call, self._data_dir, url, as_json=options.json)
             try:
                 await self._work(gateway, probe)
             except* UnisonoError as errors:
@@ -135,25 +138,19 @@ class _Service:
             raise failure
 
     @asynccontextmanager
-    async def _open_directory(self, member: Member) -> AsyncGenerator[Path | None, None]:
-        """Yield the directory with the control socket and the blackbox, if the member has one."""
-        store, member.read_blackbox = self._options.data_dir, self._blackbox.read
-        async with AsyncExitStack() as stack:
-            if store is None and (local := [*filter(_is_local, self._addresses)]):
-                store = member.admin_directory = Path(local[0].removeprefix(UNIX) + ".store")
-                stack.enter_context(_private_directory(store))
-                await stack.enter_async_context(serve_admin(store, member, member.audit.record))
-            if store is not None:
-                try:
-                    await asyncio.to_thread(self._blackbox.persist, store.absolute())
-                except OSError as error:
-                    LOG.warning("The blackbox will not survive a crash: %s", error)
-            try:
-                yield store
-            except asyncio.CancelledError:
-                await asyncio.to_thread(self._blackbox.discard)
-                raise
+    async def _keep_blackbox(self, member: Member) -> AsyncGenerator[None, None]:
+        """Move the blackbox into the data directory, and leave it there only after a failure."""
+        member.read_blackbox = self._blackbox.read
+        try:
+            await asyncio.to_thread(self._blackbox.persist, self._data_dir)
+        except OSError as error:
+            LOG.warning("The blackbox will not survive a crash: %s", error)
+        try:
+            yield
+        except asyncio.CancelledError:
             await asyncio.to_thread(self._blackbox.discard)
+            raise
+        await asyncio.to_thread(self._blackbox.discard)
 
     async def _work(self, gateway: Gateway, probe: Listener | None) -> None:
         health = Health(gateway.member, has_own_ring=not self._options.daemon)
@@ -202,13 +199,34 @@ def _choose_addresses(options: argparse.Namespace) -> tuple[list[str], str]:
     return [f"{UNIX}{path}"], f"unisono.connect({UNIX!r})"
 
 
-@contextmanager
-def _private_directory(directory: Path) -> Iterator[None]:
-    """Provide the directory in which `unisono admin` finds a member that has no data directory."""
-    directory.mkdir(mode=0o700, exist_ok=True)
-    check_instance_directory(directory)
+def choose_data_dir(options: argparse.Namespace) -> Path:
+    """Return the directory from the options, or else create the current user's default one.
+
+    Raises:
+        UsageError: If the user has nowhere to store data.
+    """
+    if options.data_dir is not None:
+        return Path(options.data_dir).absolute()
+    root = Path(os.environ.get("XDG_STATE_HOME", ""))
+    if not root.is_absolute():  # the XDG specification tells programs to ignore a relative path
+        with suppress(RuntimeError):
+            root = Path.home() / ".local" / "state"
+    if not root.is_absolute():
+        raise UsageError("this user has no home directory for the data: pass --data-dir")
+    # Each cluster has its own directory, because a log belongs to one ring and one namespace.
+    if not options.daemon:
+        name = f"member-{quote(options.name, safe='')}"
+    elif instance := find_instance(options.instance):
+        name = f"daemon-{quote(str(instance.resolve()), safe='')}"
+    else:
+        name = "daemon"
+    if options.namespace != DEFAULT_NAMESPACE:
+        name += f"+{quote(options.namespace, safe='')}"
+    directory = root / "unisono" / name
     try:
-        yield
-    finally:
-        with suppress(OSError):
-            directory.rmdir()
+        create_directory(directory)
+    except OSError as error:
+        raise UsageError(
+            f"cannot create the data directory {directory}: {error.strerror}; pass --data-dir"
+        ) from None
+    return directory

@@ -162,10 +162,11 @@ def _verify(options: Namespace) -> _Outcome:
 
 
 def _backup(options: Namespace) -> _Outcome:
-    has_files = _ask(options, "flush", (), bool) if options.path else False
-    is_live = has_files is not None and not options.offline
+    is_live = not options.offline
+    if options.path and _ask(options, "flush", (), int) is None:
+        is_live = False
     with progress_bar("Backing up") as progress:
-        if has_files is False:
+        if not options.path:
             parts = download(options, request(options, "begin_backup", (options.offline,), bytes))
             with storage_errors("write", options.file):
                 save_backup(options.file, parts, progress or (lambda *_: None))

@@ -58,7 +58,7 @@ def _list_facts(store: Overview) -> Iterator[tuple[str, str]]:
     present = len(store.voters) - len(store.missing_voters)
     yield "voters", f"{present} of {max(store.size, len(store.voters))} present"
     yield "commit", _format_latency(store.commit_latency)
-    yield "disk", _format_latency(store.disk_latency) if store.disk_latency else "none (in memory)"
+    yield "disk", _format_latency(store.disk_latency)
     share = store.used_bytes / max(store.quota_bytes, 1)
     used, quota = store.used_bytes / MIB, store.quota_bytes / MIB
     yield "quota", f"{used:,.1f} of {quota:,.0f} MiB ({share:.0%})"

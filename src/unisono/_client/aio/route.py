@@ -26,8 +26,6 @@ class Route:
         self.node = node
         self.member: Member | None = None
         """The member in this process, while there is one."""
-        self.will_serve = False
-        """Whether a new cluster should wait for the record of leases that `serve` will read."""
         self.session = self._create_session()
 
     def _create_session(self) -> Session:

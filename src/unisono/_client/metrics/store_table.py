@@ -14,7 +14,7 @@ from unisono.replicated._server.admin.overview import Overview
 
 _Reader: TypeAlias = Callable[[Overview], float | Mapping[str, float] | None]
 """Returns a metric's value, its values by label, or None if it does not apply."""
-WAIT_KINDS: Final = ("majority", "disk", "sync", "lock-delay", "hand-over")
+WAIT_KINDS: Final = ("majority", "disk", "sync", "lock-delay")
 _CLIENT_EVENTS: Final = ("denied_requests", "excess_clients", "rejected_clients")
 """Exported from the start, because `increase` misses the first value of a new series."""
 
@@ -27,9 +27,7 @@ def _gauge(name: str, help_text: str, *labels: str) -> Family:
     return _family(Kind.GAUGE, name, help_text, *labels)
 
 
-def _histogram(latency: Latency | None) -> dict[str, float] | None:
-    if latency is None:
-        return None
+def _histogram(latency: Latency) -> dict[str, float]:
     bounds = *map(str, BUCKET_SECONDS), "+Inf"
     counts = dict(zip(bounds, accumulate(latency.buckets), strict=False))
     return {**counts, SUM: latency.total_seconds}
@@ -55,8 +53,6 @@ _READERS: Final[dict[Family, _Reader]] = {
     STORE_UP: lambda _: 1,
     _gauge("ready", "1 if the member has a majority and no commit has been pending for 2 s."):
         lambda store: store.is_ready,
-    _gauge("durable", "1 if the data is on disk, 0 if it is only in memory."):
-        lambda store: store.is_durable,
     _gauge("waiting", f"1 during a wait of this kind: {', '.join(WAIT_KINDS)}.", "kind"):
         lambda store: dict.fromkeys(WAIT_KINDS, 0) | {each.kind: 1 for each in store.waits},
     _gauge("voters", "Voters, whether or not they are present."):

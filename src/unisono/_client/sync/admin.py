@@ -131,7 +131,9 @@ class Admin:
 
     def _has_store(self) -> bool:
         to = self._route.destination
-        if to.is_embedded or to.daemon is None or self._route.session.status.namespace:
+        if to.is_embedded:
+            return self._route.member is not None
+        if to.daemon is None or self._route.session.status.namespace:
             return True
         from unisono._client.discovery import find_instance, member_socket
 
@@ -424,9 +426,8 @@ class Admin:
     ) -> None:
         """Write all objects and the lock table to a file, while the cluster goes on serving.
 
-        The backup includes every write that was committed before the call. It can be restored into
-        a data directory even if the cluster is in memory. If the call is cancelled, `path` is
-        either unchanged or a complete backup.
+        The backup includes every write that was committed before the call. If the call is
+        cancelled, `path` is either unchanged or a complete backup.
 
         Args:
             path: The backup file. It appears only when it is complete, and replaces an earlier

@@ -19,7 +19,6 @@ from unisono._engine.embedded.settings import parse_failover
 from unisono._linux.cluster_key import choose_key
 from unisono.replicated._client.member_options import (
     DEFAULT_NAMESPACE,
-    check_storage,
     parse_member_options,
 )
 from unisono.replicated._server.keyring import Keyring
@@ -36,7 +35,6 @@ def embedded(
     key_file: str | os.PathLike[str] | None = None,
     key: bytes | str | None = None,
     data_dir: str | os.PathLike[str] | None = None,
-    in_memory: bool = False,
     voters: int | None = None,
     serve: Iterable[str] = (),
     namespace: str = DEFAULT_NAMESPACE,
@@ -76,9 +74,8 @@ def embedded(
         key: The key itself, in place of `key_file`: 64 hexadecimal digits, or 128 to 4096 bytes.
             If neither is given, the environment variable `UNISONO_KEY` is used.
         data_dir: The directory in which this process stores all replicated objects and locks. It
-            is created if necessary. A single member keeps them in memory by default.
-        in_memory: Whether several members may run without `data_dir`. The data is then at risk
-            whenever a majority of them restarts.
+            is created if necessary. Without one, only process groups and `replicate` are available,
+            and the first use of an object or a lock raises UsageError.
         voters: The number of members that vote, by default one for each node. A new cluster starts
             once all of them are present; afterwards a majority is enough.
         serve: Where to accept other clients: `"unix:PATH"`, or `"HOST:PORT"` for TLS. `Admin.serve`
@@ -101,7 +98,7 @@ def embedded(
         UsageError: If an argument is invalid, or a required one is missing.
 
     Example:
-        >>> async with unisono.embedded("shop", listen="127.0.0.1:17401") as member:
+        >>> async with unisono.embedded("shop", data_dir="shop-data") as member:
         ...     counts = await member.open("counts", unisono.Dict[str, int])
         ...     print(await counts.increment("apples", 3))
         3
@@ -117,7 +114,6 @@ def embedded(
                 "file is created if it does not exist)"
             )
         failover = parse_failover(failover_timeout, members.count)
-        check_storage(members.count, options.data_dir, in_memory=in_memory)
         node: Node = EmbeddedNode(
             MemberSpec(name, members, keyring, options.data_dir, failover), timeout=seconds
         )
@@ -128,8 +124,12 @@ def embedded(
     else:
         node = _connect_to_daemon(parse_url(name, {}), seconds, reconnect=reconnect)
     addresses = (serve,) if isinstance(serve, str) else tuple(serve)
+    if addresses and data_dir is None:
+        raise UsageError(
+            "`serve` needs `data_dir`, the directory in which the member stores its data"
+        )
     serving = ServeOptions(addresses)
-    spec = StoreSpec(options, in_memory, serving, keyring)
+    spec = StoreSpec(options, serving, keyring)
     return Cluster(EmbeddedRoute(Destination(timeout, lease), node, spec))
 
 

@@ -44,7 +44,6 @@ def embedded(
     key_file: str | os.PathLike[str] | None = None,
     key: bytes | str | None = None,
     data_dir: str | os.PathLike[str] | None = None,
-    in_memory: bool = False,
     voters: int | None = None,
     serve: Iterable[str] = (),
     namespace: str = DEFAULT_NAMESPACE,
@@ -84,9 +83,8 @@ def embedded(
         key: The key itself, in place of `key_file`: 64 hexadecimal digits, or 128 to 4096 bytes.
             If neither is given, the environment variable `UNISONO_KEY` is used.
         data_dir: The directory in which this process stores all replicated objects and locks. It
-            is created if necessary. A single member keeps them in memory by default.
-        in_memory: Whether several members may run without `data_dir`. The data is then at risk
-            whenever a majority of them restarts.
+            is created if necessary. Without one, only process groups and `replicate` are available,
+            and the first use of an object or a lock raises UsageError.
         voters: The number of members that vote, by default one for each node. A new cluster starts
             once all of them are present; afterwards a majority is enough.
         serve: Where to accept other clients: `"unix:PATH"`, or `"HOST:PORT"` for TLS. `Admin.serve`
@@ -109,7 +107,7 @@ def embedded(
         UsageError: If an argument is invalid, or a required one is missing.
 
     Example:
-        >>> with blocking.embedded("shop", listen="127.0.0.1:17402") as member:
+        >>> with blocking.embedded("shop", data_dir="shop-data") as member:
         ...     counts = member.open("counts", blocking.Dict[str, int])
         ...     print(counts.increment("apples", 3))
         3
@@ -123,7 +121,6 @@ def embedded(
         key_file=key_file,
         key=key,
         data_dir=data_dir,
-        in_memory=in_memory,
         voters=voters,
         serve=serve,
         namespace=namespace,

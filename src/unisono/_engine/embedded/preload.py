@@ -11,19 +11,12 @@ from typing import Final
 
 from unisono._runtime.blocking_calls import BlockingCalls, TooManyCalls
 
+RING_MODULES: Final = ("unisono._engine.driver.secure_network",)
 MEMBER_MODULES: Final = (
-    "unisono._engine.driver.secure_network",
-    "unisono.replicated._server.admin.live",
     "unisono.replicated._server.gateway.server",
     "unisono.replicated._server.member",
 )
-"""The modules that every member may need."""
-STORAGE_MODULES: Final = (
-    "unisono.replicated._server.admin.backup",
-    "unisono.replicated._server.admin.control_socket",
-    "unisono.replicated._log.store",
-)
-"""The modules that a data directory needs. They load SQLite."""
+"""The modules of a member of the store."""
 GATEWAY_MODULES: Final = ("unisono.replicated._server.gateway.listeners",)
 METRICS_MODULES: Final = (
     "unisono._client.metrics.exposition",

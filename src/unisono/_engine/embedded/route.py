@@ -5,7 +5,8 @@ from __future__ import annotations
 import socket
 from collections.abc import AsyncGenerator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, closing
-from typing import TYPE_CHECKING, Any, NamedTuple
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from unisono._base.errors import (
     ClusterError,
@@ -23,12 +24,12 @@ from unisono._engine.embedded.preload import (
     GATEWAY_MODULES,
     MEMBER_MODULES,
     METRICS_MODULES,
-    STORAGE_MODULES,
+    RING_MODULES,
     preload,
 )
 from unisono._os import forks
 from unisono._os.watched_socket import Socket, WatchedSocket
-from unisono.replicated._client.member_options import MemberOptions, check_storage
+from unisono.replicated._client.member_options import MemberOptions
 from unisono.replicated._server.serve_options import ServeOptions
 
 if TYPE_CHECKING:
@@ -38,12 +39,15 @@ if TYPE_CHECKING:
     from unisono.replicated._server.keyring import Keyring
     from unisono.replicated._server.member import Member
 
+NO_DATA_DIR: Final = (
+    "objects and locks need `data_dir`: pass embedded() a directory in which to store them"
+)
+
 
 class StoreSpec(NamedTuple):
     """The arguments of `embedded` that concern the store rather than the ring."""
 
     options: MemberOptions
-    in_memory: bool
     serve: ServeOptions
     """The addresses to serve from the start."""
     keyring: Keyring
@@ -65,25 +69,24 @@ class EmbeddedRoute(Route):
     async def _connect(self) -> None:
         """Start the member. Its client connects at the first call."""
         spec, node = self._spec, self.node
-        await preload(*MEMBER_MODULES, *(STORAGE_MODULES if spec.options.data_dir else ()))
+        await preload(*RING_MODULES, *(MEMBER_MODULES if spec.options.data_dir else ()))
         self._process = forks.current()
         self.session.bind()  # even if the first call comes from another thread
         await self._stack.enter_async_context(node)
-        member = await self._start_member()
+        if spec.options.data_dir is None:
+            return
+        member = await self._start_member(spec.options.data_dir)
         self._stack.push_async_callback(member.close)
         self._gateway = self._stack.enter_context(closing(await self._create_gateway(member)))
         if spec.serve.addresses:
             await self._stack.enter_async_context(self._serve(member, spec.serve))
-        elif member.hand_over and not self.will_serve:
-            member.hand_over.finish()
         self.member = member
 
-    async def _start_member(self) -> Member:
+    async def _start_member(self, data_dir: Path) -> Member:
         from unisono.replicated._server.member import Member
 
-        data_dir, namespace, voters = self._spec.options
+        _, namespace, voters = self._spec.options
         size = voters or await self.node._count_nodes()
-        check_storage(size, data_dir, in_memory=self._spec.in_memory)
         member = Member(await self._create_host(), data_dir, namespace)
         member.keyring = self._spec.keyring
         try:
@@ -116,6 +119,8 @@ class EmbeddedRoute(Route):
 
     @property
     def _running(self) -> Member:
+        if self._spec.options.data_dir is None:
+            raise UsageError(NO_DATA_DIR)
         if self.member is None:
             raise UsageError(self.destination.explain_missing_member())
         if self._process.is_ancestor():
@@ -179,8 +184,6 @@ class EmbeddedRoute(Route):
                 member.count_clients = gateway.count_clients
                 member.list_clients = gateway.list_clients
                 await stack.enter_async_context(listen(gateway, options))
-                if member.hand_over:
-                    member.hand_over.finish()
                 stack.push_async_callback(gateway.drain)
                 yield gateway
         finally:

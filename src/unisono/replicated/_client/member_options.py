@@ -32,17 +32,6 @@ def parse_member_options(
             f"slash, got {namespace!r}"
         )
     if data_dir is not None and not os.fspath(data_dir):
-        raise UsageError("data_dir must not be empty: pass a directory, or None for memory only")
+        raise UsageError("data_dir must not be empty: pass a directory")
     directory = None if data_dir is None else Path(data_dir).absolute()
     return MemberOptions(directory, namespace, voters)
-
-
-def check_storage(members: int, data_dir: Path | None, *, in_memory: bool) -> None:
-    """Raise UsageError unless the caller has chosen where a cluster of this size keeps its data."""
-    if data_dir is not None and in_memory:
-        raise UsageError("pass either `data_dir` or `in_memory=True`, not both")
-    if members > 1 and data_dir is None and not in_memory:
-        raise UsageError(
-            f"a cluster of {members} members needs `data_dir` (--data-dir), or else "
-            "`in_memory=True` (--in-memory) if its data may be lost whenever a majority restarts"
-        )

@@ -37,7 +37,7 @@ class StoreMember:
     """Whether the member is "present", "lagging" (running, but unresponsive, catching up or waiting
     for its disk) or "absent". The state is "unknown" if the status was read from files."""
     is_durable: bool
-    """Whether the member has a data directory."""
+    """Whether the member has a data directory. Only an AIS daemon can be without one."""
     release: str = ""
     """The member's release of Unisono, or an empty string if it is not running."""
     levels: tuple[int, int] | None = None
@@ -56,10 +56,9 @@ class StoreWait:
         ()
     """
 
-    kind: Literal["majority", "disk", "sync", "lock-delay", "hand-over"]
+    kind: Literal["majority", "disk", "sync", "lock-delay"]
     """All requests wait for a "majority", for the member's "disk", or for it to get in "sync".
-    Only locks wait during a "lock-delay", and only new clients during the "hand-over" of leases to
-    a new cluster in memory."""
+    Only locks wait during a "lock-delay"."""
     text: str
     """The cause, and what an operator can do about it."""
     seconds_left: float | None = None

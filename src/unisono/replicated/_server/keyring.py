@@ -46,7 +46,7 @@ class KeyReport(Struct, frozen=True):
     configured: str
     """The key in the member's key file or environment, or "" if there is none."""
     file: str
-    """The file in which the member keeps the active key, or "" if it cannot keep a new one."""
+    """The file in which the member keeps the active key, or "" if there is none."""
     clients: list[KeyUser]
 
 

@@ -14,12 +14,10 @@ expiry that it submits in the meantime is void (rule 4).
 """
 
 import asyncio
-from collections.abc import Callable, Hashable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Hashable, Sequence
 from functools import partial
 from heapq import heapify, heappop, heappush
 from itertools import islice
-from pathlib import Path
 from typing import Final
 
 from msgspec import Struct
@@ -32,7 +30,6 @@ from unisono._os.lease_host import ProcessIdentity, lease_host
 from unisono.replicated._limits import LEASES_PER_ENTRY_MAX
 from unisono.replicated._log.driver import LOG
 from unisono.replicated._log.status import StoreWait
-from unisono.replicated._server.lease_horizon import LeaseHorizon
 from unisono.replicated._server.member_session import MemberSession
 from unisono.replicated._state.leases import LeaseRecord, Observer
 from unisono.replicated._state.operations import EndDelay, Evict, Expire, encode_operation
@@ -95,7 +92,6 @@ class LeaseExpiry(Observer):
         self._delay = 0, 0.0
         """The log index of the last lock delay, and when this member first saw it."""
         self._has_logged_delay = False
-        self._horizon: LeaseHorizon | None = None
         self._is_closed = False
         self._table.observer = self
         session.on_synced.append(self._poll_neighbours)
@@ -107,25 +103,6 @@ class LeaseExpiry(Observer):
         self._is_closed, self._table.observer = True, Observer()
         for timer in self._timers.values():
             timer.cancel()
-
-    @contextmanager
-    def record_horizon(self, path: Path) -> Iterator[None]:
-        """Honour the leases that the file describes, and record new ones during the block."""
-        with closing(LeaseHorizon(self._session, path)) as self._horizon:
-            try:
-                yield
-            finally:
-                self._horizon = None
-
-    @property
-    def is_horizon_lost(self) -> bool:
-        """Whether the file of `record_horizon` has gone."""
-        return self._horizon is not None and self._horizon.is_lost
-
-    def restore_horizon(self) -> None:
-        """Create the file of `record_horizon` again if it has gone."""
-        if self._horizon is not None and self._horizon.is_lost:
-            self._horizon.restore()
 
     def _set_timer(self, key: Hashable, seconds: float, callback: Callable[[], object]) -> None:
         if timer := self._timers.pop(key, None):
@@ -183,8 +160,6 @@ class LeaseExpiry(Observer):
         if is_plain_session and lease.id in self._countdowns:
             return
         self._restart(lease)
-        if self._horizon is not None:
-            self._horizon.cover(lease)
         if lease.origin is not None and lease.id not in self._neighbours:
             self._note_neighbour(lease.id, ProcessIdentity(*lease.origin))
 
@@ -193,8 +168,6 @@ class LeaseExpiry(Observer):
         countdown = self._countdowns.get(lease.id) or self._overdue.get(lease.id)
         if countdown is None or countdown.renewed_at != lease.renewed_at:
             self._restart(lease)
-        if self._horizon is not None:
-            self._horizon.cover(lease)
 
     def on_ended(self, lease: LeaseRecord) -> None:
         """Discard a countdown, and see to any holdings that this entry leaves."""
@@ -307,7 +280,7 @@ class LeaseExpiry(Observer):
         if not counters.delayed_at:
             return None
         seconds = max(counters.seconds_max, self.default_seconds) * CLOCK_RATE_RATIO_MAX
-        remaining = seen_at + (counters.delay_seconds or seconds) - self._now()
+        remaining = seen_at + seconds - self._now()
         return StoreWait("lock-delay", LOCK_DELAY, max(remaining, 0.0))
 
     def _check_delay(self) -> None:

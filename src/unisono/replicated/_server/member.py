@@ -25,11 +25,12 @@ from unisono.replicated._log.driver import ReplicaDriver
 from unisono.replicated._log.interfaces import MemberHost
 from unisono.replicated._log.protocol.settings import ReplicaSettings
 from unisono.replicated._log.status import StoreWait, list_waits
+from unisono.replicated._log.store import open_store
+from unisono.replicated._server.admin.control_socket import serve_admin
 from unisono.replicated._server.admin.downloads import Downloads
 from unisono.replicated._server.audit import Audit
 from unisono.replicated._server.changes import Changes
 from unisono.replicated._server.clients import ClientInfo
-from unisono.replicated._server.hand_over import HandOver
 from unisono.replicated._server.key_expiry import KeyExpiry
 from unisono.replicated._server.key_watches import Watches
 from unisono.replicated._server.keyring import Keyring
@@ -58,15 +59,12 @@ def log_name(namespace: str) -> bytes:
 class Member:
     """The replica of the log that holds a namespace's objects and lock table."""
 
-    def __init__(self, node: MemberHost, data_dir: Path | None, namespace: str) -> None:
+    def __init__(self, node: MemberHost, data_dir: Path, namespace: str) -> None:
         self.data_dir = data_dir
-        self.admin_directory: Path | None = None
-        """Where the control socket is, if there is no data directory."""
         self.namespace = namespace
         self.log_name = log_name(namespace)
         self.session: MemberSession
         self.submitter: Submitter
-        self.hand_over: HandOver | None = None
         self.audit = Audit()
         self.changes = Changes()
         self.keyring = Keyring()
@@ -108,8 +106,7 @@ class Member:
 
     def list_waits(self) -> tuple[StoreWait, ...]:
         """Return everything that requests to this member have to wait for."""
-        hand_over = self.hand_over.describe_wait() if self.hand_over else None
-        return *list_waits(self.driver), *filter(None, (self.expiry.describe_delay(), hand_over))
+        return *list_waits(self.driver), *filter(None, [self.expiry.describe_delay()])
 
     async def start(self, voters: int | None) -> None:
         """Load the store and join the group, without waiting for the other members."""
@@ -121,8 +118,6 @@ class Member:
         self.catalog.on_wake = self.changes.wake
         self.session.on_synced.append(self._on_synced)
         self.submitter = Submitter(self.session)
-        if self.data_dir is None:
-            self.hand_over = HandOver(self.session, self.submitter.submit)
         self.expiry = LeaseExpiry(self.session, self.lease_seconds * _SESSION_SHARE)
         self.key_expiry = KeyExpiry(self.session)
         self.audit.start(self.session)
@@ -148,22 +143,16 @@ class Member:
         return min(max(LEASE_SECONDS, float(needed)), REMOTE_LEASE_SECONDS_MAX)
 
     def _create_admin_socket(self) -> Service | None:
-        if self.data_dir is None or run_inline.get():  # simulations have no real sockets
+        if run_inline.get():  # simulations have no real sockets
             return None
-        from unisono.replicated._server.admin.control_socket import serve_admin
-
         return serve_admin(self.data_dir, self, self.audit.record)
 
     def _create_session(self, size: int) -> MemberSession:
-        store = None
-        if self.data_dir is not None:
-            from unisono.replicated._log.store import open_store  # lazy: avoids loading SQLite
-
-            store = open_store(self.data_dir, self.log_name)
+        store = open_store(self.data_dir, self.log_name)
         settings = ReplicaSettings(
             self._name,
             size,
-            is_durable=store is not None,
+            is_durable=True,
             levels=LEVELS,
         )
         return MemberSession(settings, Catalog(), store)

@@ -58,7 +58,6 @@ from unisono.replicated._state.operations import (
     EndDelay,
     Evict,
     Expire,
-    Inherit,
     Renewal,
     Request,
     SetQuota,
@@ -141,7 +140,6 @@ class Catalog:
         self.on_restored: Callable[[], object] = lambda: None
         self.on_abandoned: Callable[[LeaseRecord, bool], object] = lambda session, has_exited: None
         """Called before the members end a session that its client has not closed."""
-        self.on_inherit: Callable[[bytes], object] = bool
         self._empty: dict[str, CatalogObject] = {}
         """An empty object of each type, for reads of names that do not exist."""
 
@@ -194,9 +192,6 @@ class Catalog:
                 self._sweep()
             case EndDelay(began_at, seconds):
                 self.locks.end_delay(began_at, seconds)
-            case Inherit(cluster, seconds, token):
-                self.locks.inherit(cluster, seconds, token)
-                self.on_inherit(entry.client)
             case Tick():
                 self._tick(entry, operation)
             case SetQuota(bytes_max):

@@ -107,7 +107,7 @@ class Observer:
         """Handle the end of a lease."""
 
     def on_reset(self) -> None:
-        """Handle a state transfer, a view or the start of a lock delay."""
+        """Handle a state transfer or a view."""
 
 
 class LeaseTable:

@@ -41,14 +41,11 @@ class Passed(Struct, array_like=True, gc=False, tag=2):
 class Counters(Struct, array_like=True, gc=False, tag=3):
     """The state that belongs to the table as a whole."""
 
-    cluster: bytes = b""
     token: int = 0
     delayed_at: int = 0
     """The log index at which the lock delay began, for as long as it lasts."""
     seconds_max: float = 0.0
     """The longest lease that has been used for locks. A delay counts only those still in use."""
-    delay_seconds: float = 0.0
-    """The length of the delay if it is known, because it was inherited from another cluster."""
 
 
 class Account:

@@ -16,7 +16,6 @@ from typing import Any, Final, TypeAlias
 from msgspec import msgpack
 
 from unisono._base.errors import QuotaExceeded, UsageError
-from unisono._base.lease_timing import CLOCK_RATE_RATIO_MAX
 from unisono.replicated import _limits as limits
 from unisono.replicated._log.protocol.log import ViewRecord
 from unisono.replicated._state.leases import LOCK_TABLE, LeaseRecord, LeaseTable
@@ -169,32 +168,12 @@ class LockTable:
     def start_view(self, index: int, view: ViewRecord) -> None:
         """Delay grants if entries may have been lost, since those may name other holders."""
         counters = self.counters
-        counters.cluster = view.configuration.cluster
         if view.is_forced and index > 1:  # the view that starts an empty log has nothing to lose
             if not counters.delayed_at:
                 # A session without a ticket counts too, since it may have taken a lock since.
                 in_use = (each.seconds for each in self._leases.sessions.values())
                 counters.seconds_max = max(in_use, default=0.0)
-            counters.delayed_at, counters.delay_seconds = index, 0.0
-
-    def inherit(self, cluster: bytes, seconds: float, token: int) -> None:
-        """Respect the tokens of another cluster, and its holders for another `seconds`."""
-        counters = self.counters
-        if cluster == counters.cluster:
-            if counters.delayed_at:  # the lost entries may have granted a longer lease
-                lease_seconds = seconds / CLOCK_RATE_RATIO_MAX
-                counters.seconds_max = max(counters.seconds_max, lease_seconds)
-            return
-        counters.token = max(counters.token, token)
-        if not seconds:
-            return
-        if not counters.delayed_at:
-            counters.delay_seconds = seconds
-        elif counters.delay_seconds:
-            counters.delay_seconds = max(counters.delay_seconds, seconds)
-        counters.delayed_at = self._leases.index
-        counters.seconds_max = max(counters.seconds_max, seconds)
-        self._leases.observer.on_reset()
+            counters.delayed_at = index
 
     def end_delay(self, began_at: int, seconds: float) -> None:
         """Resume grants, if this is the lock delay that is now in force."""

@@ -85,15 +85,6 @@ class EndDelay(_Record, frozen=True, tag=35):
     seconds: float
 
 
-class Inherit(_Record, frozen=True, tag=36):
-    """Respect the locks and tokens of a predecessor, unless `cluster` is this very cluster."""
-
-    cluster: bytes
-    seconds: float
-    """How much longer its holders may be running."""
-    token: int
-
-
 class Delete(_Record, frozen=True, tag=52):
     """Delete an object for an administrator who has no session. Clients send a `Request`."""
 
@@ -101,7 +92,7 @@ class Delete(_Record, frozen=True, tag=52):
 
 
 Operation: TypeAlias = (
-    Request | Connect | Renewal | Expire | Evict | EndDelay | Inherit | Tick | SetQuota | Delete
+    Request | Connect | Renewal | Expire | Evict | EndDelay | Tick | SetQuota | Delete
 )
 
 encode_operation: Final = msgpack.Encoder().encode

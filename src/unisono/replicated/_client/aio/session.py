@@ -17,7 +17,6 @@ from unisono.replicated._client.aio.driver import Driver
 from unisono.replicated._client.aio.primitives import Call, Event
 from unisono.replicated._client.deadlines import current_deadline, current_scope, is_duration
 from unisono.replicated._client.remote import wire
-from unisono.replicated._client.remote.addresses import is_tcp
 from unisono.replicated._client.remote.core import Timer
 from unisono.replicated._client.remote.requests import (
     CLOSED,
@@ -109,15 +108,6 @@ class Session(Driver):
     def lacks_majority(self) -> bool:
         """Whether all members have just been tried in vain, or the only one has no majority."""
         return self.core.channel.lacks_majority and not self._is_dormant
-
-    @property
-    def may_outlive_locks(self) -> bool:
-        """Whether the cluster could restart with no record of this client's leases.
-
-        A member in memory keeps that record beside its Unix socket, where it lasts as long as the
-        clients on the same host. A client that connects over TCP may outlive the host.
-        """
-        return not self.status.is_durable and any(map(is_tcp, self.addresses))
 
     @property
     def is_closed(self) -> bool:

@@ -42,7 +42,7 @@ PROBE_SECONDS: Final = 1.0
 RETRY_SECONDS_MIN: Final = 0.02
 RETRY_SECONDS_MAX: Final = 0.5
 LOCAL_RETRY_SECONDS_MAX: Final = 0.2
-NO_STATUS: Final = wire.Status(0, 0.0, "", False, "", "", False, b"", 10.0)
+NO_STATUS: Final = wire.Status(0, 0.0, "", False, "", "", b"", 10.0)
 _PING: Final = wire.Ping(0)
 _STOPPING: Final = "the member is stopping"
 

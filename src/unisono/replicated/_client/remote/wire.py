@@ -161,8 +161,6 @@ class Status(_Message, frozen=True, tag=12):
     lacks_majority: bool
     cluster_name: str
     namespace: str
-    is_durable: bool
-    """Whether the voters have data directories. It is final once the member has joined them."""
     cluster: bytes
     """The random ID of the cluster, which is valid if there is no `problem`."""
     lease_seconds: float

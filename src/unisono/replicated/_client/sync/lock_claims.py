@@ -22,10 +22,6 @@ LOG: Final = logging.getLogger("unisono")
 _FORGOTTEN: Final = (
     "the cluster has restarted without its data, so another process may already hold the lock"
 )
-_NOT_DURABLE: Final = (
-    "locks over TCP require members with a data directory, because a cluster that restarts empty "
-    "could grant a lock twice: start them with `data_dir` or --data-dir"
-)
 
 _resumes_at: Final[WeakKeyDictionary[Session, float]] = WeakKeyDictionary()
 """For a session whose cluster has lost its data, when the old leases will be over."""
@@ -88,8 +84,6 @@ class Claim:
 
     def _check_terms(self) -> None:
         grace, seconds = self._terms.grace, self.hold.state.seconds
-        if self._session.may_outlive_locks:
-            raise UsageError(_NOT_DURABLE)
         if grace is not None and grace > seconds * GRACE_SHARE_MAX:
             raise UsageError(
                 f"a grace of {grace:g} s is too long for this connection (maximum "

@@ -16,7 +16,6 @@ from unisono._os import forks
 from unisono.replicated._client import fences
 from unisono.replicated._client.deadlines import current_deadline, current_scope, is_duration
 from unisono.replicated._client.remote import wire
-from unisono.replicated._client.remote.addresses import is_tcp
 from unisono.replicated._client.remote.core import Timer
 from unisono.replicated._client.remote.requests import (
     CLOSED,
@@ -110,15 +109,6 @@ class Session(Driver):
     def lacks_majority(self) -> bool:
         """Whether all members have just been tried in vain, or the only one has no majority."""
         return self.core.channel.lacks_majority and not self._is_dormant
-
-    @property
-    def may_outlive_locks(self) -> bool:
-        """Whether the cluster could restart with no record of this client's leases.
-
-        A member in memory keeps that record beside its Unix socket, where it lasts as long as the
-        clients on the same host. A client that connects over TCP may outlive the host.
-        """
-        return not self.status.is_durable and any(map(is_tcp, self.addresses))
 
     @property
     def is_closed(self) -> bool:

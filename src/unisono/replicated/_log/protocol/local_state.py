@@ -92,8 +92,6 @@ class LocalState:
         """Whether the log and the state machine are unusable until a peer sends a snapshot."""
         self.retained_bytes = self._tuning.retained_bytes_max
         """The size of the executed entries to keep in memory for other replicas."""
-        self.on_append: Callable[[Entry], None] | None = None
-        """Called with each new entry before this replica acknowledges it."""
         self.writes = WriteQueue(settings)
         self.cluster = b""
         """The ID of the cluster that the log belongs to, or empty if there is none yet."""
@@ -194,8 +192,6 @@ class LocalState:
             self._record_index = entry.index
         self.log.append(entry)
         self.writes.append(entry)
-        if self.on_append is not None:
-            self.on_append(entry)
 
     def check_configuration(self, configuration: Configuration | None) -> None:
         """Raise StorageError if part of the log has a format level that this replica lacks."""

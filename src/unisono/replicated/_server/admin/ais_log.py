@@ -23,7 +23,6 @@ __all__ = ["AIS_LOG_NAME", "serve_admin_socket"]
 class _Member:
     """The replica, as `unisono admin` sees it."""
 
-    data_dir: Path | None
     driver: ReplicaDriver
     log_name: bytes = AIS_LOG_NAME
     downloads: Downloads = field(default_factory=Downloads)
@@ -52,6 +51,6 @@ async def serve_admin_socket(
     if state_dir is None or run_inline.get():  # simulations have no real sockets
         yield
         return
-    member = _Member(state_dir, driver)
+    member = _Member(driver)
     async with serve_admin(state_dir, member, partial(LOG.warning, "Administrator %s: %s")):
         yield

@@ -20,24 +20,18 @@ BATCH_BYTES: Final = 256 * KIB
 CHECK_INTERVAL_SECONDS: Final = 1.0
 
 
-async def flush(driver: ReplicaDriver) -> None:
-    """Wait until the replica, and its store, has every write that was committed before the call.
+async def flush(driver: ReplicaDriver) -> int:
+    """Wait until the store has every write that was committed before the call; return its index.
 
     A write is committed once a majority has stored it, which need not include this member.
     """
     await catch_up(driver)
-    if driver.core.settings.is_durable:
-        index = driver.core.state.commit
-        await wait_until(driver, lambda: driver.core.state.stored_index >= index)
+    index = driver.core.state.commit
+    await wait_until(driver, lambda: driver.core.state.stored_index >= index)
+    return index
 
 
-async def back_up_files(data_dir: Path, file: Path, progress: Progress | None) -> None:
-    """Back up the log in a data directory."""
-    with _Worker(progress) as worker:
-        await asyncio.to_thread(maintenance.backup, data_dir, file, worker.report)
-
-
-async def back_up_memory(
+async def write_backup(
     driver: ReplicaDriver, name: bytes, file: Path, progress: Progress | None
 ) -> None:
     """Back up the current state of a running replica, which goes on executing writes meanwhile."""

@@ -85,12 +85,6 @@ class KeyCensus(Struct, frozen=True):
             )
         if names := [x.name for x in self.members if x.keys.get("active") == key]:
             yield f"it is the active key of {', '.join(names)}. Check their key files and logs"
-        active = self.keys.get("active")
-        if names := [x.name for x in self.members if not x.file and x.configured != active]:
-            yield (
-                f"members would restart without the new key: {', '.join(names)}. Update their key "
-                "files, or restart them one at a time with the new UNISONO_KEY"
-            )
 
 
 async def take_census(member: Member) -> KeyCensus:
@@ -147,9 +141,6 @@ async def rotate(
         text = "this would also change the keys of members that are left out (--force overrides):"
         return {"text": "\n- ".join([text, *strangers])}
     if step == "generate":
-        if keyring.file is None:
-            text = "this member has no data directory and cannot write its key file, so a "
-            return {"text": text + "generated key would be lost: use `install FILE`"}
         step, argument = "install", os.urandom(KEY_BYTES)
     is_checked = step == "remove" and not force and argument.hex() != keyring.fingerprints["active"]
     if is_checked and (problem := await _check_removal(member, argument.hex(), seconds)):

@@ -7,17 +7,15 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from importlib import import_module
 from pathlib import Path
-from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from msgspec import ValidationError, convert
 
 from unisono._base.errors import CommitUnknown, UsageError
-from unisono._base.inline_calls import run_inline
 from unisono.replicated._log.protocol.configuration import Reconfiguration
 from unisono.replicated._log.status import StoreStatus, StoreWait
+from unisono.replicated._server.admin import backup
 from unisono.replicated._server.admin.downloads import Downloads
 from unisono.replicated._server.admin.format_level import raise_level
 from unisono.replicated._server.admin.json_values import to_json
@@ -77,7 +75,6 @@ def parse_request(request: object) -> tuple[str, tuple[Any, ...], float | None]:
 class Member(Protocol):
     """The part of `unisono.replicated._server.member.Member` that administration needs."""
 
-    data_dir: Path | None
     downloads: Downloads
     keyring: Keyring
     log_name: bytes
@@ -220,16 +217,15 @@ class StoreAdmin:
             raise UsageError("this member has no blackbox, because it is part of another program")
         return await asyncio.to_thread(self._member.read_blackbox, is_current)
 
-    async def flush(self, *, timeout: float | None) -> bool:
-        """Wait until the member has all committed writes. Return whether they are in files."""
-        member, backup = self._member, await _import_backup()
+    async def flush(self, *, timeout: float | None) -> int:
+        """Wait until the member has stored all committed writes, and return the last index."""
+        member = self._member
         async with time_limit(member.driver, timeout, "start a backup"):
-            await backup.flush(member.driver)
-        return member.data_dir is not None
+            return await backup.flush(member.driver)
 
     async def begin_backup(self, is_stale: bool, *, timeout: float | None) -> bytes:
         """Return a ticket for a backup."""
-        member, backup = self._member, await _import_backup()
+        member = self._member
         if not is_stale:
             await self.flush(timeout=timeout)
         return member.downloads.open(backup.stream_backup(member.driver, member.log_name))
@@ -243,19 +239,10 @@ class StoreAdmin:
         progress: Callable[[int, int], None] | None = None,
     ) -> None:
         """Write all objects and the lock table to a file, while the cluster goes on serving."""
-        member, backup = self._member, await _import_backup()
+        member = self._member
         if not stale:
             await self.flush(timeout=timeout)
-        if member.data_dir is not None:
-            await backup.back_up_files(member.data_dir, Path(path), progress)
-        else:
-            await backup.back_up_memory(member.driver, member.log_name, Path(path), progress)
-
-
-async def _import_backup() -> ModuleType:
-    """Import the module that loads SQLite, without making an embedded member's ring wait."""
-    name = "unisono.replicated._server.admin.backup"
-    return import_module(name) if run_inline.get() else await asyncio.to_thread(import_module, name)
+        await backup.write_backup(member.driver, member.log_name, Path(path), progress)
 
 
 async def read_catalog(member: Member, timeout: float | None) -> Catalog:

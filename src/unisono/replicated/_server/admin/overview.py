@@ -50,9 +50,8 @@ class Overview(StoreStatus):
 
     name: str
     namespace: str
-    is_durable: bool
     commit_latency: Latency
-    disk_latency: Latency | None
+    disk_latency: Latency
     used_bytes: int
     quota_bytes: int
     object_count: int

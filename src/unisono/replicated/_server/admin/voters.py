@@ -117,7 +117,9 @@ def _check_candidate(name: str, status: StoreStatus) -> None:
         )
     needs_store = any(each.is_durable for each in status.members if each.role == "voter")
     if needs_store and not any(each.is_durable for each in candidates):
-        raise UsageError(f"{name} cannot vote in a durable cluster: restart it with a data_dir")
+        raise UsageError(
+            f"{name} cannot vote in a durable cluster: restart it with its state on disk"
+        )
 
 
 def _check_majority(request: Reconfiguration, promoted: int, status: StoreStatus) -> None:

@@ -9,7 +9,6 @@ import socket
 from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, closing
 from contextvars import ContextVar
-from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from unisono._base.errors import ConfigError, UsageError
@@ -66,16 +65,13 @@ async def _listen_locally(
     stack: AsyncExitStack,
 ) -> None:
     door = await asyncio.to_thread(_UnixDoor, gateway, options)
-    paths = {address: each for address, each in targets.items() if isinstance(each, str)}
-    for number, (address, path) in enumerate(paths.items()):
+    for address in (name for name, each in targets.items() if isinstance(each, str)):
         try:
             bound = await asyncio.to_thread(Listener, address, mode=door.mode)
         except ListenError as error:
             raise ConfigError(f"cannot listen on {error}") from error
         accepting = _Accepting(bound.socket, door.admit, bound.close)
         stack.callback(accepting.close)
-        if not number and gateway.member.data_dir is None:  # no client has been accepted yet
-            stack.enter_context(gateway.member.expiry.record_horizon(Path(f"{path}.leases")))
         assert isinstance(bound.socket, PathSocket)
         keeper = await asyncio.to_thread(SocketKeeper, gateway, bound.socket)
         stack.callback(keeper.close)

@@ -105,12 +105,6 @@ class Gateway:
         configuration = self.member.driver.core.state.executor.configuration
         return configuration.cluster if configuration else b""
 
-    @property
-    def _is_durable(self) -> bool:
-        """Whether the voters have data directories. Until it joins, a member goes by its own."""
-        configuration = self.member.driver.core.state.executor.configuration
-        return configuration.is_durable if configuration else self.member.data_dir is not None
-
     def _describe_lineage(self) -> tuple[int, bytes, bool]:
         if configuration := self.member.driver.core.state.executor.configuration:
             return len(configuration.voters), configuration.predecessor, configuration.is_restored
@@ -127,7 +121,6 @@ class Gateway:
             lacks_majority,
             self._cluster_name,
             self.member.namespace,
-            self._is_durable,
             self.cluster_id,
             self.member.lease_seconds,
             self.is_stopping,

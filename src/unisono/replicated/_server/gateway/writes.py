@@ -99,9 +99,7 @@ class Writes:
         self._is_connecting = True
         peer.identity.budget.charge(limits.SESSION_SECONDS)
         self._count_in_flight(1)
-        hand_over = None if lease else self._member.hand_over
-        submitter = hand_over or self._member.submitter
-        submitter.submit(operation, partial(self._on_connected, request, operation))
+        self._member.submitter.submit(operation, partial(self._on_connected, request, operation))
 
     def _on_connected(self, request: int, sent: Connect, unknown: CommitUnknown | None) -> None:
         self._is_connecting = False

@@ -72,14 +72,13 @@ def summarize_member(member: Member, status: StoreStatus, query: Query | None = 
     now = asyncio.get_running_loop().time()
     inherited = {each.name: getattr(status, each.name) for each in fields(status)}
     inherited |= {"clients": member.count_clients(), "waits": member.list_waits()}
-    configuration = driver.core.state.executor.configuration
+    assert driver.disk_latency is not None
     return Overview(
         **inherited,
         name=driver.core.settings.name,
         namespace=member.namespace,
-        is_durable=configuration.is_durable if configuration else member.data_dir is not None,
         commit_latency=driver.commit_latency.summarize(now),
-        disk_latency=driver.disk_latency.summarize(now) if driver.disk_latency else None,
+        disk_latency=driver.disk_latency.summarize(now),
         used_bytes=catalog.used_bytes,
         quota_bytes=catalog.quota_bytes,
         object_count=len(catalog.objects),
