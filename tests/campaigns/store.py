@@ -9,13 +9,19 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from tests.client.remote import test_faults, test_fuzzing, test_locks
-from tests.replicated.aio import test_leases, test_linearizability, test_survival
-from tests.replicated.aio.conftest import shrink_chunks
-from tests.replicated.aio.workload import disable_direct_channel
-from tests.replicated.deletion import test_random_deletions
-from tests.replicated.keys import test_batching, test_key_faults, test_model
+from tests.replicated.conftest import shrink_chunks
 from tests.replicated.recipes import simulated
+from tests.replicated.state import test_batching, test_dictionary, test_fuzzing
+from tests.replicated.store import (
+    test_key_faults,
+    test_leases,
+    test_linearizability,
+    test_random_deletions,
+    test_remote_faults,
+    test_remote_locks,
+    test_survival,
+)
+from tests.replicated.support.workload import disable_direct_channel
 from tests.simulation.replication.generator import generate_plan
 from tests.simulation.replication.intruders import run_intruder_seed
 from tests.simulation.replication.run import run_seed
@@ -27,7 +33,7 @@ replication = run_seed
 intruders = run_intruder_seed
 recipes = simulated.check
 kv_example = test_kv_store.test_replicas_converge_on_all_committed_writes_after_faults
-keys = test_model.compare
+keys = test_dictionary.compare
 key_expiry = test_key_faults.check_expiry_under_faults
 remote_fuzz = test_fuzzing.fuzz
 
@@ -100,9 +106,9 @@ def leases(seed: int) -> Counter[str]:
 
 
 def remote_locks(seed: int) -> None:
-    test_locks.test_readers_and_writers_never_conflict_under_random_faults(seed)
+    test_remote_locks.test_readers_and_writers_never_conflict_under_random_faults(seed)
 
 
 def remote(seed: int) -> Counter[str]:
     with _small_chunks():
-        return Counter(calls=test_faults.check(seed, 6))
+        return Counter(calls=test_remote_faults.check(seed, 6))

@@ -16,7 +16,7 @@ import pytest
 import unisono
 from tests.cli.member_process import SECONDS_MAX, command, member
 from tests.engine.embedded.cluster import unique_addresses
-from tests.replicated.storage.model import create
+from tests.replicated.log.storage.model import create
 from tests.support.cases import in_one_test
 from unisono import Counter, Dict, LeaseLost, blocking
 from unisono._cli.member.command import parse

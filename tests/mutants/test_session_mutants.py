@@ -4,9 +4,9 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.client.remote import test_gateway as gateway
 from tests.mutants.mutant import Mutant
-from tests.replicated.core import test_requests as requests
+from tests.replicated.server.gateway import test_gateway as gateway
+from tests.replicated.state import test_requests as requests
 from unisono.replicated._server.lease_expiry import LeaseExpiry
 from unisono.replicated._state.catalog import Catalog
 

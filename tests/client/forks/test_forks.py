@@ -10,8 +10,8 @@ import pytest
 
 from tests.ais.client.threaded import in_thread
 from tests.client.fake_daemon import daemon_in_thread
-from tests.client.remote.lab import members
 from tests.engine.ipc.local_cpg import LocalCpg, make_servers
+from tests.replicated.support.real_members import members
 
 PROGRAMS = Path(__file__).with_name("programs.py")
 GROUPS = ["groups", "groups_asyncio", "groups_collected"]

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.client.remote.lab import members
+from tests.replicated.support.real_members import members
 
 UWSGI = "uwsgi_python{}{}".format(*sys.version_info)
 WORKERS = 4

@@ -25,8 +25,8 @@ from msgspec import msgpack
 
 import unisono
 from tests.ais.wire.formats import describe
-from tests.client.remote.simulation import Members
-from tests.client.remote.test_fuzzing import Fuzzer
+from tests.replicated.state.test_fuzzing import Fuzzer
+from tests.replicated.support.simulated_members import Members
 from unisono import Counter, Dict, Put, Queue, Set, admin
 from unisono.admin import StoreStatus
 from unisono.replicated._client.remote import wire

@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from typing import Any
 from unittest.mock import patch
 
-from tests.replicated.keys.lab import NAME, Requests
+from tests.replicated.support.lab import NAME, Requests
 from unisono.replicated._levels import LEVELS
 from unisono.replicated._state.builtin_types import BUILTIN_TYPES, COMMANDS_ADDED
 from unisono.replicated._state.collection_types import CounterState

@@ -8,7 +8,7 @@ from msgspec import convert, msgpack
 
 from tests.replicated.formats import recorder
 from tests.replicated.formats.recorder import CONTENTS, GOLDEN
-from tests.replicated.keys.lab import find_commands
+from tests.replicated.support.lab import find_commands
 from unisono import admin
 from unisono.replicated._client.remote import wire
 from unisono.replicated._levels import LEVELS

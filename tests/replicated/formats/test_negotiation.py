@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from msgspec import msgpack
 
-from tests.replicated.protocol.builders import local_state, process, record, report, voters
-from tests.replicated.protocol.test_replica import VIEW, Harness
-from tests.replicated.protocol.test_view_change import THREE, decide, participants, start
+from tests.replicated.log.protocol.builders import local_state, process, record, report, voters
+from tests.replicated.log.protocol.test_replica import VIEW, Harness
+from tests.replicated.log.protocol.test_view_change import THREE, decide, participants, start
 from tests.simulation.replication import cluster
 from tests.simulation.replication.generator import generate_plan
 from tests.simulation.replication.member import Member

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 import unisono
-from tests.client.remote.simulation import Members
-from tests.replicated.admin.fleet import Fleet, simulate
+from tests.replicated.server.admin.fleet import Fleet, simulate
+from tests.replicated.support.simulated_members import Members
 from unisono import ClusterError, Counter, CsError, StorageError, UsageError, admin
 from unisono._base.levels import Levels
 from unisono.replicated._client.remote import channel

@@ -1,0 +1,289 @@
+"""A lock protects the data under it: in nested blocks, tasks and threads, and explicitly."""
+
+import asyncio
+import weakref
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from contextvars import Context, copy_context
+from typing import Any
+
+import pytest
+
+import unisono
+from tests.replicated.support.lab import run_alone
+from tests.replicated.support.lease_model import LEASE, ModelClient, ModelLog, ModelMember, modelled
+from unisono import Counter, Dict, LeaseLost, Queue, Set, UsageError, blocking
+from unisono.replicated._client import fences
+from unisono.testing import Store
+
+
+async def can_write(client: ModelClient, delay: float = 0) -> bool:
+    """Try a write, and check that it has taken effect if and only if it has succeeded."""
+    await asyncio.sleep(delay)
+    counter = await client.open("writes", Counter)
+    before = after = await counter.get()
+    with suppress(LeaseLost):
+        after = await counter.add()
+    assert await counter.get() == after
+    return after > before
+
+
+async def take_away(client: ModelClient, name: str) -> None:
+    """Remove a lock's holder, which will not know until its next renewal."""
+    with client.unfenced():
+        assert await client.admin.break_lock(name, force=True)
+
+
+@modelled
+async def test_each_type_rejects_a_holder_that_has_not_noticed(
+    client: ModelClient, other: ModelClient
+) -> None:
+    keys, members = await client.open("keys", Dict), await client.open("members", Set)
+    jobs = await client.open("jobs", Queue)
+    async with client.lock("job") as lock:
+        await keys.set("a", 1)
+        await take_away(other, "job")
+        writes = keys.set("a", 2), keys.delete_prefix("a"), members.add(1), jobs.put(1)
+        for write in (*writes, client.admin.break_lock("job")):
+            with pytest.raises(LeaseLost):
+                await write
+        assert lock.is_held
+    assert (await keys.get("a"), await members.count(), await jobs.count()) == (1, 0, 0)
+    assert await can_write(client)
+
+
+@pytest.mark.parametrize("lost", ["outer", "inner"])
+def test_write_needs_every_enclosing_lock(lost: str) -> None:
+    @modelled
+    async def scenario(client: ModelClient, other: ModelClient) -> None:
+        async with client.lock("outer"):
+            async with client.lock("inner", shared=True):
+                assert await can_write(client)
+                await take_away(other, lost)
+                assert not await can_write(client)
+            assert await can_write(client) == (lost == "inner")
+        assert not await other.admin.locks(), "releases are not fenced"
+
+    scenario()
+
+
+@modelled
+async def test_acquire_fences_until_release_in_any_order(
+    client: ModelClient, other: ModelClient
+) -> None:
+    first, second = client.lock("first"), client.lock("second")
+    await first.acquire()
+    await second.acquire()
+    first.release()
+    assert await can_write(client)
+    await take_away(other, "second")
+    assert not await can_write(client, LEASE), "the fence outlasts the grace period"
+    second.release()
+    assert await can_write(client)
+
+
+@modelled
+async def test_task_stays_fenced_after_its_block(client: ModelClient, other: ModelClient) -> None:
+    older, lock = asyncio.create_task(can_write(client, 1)), client.lock("job")
+    async with lock:
+        assert await asyncio.create_task(can_write(client))
+        late = asyncio.create_task(can_write(client, 2))
+        with client.unfenced():
+            detached = asyncio.create_task(can_write(client, 3))
+    async with lock:
+        assert [await older, await late, await detached] == [True, False, True]
+
+
+@modelled
+async def test_only_a_blocks_own_release_lifts_its_fence(
+    client: ModelClient, other: ModelClient
+) -> None:
+    async with client.lock("job") as lock:
+        asyncio.get_running_loop().call_soon(lock.release)
+        assert not await can_write(client)
+    async with client.lock("job") as lock:
+        lock.release()
+        assert await can_write(client)
+
+
+@modelled
+async def test_explicit_token_works_on_any_connection(
+    client: ModelClient, other: ModelClient
+) -> None:
+    lock = client.lock("job")
+    await asyncio.create_task(lock.acquire())
+    with other.fenced(lock.token):
+        assert await can_write(other)
+        with other.fenced(lock.token + 1):
+            assert not await can_write(other)
+        lock.release()
+        assert not await can_write(other, 1)
+        with other.unfenced():
+            assert await can_write(other)
+    with pytest.raises(UsageError, match="invalid fencing token"), other.fenced(lock.token):
+        pass
+
+
+@modelled
+async def test_fence_follows_the_cluster_not_the_connection(
+    client: ModelClient, other: ModelClient
+) -> None:
+    async with client.lock("job"):
+        await take_away(other, "job")
+        with pytest.raises(LeaseLost):  # the write is issued before the client has connected
+            await (await ModelClient(other.member).open("writes", Counter)).add()
+        assert await can_write(ModelClient(ModelMember(ModelLog(b"another"))))
+
+
+@modelled
+async def test_batched_writes_keep_their_own_fences(
+    client: ModelClient, other: ModelClient
+) -> None:
+    counter = await client.open("writes", Counter)
+    calls: list[Any] = []
+    async with client.lock("job"):
+        await take_away(other, "job")
+        for _ in range(3):
+            calls += [counter.add(100), Context().run(counter.add, 1)]
+    results = await asyncio.gather(*calls, return_exceptions=True)
+    assert (results[1::2], {*map(type, results[::2])}) == ([1, 2, 3], {LeaseLost})
+
+
+@modelled
+async def test_writes_that_are_not_awaited_precede_the_release(
+    client: ModelClient, other: ModelClient
+) -> None:
+    counter = await client.open("writes", Counter)
+    async with client.lock("job"):
+        calls = [counter.add() for _ in range(3)]
+    assert await asyncio.gather(*calls) == [1, 2, 3]
+
+
+@modelled
+async def test_holder_may_write_during_its_grace_period(
+    client: ModelClient, other: ModelClient
+) -> None:
+    lock = client.lock("job", ttl=1, grace=2)
+    await lock.acquire()
+    await lock.lost()
+    assert await can_write(client, 1)
+    assert not await can_write(client, 2)
+
+
+@modelled
+async def test_write_of_a_partitioned_holder_does_not_follow_its_successors(
+    client: ModelClient, other: ModelClient
+) -> None:
+    ours, theirs = [await each.open("accounts", Dict) for each in (client, other)]
+    await client.lock("balance").acquire()
+    client.sending.stall(2 * LEASE)
+    await asyncio.sleep(1.5 * LEASE)
+    client._session.timeout = None
+    late = ours.set("balance", 1)
+    with other.unfenced():
+        async with other.lock("balance"):
+            await theirs.set("balance", 1_000)
+    with pytest.raises(LeaseLost):
+        await late
+    assert await ours.get("balance") == 1_000
+
+
+@modelled
+async def test_holder_on_a_lagging_member_reads_its_predecessors_write(
+    client: ModelClient, other: ModelClient
+) -> None:
+    ours, theirs = [await each.open("numbers", Dict) for each in (client, other)]
+    lagging = ModelMember(client.member.log)
+    lagging.receiving.stall(2)
+    async with other.lock("invoice"):
+        await theirs.set("last", 1)
+    async with client.lock("invoice"):
+        client.member.gateway.close()
+        client.member = lagging
+        assert await ours.get("last") == 1
+
+
+def test_threads_are_fenced_by_their_context_or_explicitly() -> None:
+    def is_accepted() -> bool:
+        with suppress(LeaseLost):
+            return cluster.open("writes", blocking.Counter).add() > 0
+        return False
+
+    def is_accepted_with(token: int) -> bool:
+        with cluster.fenced(token):
+            return is_accepted()
+
+    def try_everywhere(token: int) -> list[bool]:
+        copied = pool.submit(copy_context().run, is_accepted)
+        explicit, plain = pool.submit(is_accepted_with, token), pool.submit(is_accepted)
+        return [is_accepted(), copied.result(), explicit.result(), plain.result()]
+
+    with Store() as store, ThreadPoolExecutor(1) as pool:
+        cluster = store.connect_blocking(lease=300)
+        assert pool.submit(is_accepted).result()
+        with cluster.lock("outer") as outer, cluster.lock("inner"):
+            assert try_everywhere(outer.token) == [True] * 4
+            cluster.admin.break_lock("outer", force=True)
+            assert try_everywhere(outer.token) == [False, False, False, True]
+        assert outer.acquire()
+        pool.submit(outer.release).result()
+        assert is_accepted(), "a release in another thread must not leave this one fenced"
+
+
+def test_threads_of_one_connection_exclude_each_other() -> None:
+    def take_number(_: int) -> int:
+        with cluster.lock("invoice"):
+            numbers.set("last", number := numbers.get("last", 0) + 1)
+        return number
+
+    with Store() as store, ThreadPoolExecutor(4) as pool:
+        cluster = store.connect_blocking()
+        numbers = cluster.open("numbers", blocking.Dict[str, int])
+        assert sorted(pool.map(take_number, range(20))) == [*range(1, 21)]
+
+
+def test_acquire_in_a_helper_task_fences_its_caller() -> None:
+    """`gather` creates such tasks, and so does `wait_for` before Python 3.12."""
+
+    async def work(items: unisono.Dict, cluster: unisono.Cluster) -> None:
+        locks = cluster.lock("a"), cluster.lock("b")
+        acquiring = asyncio.gather(*(each.acquire() for each in locks))
+        await items.set("not fenced yet", 1)
+        await acquiring
+        await items.set("held", 1)
+        await cluster.admin.break_lock("a", force=True)
+        with pytest.raises(LeaseLost):
+            await items.set("lost", 1)
+        for each in locks:
+            each.release()
+        await items.set("released", 1)
+        cluster.lock("never started").acquire().close()
+        assert not fences.list_all()
+
+    run_alone(work)
+
+
+def test_hand_over_hand_locking_does_not_retain_old_fences() -> None:
+    session = asyncio.Event()
+    first, reference = fences.Fence(session, 1), weakref.ref(session)
+    second = fences.Fence(None, 2)
+    first.remove()
+    del first, session
+    is_retained = reference() is not None
+    second.remove()
+    assert not is_retained
+
+
+@modelled
+async def test_new_grant_replaces_the_inherited_token_of_the_same_lock(
+    client: ModelClient, other: ModelClient
+) -> None:
+    async def wait_and_write() -> list[bool]:
+        async with other.lock("job"):
+            under_same = await can_write(other)
+        async with other.lock("unrelated"):
+            return [under_same, await can_write(other)]
+
+    async with client.lock("job"):
+        waiter = asyncio.create_task(wait_and_write())
+    assert await waiter == [True, False]

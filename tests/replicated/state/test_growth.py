@@ -1,0 +1,143 @@
+"""What objects cost as they multiply. These tests count calls, containers and bytes."""
+
+import gc
+import sys
+import tracemalloc
+from collections.abc import Callable, Iterator
+from itertools import islice
+
+import pytest
+
+from tests.replicated.support.lab import CLIENT, NAME, Requests, restore
+from unisono._base.limits import KIB, MIB
+from unisono.replicated import _limits as limits
+from unisono.replicated._log.protocol.snapshot import RecordAssembler, cut_into_chunks
+from unisono.replicated._server.key_watches import read_changes
+from unisono.replicated._state import object_table
+from unisono.replicated._state.catalog import Catalog
+from unisono.replicated._state.operations import Evict, Expire, SetQuota
+
+
+@pytest.fixture(autouse=True)
+def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "UNPACKED_OBJECTS_MAX", 2)
+    monkeypatch.setattr(limits, "HOLDINGS_PER_STEP_MAX", 64)
+    monkeypatch.setattr(object_table, "PACKED_OBJECTS_PER_CHUNK", 16)
+
+
+def count_calls(steps: Iterator[object]) -> int:
+    """Return the number of Python calls in the longest step."""
+    counts, previous = [0], sys.getprofile()
+
+    def count(_frame: object, event: str, _argument: object) -> None:
+        counts[-1] += event == "call"
+
+    was_enabled = gc.isenabled()
+    gc.disable()  # it would run the finalizers of other tests
+    sys.setprofile(count)
+    try:
+        counts.extend(0 for _ in steps)
+    finally:
+        sys.setprofile(previous)
+        if was_enabled:
+            gc.enable()
+    return max(counts)
+
+
+def checkpoint(log: Requests) -> Iterator[bytes]:
+    yield from cut_into_chunks(log.catalogs[0].snapshot(), MIB)
+
+
+def transfer(log: Requests) -> Iterator[None]:
+    receiver, assembler = log.catalogs[0].begin_restore(), RecordAssembler()
+    for chunk in checkpoint(log):
+        yield
+        [*map(receiver.add, assembler.feed(chunk))]
+        yield
+    receiver.finish()
+
+
+def change_views(log: Requests) -> Iterator[None]:
+    yield log.view()
+    yield log.view(token_base=10**9)
+
+
+def end_session(log: Requests) -> Iterator[None]:
+    leases = log.catalogs[0].leases
+    yield log.append(Evict(leases.sessions[CLIENT].id))
+    while leases.ending:
+        yield log.append(Expire(0, ()))
+
+
+def test_no_step_grows_with_the_number_of_objects() -> None:
+    small, large = Requests(), Requests()
+    for log, count in (small, 32), (large, 192):
+        for number in range(count):
+            log.call(("_put", "key", b"1", None, -1), name=b"%03d" % number)
+    steps: Callable[[Requests], Iterator[object]]
+    count_calls(transfer(Requests()))  # the first one also builds the decoders
+    for steps in checkpoint, transfer, change_views, end_session:
+        assert count_calls(steps(large)) <= 1.2 * count_calls(steps(small)), steps.__name__
+
+
+def test_small_records_do_not_set_off_the_garbage_collector() -> None:
+    def stream() -> Iterator[bytes]:
+        record = bytes(500)
+        yield from [record] * 100
+        assert len(gc.get_referrers(record)) < 10  # each view would be one
+
+    assert len([*cut_into_chunks(stream(), MIB)]) == 1
+
+
+@pytest.mark.parametrize("kind", ["Dict", "Set", "Counter", "Queue"])
+def test_empty_object_is_charged_about_its_memory(kind: str) -> None:
+    calls: list[tuple[object, ...]] = {
+        "Dict": [("_put", "a", b"1"), ("_clear",)],
+        "Set": [("_add", "a"), ("clear",)],
+        "Counter": [("add", 1), ("add", -1)],
+        "Queue": [("_put", b"1", 0, 1, 0), ("_discard", 1)],
+    }[kind]
+    log, copy, count = Requests(), Catalog(), 50
+    for number in range(count):
+        for call in calls:
+            log.call(call, kind=kind, name=b"reply/%d" % number)
+    tracemalloc.start()
+    try:
+        restore(copy, log.catalogs[0])
+        allocations = tracemalloc.take_snapshot().statistics("filename")
+    finally:
+        tracemalloc.stop()
+    size = sum(each.size for each in allocations if "object_table" in each.traceback[0].filename)
+    assert 0 < size <= copy.used_bytes <= count * KIB
+    assert (len(copy.objects), len(log.catalogs[0].objects.running)) == (count, 2)
+
+
+def test_idlest_history_is_reclaimed_and_none_is_charged(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "WATCH_HISTORIES_BYTES_MIN", MIB)
+    log = Requests()
+    (catalog,) = log.catalogs
+    log.append(SetQuota(MIB))
+    for number in range(20, 0, -1):
+        log.call(("_put", "quiet", b"1"))
+        assert log.call(("_put", "a", bytes(300_000)), ("_clear",), name=b"%d" % number) == [2, 1]
+    states = {name: catalog.read_builtin("Dict", name) for name in catalog.objects}
+    assert [name for name, each in states.items() if each._history] == [b"1", b"2", b"3", NAME]
+    assert len(read_changes(log.items, "", 1, 0).events) == 20
+    assert sum(each.size for each in catalog.describe()) == catalog.used_bytes < 21 * KIB
+
+
+def test_packed_dict_skips_the_revisions_that_a_restore_has_lost() -> None:
+    log = Requests()
+    for name in NAME, b"a", b"b":
+        log.call(("_put", "key", b"1"), name=name)
+    assert NAME not in log.catalogs[0].objects.running
+    log.view(token_base=10**6)
+    assert (log.items._revision, log.items._is_compacted(2)) == (10**6, True)
+
+
+def test_abandoned_snapshot_preserves_nothing() -> None:
+    log = Requests()
+    log.call(("_put", "key", b"1"))
+    for count in 0, 2:
+        [*islice(log.catalogs[0].snapshot(), count)]
+        assert not log.catalogs[0].objects._images
