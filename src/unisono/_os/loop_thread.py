@@ -1,9 +1,7 @@
 """An event loop in a background thread, for the embedded members of blocking programs.
 
-`LoopThread.run` executes a coroutine on the loop and waits for its result. `LoopThread.paused`
-suspends the loop, so that another thread can read the objects that belong to it. Such a reader runs
-as soon as the current loop iteration ends. The loop never waits for a thread that is waiting for
-the loop.
+`LoopThread.run` executes a coroutine on the loop and waits for its result. The loop holds a lock
+except while it waits for I/O, so that a fork can wait for the end of its iteration.
 """
 
 from __future__ import annotations
@@ -13,10 +11,9 @@ import atexit
 import os
 import selectors
 import sys
-import threading
 from _thread import LockType
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AbstractContextManager, suppress
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Any, Final, TypeVar, TypeVarTuple
 
 from unisono._base.errors import ConnectionLost, UsageError
@@ -36,16 +33,14 @@ _FORKED: Final = "The call belongs to the parent process: open a new node after 
 class _FairLock:
     """A fair lock: a waiting thread acquires it before the releasing thread can do so again.
 
-    It is reentrant, so that a signal handler can read an object in the middle of a call.
+    It is reentrant, so that the loop's own thread can fork.
     """
 
-    __slots__ = ("_gate", "_owner", "holders")
+    __slots__ = ("_gate", "_owner")
 
     def __init__(self) -> None:
         self._gate = native.new_rlock()
         self._owner: Any = native.new_rlock()
-        self.holders: list[int] = []
-        """The thread or greenlets that are inside a `with` block."""
 
     def acquire(self, seconds: float = -1) -> bool:
         if self._owner._is_owned():  # another thread may be waiting for us in the gate
@@ -58,14 +53,6 @@ class _FairLock:
             self._gate.release()
 
     def release(self) -> None:
-        self._owner.release()
-
-    def __enter__(self) -> None:
-        self.acquire()
-        self.holders.append(threading.get_ident())
-
-    def __exit__(self, *_exception: object) -> None:
-        self.holders.remove(threading.get_ident())
         self._owner.release()
 
 
@@ -86,19 +73,17 @@ def _create_selector(lock: _FairLock) -> selectors.BaseSelector:
 class _Call(native.Wakeup):
     """A call that is waiting for the loop. It is woken without an outcome if the loop ends."""
 
-    __slots__ = ("convert", "error", "future", "result")
+    __slots__ = ("error", "future", "result")
 
     def __init__(self) -> None:
         super().__init__()
-        self.convert: Callable[[Any], Any] | None = None
         self.future: asyncio.Future[Any] | None = None
         self.result: Any = _MISSING
         self.error: BaseException | None = None
 
     def settle(self, future: asyncio.Future[Any]) -> None:
         try:
-            result = future.result()
-            self.result = result if self.convert is None else self.convert(result)
+            self.result = future.result()
         except asyncio.CancelledError:
             pass
         except BaseException as error:  # noqa: BLE001  # re-raised in the caller
@@ -170,20 +155,18 @@ class LoopThread:
         self,
         work: Callable[[*Ts], Awaitable[T]],
         *arguments: *Ts,
-        convert: Callable[[T], T] | None = None,
         undo: Callable[[T], object] | None = None,
     ) -> T:
         """Run `work(*arguments)` on the loop, and return its result or raise its exception.
 
-        `convert` is applied to the result while still on the loop. If the caller is interrupted,
-        the work is cancelled, and if it is too late for that, `undo` is called on the loop.
+        If the caller is interrupted, the work is cancelled. If it is too late for that, `undo` is
+        called on the loop.
         """
         self._check_process()
         if self._has_ended or sys.is_finalizing():  # daemon threads no longer run then
             raise ConnectionLost("The node is closed")
         self.check_may_wait()
         call = self._add_call()
-        call.convert = convert
         try:
             self._schedule(self._start, call, work, arguments)
             self._wait(call)
@@ -203,34 +186,11 @@ class LoopThread:
 
     def check_may_wait(self) -> None:
         """Raise UsageError if the caller keeps the loop from running, so that it could deadlock."""
-        if self._holds_loop and not self.is_forked:
+        if native.thread_id() == self._thread_id and not self.is_forked:
             problem = "cannot wait for the node from a callback that the node is running"
             raise UsageError(
                 f"{problem}: only read in the callback, and make other calls after it has returned"
             )
-
-    def paused(self) -> AbstractContextManager[None]:
-        """Suspend the loop for the duration of a `with` block, which must not block for long.
-
-        This also works after the loop has ended.
-        """
-        self._check_process()
-        return self._lock
-
-    def iterate(self, source: AsyncIterator[T]) -> Iterator[T]:
-        """Iterate over an asynchronous iterator by running each step on the loop."""
-        try:
-            while True:
-                try:
-                    item = self.run(source.__anext__)
-                except StopAsyncIteration:
-                    return
-                yield item
-        finally:
-            # Do not wait: the garbage collector may run this in a thread that holds a lock which
-            # the loop needs, such as that of a log handler.
-            if (close := getattr(source, "aclose", None)) is not None:
-                self._schedule(self._start, _Call(), close, ())
 
     def close(self) -> None:
         """Stop the loop, cancel its tasks and wait for the thread. This is idempotent."""
@@ -296,11 +256,6 @@ class LoopThread:
         self._has_ended = True
         for call in [*self._calls]:
             self._wake(call)
-
-    @property
-    def _holds_loop(self) -> bool:
-        """Whether the caller is running the loop or has paused it."""
-        return native.thread_id() == self._thread_id or threading.get_ident() in self._lock.holders
 
     def _check_process(self) -> None:
         if self.is_forked:

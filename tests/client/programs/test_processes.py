@@ -6,7 +6,6 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import AsyncIterator, Callable
 from contextlib import closing
 from pathlib import Path
 
@@ -109,32 +108,14 @@ def test_result_that_an_interrupted_caller_misses_is_undone() -> None:
         signal.signal(signal.SIGUSR1, previous)
 
 
-def finishes_while_paused(loop: LoopThread, work: Callable[[], object]) -> bool:
-    thread = threading.Thread(target=work, daemon=True)
-    with loop.paused():
-        thread.start()
-        thread.join(20)
-        return not thread.is_alive()
-
-
 def test_exit_does_not_wait_for_a_stuck_loop(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(loop_thread, "EXIT_SECONDS_MAX", 0.01)
     with closing(LoopThread(lambda: asyncio.sleep(0))) as loop:
-        assert finishes_while_paused(loop, loop.say_goodbye)
-
-
-def test_discarding_an_iterator_does_not_wait_for_the_loop() -> None:
-    """The garbage collector can do it in a thread that holds a lock which the loop needs."""
-    closed = threading.Event()
-
-    async def source() -> AsyncIterator[int]:
-        try:
-            yield 1
-        finally:
-            closed.set()
-
-    with closing(LoopThread()) as loop:
-        iterators = [loop.iterate(source())]
-        assert next(iterators[0]) == 1
-        assert finishes_while_paused(loop, iterators.clear)
-        assert closed.wait(60)
+        released = threading.Event()
+        loop._schedule(released.wait)
+        thread = threading.Thread(target=loop.say_goodbye, daemon=True)
+        thread.start()
+        thread.join(20)
+        has_returned = not thread.is_alive()
+        released.set()
+    assert has_returned

@@ -154,7 +154,7 @@ def test_forked_child_must_open_its_own_node(
     assert dict(carts.items()) == {"parent": 1}
 
 
-def test_read_lock_is_reentrant_for_signal_handlers() -> None:
+def test_loop_lock_is_reentrant_for_signal_handlers() -> None:
     lock = _FairLock()
     with lock._gate:  # the thread is waiting for the lock
         lock.acquire()
