@@ -34,7 +34,8 @@ DOCS = Path(__file__).resolve().parents[2] / "docs" / "how-to"
 @pytest.fixture(autouse=True)
 def _private_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
-    for name in ("UNISONO_URL", "UNISONO_INSTANCE", "UNISONO_KEY"):
+    monkeypatch.setenv("UNISONO_URL", "unix:")
+    for name in ("UNISONO_INSTANCE", "UNISONO_KEY"):
         monkeypatch.delenv(name, raising=False)
 
 

@@ -22,7 +22,8 @@ from unisono._engine.embedded.loop_monitor import LoopMonitor
 @pytest.fixture(autouse=True)
 def _private_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
-    for name in ("UNISONO_URL", "UNISONO_INSTANCE", "UNISONO_KEY"):
+    monkeypatch.setenv("UNISONO_URL", "unix:")
+    for name in ("UNISONO_INSTANCE", "UNISONO_KEY"):
         monkeypatch.delenv(name, raising=False)
 
 

@@ -17,10 +17,6 @@ from tests.cli.scrapes import read_values
 from tests.engine.embedded.cluster import unique_addresses
 from tests.support import forked
 from unisono import Dict, blocking
-from unisono._cli import target
-from unisono._cli.status import parser
-from unisono._client.discovery import stream_endpoint
-from unisono._client.url import private_socket
 
 PATIENTLY = f"--timeout={SECONDS_MAX}"
 
@@ -30,7 +26,8 @@ def _private_environment(
     tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path_factory.mktemp("r")))
-    for name in ("UNISONO_URL", "UNISONO_INSTANCE", "UNISONO_KEY"):
+    monkeypatch.setenv("UNISONO_URL", "unix:")
+    for name in ("UNISONO_INSTANCE", "UNISONO_KEY"):
         monkeypatch.delenv(name, raising=False)
 
 
@@ -62,16 +59,6 @@ def test_wrong_locations_are_errors(tmp_path: Path) -> None:
     assert "needs the URL" in command("status", "--credentials=x", "--instance", tmp_path).stderr
     assert command("status", "--instance", tmp_path).returncode == 1
     assert not [*tmp_path.iterdir()]
-
-
-def test_dead_development_member_counts_only_without_a_daemon(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    private_socket().parent.mkdir(mode=0o700, exist_ok=True)
-    private_socket().touch()
-    for daemon, url in ((None, "unix:"), (stream_endpoint(None), "daemon:")):
-        monkeypatch.setattr(target, "_listens", lambda endpoint, daemon=daemon: endpoint == daemon)
-        assert target._select_url(parser().parse_args([])) == url
 
 
 @pytest.mark.long

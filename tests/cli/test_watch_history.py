@@ -19,7 +19,8 @@ from tests.support.cases import in_one_test
 from unisono._base.wire.stream_protocol import STREAM_LEVELS
 from unisono._cli.events import read_events
 from unisono._cli.limits import WATCH_EVENTS_MAX, WATCH_GROUPS_MAX
-from unisono._cli.watch import poll
+from unisono._cli.target import Target
+from unisono._cli.watch import poll, view
 from unisono._cli.watch.history import ALWAYS_SHOWN, History
 from unisono._cli.watch.snapshot import Measurement
 from unisono._cli.watch.summary import summarize_status
@@ -152,7 +153,8 @@ async def test_status_socket_is_used_if_clients_are_not_served(
     status = healthy(state="gather") | {"stream_levels": STREAM_LEVELS}
     monkeypatch.setattr(poll, "read_status", lambda *_: status)
     history = history_of()
-    await poll._follow_daemon(tmp_path, history, 1, lambda: None)
+    target = Target(view.parser().parse_args(["--instance", str(tmp_path)]))
+    await poll._follow_daemon(target, history, 1, lambda: None)
     daemon = history.snapshot.daemon
     assert daemon
     assert (daemon.state, daemon.groups) == ("gather", None)

@@ -12,29 +12,35 @@ import pytest
 import unisono
 from unisono import Counter, UsageError, blocking, testing
 from unisono._base.permissions import READ_WRITE
-from unisono._client.url import Url, format_url, parse_url, private_socket
+from unisono._client.url import Url, format_url, private_socket, resolve_url
 
 
 @pytest.mark.parametrize(
     ("url", "expected"),
     [
-        ("tls://a:1,[::1]:2,a:1/shop", Url(("a:1", "[::1]:2"), namespace="shop")),
-        ("unix:/a,unix:b?member_uid=7", Url(("unix:/a", "unix:b"), member_uid=7)),
-        (format_url(["unix:/a,b?%20", "c:1"]), Url(("unix:/a,b?%20", "c:1"))),
-        ("daemon:", Url()),
-        ("daemon:d?reconnect=true", Url(instance="d", reconnect=True)),
-        (Path("d?"), Url(instance="d?")),
-        ("/run/d", Url(instance="/run/d")),
+        ("tls://a:1,[::1]:2,a:1/shop", Url("", ("a:1", "[::1]:2"), namespace="shop")),
+        ("unix:/a,unix:b?member_uid=7", Url("", ("unix:/a", "unix:b"), member_uid=7)),
+        (format_url(["unix:/a,b?%20", "c:1"]), Url("", ("unix:/a,b?%20", "c:1"))),
+        (None, Url("", ("unix:/run/unisono-member/member.sock",), True)),
+        ("daemon:", Url("", ("unix:/run/unisono-member/member.sock",), True)),
+        (
+            "daemon:/d?reconnect=1",
+            Url("", ("unix:/d/member.sock",), True, Path("/d"), reconnect=True),
+        ),
+        (Path("/d?"), Url("", ("unix:/d?/member.sock",), True, Path("/d?"))),
+        ("/run/d", Url("", ("unix:/run/d/member.sock",), True, Path("/run/d"))),
     ],
 )
-def test_url_is_parsed(url: Any, expected: Url) -> None:
-    assert parse_url(url, {}) == expected
+def test_url_is_parsed(url: Any, expected: Url, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("UNISONO_URL", "UNISONO_INSTANCE"):
+        monkeypatch.delenv(name, raising=False)
+    assert resolve_url(url, {})._replace(text="") == expected
 
 
 def test_keywords_override_the_url_in_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("UNISONO_URL", "unix:?namespace=a")
-    expected = Url((f"unix:{private_socket()}",), namespace="b", member_uid=os.geteuid())
-    assert parse_url(None, {"namespace": "b", "member_uid": None}) == expected
+    monkeypatch.setenv("UNISONO_URL", text := "unix:?namespace=a")
+    expected = Url(text, (f"unix:{private_socket()}",), namespace="b", member_uid=os.geteuid())
+    assert resolve_url(None, {"namespace": "b", "member_uid": None}) == expected
 
 
 @pytest.mark.parametrize(

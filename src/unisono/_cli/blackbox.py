@@ -19,20 +19,17 @@ from typing import Any, Final
 from unisono._base.errors import ConnectionLost, CsError, Unavailable, UnisonoError, WireError
 from unisono._base.event import event
 from unisono._base.wire import stream_protocol
-from unisono._cli.client_command import add_location, find_local_member, find_url
+from unisono._cli.client_command import add_location, find_url
 from unisono._cli.local_config import state_directory
 from unisono._client.core import cs_error
 from unisono._client.daemon_status import find_process
-from unisono._client.discovery import (
-    MEMBER_RUN_DIR,
-    ais_status_endpoint,
-    fenced_endpoint,
-    find_instance,
-    member_socket,
-    status_endpoint,
-)
+from unisono._client.discovery import ais_status_endpoint, fenced_endpoint, status_endpoint
 from unisono._client.request import REQUEST_ID, call
-from unisono._client.url import URL_VARIABLE, parse_url
+from unisono._client.url import (
+    MEMBER_RUN_DIR,
+    SYSTEM_MEMBER_SOCKET,
+    find_instance,
+)
 from unisono._os.process_identity import boot_id, start_ticks
 from unisono._runtime.blackbox.dump_directory import (
     DUMP_SIGNAL,
@@ -49,7 +46,6 @@ from unisono._runtime.blackbox.wire.entry import PRIORITIES, Entry
 from unisono._runtime.blackbox.wire.libqb import decode_libqb, encode_libqb, is_libqb
 from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser, report_error
 from unisono._runtime.limits import LIBQB_DUMP_BYTES_MAX
-from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
 
 EXIT_DAMAGED: Final = 2
 _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun",
@@ -352,14 +348,12 @@ def _ask_member(options: argparse.Namespace) -> tuple[Path | str, bytes]:
     from unisono._cli.store.requests import reach_member, request
 
     url = find_url(options)
-    target = parse_url(url, {})
-    sockets = [Path(x.removeprefix("unix:")) for x in target.addresses if x.startswith("unix:")]
-    if not target.addresses:
-        namespace = options.namespace or DEFAULT_NAMESPACE
-        sockets = [member_socket(find_instance(target.instance), namespace)]
+    sockets = [Path(x.removeprefix("unix:")) for x in url.addresses if x.startswith("unix:")]
     try:
         with reach_member(options):
-            return url, request(options, "blackbox", (options.request,), bytes)
+            return url.text or url.addresses[0], request(
+                options, "blackbox", (options.request,), bytes
+            )
     except (ConnectionLost, Unavailable) as error:
         if any(each.parent == MEMBER_RUN_DIR for each in sockets) and MEMBER_DATA_DIR.is_dir():
             return _read_member_directory(MEMBER_DATA_DIR, is_current=options.request)
@@ -373,15 +367,18 @@ def _fetch(options: argparse.Namespace) -> tuple[Path | str, bytes]:
     if options.file:
         return options.file, _read_member_file(options.file)
     is_default = not (options.daemon or options.instance)
-    is_in_environment = is_default and os.environ.get(URL_VARIABLE, "").startswith(("tls", "unix"))
+    is_in_environment = is_default and not find_url(options).has_daemon
     if options.daemon == MEMBER or _names_member(options) or is_in_environment:
         return _ask_member(options)
-    instance = find_instance(options.instance)
+    instance = find_url(options).instance if is_default else find_instance(options.instance)
     try:
         path = _locate_dump(instance, options.daemon, request=options.request)
-    except (DumpError, ConnectionLost):
-        if options.daemon or instance or _runs_ring_daemon() or not find_local_member(options):
+    except (DumpError, ConnectionLost) as error:
+        if options.daemon or instance or _runs_ring_daemon():
             raise
+        if not any(map(os.path.exists, (SYSTEM_MEMBER_SOCKET, MEMBER_DATA_DIR))):
+            advice = find_url(options).advise()
+            raise DumpError(f"{error}; there is no member either ({advice})") from error
         return _ask_member(options)
     return path, read_file(path)
 

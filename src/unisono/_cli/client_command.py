@@ -3,12 +3,10 @@
 import argparse
 import asyncio
 import logging
-import os
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
-from urllib.parse import quote
 
 import unisono
 from unisono._base.errors import (
@@ -19,17 +17,16 @@ from unisono._base.errors import (
     UsageError,
 )
 from unisono._cli.lock.statuses import UNAVAILABLE
-from unisono._client.discovery import (
+from unisono._client.url import (
+    INSTANCE_VARIABLE,
     SYSTEM_MEMBER_SOCKET,
-    find_instance,
-    member_socket,
+    URL_VARIABLE,
+    Url,
+    resolve_url,
 )
-from unisono._client.url import DAEMON, URL_VARIABLE, format_url, private_socket
 from unisono._linux.command import between
 from unisono._runtime.cli_arguments import EXIT_USAGE, add_instance, report_error
 from unisono._runtime.printable import printable
-from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
-from unisono.replicated._client.remote.addresses import UNIX
 
 if TYPE_CHECKING:
     from unisono import blocking
@@ -50,7 +47,7 @@ def add_location(group: argparse._ArgumentGroup) -> None:
         "--url",
         metavar="URL",
         help=f"tls://HOST:PORT,..., unix:PATH or daemon: (default: ${URL_VARIABLE}, or the member "
-        "of $UNISONO_INSTANCE, the current user's own, or the system-wide one)",
+        f"of ${INSTANCE_VARIABLE}, or unix:{SYSTEM_MEMBER_SOCKET})",
     )
     group.add_argument(
         "--credentials",
@@ -86,30 +83,19 @@ def has_location(options: argparse.Namespace) -> bool:
     return any(getattr(options, name) for name in names)
 
 
-def find_url(options: argparse.Namespace) -> str:
-    """Return the URL that the options select. Raises UsageError if that is ambiguous."""
-    given = [name for name in ("url", "instance") if getattr(options, name)]
-    if len(given) > 1:
-        raise UsageError(f"pass either --{given[0]} or --{given[1]}, not both")
-    if url := options.url or (not options.instance and os.environ.get(URL_VARIABLE)):
-        return str(url)
-    if instance := find_instance(options.instance):
-        return DAEMON + quote(str(instance))
-    return find_local_member(options) or DAEMON
+def find_url(options: argparse.Namespace) -> Url:
+    """Return what the options select, as `connect` would. Raises UsageError."""
+    return resolve_url(_read_url(options), {"namespace": options.namespace})
 
 
-def find_local_member(options: argparse.Namespace) -> str | None:
-    """Return the URL of the member that this host offers by default, if there is one."""
-    daemon = member_socket(None, options.namespace or DEFAULT_NAMESPACE)
-    system = format_url([f"{UNIX}{SYSTEM_MEMBER_SOCKET}"])
-    urls = {private_socket(): UNIX, daemon: DAEMON, SYSTEM_MEMBER_SOCKET: system}
-    for path in filter(os.path.exists, urls):  # Path.exists would raise without permission
-        return urls[path]
-    return None
+def _read_url(options: argparse.Namespace) -> str | Path | None:
+    if options.url and options.instance:
+        raise UsageError("pass either --url or --instance, not both")
+    return options.url or options.instance or None
 
 
 def _describe_client(options: argparse.Namespace) -> dict[str, Any]:
-    url = find_url(options)
+    url = _read_url(options)
     return {"url": url, "credentials": options.credentials, "namespace": options.namespace}
 
 

@@ -14,14 +14,15 @@ from unisono._base.errors import CsError, UnisonoError, UsageError
 from unisono._base.limits import KEYRING_SECONDS_MAX
 from unisono._base.wire.stream_protocol import Verb
 from unisono._cli.client_command import add_location, connect_blocking, find_url, has_location
-from unisono._client.discovery import find_instance, member_socket, stream_endpoint
+from unisono._client.discovery import stream_endpoint
 from unisono._client.keyring import KeyringResponse, send_keyring_command
-from unisono._client.url import DAEMON, URL_VARIABLE, parse_url
+from unisono._client.url import Url, member_socket
 from unisono._linux.command import between
 from unisono._linux.key_file import read_key_file
 from unisono._runtime.cli_arguments import CommandParser, report_error
 from unisono._runtime.printable import printable
 from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
+from unisono.replicated._client.remote.addresses import UNIX
 
 if TYPE_CHECKING:
     from unisono.replicated._server.admin.key_rotation import KeyCensus
@@ -121,8 +122,7 @@ def run(arguments: Sequence[str]) -> int:
         if (url := _find_daemon(options)) is None:
             response, lines = _run_on_member(options, verb, argument)
         else:
-            instance = find_instance(parse_url(url, {}).instance)
-            response = _run_on_daemon(options, instance, verb, argument)
+            response = _run_on_daemon(options, url.instance, verb, argument)
             lines = _DESCRIBE[verb](response.body)
     except UnisonoError as error:
         return report_error("auth keyring", error, as_json=options.json)
@@ -136,17 +136,19 @@ def run(arguments: Sequence[str]) -> int:
     return 0
 
 
-def _find_daemon(options: argparse.Namespace) -> str | None:
+def _find_daemon(options: argparse.Namespace) -> Url | None:
     """Return the URL of the selected daemon, or None if a member is selected."""
     if options.path is not None:
         if has_location(options):
             raise UsageError("pass either --data-dir or the options of a connection, not both")
         return None
-    if not (has_location(options) or os.environ.get(URL_VARIABLE)):
-        with suppress(OSError), stream_endpoint(None).connect(1.0):
-            return DAEMON
     url = find_url(options)
-    return url if url.startswith((DAEMON, "/")) else None
+    if url.text:
+        return url if url.has_daemon else None
+    with suppress(OSError), stream_endpoint(None).connect(1.0):
+        return url
+    # Without unisonod, the system's member has a ring of its own, or runs on Corosync's.
+    return None if os.access(url.addresses[0].removeprefix(UNIX), os.F_OK) else url
 
 
 def _run_on_daemon(
@@ -172,8 +174,6 @@ def _consult_member(options: argparse.Namespace, instance: Path | None) -> str:
         return ""
     *_, shown = send_keyring_command(instance, Verb.SHOW, seconds=options.timeout)
     kid = options.kid or bytes.fromhex(shown.body.get("previous") or "")
-    if not (options.url or instance):
-        options.url = DAEMON
     try:
         return str(_ask(options, "rotate_key", ("check", kid, False), dict[str, Any])["text"])
     except UnisonoError as error:

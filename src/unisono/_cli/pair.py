@@ -14,7 +14,6 @@ from unisono._base.errors import UnisonoError, UsageError
 from unisono._base.ids import SECOND
 from unisono._base.wire.ipc import quorum
 from unisono._cli.store.terminal import confirm
-from unisono._client.discovery import find_instance
 from unisono._client.pair_setup import (
     LOG,
     SOURCE_CHECK_SECONDS,
@@ -24,6 +23,7 @@ from unisono._client.pair_setup import (
     read_pair_settings,
 )
 from unisono._client.quorum_watch import QuorumWatch
+from unisono._client.url import find_instance
 from unisono._linux.fencing_sources import Source, make_sources, read_fence_agents
 from unisono._os.wall_clock import wall_time
 from unisono._runtime.cli_arguments import CommandParser, add_instance, report_error

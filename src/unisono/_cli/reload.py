@@ -13,8 +13,8 @@ from typing import Any, Final
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UnisonoError
 from unisono._base.wire import stream_protocol
 from unisono._client.core import cs_error
-from unisono._client.discovery import find_instance
 from unisono._client.request import REQUEST_ID, call
+from unisono._client.url import find_instance
 from unisono._runtime.cli_arguments import CommandParser, add_instance, report_error
 
 TIMEOUT_SECONDS: Final = 60.0

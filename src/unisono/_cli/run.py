@@ -24,7 +24,7 @@ from unisono._cli.local_cluster import (
     make_daemons,
     member_status,
 )
-from unisono._client.discovery import INSTANCE_VARIABLE
+from unisono._client.url import INSTANCE_VARIABLE, URL_VARIABLE
 from unisono._linux.command import between
 from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser
 
@@ -117,6 +117,7 @@ def _run_command(
 ) -> int:
     """Run `command` against the cluster and return its exit status, as a shell would report it."""
     environment = {**os.environ, INSTANCE_VARIABLE: str(daemons[0].directory)}
+    environment.pop(URL_VARIABLE, None)  # it would take precedence
 
     with subprocess.Popen(command, env=environment) as process:
         try:
@@ -134,6 +135,8 @@ def usage_hints(daemons: Sequence[Daemon]) -> Iterator[str]:
     yield ""
     if sys.prefix != sys.base_prefix and not _is_on_default_path():
         yield f"  . {sys.prefix}/bin/activate"
+    if os.environ.get(URL_VARIABLE):
+        yield f"  unset {URL_VARIABLE}"
     yield f"  export UNISONO_INSTANCE={daemons[0].directory}"
     yield "  unisono status"
     yield "  unisono view                       (opens in a browser)"

@@ -230,6 +230,9 @@ def _show(target: Target, options: argparse.Namespace) -> int:
             lines = [*describe(ring)]
         except UnisonoError as error:
             if not (readings and readings[-1].store):
+                if isinstance(error, ConnectionLost):
+                    absence = f"; {readings[-1].error}" if readings else ""
+                    raise ConnectionLost(target.explain(error) + absence) from error
                 raise
             result["error"], exit_status = str(error), EXIT_NO_DAEMON
             lines = [f"{'daemon':<{LABEL_WIDTH}}{printable(str(error))}"]

@@ -19,18 +19,13 @@ from unisono._base.errors import (
     UsageError,
 )
 from unisono._cli.client_command import add_location, connect, find_url
-from unisono._client.discovery import (
-    connect_stream,
-    cpg_endpoint,
+from unisono._client.discovery import connect_stream, cpg_endpoint, stream_endpoint
+from unisono._client.url import (
     find_instance,
-    member_socket,
-    stream_endpoint,
 )
-from unisono._client.url import DAEMON, URL_VARIABLE, parse_url, private_socket
 from unisono._linux.command import between
 from unisono._linux.qb.endpoint import Endpoint
 from unisono._runtime.instance import Instance
-from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
 from unisono.replicated._client.remote.addresses import UNIX, is_tcp
 from unisono.replicated._server.admin.overview import Overview, decode_overview
 
@@ -71,39 +66,29 @@ class Target:
 
     def __init__(self, options: argparse.Namespace) -> None:
         """Apply the options. Raises UsageError if they are invalid."""
-        self.instance = find_instance(options.instance)
-        self.url: str | None = None
-        """The member's URL, once one has been named or found."""
-        self.is_named = False
+        self.url = find_url(options)
+        self.instance = self.url.instance if self.url.has_daemon else find_instance(None)
+        self.is_named = not self.url.has_daemon
         """Whether the user has named a member, which makes this host's daemons irrelevant."""
         self.timeout: float = options.timeout
         self._options = options
         self._client: Cluster | None = None
         self._has_seen_daemon = False
-        parsed = parse_url(url := _select_url(options), {})
-        if parsed.addresses:
-            self.is_named = _has_url(options)
-        else:
-            self.instance = find_instance(parsed.instance)
+        self._expects_member = self.is_named or bool(self.url.namespace)
         if options.credentials and not self.is_named:
             raise UsageError("--credentials needs the URL of a member: pass --url tls://HOST:PORT")
-        if parsed.addresses or parsed.namespace or options.namespace:
-            self.url = url
 
-    def _find_member(self) -> str | None:
-        with suppress(UnisonoError, OSError):
-            parsed = parse_url(url := _select_url(self._options), {})
-            path = member_socket(self.instance, parsed.namespace or DEFAULT_NAMESPACE)
-            if parsed.addresses or os.access(path, os.F_OK):
-                return url
-        return None
+    def has_member(self) -> bool:
+        """Return True unless the URL is a daemon's, and no member has been seen beside it."""
+        path = self.url.addresses[0].removeprefix(UNIX)
+        self._expects_member = self._expects_member or os.access(path, os.F_OK)
+        return self._expects_member
 
     def has_daemon(self) -> bool:
         """Return True unless there is a member, and it does without a unisonod on this host."""
         if self.is_named:
             return False
-        self.url = self.url or self._find_member()
-        if self.url is None or self._has_seen_daemon:
+        if not self.has_member() or self._has_seen_daemon:
             return True
         if _listens(stream_endpoint(self.instance)):
             self._has_seen_daemon = True
@@ -111,12 +96,18 @@ class Target:
         if _listens(cpg_endpoint(self.instance)):
             return False  # Corosync
         has_crashed = os.access(Instance(self.instance).pid_file, os.F_OK)
-        return has_crashed or not parse_url(self.url, {}).addresses
+        return has_crashed or not self.url.may_lack_daemon
+
+    def explain(self, error: object) -> str:
+        """Return the daemon's failure, and how to get a member if there is none either."""
+        if self.has_member():
+            return str(error)
+        return f"{error}; there is no member either ({self.url.advise()})"
 
     async def read(self, *, diagnosis: bool = True) -> Reading | None:
         """Ask the member, if there is one. The connection stays open until `aclose`."""
         needs_ring = not self.has_daemon()
-        if self.url is None:
+        if not self._expects_member:
             return None
         try:
             async with asyncio.timeout(self.timeout):
@@ -133,14 +124,11 @@ class Target:
     async def _ask(self, *, needs_ring: bool, diagnosis: bool) -> Reading:
         if self._client is None:
             logging.getLogger("unisono").addHandler(_SILENCE)  # the reading gives the reason
-            found = {"url": self.url, "instance": None}
-            self._client = connect(argparse.Namespace(**vars(self._options) | found), timeout=None)
+            self._client = connect(self._options, timeout=None)
         session = self._client._session
-        if not any(map(is_tcp, session.addresses)):  # a local failure is certain
-            channel = session.core.channel
-            await session.until(lambda: channel.is_greeted or channel.lacks_majority)
-            if not channel.is_greeted:
-                raise Unavailable(session.explain_unavailability())
+        is_local = not any(map(is_tcp, session.addresses))  # so that a failure is certain
+        if is_local and (reason := await session.try_members()):
+            raise Unavailable(reason)
         store = decode_overview(await session.read("admin", "", "overview"))
         ring = None
         if needs_ring:
@@ -161,7 +149,7 @@ class Target:
                 return [first, await self.read()]
 
         self.has_daemon()
-        return [*filter(None, asyncio.run(read()))] if self.url else []
+        return [*filter(None, asyncio.run(read()))] if self._expects_member else []
 
     def is_optional(self, reading: Reading) -> bool:
         """Return True if a user who observes the daemon merely has no access to its member."""
@@ -172,17 +160,6 @@ class Target:
         client, self._client = self._client, None
         if client is not None:
             await client.close()
-
-
-def _has_url(options: argparse.Namespace) -> bool:
-    return bool(options.url or os.environ.get(URL_VARIABLE))
-
-
-def _select_url(options: argparse.Namespace) -> str:
-    """Return the usual URL, unless a killed development member would hide a running daemon's."""
-    url = find_url(options)
-    is_stale = url == UNIX and not (_has_url(options) or _listens(Endpoint("", private_socket())))
-    return DAEMON if is_stale and _listens(stream_endpoint(None)) else url
 
 
 def _listens(endpoint: Endpoint) -> bool:

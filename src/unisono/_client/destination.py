@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from unisono._client.url import Url
 
@@ -14,25 +14,35 @@ TIMEOUT_SECONDS: Final = 10.0
 
 
 class Destination(NamedTuple):
-    """The members at `addresses`, or else the one in this process."""
+    """The members that `url` names, or else the one in this process."""
 
     timeout: float | None
     lease: float | None
-    namespace: str | None = None
-    addresses: tuple[str, ...] = ()
+    url: Url | None = None
     credentials: str | os.PathLike[str] | SSLContext | None = None
-    member_uid: int | None = None
-    daemon: Url | None = None
 
     @property
     def is_embedded(self) -> bool:
         """Whether the member runs in this process."""
-        return not self.addresses
+        return self.url is None
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        """The addresses to dial. That of an embedded member only appears in messages."""
+        return self.url.addresses if self.url else ("the member in this process",)
+
+    @property
+    def session_options(self) -> dict[str, Any]:
+        """The keyword arguments of a `Session`."""
+        options: dict[str, Any] = {"timeout": self.timeout, "lease": self.lease}
+        if self.url:
+            options |= {"namespace": self.url.namespace, "advice": self.url.advise()}
+        return options
 
     @property
     def label(self) -> str:
         """How messages refer to the members."""
-        return ", ".join(self.addresses) or "the member in this process"
+        return ", ".join(self.addresses)
 
     def explain_missing_member(self) -> str:
         """Return why a call that needs a running member in this process fails."""

@@ -13,19 +13,11 @@ from typing import Final
 from unisono._base.errors import ClusterError, CsError, UsageError
 from unisono._linux.credentials import peer_credentials
 from unisono._linux.qb.endpoint import Endpoint, default_endpoint, instance_endpoint
-from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
-
-INSTANCE_VARIABLE: Final = "UNISONO_INSTANCE"
-"""The environment variable that names the default instance directory."""
 
 FENCED_RUN_DIR: Final = Path("/run/unisono-fenced")
 """The runtime directory of the system-wide unisono-fenced."""
 AIS_RUN_DIR: Final = Path("/run/unisono-aisd")
 """The runtime directory of the system-wide unisono-aisd."""
-MEMBER_RUN_DIR: Final = Path("/run/unisono-member")
-"""The runtime directory of unisono-member.service."""
-SYSTEM_MEMBER_SOCKET: Final = MEMBER_RUN_DIR / "member.sock"
-"""The socket of unisono-member.service, whether or not it runs on top of the daemon."""
 AIS_STATUS_SOCKET: Final = "ais-status.sock"
 """The name of the socket, next to the client socket, on which unisono-aisd serves its status."""
 
@@ -37,12 +29,6 @@ class Protocol(Enum):
     """Use the stream protocol if the daemon offers it, and libqb otherwise."""
     STREAM = "stream"
     QB = "qb"
-
-
-def find_instance(instance: str | os.PathLike[str] | None) -> Path | None:
-    """Return the instance directory to use, or None for the system-wide daemon."""
-    directory = instance or os.environ.get(INSTANCE_VARIABLE)
-    return Path(directory) if directory else None
 
 
 def parse_protocol(protocol: str) -> Protocol:
@@ -93,16 +79,6 @@ def ais_endpoint(directory: Path | None) -> Endpoint:
 def ais_status_endpoint(directory: Path | None) -> Endpoint:
     """Return the endpoint on which unisono-aisd serves its status."""
     return Endpoint("unisono-aisd", (directory or AIS_RUN_DIR) / AIS_STATUS_SOCKET)
-
-
-def member_socket(directory: Path | None, namespace: str) -> Path:
-    """Return the socket on which `unisono member --daemon` serves a namespace."""
-    suffix = ""
-    if namespace != DEFAULT_NAMESPACE:  # the name itself may be too long for a socket's path
-        from hashlib import blake2b
-
-        suffix = "-" + blake2b(namespace.encode(), digest_size=6).hexdigest()
-    return (directory or MEMBER_RUN_DIR) / f"member{suffix}.sock"
 
 
 def cpg_endpoint(directory: Path | None) -> Endpoint:

@@ -1,6 +1,12 @@
-"""The URLs by which clients find a cluster."""
+"""The URLs by which clients find a cluster.
+
+The library, the adapters and the commands all call `resolve_url`. It must never ask which sockets
+exist or which processes run: two programs on a host would then reach different stores, depending on
+when they started, and both could hold the same lock.
+"""
 
 import os
+import shlex
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypedDict
@@ -12,9 +18,15 @@ from unisono.replicated._client.member_options import DEFAULT_NAMESPACE, parse_m
 from unisono.replicated._client.remote.addresses import UNIX, parse_address
 
 URL_VARIABLE: Final = "UNISONO_URL"
+INSTANCE_VARIABLE: Final = "UNISONO_INSTANCE"
+"""The environment variable that names the default instance directory."""
 CREDENTIALS_VARIABLE: Final = "UNISONO_CREDENTIALS"
 DAEMON: Final = "daemon:"
 TLS: Final = "tls://"
+MEMBER_RUN_DIR: Final = Path("/run/unisono-member")
+"""The runtime directory of unisono-member.service."""
+SYSTEM_MEMBER_SOCKET: Final = MEMBER_RUN_DIR / "member.sock"
+"""The default store, whether or not its member runs on top of the daemon."""
 
 
 class Options(TypedDict, total=False):
@@ -27,14 +39,45 @@ class Options(TypedDict, total=False):
 
 
 class Url(NamedTuple):
-    """The addresses of members, or else a daemon, and the `Options`."""
+    """Where a client finds the store and the daemon, and the `Options`."""
 
-    addresses: tuple[str, ...] = ()
-    instance: str | None = None
+    text: str
+    """The URL as the user wrote it, or empty for the default."""
+    addresses: tuple[str, ...]
+    has_daemon: bool = False
+    instance: Path | None = None
+    """The daemon's directory, unless it is the system-wide one."""
     namespace: str | None = None
     member_uid: int | None = None
     protocol: str = "auto"
     reconnect: bool = False
+
+    @property
+    def may_lack_daemon(self) -> bool:
+        """Whether this names the system's member, which can also run on a ring of its own."""
+        return self.has_daemon and self.instance is None
+
+    def advise(self) -> str:
+        """Return what to do if no member answers."""
+        start = f"start one with `{self._format_command()}`"
+        if self.text:
+            return f"the URL is {self.text}: {start}, or correct the argument or {URL_VARIABLE}"
+        return (
+            f"{URL_VARIABLE} is not set, so the member must be at {self.addresses[0]}: {start}, or "
+            f"set {URL_VARIABLE}, for example to `unix:` for a plain `unisono member`"
+        )
+
+    def _format_command(self) -> str:
+        address, words = self.addresses[0], ["unisono", "member"]
+        if address == f"{UNIX}{SYSTEM_MEMBER_SOCKET}":
+            return "systemctl enable --now unisono-member"
+        if self.has_daemon:
+            words += ["--daemon", *(["--instance", str(self.instance)] if self.instance else [])]
+        elif not address.startswith(UNIX):
+            words += ["--serve", address, "--key-file", "FILE"]
+        elif self.text.partition("?")[0] != UNIX:
+            words += ["--serve", address]
+        return shlex.join([*words, *(["--namespace", self.namespace] if self.namespace else [])])
 
 
 _BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
@@ -47,6 +90,22 @@ _DAEMON_OPTIONS: Final[Mapping[str, Callable[[str], object]]] = {
     "protocol": str,
     "reconnect": _BOOLEANS.__getitem__,
 }
+
+
+def find_instance(instance: str | os.PathLike[str] | None) -> Path | None:
+    """Return the instance directory to use, or None for the system-wide daemon."""
+    directory = instance or os.environ.get(INSTANCE_VARIABLE)
+    return Path(directory) if directory else None
+
+
+def member_socket(directory: Path | None, namespace: str) -> Path:
+    """Return the socket on which `unisono member --daemon` serves a namespace."""
+    suffix = ""
+    if namespace != DEFAULT_NAMESPACE:  # the name itself may be too long for a socket's path
+        from hashlib import blake2b
+
+        suffix = "-" + blake2b(namespace.encode(), digest_size=6).hexdigest()
+    return (directory or MEMBER_RUN_DIR) / f"member{suffix}.sock"
 
 
 def private_socket(*, create: bool = False) -> Path:
@@ -66,28 +125,43 @@ def format_url(addresses: Sequence[str]) -> str:
     return ",".join(each if each.startswith(UNIX) else TLS + each for each in quoted)
 
 
-def parse_url(url: str | os.PathLike[str] | None, options: Mapping[str, Any]) -> Url:
-    """Parse a URL, whose query `options` override. Raises UsageError."""
+def resolve_url(url: str | os.PathLike[str] | None, options: Mapping[str, Any]) -> Url:
+    """Return what a URL names, or else what the environment does, or else the system's member.
+
+    Args:
+        url: A URL, the path of a daemon's instance directory, or None.
+        options: Values that override those in the URL's query.
+
+    Raises:
+        UsageError: If the URL or an option is invalid.
+    """
     if url is None:
-        url = os.environ.get(URL_VARIABLE) or DAEMON
-    if not isinstance(url, str | os.PathLike):
+        url = os.environ.get(URL_VARIABLE) or find_instance(None)
+    if url is None:
+        parsed, query = Url("", (), has_daemon=True), ""
+    elif not isinstance(url, str | os.PathLike):
         raise _invalid(url)
-    if not isinstance(url, str) or url.startswith("/"):
-        parsed, query = Url(instance=os.fspath(url)), ""
+    elif not isinstance(url, str) or url.startswith("/"):
+        text = DAEMON + quote(os.fspath(url), errors="surrogateescape")
+        parsed, query = Url(text, (), has_daemon=True, instance=Path(url)), ""
     else:
         location, _, query = url.partition("?")
-        parsed = _parse_location(location)
-    parsed = parsed._replace(**_parse_options(query, options, is_daemon=not parsed.addresses))
+        parsed = _parse_location(url, location)
+    parsed = parsed._replace(**_parse_options(query, options, is_daemon=parsed.has_daemon))
     namespace = DEFAULT_NAMESPACE if parsed.namespace is None else parsed.namespace
     parse_member_options(None, namespace, None)
-    return parsed
+    if not parsed.has_daemon:
+        return parsed
+    path = member_socket(parsed.instance, namespace).absolute()
+    return parsed._replace(addresses=(f"{UNIX}{path}",))
 
 
-def _parse_location(location: str) -> Url:
+def _parse_location(url: str, location: str) -> Url:
     if location.startswith(DAEMON):
-        return Url(instance=unquote(location.removeprefix(DAEMON)) or None)
+        instance = find_instance(unquote(location.removeprefix(DAEMON)))
+        return Url(url, (), has_daemon=True, instance=instance)
     if location == UNIX and hasattr(os, "geteuid"):  # anyone could create this socket in /tmp
-        return Url((f"{UNIX}{private_socket()}",), member_uid=os.geteuid())
+        return Url(url, (f"{UNIX}{private_socket()}",), member_uid=os.geteuid())
     if not location.startswith((TLS, UNIX)):
         raise _invalid(location)
     parts, namespace = [each.strip().removeprefix(TLS) for each in location.split(",")], ""
@@ -96,7 +170,7 @@ def _parse_location(location: str) -> Url:
     addresses = tuple(dict.fromkeys(map(unquote, parts)))
     for address in addresses:
         parse_address(address)
-    return Url(addresses, namespace=unquote(namespace) or None)
+    return Url(url, addresses, namespace=unquote(namespace) or None)
 
 
 def _parse_options(query: str, given: Mapping[str, Any], *, is_daemon: bool) -> dict[str, Any]:

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Final
 
-from unisono._client.discovery import member_socket
+from unisono._client.url import member_socket
 from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
 from unisono.testing.process import Process
 

@@ -13,12 +13,8 @@ import pytest
 from unisono._cli import main as umbrella
 from unisono._cli.member import command as member_command
 from unisono._cli.metrics import command as metrics_command
-from unisono._client.discovery import (
-    AIS_RUN_DIR,
-    FENCED_RUN_DIR,
-    SYSTEM_MEMBER_SOCKET,
-    member_socket,
-)
+from unisono._client.discovery import AIS_RUN_DIR, FENCED_RUN_DIR
+from unisono._client.url import SYSTEM_MEMBER_SOCKET, member_socket
 from unisono._fencing.core.settings import FencingSettings
 from unisono._fencing.daemon import main as fenced
 from unisono._linux.listen_socket import parse_loopback

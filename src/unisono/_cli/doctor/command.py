@@ -104,8 +104,7 @@ def _check_all(
         place = f"in {instance}" if instance else "on this host"
         finding = Finding(
             f"No daemon is running or configured {place}, and no member was found",
-            "Name a member with --url or a daemon with --instance. To try Unisono out, use "
-            "`unisono member` or `unisono dev run`",
+            f"For a member, {target.url.advise()}. To try the daemons out, use `unisono dev run`",
         )
         reports[RING.name] = Report(State.NOT_CONFIGURED, [finding])
     state_dir = instance or state_directory(config)

@@ -37,7 +37,7 @@ def parser() -> CommandParser:
             0: "COMMAND succeeded; if it fails, its status is returned, or 128 + N for signal N",
             statuses.CONFLICT: "another process holds the lock (--no-wait or --timeout)",
             EXIT_USAGE: "invalid arguments",
-            statuses.UNAVAILABLE: "the cluster cannot be used, or it has no majority (--no-wait or "
+            statuses.UNAVAILABLE: "no member answers, or the cluster has no majority (--no-wait or "
             "--timeout)",
             statuses.LOST: "COMMAND was stopped because the lock was lost",
             statuses.SILENT: "COMMAND was stopped because it missed a heartbeat",

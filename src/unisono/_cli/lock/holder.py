@@ -11,7 +11,7 @@ from typing import Final
 from unisono._base.errors import Unavailable, UnisonoError, UsageError
 from unisono._base.holds import GRACE_SHARE_MAX
 from unisono._base.ids import SECOND
-from unisono._cli.client_command import connect
+from unisono._cli.client_command import CONNECT_SECONDS, connect
 from unisono._cli.lock import statuses
 from unisono._cli.lock.signals import FORWARDED, die_from, watch_signals
 from unisono._client.aio.cluster import Cluster
@@ -28,12 +28,10 @@ from unisono.sam.process import Program
 
 _RUNNING_SHARE: Final = 0.6
 """The default `--lease`, as a share of a session. With time to stop, the lock moves within 10 s."""
+_CONNECT_SECONDS_MIN: Final = 1.0
 _HINT_SECONDS: Final = 3.0
 _ROUNDING_SECONDS: Final = 0.001
-_MAJORITY_HINT: Final = (
-    "locks are stored by members, not by the daemons, so keep `unisono member --daemon` running on "
-    "each node"
-)
+_MAJORITY_HINT: Final = "locks are stored by members, not by the daemons, so each node needs one"
 
 
 def hold(options: argparse.Namespace) -> int:
@@ -129,14 +127,19 @@ class _Holder:
 
     async def _choose_lease(self) -> float:
         """Reach a member, and return a lease that leaves time for stopping the command."""
-        cluster = connect(self._options)
+        options = self._options
+        cluster = connect(
+            options, timeout=max(options.timeout or CONNECT_SECONDS, _CONNECT_SECONDS_MIN)
+        )
         try:
             await cluster._session.start()
             default = cluster._session.lease_seconds * _RUNNING_SHARE
+        except Unavailable as error:
+            raise Unavailable(f"cannot acquire lock {options.name!r}: {error}") from None
         finally:
             await cluster.close()
         seconds_min = self._grace / GRACE_SHARE_MAX + _ROUNDING_SECONDS
-        return max(float(self._options.lease or default) + self._grace, seconds_min) / LEASE_SHARE
+        return max(float(options.lease or default) + self._grace, seconds_min) / LEASE_SHARE
 
     async def _work(self, cluster: Cluster) -> None:
         options, backoff, loop = self._options, RestartBackoff(), asyncio.get_running_loop()
@@ -222,5 +225,10 @@ class _Holder:
 def _explain(cluster: Cluster) -> str:
     """Return why no lock can be granted at the moment, or an empty string."""
     reason = cluster._session.explain_unavailability()
+    is_member_up = cluster._session.core.channel.is_greeted
     # Healthy daemons may seem to contradict a lack of members.
-    return f"{reason} ({_MAJORITY_HINT})" if reason and cluster._route.node else reason
+    return (
+        f"{reason} ({_MAJORITY_HINT})"
+        if reason and is_member_up and cluster._route.node
+        else reason
+    )

@@ -16,8 +16,7 @@ from unisono._base.errors import StorageError, UnisonoError, UsageError
 from unisono._cli.http_server import Server
 from unisono._cli.member.health import Health, preload_metrics
 from unisono._cli.member.output import announce, start_logging
-from unisono._client.discovery import find_instance, member_socket
-from unisono._client.url import DAEMON, format_url, private_socket
+from unisono._client.url import DAEMON, find_instance, format_url, member_socket, private_socket
 from unisono._linux.atomic_file import create_directory
 from unisono._linux.listen_socket import UNIX, Listener
 from unisono._linux.qb.endpoint import check_instance_directory, make_instance_directory

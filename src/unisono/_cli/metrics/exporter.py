@@ -4,7 +4,8 @@ import asyncio
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from unisono._cli.metrics.status_cache import StatusCache, measure_fenced
+from unisono._base.errors import ConnectionLost
+from unisono._cli.metrics.status_cache import StatusCache, measure_daemon, measure_fenced
 from unisono._cli.target import Target
 from unisono._client.metrics.metric_table import UP, measure_down, measure_status
 from unisono._client.metrics.metrics import Measured
@@ -26,9 +27,8 @@ class Exporter:
         self._target = target
         self._log = log
         self._is_fenced = is_fenced
-        self._daemon = StatusCache(
-            target.instance, tasks, log, measure_fenced if is_fenced else None
-        )
+        measure = measure_fenced if is_fenced else self._measure_daemon
+        self._daemon = StatusCache(target.instance, tasks, log, measure)
         self._member = StatusCache(None, tasks, log, self._measure_member)
         self._is_member_down = False
 
@@ -40,6 +40,12 @@ class Exporter:
             return await self._member.get()
         daemon, member = await asyncio.gather(self._daemon.get(), self._member.get())
         return [*daemon, *(each for each in member if each.family in STORE_FAMILIES)]
+
+    async def _measure_daemon(self, instance: Path | None) -> list[Measured]:
+        try:
+            return await measure_daemon(instance)
+        except ConnectionLost as error:
+            raise ConnectionLost(self._target.explain(error)) from error
 
     async def _measure_member(self, _instance: Path | None) -> list[Measured]:
         if (reading := await self._target.read(diagnosis=False)) is None:

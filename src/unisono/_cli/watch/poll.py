@@ -37,7 +37,7 @@ async def poll(
             while True:
                 if target.has_daemon():
                     history.has_ring = True
-                    await _follow_daemon(target.instance, history, seconds, on_update)
+                    await _follow_daemon(target, history, seconds, on_update)
                 await asyncio.sleep(seconds)
     except ExceptionGroup as errors:  # such as a closed pipe, which the command handles
         raise errors.exceptions[0] from None
@@ -60,9 +60,10 @@ async def _poll_member(
 
 
 async def _follow_daemon(
-    instance: Path | None, history: History, seconds: float, on_update: Callable[[], object]
+    target: Target, history: History, seconds: float, on_update: Callable[[], object]
 ) -> None:
     """Query the daemon until the connection fails."""
+    instance = target.instance
     try:
         async with aio.connect(instance, protocol="stream", timeout=WATCH_TIMEOUT_SECONDS) as node:
             while True:
@@ -73,7 +74,7 @@ async def _follow_daemon(
         if status := await _query_status_socket(instance):
             history.record_status(status, now())
         else:
-            history.record_error(str(error), now())
+            history.record_error(target.explain(error), now())
         on_update()
 
 

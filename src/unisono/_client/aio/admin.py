@@ -20,7 +20,7 @@ from unisono._base.errors import (
 )
 from unisono.replicated._client.aio.lock_admin import break_lock, list_locks
 from unisono.replicated._client.deadlines import seconds_left
-from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
+from unisono.replicated._client.remote.addresses import UNIX
 from unisono.replicated._server.serve_options import ServeOptions
 
 if TYPE_CHECKING:
@@ -93,8 +93,8 @@ class Admin:
             ClusterError: If the daemon is lost, does not respond in time, or only speaks libqb.
             Unavailable: If no member answers a remote client in time.
         """
-        if self._route.node is not None:
-            return await (await self._open_node()).status(diagnosis=diagnosis)
+        if self._route.node and (self._route.session.is_closed or await self._route.reach_daemon()):
+            return await self._node.status(diagnosis=diagnosis)
         reply = await self._route.session.read("admin", "", "ring", (diagnosis,))
         return msgpack.decode(reply, type=dict[str, Any])
 
@@ -130,15 +130,11 @@ class Admin:
         return expose([*measure_status(ring), *store])[0].decode()
 
     def _has_store(self) -> bool:
-        to = self._route.destination
-        if to.is_embedded:
+        if (url := self._route.destination.url) is None:
             return self._route.member is not None
-        if to.daemon is None or self._route.session.status.namespace:
+        if not url.has_daemon or self._route.session.status.namespace:
             return True
-        from unisono._client.discovery import find_instance, member_socket
-
-        namespace = to.daemon.namespace or DEFAULT_NAMESPACE
-        return os.access(member_socket(find_instance(to.daemon.instance), namespace), os.F_OK)
+        return os.access(url.addresses[0].removeprefix(UNIX), os.F_OK)
 
     async def _read_overview(self) -> Overview | None:
         from unisono.replicated._server.admin.overview import decode_overview

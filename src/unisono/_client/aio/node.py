@@ -19,7 +19,8 @@ from unisono._client.aio.backend import Lock as Mutex
 from unisono._client.aio.group import Group
 from unisono._client.aio.session import open_session, wait_until
 from unisono._client.core import Core, Response, cs_error
-from unisono._client.discovery import find_instance, parse_protocol
+from unisono._client.discovery import parse_protocol
+from unisono._client.url import find_instance
 from unisono._os import forks
 
 if TYPE_CHECKING:
@@ -160,8 +161,8 @@ class Node:
 
     async def _count_nodes(self) -> int:
         """Return the number of configured nodes."""
-        if self.protocol != "qb":
-            return len((await self.status())["nodes"])
+        if self.protocol != "qb" and (nodes := (await self.status())["nodes"]):
+            return len(nodes)
         from unisono._client.cmap_settings import count_configured_nodes
 
         return await asyncio.to_thread(count_configured_nodes, self._directory)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from typing import TYPE_CHECKING, Any
 
-from unisono._base.errors import UsageError
+from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
 from unisono.replicated._client.aio.dial import Dialer
 from unisono.replicated._client.aio.session import Session
 
@@ -30,17 +30,12 @@ class Route:
 
     def _create_session(self) -> Session:
         to = self.destination
-        return Session(
-            to.addresses or (to.label,),
-            self._create_dial(),
-            timeout=to.timeout,
-            lease=to.lease,
-            namespace=to.namespace,
-        )
+        return Session(to.addresses, self._create_dial(), **to.session_options)
 
     def _create_dial(self) -> Dial:
         to = self.destination
-        dialer = Dialer(to.credentials, to.member_uid)
+        assert to.url is not None
+        dialer = Dialer(to.credentials, to.url.member_uid)
         for address in to.addresses:
             dialer.check(address)
         return dialer
@@ -52,8 +47,27 @@ class Route:
         await self._connect()
 
     async def _connect(self) -> None:
-        # A program that only uses groups needs no member.
-        await (self.session.start() if self.node is None else self.node.ensure_open())
+        if self.node is None:
+            await self.session.start()
+        else:  # a program that only uses groups needs no member
+            await self.reach_daemon()
+
+    async def reach_daemon(self) -> bool:
+        """Connect to the daemon. Return False if this client has only a member."""
+        if self.node is None:
+            return False
+        try:
+            await self.node.ensure_open()
+        except ClusterError as error:
+            url = self.destination.url
+            is_absent = isinstance(error, ConnectionLost) or error.code is CsError.ACCESS
+            if not (is_absent and url and url.may_lack_daemon):
+                raise
+            if reason := await self.session.try_members():
+                error.args = (f"{error}; no member answered either ({reason})",)
+                raise
+            return False
+        return True
 
     async def close(self) -> None:
         """Close the session and then the connection to the ring."""

@@ -86,7 +86,8 @@ class Cluster:
         """Wait until a member reports that it has a majority.
 
         Args:
-            timeout: Maximum time to wait, in seconds. None waits indefinitely.
+            timeout: Maximum time to wait, in seconds. None waits indefinitely, provided that
+                some member answers within the connection's timeout.
 
         Raises:
             Unavailable: If the time runs out. The message gives the reason.

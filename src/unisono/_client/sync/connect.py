@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING, Unpack
 from unisono._client.destination import TIMEOUT_SECONDS, Destination
 from unisono._client.sync.cluster import Cluster
 from unisono._client.sync.route import Route
-from unisono._client.url import CREDENTIALS_VARIABLE, Options, parse_url
-from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
+from unisono._client.url import CREDENTIALS_VARIABLE, Options, resolve_url
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -31,9 +30,13 @@ def connect(
     * `tls://HOST:PORT,HOST:PORT[/NAMESPACE]` names some or all of the members.
     * `unix:PATH[,unix:PATH]` names members on this host. Without a path, it is the socket of the
       current user's `unisono member`.
-    * `daemon:[INSTANCE]` is the local daemon, by default that of `UNISONO_INSTANCE` or else the
-      system-wide one. It also offers process groups. Objects and locks come from `unisono member
-      --daemon`.
+    * `daemon:[INSTANCE]` names a local daemon for process groups, and the member beside it for
+      objects and locks. The instance defaults to `UNISONO_INSTANCE`. Without one, this is the
+      system-wide daemon and the member at `/run/unisono-member/member.sock`, and the host needs
+      only the one that the program uses.
+
+    The `unisono` commands follow the same rules. A client never starts a member, and never looks
+    for another one if the URL's member is absent.
 
     Args:
         url: The cluster's URL, or the path of a daemon's instance directory. The default is the
@@ -41,7 +44,8 @@ def connect(
         credentials: For TLS, the file from `unisono auth credentials`, or an `ssl.SSLContext` for
             your own PKI. The default is the file that `UNISONO_CREDENTIALS` names.
         timeout: The deadline of each call, in seconds, except for calls whose purpose is to wait.
-            None lets calls on objects wait indefinitely.
+            Those have it only until a member has answered for the first time. None lets all calls
+            on objects wait indefinitely.
         lease: The time within which the locks, ephemeral keys and jobs of this client move on if it
             fails, in seconds. The default is 10, or more on a ring that fails over slowly.
         **options: Settings that may also be given as the URL's query. `namespace` is the one that
@@ -60,18 +64,14 @@ def connect(
         ...     print(local.admin.node_id, local.admin.protocol)
         1 stream
     """
-    target = parse_url(url, options)
-    to = Destination(timeout, lease, target.namespace, target.addresses, None, target.member_uid)
-    if target.addresses:
+    target = resolve_url(url, options)
+    if not target.has_daemon:
         credentials = credentials or os.environ.get(CREDENTIALS_VARIABLE) or None
-        return Cluster(Route(to._replace(credentials=credentials)))
-    from unisono._client.discovery import find_instance, member_socket
+        return Cluster(Route(Destination(timeout, lease, target, credentials)))
     from unisono._client.sync.node import Node
 
     seconds = timeout or TIMEOUT_SECONDS
     node = Node(
         target.instance, protocol=target.protocol, reconnect=target.reconnect, timeout=seconds
     )
-    path = member_socket(find_instance(target.instance), target.namespace or DEFAULT_NAMESPACE)
-    to = to._replace(addresses=(f"unix:{path.absolute()}",), daemon=target)
-    return Cluster(Route(to, node))
+    return Cluster(Route(Destination(timeout, lease, target), node))

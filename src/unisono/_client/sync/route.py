@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack, suppress
 from typing import TYPE_CHECKING, Any
 
-from unisono._base.errors import ConnectionLost, UsageError
+from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
 from unisono._os import forks, native
 from unisono.replicated._client.sync.dial import Dial, Dialer
 from unisono.replicated._client.sync.session import Session
@@ -40,18 +40,12 @@ class Route:
 
     def _create_session(self) -> Session:
         to = self.destination
-        addresses = to.addresses or (to.label,)
-        return Session(
-            addresses,
-            self._create_dial(),
-            timeout=to.timeout,
-            lease=to.lease,
-            namespace=to.namespace,
-        )
+        return Session(to.addresses, self._create_dial(), **to.session_options)
 
     def _create_dial(self) -> Dial:
         to = self.destination
-        dialer = Dialer(to.credentials, to.member_uid)
+        assert to.url is not None
+        dialer = Dialer(to.credentials, to.url.member_uid)
         for address in to.addresses:
             dialer.check(address)
         return dialer
@@ -66,7 +60,24 @@ class Route:
         if self.node is None:
             self.session.start()
         else:  # a program that only uses groups needs no member
+            self.reach_daemon()
+
+    def reach_daemon(self) -> bool:
+        """Connect to the daemon. Return False if this client has only a member."""
+        if self.node is None:
+            return False
+        try:
             self.node.ensure_open()
+        except ClusterError as error:
+            url = self.destination.url
+            is_absent = isinstance(error, ConnectionLost) or error.code is CsError.ACCESS
+            if not (is_absent and url and url.may_lack_daemon):
+                raise
+            if reason := self.session.try_members():
+                error.args = (f"{error}; no member answered either ({reason})",)
+                raise
+            return False
+        return True
 
     def close(self) -> None:
         """Close the session, the connection to the ring and the background loop."""

@@ -10,7 +10,7 @@ from unisono._base.errors import UsageError
 from unisono._client.aio.cluster import Cluster
 from unisono._client.aio.node import Node
 from unisono._client.destination import TIMEOUT_SECONDS, Destination
-from unisono._client.url import DAEMON, Url, parse_url
+from unisono._client.url import DAEMON, Url, resolve_url
 from unisono._engine.embedded.node import EmbeddedNode
 from unisono._engine.embedded.peer_table import PeerTable
 from unisono._engine.embedded.route import EmbeddedRoute, StoreSpec
@@ -122,7 +122,7 @@ def embedded(
             "listen, advertise, peers, size and failover_timeout do not apply to a daemon's ring"
         )
     else:
-        node = _connect_to_daemon(parse_url(name, {}), seconds, reconnect=reconnect)
+        node = _connect_to_daemon(resolve_url(name, {}), seconds, reconnect=reconnect)
     addresses = (serve,) if isinstance(serve, str) else tuple(serve)
     if addresses and data_dir is None:
         raise UsageError(
@@ -134,6 +134,6 @@ def embedded(
 
 
 def _connect_to_daemon(url: Url, seconds: float, *, reconnect: bool) -> Node:
-    if url != Url(instance=url.instance, protocol=url.protocol):
+    if url.namespace or url.member_uid is not None or url.reconnect:
         raise UsageError("the URL of a member may only set `protocol`: pass the rest as arguments")
     return Node(url.instance, protocol=url.protocol, reconnect=reconnect, timeout=seconds)

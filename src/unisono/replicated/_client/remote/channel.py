@@ -102,6 +102,8 @@ class Roster:
         self.on_replaced: Callable[[Channel], object] = lambda channel: None
         self.poll_credentials: Callable[[], int] = int
         """Returns a number that changes when the client has been given other credentials."""
+        self.advice = ""
+        """What to tell the user if no member answers."""
         self.versions = LEVELS, VERSION
         self._count = count
 
@@ -157,6 +159,10 @@ class _NoMajority(OSError):
     """A member answers, but cannot commit."""
 
 
+class _Refused(OSError):
+    """A member cannot take this client at the moment."""
+
+
 class Rejected(PermissionError):
     """An authenticated member has turned this client away."""
 
@@ -178,6 +184,8 @@ class Channel:
         """When `on_timer` has to be called."""
         self.problems: dict[Target, str] = {}
         """Why each member that was tried since the last success was of no use."""
+        self._responders: set[Target] = set()
+        """The members whose problem is not that they are absent."""
         self._roster, self._user, self._now = roster, user, roster.host.clock
         self._is_connected = self._was_useful = False
         self._is_idle = False
@@ -202,7 +210,10 @@ class Channel:
         problems = {self.target: "no answer yet", **self.problems}
         if self.is_greeted:
             problems[self.target] = self.status.problem or _STOPPING
-        return "; ".join(sorted({f"{each.address}: {text}" for each, text in problems.items()}))
+        reasons = sorted({f"{each.address}: {text}" for each, text in problems.items()})
+        if self._roster.advice and not self.is_greeted and self._responders.isdisjoint(problems):
+            reasons.append(self._roster.advice)
+        return "; ".join(reasons)
 
     def start(self) -> None:
         """Connect, and stay connected until `stop`."""
@@ -282,6 +293,11 @@ class Channel:
             self._failures, self._delay = [], RETRY_SECONDS_MIN
         if not self.is_ready:  # otherwise the member deserves another attempt before it counts
             self.problems[self.target] = getattr(error, "strerror", "") or str(error)
+        is_absent = isinstance(error, OSError) and not isinstance(error, _Refused | PermissionError)
+        if not is_absent or (self.is_greeted and not self.is_ready):
+            self._responders.add(self.target)
+        else:
+            self._responders.discard(self.target)
         self._failures.append(error)
         self._disconnect()
         targets = self._roster.list_targets()
@@ -304,7 +320,7 @@ class Channel:
                 self._redial()
                 return
             watch.is_outdated, self.is_ready = True, False
-        if self._is_connected or is_tcp(self.target.address):  # starting a member takes longer
+        if self._is_connected or is_tcp(self.target.address):  # an embedded member may be busy
             watch.silent, watch.age = watch.silent + 1, watch.age + 1
         watch.unavailable = watch.unavailable + 1 if self.is_greeted and not self.is_ready else 0
         watch.stalled = watch.stalled + 1 if is_owed else 0
@@ -361,7 +377,7 @@ class Channel:
         elif refusal.code is CsError.VERSION:
             self.on_failure(ClusterError(refusal.code, refusal.reason))
         else:
-            self.on_failure(OSError(refusal.reason))
+            self.on_failure(_Refused(refusal.reason))
 
     # -- reconnection ------------------------------------------------------------------------------
 

@@ -18,7 +18,7 @@ from typing import Any, Final
 from unisono._base.errors import Unavailable, UsageError
 from unisono.replicated._client.keeper import Keeper
 from unisono.replicated._client.remote import wire
-from unisono.replicated._client.remote.channel import Channel, Roster
+from unisono.replicated._client.remote.channel import NO_STATUS, Channel, Roster
 from unisono.replicated._client.remote.requests import CLOSED, Command, Condition, Query, Request
 from unisono.replicated._client.remote.writer import Writer, describe_doubt
 from unisono.replicated._state.outcomes import decode_error, decode_value
@@ -54,7 +54,7 @@ class ClientCore:
     """Orders the calls of one process, and enforces their deadlines."""
 
     def __init__(
-        self, owner: object, roster: Roster, step: Callable[..., Any], lease: float
+        self, owner: object, roster: Roster, step: Callable[..., Any], lease: float, timeout: float
     ) -> None:
         self.roster, self.now = roster, roster.host.clock
         self._ids = count(1)
@@ -78,6 +78,7 @@ class ClientCore:
         self._has_news = self._needs_session = False
         self._sweep_due = self._warning_due = inf
         self._last_warning = ""
+        self._timeout, self._gives_up_at = timeout, inf
 
     @property
     def backlog(self) -> int:
@@ -230,8 +231,11 @@ class ClientCore:
         self._check_conditions()
         reason = self.channel.explain() or f"no answer from {self.channel.target.address}"
         problem, deadlines = f"the call timed out ({reason})", []
+        has_given_up = self._has_given_up(now)
         for call, is_in_doubt in self._list_calls():
-            if now < call.deadline:
+            if has_given_up and call.deadline == inf:
+                call.fail(Unavailable(f"no member answered in time ({reason})"))
+            elif now < call.deadline:
                 deadlines.append(call.deadline)
             else:
                 call.fail(describe_doubt(problem) if is_in_doubt else Unavailable(problem))
@@ -248,6 +252,19 @@ class ClientCore:
         self._sweep_due = inf
         if deadlines:
             self._sweep_by(max(min(deadlines), now + len(deadlines) * SWEEP_SECONDS_PER_CALL))
+        if has_given_up or not deadlines:
+            self._gives_up_at = inf
+
+    def _has_given_up(self, now: float) -> bool:
+        """Return True if calls have waited for a whole timeout, and no member has ever answered.
+
+        A call without a deadline is meant to outlast an outage. Without this limit, it would also
+        wait forever for a member that was never started, or at a mistyped URL.
+        """
+        if self.channel.status is not NO_STATUS:
+            return False
+        self._gives_up_at = min(self._gives_up_at, now + self._timeout)
+        return now >= self._gives_up_at
 
     def _warn_of_outage(self, now: float) -> None:
         if self.channel.is_ready or self._sweep_due == inf:

@@ -6,6 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import count
+from math import inf
 from typing import Any, Final, NoReturn, TypeVar, TypeVarTuple
 
 from unisono._base.errors import UsageError
@@ -34,6 +35,7 @@ class BaseDriver(ABC):
         timeout: float | None = 10,
         lease: float | None = None,
         namespace: str | None = None,
+        advice: str = "",
     ) -> None:
         """Check the settings, without connecting. Raises UsageError."""
         if timeout is not None and not is_duration(timeout, 0):
@@ -42,7 +44,7 @@ class BaseDriver(ABC):
         if lease is not None and not (is_duration(lease, 0, high) and lease >= low):
             raise UsageError(f"invalid lease {lease!r}: expected {low:g} to {high:g} seconds")
         self.addresses, self.timeout = [*dict.fromkeys(addresses)], timeout
-        self._dial, self._lease, self._namespace = dial, lease, namespace
+        self._dial, self._lease, self._namespace, self._advice = dial, lease, namespace, advice
         self.next_number: Callable[[], int] = count(1).__next__
         """Numbers tickets. It continues in a forked child, which may already have drawn one."""
         self._reset()
@@ -64,7 +66,8 @@ class BaseDriver(ABC):
         roster = Roster(self.addresses, self._namespace, count_peers, self._connect)
         if isinstance(self._dial, BaseDialer):
             roster.poll_credentials = self._dial.poll_credentials
-        self._core = ClientCore(self, roster, self.step, self._lease or 0)
+        roster.advice = self._advice
+        self._core = ClientCore(self, roster, self.step, self._lease or 0, self.timeout or inf)
         self._core.keeper.is_inherited = forks.current().is_ancestor
         self._is_calling_back = False
 

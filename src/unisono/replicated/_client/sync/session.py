@@ -68,7 +68,8 @@ class Session(Driver):
     """Reads, commands and holds. It connects at the first call.
 
     A call ends at the earlier of its own `timeout` and the deadline of the enclosing `timeout`
-    blocks. With neither, the connection's timeout applies, unless the call `waits`.
+    blocks. With neither, the connection's timeout applies, unless the call `waits` and a member
+    has answered at least once.
     """
 
     def _reset(self) -> None:
@@ -306,6 +307,14 @@ class Session(Driver):
         except Unavailable:
             reason = self.explain_unavailability()
             raise Unavailable(f"no member answered in time ({reason})") from None
+
+    def try_members(self) -> str:
+        """Try each member once. Return why none has answered, or else an empty string."""
+        channel = self.core.channel
+        if not channel.is_greeted:
+            self.step(channel.refresh)
+            self.until(lambda: channel.is_greeted or channel.lacks_majority)
+        return "" if channel.is_greeted else channel.explain()
 
     def ready(self, timeout: float | None = None) -> None:
         """Wait until a majority confirms a read."""
