@@ -321,7 +321,8 @@ class Backup:
         self._unreported_bytes_max = 0 if view.needs_all else window_bytes // 8
         self._me = me
         self._received_bytes = self._reported_bytes = 0
-        self._reported_stored = view.first_index
+        self.reported_stored = view.first_index
+        """The last index that has been acknowledged, if that is beyond the view record."""
         self.silent_ticks = 0
         """How long this replica has waited without hearing from the primary."""
 
@@ -350,8 +351,8 @@ class Backup:
         view = self._view
         stored = view.stored.get(self._me, 0)  # a crash must not lose what has been acknowledged
         unreported_bytes = self._received_bytes - self._reported_bytes
-        if stored > self._reported_stored or unreported_bytes > self._unreported_bytes_max:
-            self._reported_stored, self._reported_bytes = stored, self._received_bytes
+        if stored > self.reported_stored or unreported_bytes > self._unreported_bytes_max:
+            self.reported_stored, self._reported_bytes = stored, self._received_bytes
             message = PrepareOk(view.id, self._state.log.head.index, self._received_bytes, stored)
             outbox.append(((view.primary,), encode_message(message), True))
 

@@ -1001,6 +1001,8 @@ class ReplicaCore:
         if view.is_durable and me in view.voters:
             assert self.settings.is_durable, "a voter would forget its acknowledgements"
             claimed = view.stored[me]
+            if isinstance(self._role, Backup) and self._role.reported_stored > view.first_index:
+                claimed = max(claimed, self._role.reported_stored)
             if view.announced is not None and view.announced.is_stored:
                 claimed = max(claimed, view.first_index)
             is_stored = not claimed or state.has_stored_entry(number, claimed)
