@@ -136,6 +136,7 @@ def _create_sources(options: Namespace) -> list[Source]:
             raise UsageError(f"--command: {program} is not installed or not in PATH")
     return make_sources(
         pacemaker=True,
+        is_system_ring=find_instance(options.instance) is None,
         command=options.command or "",
         agents_file=options.agents_file or "",
         needs_power_off=True,

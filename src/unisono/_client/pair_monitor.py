@@ -60,7 +60,9 @@ class PairMonitor:
         while not self._settings.authority:
             await asyncio.sleep(POLL_SECONDS)
             await self._poll()
-        history = make_sources(pacemaker=os.geteuid() == 0, needs_power_off=True)
+        history = make_sources(
+            pacemaker=os.geteuid() == 0, is_system_ring=self._instance is None, needs_power_off=True
+        )
         sources = FencingRecord(self._instance), *history
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._quorum.run())

@@ -61,12 +61,21 @@ class Source(Protocol):
 
 
 def make_sources(
-    *, pacemaker: bool, command: str = "", agents_file: str = "", needs_power_off: bool = False
+    *,
+    pacemaker: bool,
+    is_system_ring: bool,
+    command: str = "",
+    agents_file: str = "",
+    needs_power_off: bool = False,
 ) -> list[Source]:
-    """Return the configured sources, leaving out Pacemaker if it is not installed."""
+    """Return the configured sources, leaving out Pacemaker if it is not installed.
+
+    `is_system_ring` tells whether the caller's node IDs are those of the ring that Pacemaker uses.
+    """
     sources: list[Source] = []
     if pacemaker and PacemakerHistory.is_installed():
-        sources.append(PacemakerPowerHistory() if needs_power_off else PacemakerHistory())
+        history = PacemakerPowerHistory if needs_power_off else PacemakerHistory
+        sources.append(history(is_system_ring=is_system_ring))
     if command:
         sources.append(Command(command))
     if agents_file:
@@ -83,6 +92,9 @@ class PacemakerHistory:
 
     name = "Pacemaker"
 
+    def __init__(self, *, is_system_ring: bool = False) -> None:
+        self._is_system_ring = is_system_ring
+
     @staticmethod
     def is_installed() -> bool:
         """Return True if stonith_admin is installed."""
@@ -90,6 +102,9 @@ class PacemakerHistory:
 
     async def find_last(self, host: str, node: int) -> float | None:
         """Return the Unix time of the host's latest successful fencing, or None."""
+        # The same ID in another ring may be another host, whose fencing would prove nothing.
+        if self._is_system_ring:
+            host = await find_pacemaker_name(node) or host
         # Without --verbose, only the oldest of several fencings by the same host is listed.
         output = await _run([STONITH_ADMIN, "--history", host, "--verbose", "--output-as=xml"])
         try:
@@ -119,6 +134,19 @@ class PacemakerPowerHistory(PacemakerHistory):
                 "controls the power instead"
             )
         return fenced_at
+
+
+async def find_pacemaker_name(node: int) -> str:
+    """Return the name by which Pacemaker knows a node of its ring, or "" if it cannot tell.
+
+    Without a `name` in corosync.conf, that is the node's host name. The CIB remembers it while the
+    node is down, also across a restart of Pacemaker.
+    """
+    query = [CIBADMIN, "--query", "--xpath", f"/cib/configuration/nodes/node[@id='{node}']"]
+    try:
+        return ElementTree.fromstring(await _run(query)).get("uname", "")
+    except (OSError, ElementTree.ParseError):
+        return ""
 
 
 def _list_fabric_devices(output: bytes) -> list[str]:

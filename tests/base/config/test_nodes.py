@@ -17,7 +17,7 @@ def test_nodes_keep_order_names_and_votes() -> None:
     settings = read(conf("", nodes)).settings
     assert settings.nodes == (
         NodeSettings(7, "second", ("192.0.2.2",), 3, ("two",)),
-        NodeSettings(5, "192.0.2.1", ("192.0.2.1",), 1, ("192.0.2.1",)),
+        NodeSettings(5, "", ("192.0.2.1",), 1, ("192.0.2.1",)),
     )
     assert settings.node_id == 5
     assert settings.transport.bind_address == "192.0.2.1"

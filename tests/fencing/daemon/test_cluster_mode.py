@@ -113,9 +113,35 @@ async def test_history_proves_a_loss_of_power_only_without_fabric_devices(
     file = program(tmp_path, f'cat {tmp_path}/$1; [ "$1" = --history ] || exit {status}')
     for name in ("STONITH_ADMIN", "CIBADMIN"):
         monkeypatch.setattr(fencing_sources, name, str(file))
-    (source,) = fencing_sources.make_sources(pacemaker=True, needs_power_off=True)
+    (source,) = fencing_sources.make_sources(
+        pacemaker=True, is_system_ring=False, needs_power_off=True
+    )
     with pytest.raises(OSError, match=error) if error else nullcontext():
         assert await source.find_last("node2", 2) == 1798032444.0
+
+
+@pytest.mark.parametrize(
+    ("host", "node", "is_system_ring", "is_found"),
+    [("192.0.2.2", 2, True, True), ("node2", 7, True, True), ("other", 2, False, False)],
+    ids=["nameless", "unknown to the CIB", "another ring"],
+)
+@pytest.mark.usefixtures("frozen_time")
+async def test_pacemaker_is_asked_for_the_name_of_a_node_of_its_ring(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    host: str,
+    node: int,
+    is_system_ring: bool,
+    is_found: bool,
+) -> None:
+    (tmp_path / "history").write_text(HISTORY.format(newest="2026-12-23 13:27:24Z"))
+    (tmp_path / "node").write_text('<node id="2" uname="node2"/>')
+    cases = f"*@id=?2?]) cat {tmp_path}/node;; --history*) cat {tmp_path}/history;;"
+    file = program(tmp_path, f'case "$*" in {cases} *) exit 105;; esac')
+    for name in ("STONITH_ADMIN", "CIBADMIN"):
+        monkeypatch.setattr(fencing_sources, name, str(file))
+    found = await PacemakerHistory(is_system_ring=is_system_ring).find_last(host, node)
+    assert found == (1798032444.0 if is_found else None)
 
 
 @pytest.mark.usefixtures("frozen_time")

@@ -56,8 +56,8 @@ class Candidate:
         return next((self.configured_address(link) for link in self.links), "")
 
     @property
-    def name(self) -> str:
-        """The node's `name`, which defaults to its first configured address."""
+    def label(self) -> str:
+        """The node's `name`, or else its first configured address."""
         return self.block.text("name") or self.configured
 
     @property
@@ -142,7 +142,7 @@ def _check_local(local_node: Candidate, candidates: list[Candidate], local: Loca
         others = [node.addresses.get(link, address) for node in candidates]
         if not is_local(address, local):
             problem = (
-                f"node {printable(local_node.name)} is this host, but its address {address} is "
+                f"node {printable(local_node.label)} is this host, but its address {address} is "
                 f"not local (local addresses: {_format_addresses(local.addresses)})"
             )
             if has_usable_link:
@@ -265,7 +265,7 @@ def _warn_if_ambiguous(
         local_node.block.warning(
             "",
             f"several nodes have local addresses ({_format_addresses(list(local_nodes))}); "
-            f"assuming that this host is node {printable(local_node.name)}",
+            f"assuming that this host is node {printable(local_node.label)}",
         )
 
 
@@ -273,7 +273,7 @@ def _report_no_local(candidates: list[Candidate], local: LocalHost) -> None:
     node_addresses = [
         text
         for candidate in candidates
-        for text in list(candidate.addresses.values()) or [candidate.name]
+        for text in list(candidate.addresses.values()) or [candidate.label]
     ]
     candidates[0].block.report.is_host_unlisted = True
     candidates[0].block.error(

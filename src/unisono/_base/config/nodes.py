@@ -89,7 +89,7 @@ def _node_settings(
             NodeSettings,
             candidate.block,
             node_id=NodeId(candidate.node_id),
-            name=candidate.name or candidate.address,
+            name=candidate.block.text("name"),
             addresses=tuple(candidate.addresses.get(link, "") for link in links),
             names=tuple(candidate.configured_address(link) for link in links),
             public_key=key,
@@ -196,8 +196,8 @@ def _check_shared_links(candidates: list[Candidate]) -> None:
         if disjoint:
             candidate.block.error(
                 "",
-                f"node {printable(candidate.name)} has no link in common with node "
-                f"{printable(disjoint[0].name)} ({disjoint[0].block.location}); give both a "
+                f"node {printable(candidate.label)} has no link in common with node "
+                f"{printable(disjoint[0].label)} ({disjoint[0].block.location}); give both a "
                 "ringN_addr with the same N",
             )
         by_link_set.setdefault(links, candidate)

@@ -98,6 +98,7 @@ class NodeSettings:
 
     node_id: NodeId = field(metadata=_directive_metadata("nodelist.node.nodeid"))
     name: str = field(metadata=_directive_metadata("nodelist.node.name"))
+    """The name in the file, or "". Pacemaker would adopt any default as the name of the node."""
     addresses: tuple[str, ...] = field(metadata=_directive_metadata("nodelist.node.ringN_addr"))
     votes: int = _set_by("nodelist.node.quorum_votes")
     names: tuple[str, ...] = _set_by("nodelist.node.ringN_addr", ())
@@ -108,6 +109,11 @@ class NodeSettings:
     """The UDP port of an embedded member on all links, or 0 to use each link's port."""
     bind: tuple[str, int] | None = None
     """The address and port that an embedded member binds, if it is reached at another one."""
+
+    @property
+    def label(self) -> str:
+        """How to show the node to people: by its name, or else by its first configured address."""
+        return self.name or next(filter(None, self.names), "")
 
     @property
     def links(self) -> list[int]:

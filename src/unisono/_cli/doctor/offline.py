@@ -70,7 +70,7 @@ def _describe(loaded: LoadedConfig) -> Status:
     return {
         "node_id": settings.node_id,
         "nodes": [node.node_id for node in settings.nodes],
-        "names": {str(node.node_id): node.name for node in settings.nodes},
+        "names": {str(node.node_id): node.label for node in settings.nodes},
         "setup": describe_setup(settings),
     }
 

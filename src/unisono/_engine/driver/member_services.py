@@ -35,7 +35,7 @@ class MemberServices(ServiceManager):
     def status(self) -> "Status":
         """Return the JSON-serialisable report that `unisono status` displays."""
         settings, status = self._get_settings(), super().status()
-        names = {str(node.node_id): node.name for node in settings.nodes}
+        names = {str(node.node_id): node.label for node in settings.nodes}
         if settings.transport.secure and settings.transport.secure.accepts_unlisted:
             # The services of an embedded member count votes in a list of placeholders.
             status["nodes"] = sorted(node.node_id for node in settings.nodes)

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from unisono._base.errors import UnisonoError
-from unisono._client.discovery import unused_hook_path
+from unisono._client.url import find_instance, unused_hook_path
 from unisono._fencing.core.decision import Presence
 from unisono._fencing.core.settings import ClusterSettings
 from unisono._fencing.daemon.acquisition import keep_current
@@ -173,6 +173,7 @@ class ClusterMode:
 def _make_sources(settings: ClusterSettings) -> list[Source]:
     return make_sources(
         pacemaker=settings.uses_pacemaker,
+        is_system_ring=find_instance(settings.instance or None) is None,
         command=settings.confirm_command,
         agents_file=settings.fence_agents_file,
     )
