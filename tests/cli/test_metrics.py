@@ -19,9 +19,7 @@ from tests.cli.scrapes import (
     run_metrics,
 )
 from tests.cli.status_model import assert_matches_model
-from tests.support.cases import in_one_test
 from unisono import blocking
-from unisono._cli.http_server import HttpError, parse_request
 from unisono._client.metrics.exposition import expose
 from unisono._client.metrics.metric_table import FAMILIES, measure_down, measure_status
 from unisono._client.metrics.metrics import Kind, find
@@ -128,24 +126,7 @@ def test_missing_prometheus_client_prints_install_hint(
     assert "-m pip install prometheus-client" in result.stderr
 
 
-# -- request parsing and encoding ------------------------------------------------------------------
-
-
-def test_accept_header_is_case_insensitive() -> None:
-    request = parse_request(b"GET /metrics HTTP/1.1\r\nHost: a\r\nACCEPT:  text/plain \r\nB")
-    assert request.accept == "text/plain"
-
-
-@in_one_test("end", ["\r", "\n", "\x85", "\x0b"])
-def test_header_value_ends_at_any_line_break(end: str) -> None:
-    request = parse_request(f"GET /metrics HTTP/1.1\r\nAccept: a/b{end}X: 1".encode("latin-1"))
-    assert request.accept == "a/b"
-
-
-def test_empty_request_is_rejected() -> None:
-    with pytest.raises(HttpError) as raised:
-        parse_request(b"")
-    assert raised.value.status == 400
+# -- encoding --------------------------------------------------------------------------------------
 
 
 @given(

@@ -32,7 +32,7 @@ from unisono._cli.metrics import status_cache
 from unisono._client.metrics.metrics import Kind
 
 FLOOD_MESSAGES = 50
-SCRAPE = b"GET /metrics HTTP/1.1\r\n"
+SCRAPE = b"GET /metrics HTTP/1.1\r\nHost: a\r\n"
 
 
 @pytest.fixture
@@ -160,13 +160,16 @@ def test_hung_daemon_is_reported_as_down(instance: Path) -> None:
         (b"\x16\x03\x01\x02\x00\x01\r\n\r\n", 400),
         (b"GET /metrics\r\n\r\n", 400),
         (b"\r\n\r\n", 400),
-        (b"GET / HTTP/1.1\r\n\r\n", 404),
-        (b"GET /metrics/more HTTP/1.1\r\n\r\n", 404),
-        (b"POST /metrics HTTP/1.1\r\n\r\n", 405),
+        (b"GET / HTTP/1.1\r\nHost: a\r\n\r\n", 404),
+        (b"GET /metrics/more HTTP/1.1\r\nHost: a\r\n\r\n", 404),
+        (b"POST /metrics HTTP/1.1\r\nHost: a\r\n\r\n", 405),
         (b"GET /metrics?name=up HTTP/1.0\r\n\r\n", 200),
         (SCRAPE + b"Accept: \xff;=,=;version\r\n\r\n", 200),
         (SCRAPE + b"Accept: application/openmetrics-text; version=x\r\n\r\n", 200),
-        (SCRAPE + b"Accept: application/openmetrics-text; version=1.0\rX: 1\r\n\r\n", 200),
+        (SCRAPE + b"Accept: application/openmetrics-text; version=1.0\rX: 1\r\n\r\n", 400),
+        (SCRAPE + b"Host: b\r\n\r\n", 400),
+        (SCRAPE + b"Transfer-Encoding: gzip\r\n\r\n", 501),
+        (b"GET /metrics HTTP/1.1\r\n\r\n", 400),
     ],
 )  # fmt: skip
 def test_server_survives_malformed_requests(
@@ -194,7 +197,7 @@ def test_idle_connections_do_not_delay_scrapes(instance: Path) -> None:
     with run_server("127.0.0.1:0", instance) as server, ExitStack() as stack:
         streams = [stack.enter_context(server.connect()) for _ in range(3 * HTTP_REQUESTS_MAX)]
         for stream in streams[-HTTP_REQUESTS_MAX:]:
-            stream.sendall(b"GET /metrics HTTP/1.1\r\nX: ")
+            stream.sendall(b"GET /metrics HTTP/1.1\r\nHost: a\r\nX: ")
         start = time.monotonic()
         assert server.scrape()["unisono_up",] == 1
         assert time.monotonic() - start < HTTP_REQUEST_SECONDS_MAX, "blocked by an idle connection"
@@ -205,7 +208,7 @@ def test_idle_connections_do_not_delay_scrapes(instance: Path) -> None:
 def test_clients_that_never_read_do_not_delay_scrapes(instance: Path) -> None:
     with run_server("127.0.0.1:0", instance) as server, ExitStack() as stack:
         for _ in range(HTTP_REQUESTS_MAX):
-            stack.enter_context(server.connect()).sendall(b"GET /metrics HTTP/1.1\r\n\r\n")
+            stack.enter_context(server.connect()).sendall(SCRAPE + b"\r\n")
         assert server.scrape()["unisono_up",] == 1
 
 

@@ -24,7 +24,7 @@ from unisono._linux import acceptor
 from unisono._linux.listen_socket import Listener
 
 SECONDS_MAX = 30
-GET = b"GET /metrics HTTP/1.1\r\n\r\n"
+GET = b"GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n"
 
 
 @pytest.fixture(autouse=True)
@@ -67,7 +67,7 @@ async def _exchange(path: str, request: bytes) -> bytes:
 
 async def test_response_is_complete_and_closes_connection(tmp_path: Path) -> None:
     async with _serving(tmp_path) as path:
-        assert await _exchange(path, b"GET /metrics HTTP/1.1\r\nAccept: a/b\r\n\r\n") == (
+        assert await _exchange(path, GET[:-2] + b"ACCEPT:  a/b \r\n\r\n") == (
             b"HTTP/1.1 200 OK\r\nContent-Type: a/b\r\nContent-Length: 4\r\nConnection: close\r\n"
             b"\r\npage"
         )
@@ -89,10 +89,10 @@ async def test_request_size_limit_is_exact(
     tmp_path: Path,
 ) -> None:
     async with _serving(tmp_path) as path:
-        start = b"GET /metrics HTTP/1.1\r\nX: "
-        filled = start + bytes(HTTP_REQUEST_BYTES_MAX - len(start) - 4)
+        start = b"GET /metrics HTTP/1.1\r\nHost: a\r\nX: "
+        filled = start.ljust(HTTP_REQUEST_BYTES_MAX - 4, b"x")
         assert (await _exchange(path, filled + b"\r\n\r\n")).endswith(b"page")
-        assert b" 431 " in await _exchange(path, filled + bytes(5))
+        assert b" 431 " in await _exchange(path, filled + b"xxxxx")
 
 
 async def _send_and_stall(path: str, request: bytes) -> int:

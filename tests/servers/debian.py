@@ -12,8 +12,8 @@ ROOT = Path(__file__).resolve().parents[2]
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "unisono")
 CLUSTER = (
     "corosync", "corosync-qdevice", "dbus", "dlm-controld", "iproute2", "logrotate", "pacemaker",
-    "pacemaker-cli-utils", "pcs", "procps", "python3-cryptography", "python3-msgspec",
-    "python3-prometheus-client", "python3-rich", "sbd", "systemd-sysv",
+    "pacemaker-cli-utils", "pcs", "procps", "python3-cryptography", "python3-h11",
+    "python3-msgspec", "python3-prometheus-client", "python3-rich", "sbd", "systemd-sysv",
 )  # fmt: skip
 """Debian's cluster stack, and what Unisono's packages depend on."""
 CLUSTER_UNITS = "corosync corosync-qdevice dlm pacemaker pcsd pcsd-ruby sbd sbd_remote"

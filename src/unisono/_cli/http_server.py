@@ -1,4 +1,4 @@
-"""A minimal HTTP/1.1 server (RFC 9112) that answers one GET request per connection.
+"""A minimal HTTP/1.1 server that answers one GET request per connection. h11 parses the request.
 
 Slow or malicious clients cannot exhaust it. A connection is limited to `HTTP_REQUEST_SECONDS_MAX`
 and `HTTP_REQUEST_BYTES_MAX`, and beyond `HTTP_REQUESTS_MAX` connections the oldest one is closed.
@@ -8,21 +8,15 @@ import asyncio
 import socket
 from collections.abc import Awaitable, Callable
 from functools import partial
+from http import HTTPStatus
 from typing import Final, NamedTuple, TypeAlias
+
+import h11
 
 from unisono._cli.limits import HTTP_REQUEST_BYTES_MAX, HTTP_REQUEST_SECONDS_MAX, HTTP_REQUESTS_MAX
 from unisono._linux.acceptor import Acceptor
 
 PLAIN_TEXT: Final = "text/plain; charset=utf-8"
-_REASONS: Final = {
-    200: "OK",
-    400: "Bad Request",
-    403: "Forbidden",
-    404: "Not Found",
-    405: "Method Not Allowed",
-    431: "Request Header Fields Too Large",
-    503: "Service Unavailable",
-}
 
 
 class HttpError(Exception):
@@ -99,49 +93,31 @@ class Server:
 
     async def _build_response(self, stream: socket.socket) -> bytes:
         try:
-            response = await self._handler(parse_request(await self._read_head(stream)))
+            response = await self._handler(await self._read_request(stream))
         except HttpError as error:
             return _encode(error.status, Response(f"{error}\n".encode(), PLAIN_TEXT))
         return _encode(200, response)
 
-    async def _read_head(self, stream: socket.socket) -> bytes:
-        """Read the request line and headers, up to the empty line.
+    async def _read_request(self, stream: socket.socket) -> Request:
+        """Read the request line and headers.
 
         Raises:
-            HttpError: If they exceed the size limit.
+            HttpError: Unless they form a valid GET request within the size limit.
             ConnectionError: If the client disconnects first.
         """
-        head = bytearray()
-        while True:
-            chunk = await self._loop.sock_recv(stream, HTTP_REQUEST_BYTES_MAX)
-            if not chunk:
-                raise ConnectionResetError
-            head += chunk
-            end = head.find(b"\r\n\r\n")
-            if end >= 0:
-                return bytes(head[:end])
-            if len(head) > HTTP_REQUEST_BYTES_MAX:
-                raise HttpError(
-                    431, f"request headers too large (maximum {HTTP_REQUEST_BYTES_MAX} bytes)"
-                )
-
-
-def parse_request(head: bytes) -> Request:
-    """Parse the request line and headers. Raises HttpError unless they form a valid GET request."""
-    # Split on every type of line break, so that a header value cannot inject one into the response.
-    request_line, *header_lines = head.decode("latin-1").splitlines() or [""]
-    words = request_line.split(" ")
-    if len(words) != 3 or not words[2].startswith("HTTP/1."):
-        raise HttpError(400, "malformed request line: expected METHOD TARGET HTTP/1.x")
-    method, target, _ = words
-    if method != "GET":
-        raise HttpError(405, "method not allowed: only GET is supported")
-    headers = {"accept": "", "host": ""}
-    for line in header_lines:
-        name, _, value = line.partition(":")
-        if name.lower() in headers:
-            headers[name.lower()] = value.strip()
-    return Request(method, target.partition("?")[0], **headers)
+        parser = h11.Connection(h11.SERVER, max_incomplete_event_size=HTTP_REQUEST_BYTES_MAX)
+        try:
+            while not isinstance(request := parser.next_event(), h11.Request):
+                if not (chunk := await self._loop.sock_recv(stream, HTTP_REQUEST_BYTES_MAX)):
+                    raise ConnectionResetError
+                parser.receive_data(chunk)
+        except h11.RemoteProtocolError as error:
+            raise HttpError(error.error_status_hint, f"invalid request: {error}") from None
+        if request.method != b"GET":
+            raise HttpError(405, "method not allowed: only GET is supported")
+        headers = {name: value.decode("latin-1") for name, value in request.headers}
+        path = request.target.decode("ascii").partition("?")[0]
+        return Request("GET", path, headers.get(b"accept", ""), headers.get(b"host", ""))
 
 
 def _encode(status: int, response: Response) -> bytes:
@@ -154,7 +130,7 @@ def _encode(status: int, response: Response) -> bytes:
     if status == 405:
         headers.append(("Allow", "GET"))
     lines = [
-        f"HTTP/1.1 {status} {_REASONS[status]}",
+        f"HTTP/1.1 {status} {HTTPStatus(status).phrase}",
         *(f"{name}: {text}" for name, text in headers),
     ]
     return "\r\n".join((*lines, "", "")).encode("latin-1") + response.body
