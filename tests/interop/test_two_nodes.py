@@ -90,7 +90,6 @@ class Site:
         self.spawn(n, "aisd", f"{UNISONO}-aisd", "-f", "-c", "/run/aisd.conf")
         options = "--daemon", "--key-file=/run/key", "--data-dir=/run/store"
         self.spawn(n, "member", UNISONO, "member", *options)
-        # A client that finds no member would start one of its own.
         self.wait("the member", lambda: "unisono.connect()" in self.read_logs(n)[1])
 
     def send_signal(self, n: int, number: signal.Signals) -> None:

@@ -97,12 +97,11 @@ mkdir /etc/systemd/system/pacemaker.service.d
 printf '[Service]\\nExecStop=sleep 3\\n' >/etc/systemd/system/pacemaker.service.d/test.conf
 """
 CONFIGURE_DAEMONS = """
-for user in aisd member metrics; do
+for user in aisd metrics; do
   printf 'uidgid {\\n uid: unisono-%s\\n}\\n' $user >/etc/corosync/uidgid.d/$user
 done
 install -m 400 -o unisono-aisd /etc/corosync/authkey /etc/unisono-aisd.key
 printf 'ais {\\n admit: uid=root\\n}\\n' >/etc/unisono-aisd.conf
-echo UNISONO_MEMBER_DAEMON=true >/etc/default/unisono-member
 unisono-fenced -c --listener tcp --backend null --uri web1
 printf 'cluster {\\n pacemaker = "no";\\n}\\n' >>/etc/fence_virt.conf
 """

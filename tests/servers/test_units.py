@@ -24,13 +24,14 @@ SET_UP = {
         printf 'logging {\\nto_syslog: yes\\n}' >>/etc/unisono-aisd.conf
     """,
     "unisono-fenced": "unisono-fenced -c --listener tcp --backend null --uri web1",
-    "unisono-member": "echo UNISONO_MEMBER_DAEMON=true >/etc/default/unisono-member",
+    "unisono-member": "",
     "unisono-metrics": "",
 }
 PROBES = {
     "unisono-aisd": "unisono ais status && unisono ais list",
     "unisono-fenced": "unisono fence list --ipaddr 127.0.0.1 | grep web1",
-    "unisono-member": "unisono data set shop colour red && unisono data get shop colour | grep red",
+    "unisono-member": "unisono lock job -- unisono data set shop colour red && "
+    "unisono data get shop colour | grep red",
     "unisono-metrics": "exec 3<>/dev/tcp/127.0.0.1/9166; "
     "printf 'GET /metrics HTTP/1.0\\r\\n\\r\\n' >&3; grep '^unisono_up 1' <&3",
 }
@@ -48,7 +49,7 @@ def host(booted):
     """Provide a host that is configured as a cluster of one."""
     reset(booted)
     booted.check(f"sed -i -z 's/ *node {{[^}}]*two[^}}]*}}//' {FILE}")
-    for user in ("hacluster", "unisono-aisd", "unisono-member", "unisono-metrics"):
+    for user in ("hacluster", "unisono-aisd", "unisono-metrics"):
         append(booted, f"uidgid {{\nuid: {user}\n}}")
     return booted
 
@@ -82,6 +83,17 @@ def test_unit_serves_restarts_after_a_crash_and_stops(host, unit):
     host.wait_until(PROBES[unit])
     host.check(f"systemctl stop {unit}")
     assert outcome(host, unit) == ("success", 0)
+
+
+def test_unconfigured_member_waits_for_the_daemon_and_survives_its_restart(host):
+    unit = "unisono-member"
+    assert host.run(f"systemctl start {unit}")[0] == 1
+    assert host.run("unisono lock job --timeout=1 -- true")[0] == 69
+    for verb in ("start", "restart"):
+        host.check(f"systemctl {verb} corosync")
+        host.wait_until(PROBES[unit])
+    assert host.run("runuser -u nobody -- unisono data set shop colour blue")[0] == 4
+    host.check(f"systemctl stop {unit}")
 
 
 def test_member_that_refuses_its_data_is_not_restarted(host):

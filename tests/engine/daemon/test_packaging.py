@@ -233,6 +233,28 @@ def test_member_unit_matches_the_command_and_its_user():
     assert [line.split()[:2] for line in users if line[:1] != "#"] == [["u", service["User"]]]
 
 
+@pytest.mark.parametrize(
+    ("settings", "uses_daemon"),
+    [
+        ({}, True),
+        ({"SIZE": "3", "KEY_FILE": "key", "ALLOW_GROUP": "shop"}, True),
+        ({"PEERS": "one:7000,two:7000", "KEY_FILE": "key"}, False),
+        ({"DAEMON": "false"}, False),
+        ({"NAME": "shop"}, None),
+    ],
+)
+def test_member_unit_has_its_own_ring_only_on_request(settings, uses_daemon):
+    """Otherwise each node of a cluster would have a store of its own."""
+    text = (PACKAGING / "systemd" / "unisono-member.service").read_text()
+    environment = dict(re.findall("(?m)^Environment=(.+?)=(.+)", text))
+    environment |= {f"UNISONO_MEMBER_{name}": value for name, value in settings.items()}
+    if uses_daemon is None:
+        with pytest.raises(SystemExit, match=str(EXIT_USAGE)):
+            member_command.parse([], environment)
+    else:
+        assert bool(member_command.parse([], environment).daemon) == uses_daemon
+
+
 def test_metrics_unit_matches_the_command_and_its_user():
     service = read_unit("unisono-metrics.service")["Service"]
     program, command, option, listen = service["ExecStart"].split()

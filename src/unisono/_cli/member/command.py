@@ -2,10 +2,12 @@
 
 import argparse
 import os
+import pwd
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from unisono._base.errors import UnisonoError
 from unisono._base.limits import NODES_MAX
 from unisono._linux.command import between
 from unisono._runtime.cli_arguments import (
@@ -14,10 +16,12 @@ from unisono._runtime.cli_arguments import (
     EXIT_USAGE,
     CommandParser,
     add_instance,
+    report_error,
 )
 from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
 
 VARIABLE_PREFIX: Final = "UNISONO_MEMBER_"
+DAEMON_VARIABLE: Final = f"{VARIABLE_PREFIX}DAEMON"
 SECONDS_MAX: Final = 86_400.0
 DEFAULTS: Final = {"name": "default", "namespace": DEFAULT_NAMESPACE, "timeout": 60.0}
 """Applied last, so that an option that is None can be taken from the environment."""
@@ -51,9 +55,16 @@ def parser() -> CommandParser:
         "--daemon",
         action="store_true",
         default=None,
-        help="use the ring of the local daemon, and serve the programs that connect to that daemon",
+        help="use the ring of the local daemon, and serve the programs that connect to that "
+        f"daemon; {DAEMON_VARIABLE}=auto does so unless --peers or --listen is set",
     )
     add_instance(daemon)
+    daemon.add_argument(
+        "--admit",
+        metavar="USER",
+        help="instead of running a member, let USER connect to the daemon until that restarts; "
+        "this needs root, and does nothing without --daemon",
+    )
     _add_data(parser.add_argument_group("data"))
     _add_clients(parser.add_argument_group("clients"))
     parser.add_argument(
@@ -153,17 +164,25 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> argparse.
     """Return the options. Those on the command line take precedence over the environment."""
     command_parser = parser()
     given = command_parser.parse_args(arguments)
+    if is_automatic := environment.get(DAEMON_VARIABLE, "").lower() == "auto":
+        environment = {**environment, DAEMON_VARIABLE: ""}
     inherited: list[str] = []
     for action in command_parser._actions:
         if getattr(given, action.dest, False) is None:
             inherited += _read_variable(command_parser, action, environment)
     options = command_parser.parse_args([*inherited, *arguments])
     options.peers = [peer for each in options.peers or () for peer in each.split(",")]
+    # Without addresses, each node of a cluster would form a store of its own and grant every lock.
+    # So this must not depend on whether a daemon is running at the moment, either.
+    if is_automatic and not (options.peers or options.listen):
+        options.daemon = True
     has_key = options.key_file or environment.get("UNISONO_KEY")
     if options.daemon:
         for name in _RING_OPTIONS:
             if getattr(options, name) not in (None, []):
-                command_parser.error(f"--{name.replace('_', '-')} cannot be used with --daemon")
+                remedy = f": set --peers, or {DAEMON_VARIABLE}=false" if is_automatic else ""
+                option = f"--{name.replace('_', '-')}"
+                command_parser.error(f"{option} cannot be used with --daemon{remedy}")
         if (options.allow_user or options.allow_group) and not has_key:
             command_parser.error(
                 "an access list needs --key-file with --daemon: without a key, any user of the "
@@ -199,9 +218,29 @@ def _read_variable(
     return [f"{option}={value}" for value in values]
 
 
+def _admit(user: str, instance: Path | None) -> int:
+    """Grant access through CMAP, so that no file has to be edited and no daemon reloaded."""
+    from unisono._client.cmap_client import TYPE_NAMES, CmapClient, Value
+    from unisono._client.url import find_instance
+
+    try:
+        uid = pwd.getpwnam(user).pw_uid
+    except KeyError:
+        parser().error(f"--admit: unknown user {user!r}")
+    directory = find_instance(instance)
+    try:
+        with CmapClient(None if directory is None else str(directory)) as cmap:
+            cmap.set(f"uidgid.uid.{uid}", Value(TYPE_NAMES["u8"], b"\1"))
+    except UnisonoError as error:
+        return report_error("member", f"cannot let the daemon admit {user}: {error}", as_json=False)
+    return 0
+
+
 def run(arguments: Sequence[str]) -> int:
     """Run the member until it is stopped, and return the exit status."""
     options = parse(arguments, os.environ)
+    if options.admit:
+        return _admit(options.admit, options.instance) if options.daemon else 0
     from unisono._cli.member.service import serve  # --help should not wait for these imports
 
     return serve(options)

@@ -51,6 +51,10 @@ FINAL_CHECKPOINT_BYTES_MAX: Final = 64 * MIB
 """The largest snapshot that is rewritten on shutdown. A larger one would delay it by seconds."""
 
 
+class KeyMissing(ClusterError):
+    """The other members have shut this replica out. The daemon's refusals have the same code."""
+
+
 class ReplicaDriver:
     """Runs one replica. Create it, then keep `run` open for as long as it should take part."""
 
@@ -560,7 +564,7 @@ class ReplicaDriver:
         if data[-len(SEALED_HELLO) :] == SEALED_HELLO:
             # Those members ignore us, and would grant the locks that we hold. This message precedes
             # their first view, and stopping revokes our locks without waiting for their leases.
-            raise ClusterError(CsError.ACCESS, KEY_MISSING)
+            raise KeyMissing(CsError.ACCESS, KEY_MISSING)
         self.core.counters["malformed_messages"] += 1
 
     def _handle(self, event: BatchEvent) -> None:

@@ -15,13 +15,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from unisono._base.errors import ClusterError, CsError
+from unisono._base.errors import CsError
 from unisono._base.inline_calls import run_inline
 from unisono._base.permissions import UNRESTRICTED
 from unisono._os.lease_host import lease_host
 from unisono._os.wall_clock import wall_time
 from unisono._os.watched_socket import Socket
 from unisono.replicated._client.remote import wire
+from unisono.replicated._log.driver import KeyMissing
 from unisono.replicated._server.clients import EMBEDDED_NAME, ClientInfo, Principal
 from unisono.replicated._server.gateway import limits
 from unisono.replicated._server.gateway.budget import Budget, Demand
@@ -95,7 +96,7 @@ class Gateway:
     def _explain_closing(self) -> tuple[CsError, str]:
         """Members that have shut this one out do not wait for its leases, so holders must stop."""
         error = self._session.error
-        if isinstance(error, ClusterError) and error.code is CsError.ACCESS:
+        if isinstance(error, KeyMissing):
             return error.code, str(error)
         return CsError.TRY_AGAIN, _STOPPING
 
