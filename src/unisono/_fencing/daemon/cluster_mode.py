@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from unisono._base.errors import UnisonoError
-from unisono._client.url import find_instance, unused_hook_path
+from unisono._client.discovery import unused_hook_path
+from unisono._client.url import find_instance
 from unisono._fencing.core.decision import Presence
 from unisono._fencing.core.settings import ClusterSettings
 from unisono._fencing.daemon.acquisition import keep_current
