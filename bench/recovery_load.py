@@ -77,7 +77,7 @@ async def main(number: int, directory: str) -> None:
     ) as cluster:
         load = Load(await cluster.open("items", Dict))
         await cluster.ready()
-        print(cluster._member.session._progress.received_bytes, flush=True)
+        print(cluster._member.driver.core.counters["received_bytes"], flush=True)
         while line := await asyncio.to_thread(sys.stdin.readline):
             name, *arguments = json.loads(line)
             print(json.dumps(await getattr(load, name)(*arguments)), flush=True)

@@ -50,13 +50,13 @@ async def test_member_stops_and_keeps_its_successor_waiting_for_the_holders(
         unisono.embedded("shop", data_dir=tmp_path / "data", timeout=100) as member,
         AsyncExitStack() as serving,
     ):
-        session = (await serving.enter_async_context(member.admin.serve(url))).member.session
+        running = (await serving.enter_async_context(member.admin.serve(url))).member
         async with unisono.connect(url, timeout=100, lease=200) as client:
             await (held := client.lock("job")).acquire()
             (tmp_path / "data").rename(tmp_path / "moved")
             (tmp_path / "data").mkdir(0o755)
-            await until(lambda: session.has_ended)
-            assert isinstance(session.error, StorageError)
+            await until(lambda: running.has_ended)
+            assert isinstance(running.error, StorageError)
             stopping = asyncio.create_task(serving.aclose())
             await until(lambda: "for the leases of lock holders" in caplog.text)
             assert stopping.cancel()
@@ -73,8 +73,8 @@ async def test_member_stops_if_its_socket_cannot_be_restored(tmp_path: Path) -> 
     ):
         path.unlink()
         path.mkdir()
-        await until(lambda: gateway.member.session.has_ended)
-        assert isinstance(gateway.member.session.error, ConfigError)
+        await until(lambda: gateway.member.has_ended)
+        assert isinstance(gateway.member.error, ConfigError)
 
 
 async def test_client_fails_over_while_names_do_not_resolve(

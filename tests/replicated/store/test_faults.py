@@ -64,9 +64,9 @@ def test_write_survives_if_the_others_lose_quorum_before_it_is_delivered() -> No
             cluster.resume(2)
             cluster.resume(3)
             await asyncio.sleep(0.01)
-            assert not members[1]._member.session.is_synced
+            assert not members[1]._member.is_synced
             assert await two.get("a") == 3
-            assert members[1]._member.session.is_synced
+            assert members[1]._member.is_synced
 
     cluster.run(main(), hours=0.1)
 
@@ -195,7 +195,7 @@ def test_member_with_a_hung_disk_stays_out_and_can_be_closed(
                 await asyncio.sleep(10)
                 await one.set("a", 1)
                 assert core.state.view == view
-                assert not nodes[2]._member.session.is_synced
+                assert not nodes[2]._member.is_synced
             await one.set("a", 2)
 
     cluster.run(main(), hours=0.1)

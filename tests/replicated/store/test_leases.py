@@ -28,7 +28,7 @@ from unisono._base.lease_timing import FAILURE_DETECTION_SECONDS, default_lease
 from unisono.replicated import _limits
 from unisono.replicated._client.keeper import Keeper
 from unisono.replicated._server import lease_expiry
-from unisono.replicated._server.member import Member
+from unisono.replicated._server.member import choose_lease
 from unisono.replicated._state.lock_records import LockQueue, Ticket
 from unisono.replicated._state.lock_table import LockTable
 
@@ -263,7 +263,7 @@ async def test_waiter_holds_back_after_the_cluster_has_lost_its_data(
 async def test_default_lease_is_long_if_the_daemon_cannot_be_queried(error: Exception) -> None:
     node = AsyncMock()
     node._failure_detection_seconds.side_effect = node._exclusion_seconds.side_effect = error
-    lease = await Member(node, None, "default")._choose_lease()
+    lease = await choose_lease(node)
     assert lease > default_lease(FAILURE_DETECTION_SECONDS)
 
 

@@ -7,8 +7,10 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextvars import Context, copy_context
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NamedTuple, TypeAlias, cast
+from unittest.mock import patch
 
 import unisono
 from unisono._base.permissions import UNRESTRICTED
@@ -23,11 +25,8 @@ from unisono.replicated._log.protocol.log import Entry
 from unisono.replicated._server.clients import Principal
 from unisono.replicated._server.gateway.pipe import PipeEnd
 from unisono.replicated._server.gateway.server import Gateway
-from unisono.replicated._server.key_expiry import KeyExpiry
-from unisono.replicated._server.lease_expiry import LeaseExpiry
-from unisono.replicated._server.member import Member
-from unisono.replicated._server.submitter import Submitter
-from unisono.replicated._state.catalog import Catalog
+from unisono.replicated._server.keyring import Keyring
+from unisono.replicated._server.member import LEASE_SECONDS, Member, MemberSettings
 from unisono.testing import Cluster
 
 LEASE = 8.0
@@ -111,46 +110,35 @@ class Link:
 
 
 class ModelMember:
-    """A member that starts by replaying the log. It stands in for its own `MemberSession`."""
+    """A member that starts by replaying the log. This object stands in for its driver."""
 
-    error = None
+    storage_error = None
     is_synced = is_connected = True
-    is_stopping = has_ended = lacks_majority = False
-    node_id = 1
+    me = (1, 1)
 
     def __init__(self, log: ModelLog, rate: float = 1.0, offset: float = 0.0) -> None:
         self.log, self.client = log, len(log.members).to_bytes(16)
-        self.catalog = Catalog()
         self.executed = 0
-        self.on_synced: list[object] = []
-        self.on_ended: list[object] = []
+        self.stopped = asyncio.Event()
         self.sending, self.receiving = Link(self._send), Link(self._receive)
         self._pending: deque[Operation] = deque()
         configuration = SimpleNamespace(
-            cluster=log.cluster, is_durable=True, voters=(), predecessor=b"", is_restored=False
+            cluster=log.cluster, voters=(), predecessor=b"", is_restored=False
         )
         state = SimpleNamespace(executor=SimpleNamespace(configuration=configuration))
-        self.driver = SimpleNamespace(core=SimpleNamespace(state=state), position=None)
-        self.driver.read = self.read
+        self.core = SimpleNamespace(state=state, client=SimpleNamespace(id=self.client))
         self.gateway = SkewedHost(rate, offset).create_context().run(self._start)
         log.members.append(self)
         _closers.append(self.gateway.close)
 
     def _start(self) -> Gateway:
-        member = Member(cast(Any, None), None, "default")
-        member.session = session = cast(Any, self)
-        member.submitter, member.expiry = Submitter(session), LeaseExpiry(session, LEASE)
-        member.audit.start(session)
-        member.key_expiry = KeyExpiry(session)
-        self.catalog.on_wake = member.changes.wake
+        settings = MemberSettings(Path(), "default", "model", 1, "model", LEASE, LEASE_SECONDS)
+        with patch.object(Member, "_create_driver", lambda _: self):
+            member = Member(cast(Any, None), settings, Keyring())
+        self.catalog = member.catalog
         self._receive()
         member.expiry.on_status()
-        return Gateway(member, "model", LEASE)
-
-    def subscribe(self, _subscriber: object) -> None:
-        pass
-
-    unsubscribe = subscribe
+        return Gateway(member, is_public=True)
 
     def explain_unavailability(self) -> str:
         return ""
@@ -172,7 +160,7 @@ class ModelMember:
     def _receive(self) -> None:
         for each in self.log.entries[self.executed :] if self.is_connected else ():
             self.executed += 1
-            self.driver.position = SimpleNamespace(index=self.executed)
+            self.position = SimpleNamespace(index=self.executed)
             if not each.client:
                 self.catalog.start_view(self.executed, self._create_view(each.token_base))
             elif each.data:
@@ -211,6 +199,15 @@ class WireEnd(PipeEnd):
         return len(data)
 
 
+class ModelRoute(Route):
+    def __init__(self, dial: Any, lease: float) -> None:
+        self._dial = dial
+        super().__init__(Destination(10, lease))
+
+    def _create_dial(self) -> Any:
+        return self._dial
+
+
 class ModelClient(unisono.Cluster):
     """A client, which has its own clock and its own links to a member."""
 
@@ -219,8 +216,7 @@ class ModelClient(unisono.Cluster):
     ) -> None:
         self.member, self.host = member, SkewedHost(rate, offset)
         self.sending, self.receiving = Wire(), Wire()
-        super().__init__(self.host.create_context().run(Route, Destination(10, lease)))
-        self._session._dial = self._dial
+        super().__init__(self.host.create_context().run(ModelRoute, self._dial, lease))
         _closers.append(self._session.core.close)
 
     async def _dial(self, _address: str) -> PipeEnd:

@@ -40,9 +40,7 @@ class Members:
             disk.wipe()
 
     async def wait_until_synced(self) -> None:
-        while sum(each.member.session.is_synced for each in self.gateways.values()) < len(
-            self.processes
-        ):
+        while sum(each.member.is_synced for each in self.gateways.values()) < len(self.processes):
             await asyncio.sleep(0.05)
 
     async def _run(self, process: Process) -> None:

@@ -111,7 +111,9 @@ class Application:
             worker = tasks.create_task(self._work(node, tasks))
             await member.driver.stopped.wait()
             worker.cancel()
-            await member.session.commit(b"")  # raises the reason
+            await member.close()
+            assert member.error is not None
+            raise member.error
 
     def _start_view(self, state: LocalState, position: Position, record: ViewRecord) -> None:
         LocalState.start_view(state, position, record)

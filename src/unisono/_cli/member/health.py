@@ -66,16 +66,13 @@ class Health:
 
     def __init__(self, member: Member, *, has_own_ring: bool = True) -> None:
         self._member = member
-        self._session = member.session
         self._has_own_ring = has_own_ring
-        self._commit = _SharedJob(lambda: self._session.commit(b""), COMMIT_INTERVAL_SECONDS_MIN)
+        self._commit = _SharedJob(lambda: member.driver.commit(b""), COMMIT_INTERVAL_SECONDS_MIN)
         self._scrape = _SharedJob(self._export, SCRAPE_INTERVAL_SECONDS_MIN)
 
     def explain(self) -> str:
         """Return why the member is not ready, as far as it knows without trying to commit."""
-        if not self._session.is_synced:
-            return self._session.explain_unavailability() or str(self._session.error)
-        return ""
+        return "" if self._member.is_synced else self._member.explain_unavailability()
 
     async def run(self) -> None:
         """Do what requests are waiting for, until cancelled."""
@@ -98,7 +95,7 @@ class Health:
         if self._has_own_ring:
             with suppress(UnisonoError, TimeoutError):
                 async with asyncio.timeout(RING_SECONDS_MAX):
-                    ring = await member._node.status()
+                    ring = await member.host.status()
         return Response(*expose([*measure_status(ring), *measure_store(store)]))
 
     async def respond(self, request: Request) -> Response:

@@ -10,13 +10,12 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
-import unisono
-import unisono._client.cmap_settings  # now, because an upgrade may replace it before its first use
 from unisono._base.errors import StorageError, UnisonoError, UsageError
-from unisono._cli.http_server import Server
+from unisono._cli.http_server import Server as HttpServer
 from unisono._cli.member.health import Health, preload_metrics
 from unisono._cli.member.output import announce, start_logging
 from unisono._client.url import DAEMON, find_instance, format_url, member_socket, private_socket
+from unisono._engine.embedded.server import Server
 from unisono._linux.atomic_file import create_directory
 from unisono._linux.listen_socket import UNIX, Listener
 from unisono._linux.qb.endpoint import check_instance_directory, make_instance_directory
@@ -26,8 +25,8 @@ from unisono._runtime.daemon import Daemon, RunningDaemon
 from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
 from unisono.replicated._log.driver import LOG
 from unisono.replicated._log.storage.records import is_io_error
-from unisono.replicated._server.gateway.server import Gateway
 from unisono.replicated._server.member import Member
+from unisono.replicated._server.serve_options import ServeOptions
 
 POLL_SECONDS: Final = 0.25
 
@@ -74,7 +73,7 @@ class _Service:
         self._running = running
         self._addresses, self._python_call = _choose_addresses(options)
         self._data_dir = choose_data_dir(options)
-        self._cluster = self._create_member()
+        self._server = self._create_server()
         self._is_stopping = False
 
     async def run(self) -> None:
@@ -92,17 +91,26 @@ class _Service:
         if not task.cancelled():
             task.result()
 
-    def _create_member(self) -> unisono.Cluster:
+    def _create_server(self) -> Server:
         options = self._options
-        names = ["key_file", "namespace", "timeout"]
-        if not options.daemon:
-            names += ["listen", "advertise", "peers", "size", "failover_timeout"]
-        given = {name: getattr(options, name) for name in names} | {"data_dir": self._data_dir}
+        create = partial(
+            Server,
+            key_file=options.key_file,
+            data_dir=self._data_dir,
+            namespace=options.namespace,
+            timeout=options.timeout,
+            read_blackbox=self._blackbox.read,
+        )
         if options.daemon:
-            return unisono.embedded(
-                find_instance(options.instance) or DAEMON, voters=options.size, **given
-            )
-        return unisono.embedded(options.name, **given)
+            return create(find_instance(options.instance) or DAEMON, voters=options.size)
+        return create(
+            options.name,
+            listen=options.listen,
+            advertise=options.advertise,
+            peers=options.peers,
+            size=options.size,
+            failover_timeout=options.failover_timeout,
+        )
 
     async def _serve(self) -> None:
         options = self._options
@@ -111,23 +119,23 @@ class _Service:
             if options.probe:
                 preload_metrics()
                 probe = stack.enter_context(closing(Listener(options.probe, is_public=True)))
-            cluster = await stack.enter_async_context(self._cluster)
-            serving = cluster.admin.serve(
-                *self._addresses,
+            server = await stack.enter_async_context(self._server)
+            admission = ServeOptions(
+                tuple(self._addresses),
                 users=options.allow_user or (),
                 groups=options.allow_group or (),
                 key_file=options.key_file,
                 revoked_file=options.revoked_file,
             )
-            gateway = await stack.enter_async_context(serving)
-            await stack.enter_async_context(self._keep_blackbox(gateway.member))
+            member = (await stack.enter_async_context(server.serve(admission))).member
+            await stack.enter_async_context(self._keep_blackbox())
             url = probe.display_address if probe else ""
             announce(self._addresses, self._python_call, self._data_dir, url, as_json=options.json)
             try:
-                await self._work(gateway, probe)
+                await self._work(member, probe)
             except* UnisonoError as errors:
                 # The tasks wrap the replica's error, whose type decides the exit status.
-                cause = gateway.member.session.error
+                cause = member.error
                 failure = cause if isinstance(cause, StorageError) else errors.exceptions[0]
             else:
                 return
@@ -137,9 +145,8 @@ class _Service:
             raise failure
 
     @asynccontextmanager
-    async def _keep_blackbox(self, member: Member) -> AsyncGenerator[None, None]:
+    async def _keep_blackbox(self) -> AsyncGenerator[None, None]:
         """Move the blackbox into the data directory, and leave it there only after a failure."""
-        member.read_blackbox = self._blackbox.read
         try:
             await asyncio.to_thread(self._blackbox.persist, self._data_dir)
         except OSError as error:
@@ -151,29 +158,29 @@ class _Service:
             raise
         await asyncio.to_thread(self._blackbox.discard)
 
-    async def _work(self, gateway: Gateway, probe: Listener | None) -> None:
-        health = Health(gateway.member, has_own_ring=not self._options.daemon)
+    async def _work(self, member: Member, probe: Listener | None) -> None:
+        health = Health(member, has_own_ring=not self._options.daemon)
         async with asyncio.TaskGroup() as tasks, AsyncExitStack() as stack:
             stack.callback(tasks.create_task(health.run()).cancel)
             if probe is not None:
-                stack.callback(Server(probe.socket, health.respond, tasks).close)
-            stack.callback(tasks.create_task(self._supervise(gateway, health)).cancel)
+                stack.callback(HttpServer(probe.socket, health.respond, tasks).close)
+            stack.callback(tasks.create_task(self._supervise(member, health)).cancel)
             await asyncio.Event().wait()
 
-    async def _supervise(self, gateway: Gateway, health: Health) -> None:
+    async def _supervise(self, member: Member, health: Health) -> None:
         """Keep the service manager informed, and raise if the replica fails."""
-        session, readiness = gateway.member.session, self._running.readiness
+        readiness = self._running.readiness
         status = "starting"
         # Waiting for a majority would block `systemctl start` on the first node.
         started: asyncio.Future[str] = asyncio.Future()
         started.set_result(status)
         readiness.watch(started)
         await asyncio.sleep(0)  # let that report precede the updates
-        while not session.has_ended:
+        while not member.has_ended:
             if (current := health.explain() or "ready") != status:
                 readiness.update(status := current)
             await asyncio.sleep(POLL_SECONDS)
-        raise UnisonoError(f"the replica has failed: {session.error}")
+        raise UnisonoError(f"the replica has failed: {member.error}")
 
 
 def _is_local(address: str) -> bool:

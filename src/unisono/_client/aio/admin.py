@@ -485,14 +485,14 @@ class Admin:
     async def _call_locally(
         self, method: str, arguments: tuple[object, ...], work: Callable[[StoreAdmin], Any]
     ) -> Any:
-        from unisono.replicated._server.admin.live import REQUESTS, Request, StoreAdmin
+        from unisono.replicated._server.admin.live import REQUESTS, Request
         from unisono.replicated._server.audit import describe_call
         from unisono.replicated._server.clients import EMBEDDED_NAME
 
         def start(member: Any) -> Any:
             if REQUESTS.get(method, Request()).is_restricted:
                 member.audit.record(EMBEDDED_NAME, describe_call(method, arguments))
-            return work(StoreAdmin(member))
+            return work(member.admin)
 
         try:
             return await self._route.call_member(start)

@@ -78,7 +78,7 @@ _READERS: Final[dict[Family, _Reader]] = {
     _family(Kind.HISTOGRAM, "disk_write_seconds", "Time to write and sync a transaction."):
         lambda store: _histogram(store.disk_latency),
     _gauge("disk_pending_seconds", "Age of the disk write that is in flight, or 0."):
-        lambda store: store.disk_latency.pending_seconds if store.disk_latency else None,
+        lambda store: store.disk_latency.pending_seconds,
     _family(Kind.COUNTER, "events_total", "Events of the replication protocol.", "event"):
         lambda store: {"view_changes": 0} | store.events,
     _gauge("used_bytes", "Memory that counts towards the quota."):

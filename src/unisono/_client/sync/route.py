@@ -1,24 +1,18 @@
-"""What a blocking `Cluster` is connected to. `aio.route` is the counterpart for asyncio.
-
-Only an embedded member needs an event loop, which runs in a background thread.
-"""
+"""What a blocking `Cluster` is connected to. `aio.route` is the counterpart for asyncio."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager, ExitStack, suppress
+from contextlib import AbstractContextManager, ExitStack
 from typing import TYPE_CHECKING, Any
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
-from unisono._os import forks, native
 from unisono.replicated._client.sync.dial import Dial, Dialer
 from unisono.replicated._client.sync.session import Session
 
 if TYPE_CHECKING:
-    from unisono._client.aio.route import Route as AsyncRoute
     from unisono._client.destination import Destination
     from unisono._client.sync.node import Node
-    from unisono._os.loop_thread import LoopThread
     from unisono.replicated._server.member import Member
     from unisono.replicated._server.serve_options import ServeOptions
 
@@ -29,14 +23,9 @@ class Route:
     def __init__(self, destination: Destination, node: Node | None = None) -> None:
         self.destination = destination
         self.node = node
-        self._background: tuple[LoopThread, AsyncRoute] | None = None
-        self._start_lock = native.new_rlock()
+        self.member: Member | None = None
+        """The member in this process, while there is one. It belongs to a background loop."""
         self.session = self._create_session()
-
-    @property
-    def member(self) -> Member | None:
-        """The member in this process, while there is one. It belongs to the background loop."""
-        return None if self._background is None else self._background[1].member
 
     def _create_session(self) -> Session:
         to = self.destination
@@ -80,16 +69,11 @@ class Route:
         return True
 
     def close(self) -> None:
-        """Close the session, the connection to the ring and the background loop."""
+        """Close the session and then the connection to the ring."""
         with ExitStack() as stack:
-            stack.callback(self._stop_background)
             if self.node is not None:
                 stack.callback(self.node.close)
             self.session.close()
-
-    def disown(self) -> None:
-        """Replace the lock in a forked child, where the thread that holds it does not exist."""
-        self._start_lock = native.new_rlock()
 
     def call_member(self, work: Callable[[Member], Any]) -> Any:
         """Await `work` on the event loop of the member in this process."""
@@ -98,15 +82,3 @@ class Route:
     def serve(self, options: ServeOptions) -> AbstractContextManager[Any]:
         """Let the member in this process accept other clients during a block."""
         raise UsageError(self.destination.explain_missing_member())
-
-    def _stop_background(self) -> None:
-        forks.check()
-        with self._start_lock:
-            background, self._background = self._background, None
-        if background is not None:
-            loop, route = background
-            try:
-                with suppress(ConnectionLost):  # in a forked child there is nothing to close
-                    loop.run(route.close)
-            finally:
-                loop.close()

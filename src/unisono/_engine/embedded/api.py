@@ -4,25 +4,15 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable
-from pathlib import Path
 
 from unisono._base.errors import UsageError
 from unisono._client.aio.cluster import Cluster
-from unisono._client.aio.node import Node
 from unisono._client.destination import TIMEOUT_SECONDS, Destination
-from unisono._client.url import DAEMON, Url, resolve_url
-from unisono._engine.embedded.node import EmbeddedNode
-from unisono._engine.embedded.peer_table import PeerTable
-from unisono._engine.embedded.route import EmbeddedRoute, StoreSpec
-from unisono._engine.embedded.running_member import MemberSpec
-from unisono._engine.embedded.settings import parse_failover
-from unisono._linux.cluster_key import choose_key
+from unisono._engine.embedded.route import EmbeddedRoute
+from unisono._engine.embedded.server import Server
 from unisono.replicated._client.member_options import (
     DEFAULT_NAMESPACE,
-    parse_member_options,
 )
-from unisono.replicated._server.keyring import Keyring
-from unisono.replicated._server.serve_options import ServeOptions
 
 
 def embedded(
@@ -103,37 +93,24 @@ def embedded(
         ...     print(await counts.increment("apples", 3))
         3
     """
-    options = parse_member_options(data_dir, namespace, voters)
-    secret, seconds = choose_key(key, key_file), timeout or TIMEOUT_SECONDS
-    keyring = Keyring(secret if key_file is None else Path(key_file).absolute())
-    if isinstance(name, str) and not name.startswith((DAEMON, "/")):
-        members = PeerTable.parse(peers, listen, advertise, size)
-        if key_file is None and not secret and members.count > 1:
-            raise UsageError(
-                f"a cluster with several members requires a key: pass key_file='{name}.key' (the "
-                "file is created if it does not exist)"
-            )
-        failover = parse_failover(failover_timeout, members.count)
-        node: Node = EmbeddedNode(
-            MemberSpec(name, members, keyring, options.data_dir, failover), timeout=seconds
-        )
-    elif listen or advertise or peers or size or failover_timeout is not None:
-        raise UsageError(
-            "listen, advertise, peers, size and failover_timeout do not apply to a daemon's ring"
-        )
-    else:
-        node = _connect_to_daemon(resolve_url(name, {}), seconds, reconnect=reconnect)
+    server = Server(
+        name,
+        listen=listen,
+        advertise=advertise,
+        peers=peers,
+        size=size,
+        key_file=key_file,
+        key=key,
+        data_dir=data_dir,
+        voters=voters,
+        namespace=namespace,
+        failover_timeout=failover_timeout,
+        reconnect=reconnect,
+        timeout=timeout,
+    )
     addresses = (serve,) if isinstance(serve, str) else tuple(serve)
     if addresses and data_dir is None:
         raise UsageError(
             "`serve` needs `data_dir`, the directory in which the member stores its data"
         )
-    serving = ServeOptions(addresses)
-    spec = StoreSpec(options, serving, keyring)
-    return Cluster(EmbeddedRoute(Destination(timeout, lease), node, spec))
-
-
-def _connect_to_daemon(url: Url, seconds: float, *, reconnect: bool) -> Node:
-    if url.namespace or url.member_uid is not None or url.reconnect:
-        raise UsageError("the URL of a member may only set `protocol`: pass the rest as arguments")
-    return Node(url.instance, protocol=url.protocol, reconnect=reconnect, timeout=seconds)
+    return Cluster(EmbeddedRoute(Destination(timeout, lease), server, addresses))

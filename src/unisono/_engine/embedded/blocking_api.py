@@ -9,11 +9,10 @@ import atexit
 import os
 import socket
 from collections.abc import Callable, Generator, Iterable
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from typing import Any
 
 from unisono._base.errors import ClusterError, ConnectionLost, UsageError
-from unisono._client.aio.route import Route as AsyncRoute
 from unisono._client.destination import TIMEOUT_SECONDS
 from unisono._client.sync.backend import StreamConnection
 from unisono._client.sync.cluster import Cluster
@@ -24,6 +23,7 @@ from unisono._engine.embedded import api
 from unisono._engine.embedded.node import EmbeddedNode
 from unisono._engine.embedded.route import EmbeddedRoute
 from unisono._engine.embedded.running_member import open_thread_socket
+from unisono._os import forks, native
 from unisono._os.loop_thread import LoopThread
 from unisono._os.watched_socket import RawSocket
 from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
@@ -172,28 +172,50 @@ class _ThreadRoute(Route):
             )
         super().__init__(inner.destination, node)
         self._inner = inner
+        self._loop: LoopThread | None = None
+        self._loop_lock = native.new_rlock()
+        forks.watch(self)
 
     def _connect(self) -> None:
-        loop = LoopThread(self._inner.close)
-        self._background = loop, self._inner
+        loop = self._loop = LoopThread(self._inner.close)
         self.session.before_call = loop.check_may_wait
         loop.run(self._inner.open)
+        self.member = self._inner.member
         self.node.ensure_open()
 
-    def _get_background(self) -> tuple[LoopThread, AsyncRoute]:
-        if self._background is None:
+    def close(self) -> None:
+        """Close the client, and then stop the member and its event loop."""
+        try:
+            super().close()
+        finally:
+            self._stop_loop()
+
+    def _stop_loop(self) -> None:
+        forks.check()
+        with self._loop_lock:
+            loop, self._loop, self.member = self._loop, None, None
+        if loop is not None:
+            with closing(loop), suppress(ConnectionLost):  # a forked child has nothing to close
+                loop.run(self._inner.close)
+
+    def disown(self) -> None:
+        """Replace the lock in a forked child, where the thread that holds it does not exist."""
+        self._loop_lock = native.new_rlock()
+
+    def _get_loop(self) -> LoopThread:
+        if self._loop is None:
             raise UsageError(self.destination.explain_missing_member())
-        return self._background
+        return self._loop
 
     def _create_dial(self) -> Dialer:
-        return _PairDialer(lambda stream: self._get_background()[0].run(self._inner.accept, stream))
+        return _PairDialer(lambda stream: self._get_loop().run(self._inner.accept, stream))
 
     def call_member(self, work: Callable[[Member], Any]) -> Any:
-        return self._get_background()[0].run(self._inner.call_member, work)
+        return self._get_loop().run(self._inner.call_member, work)
 
     @contextmanager
     def serve(self, options: ServeOptions) -> Generator[None, None, None]:
-        loop, serving = self._get_background()[0], self._inner.serve(options)
+        loop, serving = self._get_loop(), self._inner.serve(options)
         loop.run(serving.__aenter__)
         try:
             yield
@@ -219,7 +241,7 @@ class _ThreadNode(Node):
         async def dial() -> socket.socket:
             return open_thread_socket(self._ring._running)
 
-        loop, _ = self._route._get_background()
+        loop = self._route._get_loop()
         connection = StreamConnection(loop.run(dial, undo=socket.socket.close))
         handshake(connection, deadline)
         return connection

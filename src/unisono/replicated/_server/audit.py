@@ -4,16 +4,20 @@ An administrator's actions are always logged. What any client can cause is limit
 and kind of event, so that a flood neither fills the disk nor hides what the others do.
 """
 
+from __future__ import annotations
+
 import asyncio
 import logging
 from collections import Counter
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from unisono._base.errors import PermissionDenied
 from unisono._base.permissions import show_name
 from unisono.replicated._server.clients import Principal
-from unisono.replicated._server.member_session import MemberSession
 from unisono.replicated._state.leases import LOCK_TABLE, LeaseRecord
+
+if TYPE_CHECKING:
+    from unisono.replicated._server.member import Member
 
 LOG: Final = logging.getLogger("unisono.audit")
 WINDOW_SECONDS: Final = 60.0
@@ -27,19 +31,17 @@ _LEVELS: Final = {"refusals": logging.WARNING, "rejections": logging.WARNING}
 class Audit:
     """Writes to the logger `unisono.audit`. Only the member's event loop may use it."""
 
-    def __init__(self) -> None:
+    def __init__(self, member: Member) -> None:
         self.denied_requests = 0
         self._counts: Counter[tuple[str, str]] = Counter()
         self._timer: asyncio.TimerHandle | None = None
-        self._session: MemberSession
-        self._loop: asyncio.AbstractEventLoop
+        self._member, self._loop = member, asyncio.get_running_loop()
+        member.catalog.leases.on_denied = self._on_denied
+        member.catalog.on_abandoned = self._on_abandoned
 
-    def start(self, session: MemberSession) -> None:
-        """Follow what the replicated state decides about clients."""
-        self._session, self._loop = session, asyncio.get_running_loop()
-        session.catalog.leases.on_denied = self._on_denied
-        session.catalog.on_abandoned = self._on_abandoned
-        session.on_ended.append(self._end_window)
+    def close(self) -> None:
+        """Report how many events have not been logged."""
+        self._end_window()
 
     def record(self, who: object, action: str) -> None:
         """Log an administrative action that is about to be attempted."""
@@ -79,20 +81,20 @@ class Audit:
                 LOG.log(level, "Did not log %d further %s of %s", excess, kind, name)
 
     def _on_denied(self, session: LeaseRecord, problem: str) -> None:
-        if session.gateway == self._session.client:
+        if session.gateway == self._member.client:
             self.refuse(session.identity, session.host, problem)
 
     def _on_abandoned(self, session: LeaseRecord, has_exited: bool) -> None:
         """Every member logs the loss of a holder, since the holder's own may have gone with it."""
-        is_own = session.gateway == self._session.client
-        if is_own or (session.holdings and self._session.is_synced):
+        is_own = session.gateway == self._member.client
+        if is_own or (session.holdings and self._member.is_synced):
             fate = "has crashed or exited" if has_exited else "has crashed or is unreachable"
             self.report_loss(session, f"{fate}: ending its session")
 
     def report_loss(self, session: LeaseRecord, event: str) -> None:
         """Log what has happened to a client that has not closed its session."""
         text = f"Client {session.identity} on {session.host} (pid {session.process[1]}) {event}"
-        if account := self._session.catalog.locks.accounts.get(session.id):
+        if account := self._member.catalog.locks.accounts.get(session.id):
             first, others = next(iter(account.tickets)), len(account.tickets) - 1
             text += f"; it {'holds' if first.token else 'awaits'} lock {show_name(first.name)}"
             text += f" and has {others} more requests" if others else ""

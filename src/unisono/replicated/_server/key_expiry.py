@@ -12,17 +12,19 @@ import asyncio
 from collections.abc import Callable
 from itertools import islice
 from math import inf
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from unisono._os.lease_host import lease_host
 from unisono._os.wall_clock import wall_time
-from unisono.replicated._client.session import Session
 from unisono.replicated._limits import CLOCK_CHECKPOINT_SECONDS
 from unisono.replicated._log.pacing import call_in_slices
 from unisono.replicated._state.keys.clock import Clocked
 from unisono.replicated._state.keys.timers import Schedule
 from unisono.replicated._state.object_table import CatalogObject
-from unisono.replicated._state.operations import Tick, encode_operation
+from unisono.replicated._state.operations import Tick
+
+if TYPE_CHECKING:
+    from unisono.replicated._server.member import Member
 
 TICK_SECONDS_MIN: Final = 0.05
 """The minimum time between two ticks, unless the first has left work undone."""
@@ -39,14 +41,13 @@ FIRST_CHECKPOINT_SECONDS: Final = 5.0
 class KeyExpiry:
     """Keeps a `_Clock` for each object that has timers."""
 
-    def __init__(self, session: Session) -> None:
-        self._session = session
+    def __init__(self, member: Member) -> None:
+        self._member = member
         self._clocks: dict[bytes, _Clock] = {}
         self._is_closed = False
-        session.catalog.on_dict_changed = self._on_changed
-        session.catalog.on_deleted = self._stop_clock
-        session.catalog.on_restored = self._on_restored
-        session.on_synced.append(self._on_synced)
+        member.catalog.on_dict_changed = self._on_changed
+        member.catalog.on_deleted = self._stop_clock
+        member.catalog.on_restored = self._on_restored
 
     def close(self) -> None:
         """Leave the timers to the other members."""
@@ -71,7 +72,7 @@ class KeyExpiry:
             self._stop_clock(name)
             clock = None
         if clock is None and timers:
-            clock = self._clocks[name] = _Clock(self._session, target, self._stop_clock)
+            clock = self._clocks[name] = _Clock(self._member, target, self._stop_clock)
         if clock is not None and not self._is_closed:
             clock.poll()
 
@@ -83,15 +84,16 @@ class KeyExpiry:
         """Start over, since the time at which the last ticks were executed is not known."""
         for name in [*self._clocks]:
             self._stop_clock(name)
-            target = self._session.catalog.objects.running.get(name)
+            target = self._member.catalog.objects.running.get(name)
             if target is not None and target.has_timers:
                 self._on_changed(target)
 
-    def _on_synced(self) -> None:
-        call_in_slices(self._on_view, self._session.catalog.objects.running)
+    def on_synced(self) -> None:
+        """Handle the start of a view."""
+        call_in_slices(self._on_view, self._member.catalog.objects.running)
 
     def _on_view(self, name: bytes) -> None:
-        target = self._session.catalog.objects.running.get(name)
+        target = self._member.catalog.objects.running.get(name)
         if target and issubclass(target.machine.cls, Clocked):
             if clock := self._clocks.get(name):
                 clock.on_view()
@@ -102,10 +104,10 @@ class _Clock:
     """One member's continuation of one object's logical clock."""
 
     def __init__(
-        self, session: Session, target: CatalogObject, on_idle: Callable[[bytes], object]
+        self, member: Member, target: CatalogObject, on_idle: Callable[[bytes], object]
     ) -> None:
         self.target, self.machine = target, target.machine
-        self._session = session
+        self._member = member
         self._on_idle, self._is_stopped = on_idle, False
         self._now = lease_host.get().now
         self._object = target.machine.object
@@ -117,7 +119,7 @@ class _Clock:
         self._sent: Tick | None = None
         self._serial_seen = 0
         """The last timer that was set before the last tick."""
-        self._is_new = not session.is_synced
+        self._is_new = not member.is_synced
         """Whether the object has been loaded, and this member has not been in a view since."""
         self._not_before = 0.0
         self._checkpoint_seconds = CLOCK_CHECKPOINT_SECONDS
@@ -158,7 +160,7 @@ class _Clock:
         if self._timer is None and not self._state["_key_timers"]:
             self._on_idle(self.target.row.name)  # it would keep a packed object's machine alive
             return
-        if not self._session.is_synced:
+        if not self._member.is_synced:
             return
         now = self._now()
         if self._is_new:
@@ -187,7 +189,7 @@ class _Clock:
             return
         self.cancel()
         self._ticked_at = now = self._now()
-        is_own = sent is not None and state["_ticked_by"] == self._session.client.hex()
+        is_own = sent is not None and state["_ticked_by"] == self._member.client.hex()
         if not is_own:
             self._origin = now - state["_clock_ms"] / 1000
         self._serial_seen = sent.serial if sent is not None and is_own else 0
@@ -207,25 +209,25 @@ class _Clock:
 
     @property
     def _delay(self) -> float:
-        first = self._session.catalog.participants[:RANKS_MAX]
-        client = self._session.client
+        first = self._member.catalog.participants[:RANKS_MAX]
+        client = self._member.client
         return RANK_SECONDS * (first.index(client) if client in first else RANKS_MAX)
 
     def _on_timer(self) -> None:
-        session = self._session
+        member = self._member
         is_due = self._find_due() <= self._now() + 0.001
         self._timer, self._timer_due = None, inf
-        if not is_due or not session.is_synced or session.is_stopping:
+        if not is_due or not member.is_synced or member.is_stopping:
             self.poll()
             return
         state, clock_ms = self._state, int(self.estimate_ms())
         clock_ms = max(clock_ms, state["_clock_ms"])
         name = self.target.row.name
         self._sent = Tick(name, self._tick_id, clock_ms, state["_serial"], wall_time())
-        session.submit((encode_operation(self._sent),), self._on_done)
+        member.submit(self._sent, self._on_done)
 
     def _on_done(self, _unknown: object) -> None:
         self._follow_ticks()
         self._sent = None
-        if not self._session.is_stopping:
+        if not self._member.is_stopping:
             self.poll()

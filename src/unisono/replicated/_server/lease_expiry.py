@@ -13,12 +13,14 @@ Nor does it matter how far a member lags behind the log: it sees a renewal later
 expiry that it submits in the meantime is void (rule 4).
 """
 
+from __future__ import annotations
+
 import asyncio
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial
 from heapq import heapify, heappop, heappush
 from itertools import islice
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -30,9 +32,11 @@ from unisono._os.lease_host import ProcessIdentity, lease_host
 from unisono.replicated._limits import LEASES_PER_ENTRY_MAX
 from unisono.replicated._log.driver import LOG
 from unisono.replicated._log.status import StoreWait
-from unisono.replicated._server.member_session import MemberSession
 from unisono.replicated._state.leases import LeaseRecord, Observer
-from unisono.replicated._state.operations import EndDelay, Evict, Expire, encode_operation
+from unisono.replicated._state.operations import EndDelay, Evict, Expire
+
+if TYPE_CHECKING:
+    from unisono.replicated._server.member import Member
 
 TICK_SECONDS: Final = 0.25
 STEP_SECONDS_MAX: Final = 0.4
@@ -68,14 +72,12 @@ class LeaseExpiry(Observer):
     A renewal leaves the heap alone: an entry that comes up too early is pushed again.
     """
 
-    def __init__(self, session: MemberSession, default_seconds: float) -> None:
-        """Start watching the table. `default_seconds` is the length of a default session."""
+    def __init__(self, member: Member) -> None:
         self.connected: dict[int, int] = {}
         """The attempt of each session whose client is connected to this member."""
-        self._session = session
-        self._catalog = session.catalog
-        self._table = session.catalog.leases
-        self.default_seconds = default_seconds
+        self._member = member
+        self._catalog = member.catalog
+        self._table = member.catalog.leases
         self._loop = asyncio.get_running_loop()
         self._now = lease_host.get().now
         self._scope = lease_host.get().identify().scope
@@ -94,9 +96,6 @@ class LeaseExpiry(Observer):
         self._has_logged_delay = False
         self._is_closed = False
         self._table.observer = self
-        session.on_synced.append(self._poll_neighbours)
-        session.on_ended.append(self.close)
-        session.subscribe(self)
 
     def close(self) -> None:
         """Stop all countdowns."""
@@ -107,14 +106,8 @@ class LeaseExpiry(Observer):
     def _set_timer(self, key: Hashable, seconds: float, callback: Callable[[], object]) -> None:
         if timer := self._timers.pop(key, None):
             timer.cancel()
-        if not (self._is_closed or self._session.is_stopping):
+        if not (self._is_closed or self._member.is_stopping):
             self._timers[key] = self._loop.call_later(max(seconds, TIMER_SECONDS_MIN), callback)
-
-    def _submit(
-        self, operation: object, callback: Callable[[CommitUnknown | None], object] = bool
-    ) -> None:
-        if not self._session.is_stopping:
-            self._session.submit((encode_operation(operation),), callback)
 
     # -- the clock ---------------------------------------------------------------------------------
 
@@ -126,13 +119,14 @@ class LeaseExpiry(Observer):
         self._read_at = now
         return self._clock
 
-    def on_event(self, event: object) -> None:
-        """Ignore an event of the session."""
+    def on_synced(self) -> None:
+        """Handle the start of a view, which members on this host may have left."""
+        self._poll_neighbours()
 
     def on_status(self) -> None:
         """Stop the clock while there is no majority."""
         self._read_clock()
-        if not self._session.is_synced:
+        if not self._member.is_synced:
             self._paused_at = self._read_at if self._paused_at is None else self._paused_at
         elif self._paused_at is not None:
             if self._read_at - self._paused_at > OUTAGE_SECONDS:
@@ -248,7 +242,7 @@ class LeaseExpiry(Observer):
         """Return True for a session that holds nothing, if its client may still be connected."""
         if lease.holdings:
             return False
-        if lease.gateway == self._session.client:
+        if lease.gateway == self._member.client:
             return lease.id in self.connected
         return lease.gateway in self._catalog.participants
 
@@ -262,8 +256,8 @@ class LeaseExpiry(Observer):
             expiry = Expire(self._catalog.view_index, leases)
             # A primary that is partitioned unawares would append this, and commit it after the
             # outage. A read only finishes in the next view then, where the expiry is void.
-            if not self._session.is_stopping:
-                self._session.driver.read(lambda _: self._submit(expiry, self._on_expired))
+            if not self._member.is_stopping:
+                self._member.driver.read(lambda _: self._member.submit(expiry, self._on_expired))
 
     def _on_expired(self, _unknown: CommitUnknown | None) -> None:
         self._is_expiring = False
@@ -279,7 +273,7 @@ class LeaseExpiry(Observer):
         counters, (_, seen_at) = self._catalog.locks.counters, self._delay
         if not counters.delayed_at:
             return None
-        seconds = max(counters.seconds_max, self.default_seconds) * CLOCK_RATE_RATIO_MAX
+        seconds = max(counters.seconds_max, self._member.session_seconds) * CLOCK_RATE_RATIO_MAX
         remaining = seen_at + seconds - self._now()
         return StoreWait("lock-delay", LOCK_DELAY, max(remaining, 0.0))
 
@@ -290,7 +284,7 @@ class LeaseExpiry(Observer):
             if self._has_logged_delay:
                 LOG.info("The lock delay has ended")
             self._has_logged_delay = False
-        elif not self._session.is_synced:
+        elif not self._member.is_synced:
             self._set_timer("delay", TICK_SECONDS, self._check_delay)
         elif delay.seconds_left:
             if not self._has_logged_delay:
@@ -300,7 +294,7 @@ class LeaseExpiry(Observer):
         else:
             counters = self._catalog.locks.counters
             end = EndDelay(counters.delayed_at, counters.seconds_max)
-            self._submit(end, self._check_delay_soon)
+            self._member.submit(end, self._check_delay_soon)
 
     # -- processes on this host --------------------------------------------------------------------
 
@@ -320,11 +314,11 @@ class LeaseExpiry(Observer):
                 continue
             if lease is None or lease.origin is None:
                 del self._neighbours[number]
-            elif not (was_seen_running or lease.process[0] == self._session.node_id):
+            elif not (was_seen_running or lease.process[0] == self._member.node_id):
                 continue
             elif self._processes.has_exited(lease.origin[1]):
                 del self._neighbours[number]
-                self._submit(Evict(number))
+                self._member.submit(Evict(number))
             else:
                 self._set_timer("neighbours", EXIT_POLL_SECONDS, self._poll_neighbours)
 
@@ -347,7 +341,7 @@ class LeaseExpiry(Observer):
         if session not in self._table.live:
             return
         if self._processes.has_exited(pid):
-            self._submit(Evict(session))
+            self._member.submit(Evict(session))
         elif pauses:
             poll = partial(self._poll_client, session, pid, pauses[1:])
             self._set_timer(session, pauses[0], poll)

@@ -1,17 +1,25 @@
-"""A node's membership in the cluster that replicates objects and locks."""
+"""A member of the store: one replica of the log, and the catalog that executes it.
+
+A gateway passes each client's write to `Member.write`, which submits it to the driver. Once a
+majority has stored the entry, every member executes it, and the one that has submitted it gives the
+outcome back to its gateway. The member also runs what depends on time, which the catalog must not
+read: `LeaseExpiry` and `KeyExpiry` turn deadlines into entries of the log.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from hashlib import blake2b
 from math import ceil, inf
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from unisono._base.errors import UnisonoError
+from msgspec import Struct
+
+from unisono._base.errors import CommitUnknown, UnisonoError, UsageError
 from unisono._base.inline_calls import run_inline
 from unisono._base.lease_timing import (
     FAILURE_DETECTION_SECONDS,
@@ -19,26 +27,38 @@ from unisono._base.lease_timing import (
     default_lease,
 )
 from unisono._base.limits import GROUP_NAME_BYTES_MAX, REPLICA_GROUP_PREFIX
+from unisono._os import forks
 from unisono.replicated._levels import LEVELS
-from unisono.replicated._limits import REMOTE_LEASE_SECONDS_MAX
-from unisono.replicated._log.driver import ReplicaDriver
+from unisono.replicated._limits import LEASES_PER_ENTRY_MAX, REMOTE_LEASE_SECONDS_MAX
+from unisono.replicated._log.driver import LOG, ReplicaDriver
+from unisono.replicated._log.events import Synced
 from unisono.replicated._log.interfaces import MemberHost
+from unisono.replicated._log.protocol.client import CommitCallback
+from unisono.replicated._log.protocol.log import Entry
 from unisono.replicated._log.protocol.settings import ReplicaSettings
 from unisono.replicated._log.status import StoreWait, list_waits
 from unisono.replicated._log.store import open_store
 from unisono.replicated._server.admin.control_socket import serve_admin
-from unisono.replicated._server.admin.downloads import Downloads
+from unisono.replicated._server.admin.live import StoreAdmin
 from unisono.replicated._server.audit import Audit
 from unisono.replicated._server.changes import Changes
 from unisono.replicated._server.clients import ClientInfo
+from unisono.replicated._server.gateway.budget import Demand, Stopwatch
 from unisono.replicated._server.key_expiry import KeyExpiry
 from unisono.replicated._server.key_watches import Watches
 from unisono.replicated._server.keyring import Keyring
 from unisono.replicated._server.lease_expiry import LeaseExpiry
-from unisono.replicated._server.member_session import MemberSession, Service
-from unisono.replicated._server.submitter import Submitter
 from unisono.replicated._state.catalog import Catalog
+from unisono.replicated._state.leases import Outcome
+from unisono.replicated._state.operations import Renewal, Request, encode_operation
 
+if TYPE_CHECKING:
+    from unisono.replicated._server.gateway.server import Gateway
+
+STALL_WARNING_SECONDS: Final = 5.0
+"""How long a member waits for a view before it logs the reason."""
+RENEWAL_SPACING_SECONDS: Final = 0.02
+"""The minimum time between a member's entries with renewals, so that many share one."""
 LEASE_SECONDS: Final = 10.0
 _SESSION_SHARE: Final = 0.8
 """The part of its `lease` for which a client asks, so that its work moves within the whole."""
@@ -56,108 +76,322 @@ def log_name(namespace: str) -> bytes:
     return name[: GROUP_NAME_BYTES_MAX - len(digest)] + digest
 
 
+async def choose_lease(host: MemberHost) -> float:
+    """Return a lease with which holders keep their locks while the ring replaces a node."""
+    seconds = FAILURE_DETECTION_SECONDS
+    # Over libqb, the query needs a new connection and may need a new thread (RuntimeError).
+    with suppress(UnisonoError, OSError, RuntimeError):
+        async with asyncio.timeout(FAILURE_DETECTION_SECONDS):
+            seconds = await host._exclusion_seconds() or seconds
+    needed = ceil(default_lease(seconds) / _HOLDER_SHARE)
+    return min(max(LEASE_SECONDS, float(needed)), REMOTE_LEASE_SECONDS_MAX)
+
+
+class MemberSettings(NamedTuple):
+    """A member's configuration, including what it takes from its ring."""
+
+    data_dir: Path
+    namespace: str
+    name: str
+    """The name by which operators know this member."""
+    voters: int
+    cluster_name: str
+    failure_detection_seconds: float
+    lease_seconds: float
+    """The result of `choose_lease`."""
+
+
+class Execution(Struct, gc=False):
+    """What this member has seen of a request."""
+
+    was_seen: bool = False
+    """Whether its entry was applied here, rather than skipped by a state transfer."""
+    outcome: Outcome | None = None
+    """None if the entry was void."""
+    cpu_seconds: float = 0.0
+
+
 class Member:
-    """The replica of the log that holds a namespace's objects and lock table."""
+    """Runs the replica of one namespace in a background task, between `start` and `close`."""
 
-    def __init__(self, node: MemberHost, data_dir: Path, namespace: str) -> None:
-        self.data_dir = data_dir
-        self.namespace = namespace
-        self.log_name = log_name(namespace)
-        self.session: MemberSession
-        self.submitter: Submitter
-        self.audit = Audit()
-        self.changes = Changes()
-        self.keyring = Keyring()
-        self.downloads = Downloads()
-        self.read_blackbox: Callable[[bool], bytes] | None = None
-        self.expiry: LeaseExpiry
-        self.lease_seconds = LEASE_SECONDS
+    def __init__(
+        self,
+        host: MemberHost,
+        settings: MemberSettings,
+        keyring: Keyring,
+        read_blackbox: Callable[[bool], bytes] | None = None,
+    ) -> None:
+        """Create the member on the running event loop, without any I/O.
+
+        Args:
+            host: The ring, which must be open.
+            settings: The member's configuration.
+            keyring: The cluster keys that the member accepts.
+            read_blackbox: Returns the process's dump for `unisono blackbox`, if it keeps one.
+        """
+        self.host = host
+        self.settings = settings
+        self.keyring = keyring
+        self.log_name = log_name(settings.namespace)
+        self.lease_seconds = settings.lease_seconds
         """The default for a client's `lease`."""
+        self.catalog = Catalog()
+        self.driver = self._create_driver()
+        self.client = self.driver.core.client.id
+        """The ID under which this process appears in the log."""
+        self.changes = Changes()
         self.key_watches: dict[bytes, Watches] = {}
-        self.count_clients: Callable[[], dict[str, int]] = dict
-        """Returns the counters of the remote clients that this member serves."""
-        self.list_clients: Callable[[], list[ClientInfo]] = list
-        self.key_expiry: KeyExpiry
-        self._node = node
-        self._name = ""
-        self._has_synced = False
+        self.stopwatch = Stopwatch()
+        self.connection_demand, self.identity_demand = Demand(), Demand()
+        self._loop = asyncio.get_running_loop()
+        self._gateways: dict[Gateway, None] = {}
+        self._executions: dict[tuple[int, int, int], Execution] = {}
+        """The requests in flight, by lease, attempt and number."""
+        self._renewals: list[tuple[int, CommitCallback]] = []
+        self._renewed_at = -inf
+        self._task: asyncio.Task[None] | None = None
+        self._closing = asyncio.Event()
+        self._end_reason: Exception | None = None
         self._searches_until = inf
+        """Until this time, a member that has never had a view may still find the others."""
+        self._warning_timer: asyncio.TimerHandle | None = None
+        self._last_warning = ""
+        self.audit = Audit(self)
+        self.expiry = LeaseExpiry(self)
+        self.key_expiry = KeyExpiry(self)
+        self.admin = StoreAdmin(self, read_blackbox)
+        self.catalog.on_wake = self.changes.wake
+        self.catalog.execute_request = self._execute
+
+    def _create_driver(self) -> ReplicaDriver:
+        name, voters = self.settings.name, self.settings.voters
+        driver = ReplicaDriver(
+            ReplicaSettings(name, voters, is_durable=True, levels=LEVELS),
+            self.catalog,
+            store=open_store(self.settings.data_dir, self.log_name),
+            watch=self._on_event,
+        )
+        driver.on_status = self._on_status
+        driver.survey.report = partial(self.keyring.report, name)
+        return driver
+
+    # -- starting and stopping ---------------------------------------------------------------------
+
+    async def start(self) -> None:
+        """Load the data and join the group, without waiting for the other members."""
+        started = self._loop.create_future()
+        self._task = asyncio.create_task(self._run(started))
+        forks.watch(self)
+        try:
+            await asyncio.wait([started, self._task], return_when=asyncio.FIRST_COMPLETED)
+        except asyncio.CancelledError:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+            raise
+        if self._end_reason is not None:
+            raise self._end_reason
+        self._searches_until = min(self._searches_until, self._loop.time() + self.lease_seconds)
+        self._schedule_warning()
+
+    async def _run(self, started: asyncio.Future[None]) -> None:
+        try:
+            async with self.driver.run(self.host, self.log_name), AsyncExitStack() as stack:
+                # Only the holder of the directory's lock may replace the socket in it.
+                if not run_inline.get():  # simulations have no real sockets
+                    control = serve_admin(self.settings.data_dir, self.admin, self.audit.record)
+                    await stack.enter_async_context(control)
+                started.set_result(None)
+                await self._closing.wait()
+        except Exception as error:  # noqa: BLE001  # `error` reports it
+            if started.done() and self._task is not None:  # not in a forked child
+                LOG.error("The replica of %s has stopped: %s", self._label, error)
+            self._end(error)
+        finally:
+            self._end(UsageError("the member was closed"))
+
+    def _end(self, reason: Exception) -> None:
+        if self._end_reason is None:
+            self._end_reason = reason
+            self.expiry.close()
+            self.audit.close()
+            self._on_status()
+
+    async def close(self) -> None:
+        """Leave the group and close the data directory. This is idempotent."""
+        self.key_expiry.close()
+        if self._task is not None:
+            self._closing.set()
+            await asyncio.wait([self._task])
+
+    def disown(self) -> None:
+        """Leave the replica to the parent in a forked child."""
+        self._task = None
+
+    # -- writes, reads and renewals ----------------------------------------------------------------
+
+    def submit(self, operation: object, callback: CommitCallback = bool) -> None:
+        """Log an operation, and call back right after it has been executed here.
+
+        If the member has stopped, the callback gets CommitUnknown.
+        """
+        if self.is_stopping:
+            self._loop.call_soon(callback, CommitUnknown("the member has stopped"))
+        else:
+            self.driver.submit((encode_operation(operation),), callback)
+
+    def write(self, request: Request, callback: Callable[[Execution], object]) -> None:
+        """Log a request, and call back once that is over, whatever the outcome."""
+        key = request.lease, request.attempt, request.number
+        execution = self._executions[key] = Execution()
+
+        def finish(_unknown: CommitUnknown | None) -> None:
+            self._executions.pop(key, None)
+            callback(execution)
+
+        self.submit(request, finish)
+
+    def _execute(self, entry: Entry, request: Request) -> None:
+        """Execute a request, and record its outcome and its cost if it is one of this member's."""
+        execution = self._executions.get((request.lease, request.attempt, request.number))
+        if execution is None:
+            self.note_demand()
+            self.catalog.run_request(entry, request)
+            return
+        started_at = self.stopwatch.start()
+        execution.outcome = self.catalog.run_request(entry, request)
+        execution.was_seen, execution.cpu_seconds = True, self.stopwatch.stop(started_at)
+
+    def note_demand(self) -> None:
+        """Record that a client without a budget here is waiting, such as one of another member."""
+        self.connection_demand.party = self.identity_demand.party = None
+        self.connection_demand.seen_at = self.identity_demand.seen_at = self._loop.time()
+
+    def read(self, callback: CommitCallback) -> None:
+        """Call back once all committed writes have run here. Pending ones are not waited for."""
+        if self.is_stopping:
+            self._loop.call_soon(callback, CommitUnknown("the member has stopped"))
+        else:
+            self.driver.read(callback)
+
+    def renew(self, lease: int, callback: CommitCallback) -> None:
+        """Log a renewal. It does not wait for earlier ones, or an expiry could overtake it."""
+        if not self._renewals:
+            due = max(self._loop.time(), self._renewed_at + RENEWAL_SPACING_SECONDS)
+            self._loop.call_at(due, self._send_renewals)
+        self._renewals.append((lease, callback))
+
+    def _send_renewals(self) -> None:
+        renewals, self._renewals, self._renewed_at = self._renewals, [], self._loop.time()
+        for start in range(0, len(renewals), LEASES_PER_ENTRY_MAX):
+            leases, callbacks = zip(*renewals[start : start + LEASES_PER_ENTRY_MAX], strict=True)
+            self.submit(Renewal(leases), partial(_call_all, [*callbacks]))
+
+    # -- status ------------------------------------------------------------------------------------
 
     @property
-    def driver(self) -> ReplicaDriver:
-        """The driver of the log."""
-        return self.session.driver
-
-    @property
-    def catalog(self) -> Catalog:
-        """The objects in the log."""
-        return self.session.catalog
-
-    @property
-    def level(self) -> int:
-        """The format level that clients must support, once that is known."""
-        return self.catalog.level
+    def is_synced(self) -> bool:
+        """Whether operations can be committed."""
+        return self.driver.is_synced and self.error is None
 
     @property
     def lacks_majority(self) -> bool:
         """Whether no view can start. A new member first gets some time to find the others."""
-        is_known = self._has_synced or asyncio.get_running_loop().time() >= self._searches_until
-        return is_known and self.session.lacks_majority
+        return self._loop.time() >= self._searches_until and self.driver.core.blocked is not None
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the replica accepts no more operations. The reason follows with `has_ended`."""
+        return self.driver.stopped.is_set()
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the member has stopped for good."""
+        return self._end_reason is not None
+
+    @property
+    def error(self) -> Exception | None:
+        """The reason why the replica has stopped, or is suspended until its disk recovers."""
+        return self._end_reason or self.driver.storage_error
+
+    @property
+    def node_id(self) -> int:
+        """The ID of this member's node."""
+        return self.driver.me[0]
+
+    @property
+    def session_seconds(self) -> float:
+        """The length of the session of a client with the default `lease`."""
+        return self.lease_seconds * _SESSION_SHARE
+
+    @property
+    def _label(self) -> str:
+        return self.log_name.decode(errors="backslashreplace")
+
+    def explain_unavailability(self) -> str:
+        """Return why the member cannot commit operations, or an empty string if it can."""
+        return self.driver.explain_unavailability() or str(self.error or "")
 
     def list_waits(self) -> tuple[StoreWait, ...]:
         """Return everything that requests to this member have to wait for."""
         return *list_waits(self.driver), *filter(None, [self.expiry.describe_delay()])
 
-    async def start(self, voters: int | None) -> None:
-        """Load the store and join the group, without waiting for the other members."""
-        self._name = await self._node._member_name()
-        size = voters or await self._node._count_nodes()
-        self.lease_seconds = await self._choose_lease()
-        self.session = self._create_session(size)
-        self.driver.survey.report = partial(self.keyring.report, self._name)
-        self.catalog.on_wake = self.changes.wake
-        self.session.on_synced.append(self._on_synced)
-        self.submitter = Submitter(self.session)
-        self.expiry = LeaseExpiry(self.session, self.lease_seconds * _SESSION_SHARE)
-        self.key_expiry = KeyExpiry(self.session)
-        self.audit.start(self.session)
-        await self.session.start(self._node, self.log_name, self._create_admin_socket())
-        self._searches_until = asyncio.get_running_loop().time() + self.lease_seconds
+    def _on_event(self, event: object) -> None:
+        self._update_gateways()
+        if isinstance(event, Synced):
+            self._searches_until = -inf
+            configuration = self.driver.core.state.executor.configuration
+            if configuration and configuration.authority:  # holders must outlast its decision
+                needed = float(ceil(PAIR_DECISION_SECONDS / _HOLDER_SHARE))
+                self.lease_seconds = max(self.lease_seconds, needed)
+            self.expiry.on_synced()
+            self.key_expiry.on_synced()
+        self._schedule_warning()
 
-    def _on_synced(self) -> None:
-        self._has_synced = True
-        configuration = self.driver.core.state.executor.configuration
-        if configuration and configuration.authority:  # holders must outlast its decision
-            needed = float(ceil(PAIR_DECISION_SECONDS / _HOLDER_SHARE))
-            self.lease_seconds = max(self.lease_seconds, needed)
-            self.expiry.default_seconds = self.lease_seconds * _SESSION_SHARE
+    def _on_status(self) -> None:
+        """Handle a change of `is_synced`, `error` or `has_ended`."""
+        if self.is_stopping:
+            self._closing.set()
+        self.expiry.on_status()
+        self._update_gateways()
+        self._schedule_warning()
 
-    async def _choose_lease(self) -> float:
-        """Return a lease with which holders keep their locks while the ring replaces a node."""
-        seconds = FAILURE_DETECTION_SECONDS
-        # Over libqb, the query needs a new connection and may need a new thread (RuntimeError).
-        with suppress(UnisonoError, OSError, RuntimeError):
-            async with asyncio.timeout(FAILURE_DETECTION_SECONDS):
-                seconds = await self._node._exclusion_seconds() or seconds
-        needed = ceil(default_lease(seconds) / _HOLDER_SHARE)
-        return min(max(LEASE_SECONDS, float(needed)), REMOTE_LEASE_SECONDS_MAX)
+    def _schedule_warning(self) -> None:
+        if self.is_synced or self.is_stopping or self.error is not None:
+            if self._warning_timer is not None:
+                self._warning_timer.cancel()
+            self._warning_timer, self._last_warning = None, ""
+        elif self._warning_timer is None:
+            self._warning_timer = self._loop.call_later(STALL_WARNING_SECONDS, self._warn)
 
-    def _create_admin_socket(self) -> Service | None:
-        if run_inline.get():  # simulations have no real sockets
-            return None
-        return serve_admin(self.data_dir, self, self.audit.record)
+    def _warn(self) -> None:
+        self._warning_timer = None
+        if (reason := self.driver.explain_unavailability()) != self._last_warning:
+            self._last_warning = reason
+            LOG.warning("Waiting for the replicas of %s: %s", self._label, reason)
 
-    def _create_session(self, size: int) -> MemberSession:
-        store = open_store(self.data_dir, self.log_name)
-        settings = ReplicaSettings(
-            self._name,
-            size,
-            is_durable=True,
-            levels=LEVELS,
-        )
-        return MemberSession(settings, Catalog(), store)
+    # -- gateways ----------------------------------------------------------------------------------
 
-    async def close(self) -> None:
-        """Leave the group and close the store."""
-        self.key_expiry.close()
-        await self.session.close()
+    def attach(self, gateway: Gateway) -> None:
+        """Keep a gateway informed of the member's status, and count its clients."""
+        self._gateways[gateway] = None
+
+    def detach(self, gateway: Gateway) -> None:
+        """Undo `attach`. This is idempotent."""
+        self._gateways.pop(gateway, None)
+
+    def _update_gateways(self) -> None:
+        for gateway in [*self._gateways]:
+            gateway.on_status()
+
+    def count_clients(self) -> dict[str, int]:
+        """Return the counters of the clients in other processes, if the member serves any."""
+        return next((each.count_clients() for each in self._gateways if each.is_public), {})
+
+    def list_clients(self) -> list[ClientInfo]:
+        """Return the connected clients in other processes, sorted by name and host."""
+        return next((each.list_clients() for each in self._gateways if each.is_public), [])
+
+
+def _call_all(callbacks: list[CommitCallback], unknown: CommitUnknown | None) -> None:
+    for callback in callbacks:
+        callback(unknown)

@@ -14,8 +14,7 @@ from unisono._base.levels import Levels
 from unisono.replicated import _limits as limits
 from unisono.replicated._client.remote import wire
 from unisono.replicated._log.protocol.client import CommitCallback
-from unisono.replicated._server.admin.live import StoreAdmin
-from unisono.replicated._server.stopwatch import Stopwatch
+from unisono.replicated._server.gateway.budget import Stopwatch
 from unisono.testing import Cluster
 
 Test = Callable[[Members], Awaitable[None]]
@@ -153,16 +152,16 @@ async def test_renewals_bypass_throttled_data_and_share_entries(members: Members
 @on_members(3)
 async def test_read_waits_for_the_writes_of_its_own_connection_only(members: Members) -> None:
     writer, reader = await RawClient.connect(), await RawClient.connect()
-    session, held = members.gateways[1].member.session, []
+    driver, held = members.gateways[1].member.driver, []
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(session, "submit", lambda *arguments: held.append(arguments))
-        patch.setattr(session.driver, "barrier", None)
+        patch.setattr(driver, "submit", lambda *arguments: held.append(arguments))
+        patch.setattr(driver, "barrier", None)
         writer.write("Counter", b"visits", "add", 1)
         own = writer.read("Counter", b"visits", "get")
         await asyncio.sleep(0.1)
         assert await reader.answer(reader.read("Counter", b"visits", "get")) == 0
     assert not writer.answers
-    session.submit(*held[0])
+    driver.submit(*held[0])
     assert await writer.answer(own) == 1
 
 
@@ -204,8 +203,7 @@ async def test_administrative_reads_log_nothing(members: Members) -> None:
     member = members.gateways[1].member
     await asyncio.sleep(0.5)
     position = member.driver.position
-    await StoreAdmin(member).quota()
-    await member.session.catch_up()
+    await member.admin.quota()
     assert member.driver.position == position
 
 

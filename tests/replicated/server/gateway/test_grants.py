@@ -140,7 +140,7 @@ async def test_closed_connections_leave_nothing_behind(site: Site) -> None:
             vanished = catalog.leases.live.keys() - own
             assert len(vanished) == 8
             for lease in vanished:
-                gateway.member.submitter.submit(Evict(lease), bool)
+                gateway.member.submit(Evict(lease), bool)
             await until(lambda: not catalog.locks.tickets)
             assert count_objects() == 0
         finally:

@@ -283,10 +283,13 @@ def test_costly_reads_get_a_share_of_the_loop(
     @beside_a_good_client
     async def run(scene: Scene) -> None:
         visits, rogue = await scene.client.open("visits", Counter), await Rogue.connect()
-        await visits.add()
-        for _ in range(300):
-            rogue.read("test", b"visits", method)
-        await keep_busy(visits, 10)  # work is free until the competitor has been noticed
+        # Work is free until the competitor has been noticed, and here it takes no virtual time.
+        # So let the rogue use up its burst first.
+        for count in (30, 300):
+            await visits.add()
+            for _ in range(count):
+                rogue.read("test", b"visits", method)
+            await keep_busy(visits, 2)
         before, seconds = len(rogue.answers), await time_of(keep_busy(visits, 100))
         rate = getattr(limits, f"{share}_SHARE").rate
         assert 0.8 < (len(rogue.answers) - before) * 0.01 / (seconds * rate) < 1.2

@@ -140,7 +140,7 @@ async def test_only_administrators_break_locks(site: Site) -> None:
     async with site.owner.lock("own/a") as lock:
         runs = encode([["leave", 1, [1]], ["break", 1, [True]]])
         async with denied("forcibly break lock: it lacks admin permission"):
-            await raw.ask(wire.Write, 1, 0, (), "locks", b"own/a", None, runs)
+            await raw.ask(wire.Write, 1, 0, (), "locks", b"own/a", runs)
         await lock.check()
     site.grant(admin="own/")
     assert not await site.client.admin.break_lock("own/a")

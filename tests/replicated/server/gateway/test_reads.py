@@ -15,7 +15,7 @@ async def test_read_sees_the_last_write_and_adds_no_log_entry(tmp_path: Path) ->
     async with members(tmp_path) as cluster, unisono.connect(cluster.url) as client:
         own = await cluster.nodes[0].open("visits", Counter)
         visits = await client.open("visits", Counter)
-        log = cluster.gateways[0].member.session.driver.core.state.log
+        log = cluster.gateways[0].member.driver.core.state.log
         has_bypassed_log = False
         while not has_bypassed_log:  # an unrelated entry may be outstanding
             written, head = await own.add(), log.head

@@ -15,7 +15,7 @@ from unisono._base.levels import Levels
 from unisono._linux.control_server import OWNER, ControlServer, Response
 from unisono._linux.qb.endpoint import Endpoint
 from unisono._os import forks
-from unisono.replicated._server.admin.live import REQUESTS, Member, StoreAdmin, parse_request
+from unisono.replicated._server.admin.live import REQUESTS, LogAdmin, parse_request
 from unisono.replicated._server.audit import describe_call
 
 LOG: Final = logging.getLogger("unisono")
@@ -31,7 +31,7 @@ def admin_endpoint(directory: Path) -> Endpoint:
 
 @asynccontextmanager
 async def serve_admin(
-    directory: Path, member: Member, audit: Callable[[str, str], object]
+    directory: Path, admin: LogAdmin, audit: Callable[[str, str], object]
 ) -> AsyncGenerator[None, None]:
     """Serve for the duration of the block. A socket that cannot be created is only logged."""
 
@@ -43,7 +43,7 @@ async def serve_admin(
             return None
         if REQUESTS[method].is_restricted:
             audit(f"unix:{peer.uid} on the control socket", describe_call(method, arguments))
-        return {"result": to_builtins(await StoreAdmin(member).call(method, arguments, timeout))}
+        return {"result": to_builtins(await admin.call(method, arguments, timeout))}
 
     server = ControlServer(admin_endpoint(directory), OWNER, execute=execute, levels=ADMIN_LEVELS)
     process = forks.current()

@@ -6,7 +6,7 @@ import asyncio
 import os
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import DecodeError, Struct, msgpack
 
@@ -14,8 +14,10 @@ from unisono._base.errors import Unavailable, UsageError
 from unisono._base.limits import KEYRING_SECONDS_MAX
 from unisono._base.wire.stream_protocol import Verb
 from unisono._linux.cluster_key import KEY_BYTES
-from unisono.replicated._log.driver import ReplicaDriver
-from unisono.replicated._server.keyring import KeyReport, Keyring
+from unisono.replicated._server.keyring import KeyReport
+
+if TYPE_CHECKING:
+    from unisono.replicated._server.member import Member
 
 SURVEY_SECONDS: Final = 5.0
 SETTLE_SECONDS: Final = 6.0
@@ -29,17 +31,6 @@ _ON_DAEMON: Final = (
     "command on a node, without --url. Otherwise change the files on each node, as "
     "docs/how-to/rotate-keys.md describes"
 )
-
-
-class Member(Protocol):
-    """The part of a member that a rotation needs."""
-
-    keyring: Keyring
-
-    @property
-    def driver(self) -> ReplicaDriver:
-        """The driver of the log."""
-        ...
 
 
 class KeyCensus(Struct, frozen=True):
@@ -89,8 +80,6 @@ class KeyCensus(Struct, frozen=True):
 
 async def take_census(member: Member) -> KeyCensus:
     """Ask all members about their keys."""
-    if member.driver.survey.report is None:
-        raise UsageError("this is not a member of a store, so it has no keys to rotate")
     reports, silent = [], []
     for (node, pid), data in (await member.driver.survey.ask(SURVEY_SECONDS)).items():
         try:

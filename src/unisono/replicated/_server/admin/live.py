@@ -1,4 +1,4 @@
-"""`StoreAdmin`, the administration interface of a running member."""
+"""The administration of a running replica, for `Cluster.admin` and `unisono admin`."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from msgspec import ValidationError, convert
 
 from unisono._base.errors import CommitUnknown, UsageError
 from unisono.replicated._log.protocol.configuration import Reconfiguration
-from unisono.replicated._log.status import StoreStatus, StoreWait
+from unisono.replicated._log.status import StoreStatus, list_waits
 from unisono.replicated._server.admin import backup
 from unisono.replicated._server.admin.downloads import Downloads
 from unisono.replicated._server.admin.format_level import raise_level
@@ -28,7 +28,7 @@ from unisono.replicated._state.operations import Delete, EndDelay, encode_operat
 
 if TYPE_CHECKING:
     from unisono.replicated._log.driver import ReplicaDriver
-    from unisono.replicated._server.keyring import Keyring
+    from unisono.replicated._server.member import Member
     from unisono.replicated._state.catalog import Catalog, ObjectPage
 
 TIMEOUT_SECONDS: Final = 30.0
@@ -72,163 +72,58 @@ def parse_request(request: object) -> tuple[str, tuple[Any, ...], float | None]:
         raise UsageError(f"invalid administrative request: {error}") from None
 
 
-class Member(Protocol):
-    """The part of `unisono.replicated._server.member.Member` that administration needs."""
+class LogAdmin:
+    """The requests that every durable log answers: its status, its voters and its backups."""
 
-    downloads: Downloads
-    keyring: Keyring
-    log_name: bytes
-    read_blackbox: Callable[[bool], bytes] | None
-
-    @property
-    def driver(self) -> ReplicaDriver:
-        """The driver of the log."""
-        ...
-
-    @property
-    def count_clients(self) -> Callable[[], dict[str, int]]:
-        """A function that returns the counters of the member's remote clients."""
-        ...
-
-    @property
-    def catalog(self) -> Catalog:
-        """The objects, leases and locks."""
-        ...
-
-    def list_waits(self) -> tuple[StoreWait, ...]:
-        """Return everything that requests have to wait for."""
-        ...
-
-
-class StoreAdmin:
-    """The member's side of `Cluster.admin`, whose methods document these."""
-
-    def __init__(self, member: Member) -> None:
-        self._member = member
+    def __init__(self, driver: ReplicaDriver, log_name: bytes, refusal: str = "") -> None:
+        """Prepare to administer a replica. `refusal` is the error for all other requests."""
+        self._driver = driver
+        self._log_name = log_name
+        self._refusal = refusal
+        self._downloads = Downloads()
 
     async def call(self, method: str, arguments: Any, timeout: float | None) -> Any:
         """Call a method by its name."""
+        if not hasattr(self, method):
+            raise UsageError(self._refusal)
         if method in ("status", "download", "blackbox"):  # these never wait for a majority
             return await getattr(self, method)(*arguments)
         return await getattr(self, method)(*arguments, timeout=timeout)
 
     async def status(self) -> StoreStatus:
         """Return the state of the cluster as this member sees it, even without a majority."""
-        member = self._member
-        status = await observe(member.driver)
-        return replace(status, clients=member.count_clients(), waits=member.list_waits())
+        return replace(await observe(self._driver), waits=list_waits(self._driver))
 
     async def add_member(
         self, name: str, *, timeout: float | None = TIMEOUT_SECONDS
     ) -> StoreStatus:
         """Make a running member a voter, as soon as it has caught up."""
-        driver = self._member.driver
-        return await change_voters(driver, Reconfiguration(add=(name,)), timeout)
+        return await change_voters(self._driver, Reconfiguration(add=(name,)), timeout)
 
     async def remove_member(
         self, name: str, *, timeout: float | None = TIMEOUT_SECONDS
     ) -> StoreStatus:
         """Take away a member's vote, so that it can be switched off."""
-        driver = self._member.driver
-        return await change_voters(driver, Reconfiguration(remove=(name,)), timeout)
+        return await change_voters(self._driver, Reconfiguration(remove=(name,)), timeout)
 
     async def replace_member(
         self, old: str, new: str, *, timeout: float | None = TIMEOUT_SECONDS
     ) -> StoreStatus:
         """Atomically remove one voter and add another."""
-        driver = self._member.driver
-        return await change_voters(driver, Reconfiguration(add=(new,), remove=(old,)), timeout)
-
-    async def end_lock_delay(self, *, timeout: float | None = TIMEOUT_SECONDS) -> bool:
-        """Grant locks again, and return True if they were being delayed."""
-        driver = self._member.driver
-        async with time_limit(driver, timeout, "end the lock delay"):
-            catalog = await read_catalog(self._member, None)
-            was_delayed = bool(catalog.locks.counters.delayed_at)
-            while (counters := catalog.locks.counters).delayed_at:
-                end = EndDelay(counters.delayed_at, counters.seconds_max)
-                with suppress(CommitUnknown):
-                    await driver.commit(encode_operation(end))
-        return was_delayed
-
-    async def raise_level(self, *, timeout: float | None = TIMEOUT_SECONDS) -> StoreStatus:
-        """Complete an upgrade: use the highest format level of this release."""
-        member = self._member
-        async with time_limit(member.driver, timeout, "raise the format level"):
-            await raise_level(member.driver, member.catalog)
-        return await self.status()
-
-    async def objects(
-        self,
-        start: bytes = b"",
-        prefixes: tuple[bytes, ...] = (b"",),
-        *,
-        timeout: float | None = TIMEOUT_SECONDS,
-    ) -> ObjectPage:
-        """Return a page of the objects whose names have one of `prefixes`, sorted by name."""
-        catalog = await read_catalog(self._member, timeout)
-        return read_page(catalog, start, prefixes)
-
-    async def delete_object(self, name: str, *, timeout: float | None) -> bool:
-        """Delete an object without a session, and return True if it existed."""
-        driver = self._member.driver
-        async with time_limit(driver, timeout, "confirm the deletion"):
-            catalog = await read_catalog(self._member, None)
-            if exists := name.encode() in catalog.objects:
-                await driver.commit(encode_operation(Delete(name.encode())))
-            return exists
-
-    async def quota(self, *, timeout: float | None = TIMEOUT_SECONDS) -> MemoryQuota:
-        """Return the memory that the objects occupy, and the cluster's limit for it."""
-        catalog = await read_catalog(self._member, timeout)
-        return MemoryQuota(catalog.used_bytes, catalog.quota_bytes)
-
-    async def set_quota(
-        self, bytes_max: int, *, timeout: float | None = TIMEOUT_SECONDS
-    ) -> MemoryQuota:
-        """Change the cluster's memory quota, which is stored with the objects."""
-        driver, _ = self._member.driver, self._member.catalog  # the AIS log has none
-        async with time_limit(driver, timeout, "change the quota"):
-            await change_quota(driver, bytes_max)
-        return await self.quota(timeout=timeout)
-
-    async def keys(self, *, timeout: float | None) -> KeyCensus:
-        """Return the key fingerprints of all members, and of their clients."""
-        async with time_limit(self._member.driver, timeout, "list the keys"):
-            return await take_census(self._member)
-
-    async def rotate_key(self, *request: Any, timeout: float | None) -> dict[str, Any]:
-        """Run one step of a key rotation."""
-        step, argument, force = request
-        return await rotate(self._member, step, argument, force=force, seconds=timeout)
-
-    async def show(self, name: str, *, timeout: float | None) -> bytes:
-        """Return a ticket for the contents of an object, as JSON."""
-        catalog = await read_catalog(self._member, timeout)
-        return self._member.downloads.open([to_json(catalog.export(name)).encode()])
-
-    async def download(self, ticket: bytes, number: int) -> bytes:
-        """Return a part of the result for which another request has returned a ticket."""
-        return self._member.downloads.read(ticket, number)
-
-    async def blackbox(self, is_current: bool) -> bytes:
-        """Return a dump of the last run that has failed, or else of the current one."""
-        if self._member.read_blackbox is None:
-            raise UsageError("this member has no blackbox, because it is part of another program")
-        return await asyncio.to_thread(self._member.read_blackbox, is_current)
+        return await change_voters(
+            self._driver, Reconfiguration(add=(new,), remove=(old,)), timeout
+        )
 
     async def flush(self, *, timeout: float | None) -> int:
         """Wait until the member has stored all committed writes, and return the last index."""
-        member = self._member
-        async with time_limit(member.driver, timeout, "start a backup"):
-            return await backup.flush(member.driver)
+        async with time_limit(self._driver, timeout, "start a backup"):
+            return await backup.flush(self._driver)
 
     async def begin_backup(self, is_stale: bool, *, timeout: float | None) -> bytes:
         """Return a ticket for a backup."""
-        member = self._member
         if not is_stale:
             await self.flush(timeout=timeout)
-        return member.downloads.open(backup.stream_backup(member.driver, member.log_name))
+        return self._downloads.open(backup.stream_backup(self._driver, self._log_name))
 
     async def backup(
         self,
@@ -239,16 +134,102 @@ class StoreAdmin:
         progress: Callable[[int, int], None] | None = None,
     ) -> None:
         """Write all objects and the lock table to a file, while the cluster goes on serving."""
-        member = self._member
         if not stale:
             await self.flush(timeout=timeout)
-        await backup.write_backup(member.driver, member.log_name, Path(path), progress)
+        await backup.write_backup(self._driver, self._log_name, Path(path), progress)
+
+    async def download(self, ticket: bytes, number: int) -> bytes:
+        """Return a part of the result for which another request has returned a ticket."""
+        return self._downloads.read(ticket, number)
 
 
-async def read_catalog(member: Member, timeout: float | None) -> Catalog:
-    """Return a member's catalog, once it has every write committed before the call."""
-    async with time_limit(member.driver, timeout, "read the objects"):
-        # An abandoned read stays queued, so start none while there is no majority.
-        await wait_until(member.driver, lambda: member.driver.is_synced)
-        await member.driver.commit()
-    return member.catalog
+class StoreAdmin(LogAdmin):
+    """The member's side of `Cluster.admin`, whose methods document these."""
+
+    def __init__(self, member: Member, read_blackbox: Callable[[bool], bytes] | None) -> None:
+        super().__init__(member.driver, member.log_name)
+        self._member = member
+        self._read_blackbox = read_blackbox
+
+    async def status(self) -> StoreStatus:
+        """Return the status of the log, with this member's clients and any lock delay."""
+        status, member = await super().status(), self._member
+        return replace(status, clients=member.count_clients(), waits=member.list_waits())
+
+    async def end_lock_delay(self, *, timeout: float | None = TIMEOUT_SECONDS) -> bool:
+        """Grant locks again, and return True if they were being delayed."""
+        async with time_limit(self._driver, timeout, "end the lock delay"):
+            catalog = await self._read_catalog(None)
+            was_delayed = bool(catalog.locks.counters.delayed_at)
+            while (counters := catalog.locks.counters).delayed_at:
+                end = EndDelay(counters.delayed_at, counters.seconds_max)
+                with suppress(CommitUnknown):
+                    await self._driver.commit(encode_operation(end))
+        return was_delayed
+
+    async def raise_level(self, *, timeout: float | None = TIMEOUT_SECONDS) -> StoreStatus:
+        """Complete an upgrade: use the highest format level of this release."""
+        async with time_limit(self._driver, timeout, "raise the format level"):
+            await raise_level(self._driver, self._member.catalog)
+        return await self.status()
+
+    async def objects(
+        self,
+        start: bytes = b"",
+        prefixes: tuple[bytes, ...] = (b"",),
+        *,
+        timeout: float | None = TIMEOUT_SECONDS,
+    ) -> ObjectPage:
+        """Return a page of the objects whose names have one of `prefixes`, sorted by name."""
+        catalog = await self._read_catalog(timeout)
+        return read_page(catalog, start, prefixes)
+
+    async def delete_object(self, name: str, *, timeout: float | None) -> bool:
+        """Delete an object without a session, and return True if it existed."""
+        async with time_limit(self._driver, timeout, "confirm the deletion"):
+            catalog = await self._read_catalog(None)
+            if exists := name.encode() in catalog.objects:
+                await self._driver.commit(encode_operation(Delete(name.encode())))
+            return exists
+
+    async def quota(self, *, timeout: float | None = TIMEOUT_SECONDS) -> MemoryQuota:
+        """Return the memory that the objects occupy, and the cluster's limit for it."""
+        catalog = await self._read_catalog(timeout)
+        return MemoryQuota(catalog.used_bytes, catalog.quota_bytes)
+
+    async def set_quota(
+        self, bytes_max: int, *, timeout: float | None = TIMEOUT_SECONDS
+    ) -> MemoryQuota:
+        """Change the cluster's memory quota, which is stored with the objects."""
+        async with time_limit(self._driver, timeout, "change the quota"):
+            await change_quota(self._driver, bytes_max)
+        return await self.quota(timeout=timeout)
+
+    async def keys(self, *, timeout: float | None) -> KeyCensus:
+        """Return the key fingerprints of all members, and of their clients."""
+        async with time_limit(self._driver, timeout, "list the keys"):
+            return await take_census(self._member)
+
+    async def rotate_key(self, *request: Any, timeout: float | None) -> dict[str, Any]:
+        """Run one step of a key rotation."""
+        step, argument, force = request
+        return await rotate(self._member, step, argument, force=force, seconds=timeout)
+
+    async def show(self, name: str, *, timeout: float | None) -> bytes:
+        """Return a ticket for the contents of an object, as JSON."""
+        catalog = await self._read_catalog(timeout)
+        return self._downloads.open([to_json(catalog.export(name)).encode()])
+
+    async def blackbox(self, is_current: bool) -> bytes:
+        """Return a dump of the last run that has failed, or else of the current one."""
+        if self._read_blackbox is None:
+            raise UsageError("this member has no blackbox, because it is part of another program")
+        return await asyncio.to_thread(self._read_blackbox, is_current)
+
+    async def _read_catalog(self, timeout: float | None) -> Catalog:
+        """Return the catalog, once it has every write that was committed before the call."""
+        async with time_limit(self._driver, timeout, "read the objects"):
+            # An abandoned read stays queued, so start none while there is no majority.
+            await wait_until(self._driver, lambda: self._driver.is_synced)
+            await self._driver.commit()
+        return self._member.catalog

@@ -88,7 +88,7 @@ class Connection:
     def spend(self, seconds: float) -> None:
         """Record CPU time that is free if no other client is waiting."""
         if self.identity.is_privileged:
-            self.host.member.submitter.note_demand()
+            self.host.member.note_demand()
         else:
             now = self._now()
             self._budget.spend(seconds, now)
@@ -271,7 +271,7 @@ class Connection:
         """Send the member's status, or refuse a client that lacks the cluster's format level."""
         if (hello := self.hello) is None:
             return
-        level = self.host.member.level
+        level = self.host.member.catalog.level
         if level and not hello.levels.supports(level):
             self._refuse_version("format", level, hello.levels, hello.release)
         else:

@@ -7,12 +7,11 @@ from unisono._base.errors import CsError
 from unisono._os.lease_host import ProcessIdentity
 from unisono.replicated._client.remote import wire
 from unisono.replicated._server.clients import Principal
-from unisono.replicated._server.gateway.budget import Budget, Demand
+from unisono.replicated._server.gateway.budget import Budget, Demand, Stopwatch
 from unisono.replicated._server.gateway.identity import Identity
 from unisono.replicated._server.gateway.stream import Stream
 from unisono.replicated._server.member import Member
 from unisono.replicated._server.queries import Query
-from unisono.replicated._server.stopwatch import Stopwatch
 
 C_contra = TypeVar("C_contra", contravariant=True)
 

@@ -44,7 +44,7 @@ class SocketKeeper:
     async def run(self, adopt: Callable[[socket.socket], None]) -> None:
         """Repair each loss, or else stop the member. `adopt` receives each new socket."""
         member, was_lost = self._gateway.member, False
-        while not member.session.is_stopping:
+        while not member.is_stopping:
             is_lost = False
             try:
                 is_lost = await asyncio.to_thread(self._listener.is_lost)
@@ -83,7 +83,7 @@ async def outlast_holders(gateway: Gateway) -> None:
     A successor would start empty, and could grant their locks a second time.
     """
     member = gateway.member
-    if not isinstance(member.session.error, FilesLost):
+    if not isinstance(member.error, FilesLost):
         return
     gateway.close()  # no lease may be renewed through this member any more
     sessions = member.catalog.leases.sessions.values()

@@ -75,7 +75,7 @@ class Reads:
         accepted = read, handler.function, self._writes.finished + self._writes.count
         if self.batch is None:
             self.batch = [accepted]
-            self._host.member.submitter.read(partial(self._on_confirmed, self.batch))
+            self._host.member.read(partial(self._on_confirmed, self.batch))
         else:
             self.batch.append(accepted)
 

@@ -43,25 +43,24 @@ load_handlers()  # on import, which an embedded member keeps off the ring's even
 class Gateway:
     """The connections of a member's clients."""
 
-    def __init__(self, member: Member, cluster_name: str, failure_detection_seconds: float) -> None:
+    def __init__(self, member: Member, *, is_public: bool) -> None:
         self.member = member
-        self.stopwatch = member.submitter.stopwatch
+        self.is_public = is_public
+        """Whether it serves other processes, rather than only the member's own."""
+        self.stopwatch = member.stopwatch
         self.read_buffer = memoryview(bytearray(limits.READ_BYTES))
         """Serves all connections, since each read is copied out immediately."""
         self.origin = lease_host.get().identify()
         """The member's own process."""
         is_simulated = run_inline.get()
-        self.host_name = f"node{member.session.node_id}" if is_simulated else socket.gethostname()
+        self.host_name = f"node{member.node_id}" if is_simulated else socket.gethostname()
         self.counters: Counter[str] = Counter()
         """How many clients were turned away, throttled or disconnected, by reason."""
         self.connections: dict[Connection, None] = {}
         self.connections_max = limits.CONNECTIONS_MAX
-        self.connection_demand = member.submitter.connection_demand
-        self._identity_demand = member.submitter.identity_demand
+        self.connection_demand = member.connection_demand
+        self._identity_demand = member.identity_demand
         self.fan_out = Budget(limits.FAN_OUT_SHARE, self.connection_demand)
-        self._session = member.session
-        self._cluster_name = cluster_name
-        self._failure_detection_seconds = failure_detection_seconds
         self._loop = asyncio.get_running_loop()
         self._identities: dict[str, Identity[Connection]] = {}
         self._own_identity: Identity[Connection] = Identity(
@@ -69,10 +68,10 @@ class Gateway:
         )
         self._urgent: dict[Connection, None] = {}
         self.is_stopping = False
-        self._level = member.level
+        self._level = member.catalog.level
         self.status_frame = self._encode_status()
         self._liveness = self._loop.call_later(LIVENESS_INTERVAL_SECONDS, self._check_liveness)
-        self._session.subscribe(self)
+        member.attach(self)
 
     async def drain(self) -> None:
         """Tell the clients to move, and finish their requests for as long as that is possible."""
@@ -80,7 +79,7 @@ class Gateway:
         self.on_status()
         self._serve_urgent()
         deadline = self._loop.time() + limits.DRAIN_SECONDS_MAX
-        while self.connections and self._session.is_synced and self._loop.time() < deadline:
+        while self.connections and self.member.is_synced and self._loop.time() < deadline:
             await asyncio.sleep(DRAIN_POLL_SECONDS)
             if not any(each.is_busy for each in self.connections):
                 return
@@ -88,14 +87,14 @@ class Gateway:
     def close(self) -> None:
         """Disconnect all clients, which then move to other members."""
         self.is_stopping = True
-        self._session.unsubscribe(self)
+        self.member.detach(self)
         self._liveness.cancel()
         for connection in [*self.connections]:
             connection.refuse(*self._explain_closing())
 
     def _explain_closing(self) -> tuple[CsError, str]:
         """Members that have shut this one out do not wait for its leases, so holders must stop."""
-        error = self._session.error
+        error = self.member.error
         if isinstance(error, KeyMissing):
             return error.code, str(error)
         return CsError.TRY_AGAIN, _STOPPING
@@ -112,18 +111,18 @@ class Gateway:
         return 0, b"", False
 
     def _encode_status(self) -> bytes:
-        session = self._session
-        problem = session.explain_unavailability() or str(session.error or "")
-        lacks_majority = self.member.lacks_majority or session.error is not None
+        member = self.member
+        problem = member.explain_unavailability()
+        lacks_majority = member.lacks_majority or member.error is not None
         status = wire.Status(
-            session.node_id,
-            self._failure_detection_seconds,
+            member.node_id,
+            member.settings.failure_detection_seconds,
             problem,
             lacks_majority,
-            self._cluster_name,
-            self.member.namespace,
+            member.settings.cluster_name,
+            member.settings.namespace,
             self.cluster_id,
-            self.member.lease_seconds,
+            member.lease_seconds,
             self.is_stopping,
             *self._describe_lineage(),
         )
@@ -201,7 +200,7 @@ class Gateway:
 
     def _check_liveness(self) -> None:
         self._liveness = self._loop.call_later(LIVENESS_INTERVAL_SECONDS, self._check_liveness)
-        if not self._session.is_synced:
+        if not self.member.is_synced:
             self.on_status()  # a new member's time for finding the others may be up
         now_ns = wall_time()
         for connection in [*self.connections]:
@@ -218,17 +217,13 @@ class Gateway:
             if identity.is_unused:
                 del self._identities[name]
 
-    # -- the member's session ----------------------------------------------------------------------
-
-    def on_event(self, event: object) -> None:
-        """Report a change of the member's status, since an event may have caused one."""
-        self.on_status()
+    # -- the member's status -----------------------------------------------------------------------
 
     def on_status(self) -> None:
         """Report a change of the member's status."""
-        if self._session.has_ended:
+        if self.member.has_ended:
             self.close()
-        current = self._encode_status(), self.member.level
+        current = self._encode_status(), self.member.catalog.level
         if current != (self.status_frame, self._level):
             self.status_frame, self._level = current
             for connection in [*self.connections]:

@@ -18,7 +18,7 @@ from unisono.replicated._limits import REMOTE_SESSIONS_MAX
 from unisono.replicated._server.gateway import limits
 from unisono.replicated._server.gateway.host import Peer
 from unisono.replicated._server.gateway.write_permissions import DATA_KINDS, authorize
-from unisono.replicated._server.submitter import Execution
+from unisono.replicated._server.member import Execution
 from unisono.replicated._state.decoding_cost import check_client_batch
 from unisono.replicated._state.leases import LeaseRecord, Outcome, check_seconds, derive_verifier
 from unisono.replicated._state.operations import Connect, Request
@@ -99,7 +99,7 @@ class Writes:
         self._is_connecting = True
         peer.identity.budget.charge(limits.SESSION_SECONDS)
         self._count_in_flight(1)
-        self._member.submitter.submit(operation, partial(self._on_connected, request, operation))
+        self._member.submit(operation, partial(self._on_connected, request, operation))
 
     def _on_connected(self, request: int, sent: Connect, unknown: CommitUnknown | None) -> None:
         self._is_connecting = False
@@ -113,7 +113,7 @@ class Writes:
             peer.host.counters["refused_sessions"] += 1
             reason = f"the cluster has no room for another client (maximum {REMOTE_SESSIONS_MAX})"
             peer.refuse(CsError.TRY_AGAIN, reason)
-        elif (row.attempt, row.gateway) != (sent.attempt, self._member.session.client):
+        elif (row.attempt, row.gateway) != (sent.attempt, self._member.client):
             peer.refuse(CsError.TRY_AGAIN, "the session has moved to another connection")
         else:
             self._enter_session(row)
@@ -146,7 +146,7 @@ class Writes:
         request = self._vet(write)
         self._submitted = write.number
         self._count_in_flight(1, len(write.runs))
-        self._member.submitter.write(request, partial(self._on_executed, write, self.lease))
+        self._member.write(request, partial(self._on_executed, write, self.lease))
 
     def _vet(self, write: wire.Write) -> Request:
         head = self.lease, self._attempt, write.number, write.received
@@ -209,12 +209,12 @@ class Writes:
         if request.lease in self._table.live:
             self._authorize(request, None)
         else:  # this member may be lagging
-            self._member.submitter.read(partial(self._authorize, request))
+            self._member.read(partial(self._authorize, request))
 
     def _authorize(self, request: wire.Renew, unknown: CommitUnknown | None) -> None:
         row = self._table.find(request.lease)
         if unknown is None and row is not None and self._may_renew(row, request.secret):
-            self._member.submitter.renew(row.id, partial(self._on_renewed, request))
+            self._member.renew(row.id, partial(self._on_renewed, request))
         else:
             self._on_renewed(request, unknown)
 

@@ -66,7 +66,7 @@ class Query:
         is_privileged: bool = False,
     ) -> None:
         self.member = member
-        self.catalog = member.session.catalog
+        self.catalog = member.catalog
         self.kind = kind
         self.name = name
         self.client = client

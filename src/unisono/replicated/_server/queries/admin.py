@@ -8,7 +8,7 @@ from __future__ import annotations
 from msgspec import msgpack
 
 from unisono._base.errors import ClusterTimeout, PermissionDenied, Unavailable
-from unisono.replicated._server.admin.live import REQUESTS, StoreAdmin, parse_request
+from unisono.replicated._server.admin.live import REQUESTS, parse_request
 from unisono.replicated._server.audit import describe_call
 from unisono.replicated._server.queries import Need, Query, answers
 
@@ -23,7 +23,7 @@ async def _administer(query: Query, *request: object) -> bytes:
     if method == "objects":
         arguments += (query.client.permissions.read,)
     try:
-        return msgpack.encode(await StoreAdmin(query.member).call(method, arguments, timeout))
+        return msgpack.encode(await query.member.admin.call(method, arguments, timeout))
     except ClusterTimeout as error:
         raise Unavailable(str(error)) from None
 
@@ -42,7 +42,7 @@ def _require_owner(query: Query) -> None:
 
 @answers("admin", "ring", needs=Need.ANYONE, needs_majority=False)
 async def _describe_ring(query: Query, diagnosis: object) -> bytes:
-    status = await query.member._node.status(diagnosis=diagnosis is True)
+    status = await query.member.host.status(diagnosis=diagnosis is True)
     if not query.may_read(""):  # the names of groups may reveal other clients' work
         hidden = len(status.get("groups", ())) + status.get("groups_left_out", 0)
         status = status | {"groups": {}, "groups_held": [], "groups_left_out": hidden}

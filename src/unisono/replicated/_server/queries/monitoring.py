@@ -76,7 +76,7 @@ def summarize_member(member: Member, status: StoreStatus, query: Query | None = 
     return Overview(
         **inherited,
         name=driver.core.settings.name,
-        namespace=member.namespace,
+        namespace=member.settings.namespace,
         commit_latency=driver.commit_latency.summarize(now),
         disk_latency=driver.disk_latency.summarize(now),
         used_bytes=catalog.used_bytes,
