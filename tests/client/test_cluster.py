@@ -181,6 +181,6 @@ with blocking.connect(sys.argv[1], timeout=60) as cluster, cluster.lock("report"
 def test_blocking_client_loads_nothing_of_a_member() -> None:
     with testing.Store() as store:
         output = subprocess.check_output([sys.executable, "-c", WORKER, store.url], text=True)
-    store_parts = ["_log", "_state.catalog", "_state.command_machine", "_server.member"]
+    store_parts = ["_log", "_state.catalog", "_state.commands", "_server.member"]
     heavy = {"asyncio", "cryptography", "ssl", "unisono._linux", "unisono._engine"}
     assert not {*output.split()} & {*heavy, *(f"unisono.replicated.{x}" for x in store_parts)}

@@ -10,13 +10,13 @@ import unisono
 from tests.replicated.support.lab import Members, open_items, read_all, run_alone, simulate
 from unisono import Dict, Unavailable, UsageError
 from unisono.replicated._server import key_watches
-from unisono.replicated._server.queries import keys
+from unisono.replicated._state import sorted_list
 from unisono.testing import Store
 
 
 def test_download_is_consistent_although_keys_change(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each transaction writes all keys, and takes several pages."""
-    monkeypatch.setattr(keys, "KEYS_PER_PAGE_MAX", 2)
+    monkeypatch.setattr(sorted_list, "KEYS_PER_PAGE_MAX", 2)
     monkeypatch.setattr(key_watches, "KEY_PAGE_BYTES", 10)
 
     async def work(items: Dict, _cluster: unisono.Cluster) -> None:
@@ -45,7 +45,7 @@ def test_stale_mirror_raises_and_resumes_without_a_download(
             await items.set("a", 1)
             local = await items.mirror(max_staleness=2)
             unbounded = await items.mirror(max_staleness=math.inf)
-            monkeypatch.delattr(keys, "_cut_page")
+            monkeypatch.delattr(sorted_list.SortedKeys, "read_page")
             await asyncio.sleep(5)
             assert local["a"] == 1
             members.kill()

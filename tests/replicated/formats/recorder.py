@@ -44,12 +44,11 @@ from unisono.replicated._state import (
     operations,
     outcomes,
 )
-from unisono.replicated._state.builtin_types import BUILTIN_TYPES, list_commands
 from unisono.replicated._state.catalog import FORMAT, Catalog, CatalogHeader
 from unisono.replicated._state.key_encoding import encode_key
 from unisono.replicated._state.leases import LeaseRecord
 from unisono.replicated._state.lock_table import Row
-from unisono.replicated._state.object_table import ObjectRecord
+from unisono.replicated._state.object_table import BUILTIN_TYPES, ObjectRecord
 from unisono.replicated._state.plain_values import encode_plain
 from unisono.testing import Cluster
 
@@ -95,7 +94,7 @@ def describe_encodings(level: int) -> list[str]:
     signatures = [
         f"{name}: {command}({', '.join(map(str, _list_parameters(getattr(cls, command))))})"
         for name, cls in BUILTIN_TYPES.items()
-        for command in list_commands(name, level)
+        for command in cls.list_commands(level)
     ]
     return [
         *signatures,

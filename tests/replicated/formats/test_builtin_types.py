@@ -7,31 +7,36 @@ from unittest.mock import patch
 
 from tests.replicated.support.lab import NAME, Requests
 from unisono.replicated._levels import LEVELS
-from unisono.replicated._state.builtin_types import BUILTIN_TYPES, COMMANDS_ADDED
 from unisono.replicated._state.collection_types import CounterState
+from unisono.replicated._state.commands import ObjectState, command
+from unisono.replicated._state.leases import LeaseTable
+from unisono.replicated._state.object_table import BUILTIN_TYPES
 from unisono.replicated._state.outcomes import decode_results
-from unisono.replicated._state.replicated_object import Replicated, command
 
 NEXT_LEVEL = LEVELS.high + 1
 
 
-class Flag(Replicated, stored_name="Flag"):
-    @command
+class FlagState(ObjectState):
+    kind = "Flag"
+
+    def __init__(self, leases: LeaseTable, floor: int) -> None:
+        super().__init__(leases, floor)
+        self.is_set = False
+
+    @command(level=NEXT_LEVEL)
     def set(self) -> None:
         self.is_set = True
 
 
-@contextmanager
-def next_release() -> Iterator[None]:
-    @command
-    def greet(_self: CounterState) -> str:
+class NextCounterState(CounterState):
+    @command(level=NEXT_LEVEL)
+    def greet(self) -> str:
         return "hello"
 
-    with (
-        patch.object(CounterState, "greet", greet, create=True),
-        patch.dict(BUILTIN_TYPES, Flag=Flag),
-        patch.dict(COMMANDS_ADDED, {NEXT_LEVEL: {"Counter": "greet", "Flag": "set"}}),
-    ):
+
+@contextmanager
+def next_release() -> Iterator[None]:
+    with patch.dict(BUILTIN_TYPES, Flag=FlagState, Counter=NextCounterState):
         yield
 
 

@@ -8,7 +8,6 @@ from msgspec import convert, msgpack
 
 from tests.replicated.formats import recorder
 from tests.replicated.formats.recorder import CONTENTS, GOLDEN
-from tests.replicated.support.lab import find_commands
 from unisono import admin
 from unisono.replicated._client.remote import wire
 from unisono.replicated._levels import LEVELS
@@ -16,8 +15,8 @@ from unisono.replicated._log.protocol.log import Entry, decode_view_record
 from unisono.replicated._log.protocol.messages import decode_message, encode_message
 from unisono.replicated._log.storage.backup_file import read_backup_file, write_backup_file
 from unisono.replicated._log.storage.records import find_latest, seal
-from unisono.replicated._state.builtin_types import BUILTIN_TYPES, list_commands
 from unisono.replicated._state.catalog import Catalog
+from unisono.replicated._state.object_table import BUILTIN_TYPES
 
 ADVICE = (
     "a format has changed: enable the change from a new level (see unisono.replicated._levels), "
@@ -43,9 +42,9 @@ def test_values_and_signatures_are_unchanged(level: int) -> None:
     assert recorder.describe_encodings(level) == recorded, ADVICE
 
 
-def test_every_builtin_command_belongs_to_a_level() -> None:
-    for name, cls in BUILTIN_TYPES.items():
-        assert tuple(find_commands(cls)) == list_commands(name, LEVELS.high), ADVICE
+def test_every_builtin_command_belongs_to_a_supported_level() -> None:
+    for cls in BUILTIN_TYPES.values():
+        assert sorted(cls.commands) == cls.list_commands(LEVELS.high), ADVICE
 
 
 def test_recorded_log_leads_to_the_recorded_state(samples: dict[str, Any]) -> None:

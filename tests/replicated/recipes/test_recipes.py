@@ -55,6 +55,6 @@ async def test_recipes_survive_frozen_and_killed_processes(tmp_path: Path) -> No
 @pytest.mark.mutant
 @pytest.mark.timeout(600)
 def test_check_finds_reservations_that_outlive_their_lease(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(QueueState, "_has_lease", lambda *_: False)
+    monkeypatch.setattr(QueueState, "has_lease", lambda *_: False)
     with pytest.raises(AssertionError, match="a job was lost"):
         all(simulated.run(seed, ["crash"] * 6) for seed in range(20))

@@ -12,8 +12,7 @@ from tests.replicated.support.lab import NAME, Requests, run_alone
 from unisono import Dict
 from unisono._base.limits import KIB
 from unisono.replicated._limits import OBJECT_BYTES, QUOTA_BYTES
-from unisono.replicated._state import command_machine, outcomes
-from unisono.replicated._state.keys import dictionary
+from unisono.replicated._state import commands, dictionary, outcomes
 from unisono.replicated._state.operations import SetQuota
 from unisono.replicated._state.plain_values import encode
 
@@ -49,9 +48,13 @@ def sample_calls(random: Random, kind: str) -> list[tuple[Any, ...]]:
 def observe(log: Requests, kind: str) -> object:
     state = log.catalogs[0].read_builtin(kind, NAME)
     if kind != "Dict":
-        return state._export()
-    events = [each for first in state._history for each in state._read_group(first).list_events()]
-    return [*state._items.items()], state._key_timers, state._leases, events
+        return state.export()
+    events = [
+        each
+        for first in state.history._groups
+        for each in state.history.read_group(first - 1).list_events()
+    ]
+    return [*state._items.items()], state.timers.by_key, state._keys_by_lease, events
 
 
 def compare(seed: int, kind: str = "Dict") -> None:
@@ -73,7 +76,7 @@ def test_batch_has_the_effects_of_its_commands_in_order(kind: str, seeds: int) -
 
 @pytest.mark.mutant
 def test_comparison_detects_a_quota_that_is_checked_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(command_machine, "BATCH_GROWTH_BYTES_MAX", 0)
+    monkeypatch.setattr(commands, "BATCH_GROWTH_BYTES_MAX", 0)
     with pytest.raises(AssertionError):
         [*map(compare, range(20))]
 

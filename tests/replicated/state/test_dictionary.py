@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 
 from tests.replicated.support.lab import NAME, Requests, restore
+from unisono.replicated._state import dictionary, sorted_list, watch_history
 from unisono.replicated._state.catalog import Catalog
+from unisono.replicated._state.dictionary import DictState
 from unisono.replicated._state.key_encoding import encode_key
-from unisono.replicated._state.keys import history, sorted_list, table
-from unisono.replicated._state.keys.clock import Clocked
-from unisono.replicated._state.keys.records import HEADER
-from unisono.replicated._state.keys.timers import Timer
+from unisono.replicated._state.keys.records import HEADER, measure
 from unisono.replicated._state.operations import Tick
 from unisono.replicated._state.plain_values import decode, encode
+from unisono.replicated._state.timers import Timer, Timers
 
 KEYS = ["a", "a/1", "a/2", "a0", "b", "b/1", encode_key(7), encode_key((1, "x"))]
 TTL_MS = 100
@@ -144,7 +144,7 @@ class Comparison:
     def tick(self) -> None:
         items = self.log.items
         self.now += self.random.choice([1, 60, 101])
-        tick = Tick(NAME, items._tick_id, self.now, items._serial, 0)
+        tick = Tick(NAME, items.timers.tick_id, self.now, items.timers.serial, 0)
         self.log.append(tick)
         self.log.append(Tick(NAME, tick.previous, self.now + 999, tick.serial, 0))  # outdated
         self.model.tick(self.now)
@@ -155,10 +155,10 @@ class Comparison:
 
     def check(self, catalog: Catalog) -> None:
         items, model = catalog.read_builtin("Dict", NAME), self.model
-        assert ([*items._items], items._revision) == ([*model.items], model.revision)
+        assert ([*items._items], items.history.revision) == ([*model.items], model.revision)
         for key, (value, revision, created, lease) in model.items.items():
             assert items._items[key] == HEADER.pack(revision, created, lease or 0) + encode(value)
-        index = items._indexes.keys
+        index = items._keys
         assert [*index.scan("")] == [key for key in KEYS if key in model.items]
         for prefix in "a", "a/", "b":
             expected = [key for key in model.items if type(key) is str and key.startswith(prefix)]
@@ -168,11 +168,11 @@ class Comparison:
         assert attached == {item[3] for item in model.items.values()} - {None}
         events = {
             (kind, key, value and decode(value), revision)
-            for first in items._history
-            for kind, key, value, revision in items._read_group(first).list_events()
+            for first in items.history._groups
+            for kind, key, value, revision in items.history.read_group(first - 1).list_events()
         }
-        assert events == {event for event in model.events if event[3] > items._compacted}
-        assert items._item_bytes == sum(map(table.measure, items._items, items._items.values()))
+        assert events == {event for event in model.events if event[3] > items.history._compacted}
+        assert items._item_bytes == sum(map(measure, items._items, items._items.values()))
 
     def run(self) -> None:
         steps = [self.set_many, self.expire, self.delete_prefix, self.set_limits, self.transfer]
@@ -189,8 +189,8 @@ class Comparison:
 def compare(seed: int) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(sorted_list, "BLOCK_ITEMS_MAX", 2)
-        patch.setattr(history, "WATCH_HISTORY_BYTES_MAX", 800)
-        patch.setattr(table, "_EVICTION_CANDIDATES", 8)
+        patch.setattr(watch_history, "WATCH_HISTORY_BYTES_MAX", 800)
+        patch.setattr(dictionary, "_EVICTION_CANDIDATES", 8)
         Comparison(Random(seed)).run()
 
 
@@ -207,27 +207,23 @@ def _wrap(cls: type, name: str, change: Callable[..., Any]) -> tuple[type, str, 
 BUGS = {
     "expires early": (Timer, "margin_ms", -60),
     "update drops the expiry": _wrap(
-        table.Table, "_store", lambda f, self, *rest: f(self, *rest[:3], rest[3] or (-1, None))
+        DictState, "_store", lambda f, self, *rest: f(self, *rest[:3], rest[3] or (-1, None))
     ),
     "key stays on its old lease": _wrap(
-        table.Table, "_change_expiry", lambda f, self, key, _old, new: f(self, key, 0, new)
+        DictState, "_change_expiry", lambda f, self, key, _old, new: f(self, key, 0, new)
     ),
-    "evicts the newest key": (table.Table, "_list_oldest", lambda self: reversed(self._items)),
-    "timers are lost in a transfer": _wrap(
-        table.Indexes,
-        "load",
-        lambda f, self, name, *rest: name == "_key_timers" or f(self, name, *rest),
-    ),
+    "evicts the newest key": (DictState, "_list_oldest", lambda self: reversed(self._items)),
+    "timers are lost in a transfer": (Timers, "index_loaded", lambda *_: None),
     "expiry is not reported": _wrap(
-        history.Revisioned,
-        "_record_events",
-        lambda f, self, context, events: f(self, context, ("delete", *events[1:])),
+        watch_history.WatchHistory,
+        "record",
+        lambda f, self, events, base: f(self, ("delete", *events[1:]), base),
     ),
     "outdated tick counts": _wrap(
-        Clocked,
-        "_advance_clock",
-        lambda f, self, tick, by: f(
-            self, Tick(NAME, self._tick_id, tick.clock_ms, tick.serial, 0), by
+        Timers,
+        "advance",
+        lambda f, self, tick, *rest: f(
+            self, Tick(NAME, self.tick_id, tick.clock_ms, tick.serial, 0), *rest
         ),
     ),
 }

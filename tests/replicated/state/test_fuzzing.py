@@ -12,17 +12,16 @@ from uuid import UUID
 import pytest
 from msgspec import structs
 
-from tests.replicated.support.lab import find_commands
 from unisono._base.errors import UnisonoError, WireError
 from unisono.replicated._levels import LEVELS
 from unisono.replicated._log.protocol.configuration import Configuration
 from unisono.replicated._log.protocol.log import Entry, Participant, ViewRecord
 from unisono.replicated._state import operations
-from unisono.replicated._state.builtin_types import BUILTIN_TYPES
 from unisono.replicated._state.catalog import Catalog
 from unisono.replicated._state.decoding_cost import check_client_batch
 from unisono.replicated._state.leases import LeaseRecord
 from unisono.replicated._state.lock_table import SIGNATURES
+from unisono.replicated._state.object_table import BUILTIN_TYPES
 from unisono.replicated._state.operations import Connect, Expire, Request
 from unisono.replicated._state.plain_values import encode, pack
 
@@ -86,8 +85,8 @@ class Fuzzer:
     def run_of(self, cls: Any) -> list[Any]:
         """Return calls of one command, with arguments that mostly have the declared types."""
         random = self.random
-        name, function = random.choice([*find_commands(cls).items()])
-        kinds = [kind for key, kind in get_type_hints(function).items() if key != "return"]
+        name, spec = random.choice(sorted(cls.commands.items()))
+        kinds = [kind for key, kind in get_type_hints(spec.function).items() if key != "return"]
         kinds = kinds[: len(kinds) - (random.random() < 0.2)]
         columns = (kinds or [None]) * random.choice((1, 1, 3))
         values = [self.field(each if random.random() < 0.85 else Any) for each in columns]

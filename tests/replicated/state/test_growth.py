@@ -121,8 +121,13 @@ def test_idlest_history_is_reclaimed_and_none_is_charged(monkeypatch: pytest.Mon
         log.call(("_put", "quiet", b"1"))
         assert log.call(("_put", "a", bytes(300_000)), ("_clear",), name=b"%d" % number) == [2, 1]
     states = {name: catalog.read_builtin("Dict", name) for name in catalog.objects}
-    assert [name for name, each in states.items() if each._history] == [b"1", b"2", b"3", NAME]
-    assert len(read_changes(log.items, "", 1, 0).events) == 20
+    assert [name for name, each in states.items() if each.history._groups] == [
+        b"1",
+        b"2",
+        b"3",
+        NAME,
+    ]
+    assert len(read_changes(log.items.history, "", 1, 0).events) == 20
     assert sum(each.size for each in catalog.describe()) == catalog.used_bytes < 21 * KIB
 
 
@@ -132,7 +137,7 @@ def test_packed_dict_skips_the_revisions_that_a_restore_has_lost() -> None:
         log.call(("_put", "key", b"1"), name=name)
     assert NAME not in log.catalogs[0].objects.running
     log.view(token_base=10**6)
-    assert (log.items._revision, log.items._is_compacted(2)) == (10**6, True)
+    assert (log.items.history.revision, log.items.history.is_compacted(2)) == (10**6, True)
 
 
 def test_abandoned_snapshot_preserves_nothing() -> None:

@@ -6,41 +6,43 @@ from typing import Any
 import pytest
 
 from unisono.replicated._levels import LEVELS
-from unisono.replicated._state.builtin_types import list_commands
-from unisono.replicated._state.command_machine import CommandMachine
+from unisono.replicated._state import sorted_list
+from unisono.replicated._state.commands import CommandContext
 from unisono.replicated._state.job_queue import QueueState
-from unisono.replicated._state.keys import sorted_list
-from unisono.replicated._state.leases import LeaseTable, ObjectLeases
+from unisono.replicated._state.leases import LeaseTable
 from unisono.replicated._state.operations import Tick
 from unisono.replicated._state.outcomes import Failure
-from unisono.replicated._state.replicated_object import CommandContext
 
 
 class Replica:
     """A queue, and the leases 1 and 2."""
 
     def __init__(self) -> None:
-        self.machine = CommandMachine(QueueState)
-        self.machine.leases = ObjectLeases(table := LeaseTable())
+        self.queue = QueueState(table := LeaseTable(), 0)
         assert [table.grant(8).id for _ in range(2)] == [1, 2]
-        self.queue = self.machine.object
 
     def run(self, lease: int, name: str, *calls: tuple[Any, ...], token_base: int = 0) -> list[Any]:
         context = CommandContext(1, token_base, lease=lease)
         run = name, len(calls[0]), [each for call in calls for each in call]
-        results = self.machine.run_commands(context, [run], LEVELS.high, 2**40)
+        results = self.queue.run_commands(context, [run], LEVELS.high, 2**40)
         return [repr(each.error) if type(each) is Failure else each for each in results]
 
     def end_lease(self, lease: int, count: int = 1000) -> None:
-        self.machine.run_hook(1, 0, lambda queue: queue._end_lease(lease, count))
+        self.queue.end_lease(lease, count, 1, 0)
 
     def advance(self, ms: int, token_base: int = 0) -> None:
-        tick = Tick(b"", self.queue._tick_id, self.queue._clock_ms + ms, self.queue._serial, 0)
-        self.machine.tick(tick, b"", 1, token_base)
+        tick = Tick(
+            b"",
+            self.queue.timers.tick_id,
+            self.queue.timers.clock_ms + ms,
+            self.queue.timers.serial,
+            0,
+        )
+        self.queue.tick(tick, b"", 1, token_base)
 
     def copy(self) -> "Replica":
-        loader = (other := Replica()).machine.load()
-        for record in self.machine.snapshot():
+        loader = (other := Replica()).queue.load()
+        for record in self.queue.snapshot():
             loader.add(record)
         return other
 
@@ -65,7 +67,7 @@ def test_replicas_agree_and_lose_no_job(seed: int, monkeypatch: pytest.MonkeyPat
     """One replica runs batches. The other runs single commands, and restarts from snapshots."""
     monkeypatch.setattr(sorted_list, "BLOCK_ITEMS_MAX", 4**seed + 1)
     random, one, two = Random(seed), Replica(), Replica()
-    names, unfinished = [*list_commands("Queue", LEVELS.high), "_reserve"], 0
+    names, unfinished = [*QueueState.list_commands(LEVELS.high), "_reserve"], 0
     for step in range(400):
         lease, name = random.randint(1, 2), random.choice(names)
         calls = [sample_call(random, name) for _ in range(random.randint(1, 3))]
@@ -78,7 +80,7 @@ def test_replicas_agree_and_lose_no_job(seed: int, monkeypatch: pytest.MonkeyPat
             replica.advance(10)
             replica.end_lease(lease, int(step % 3 == 0))
         two = two if step % 20 else two.copy()
-        assert vars(one.queue) == vars(two.queue)
+        assert one.queue._list_fields() == two.queue._list_fields()
     for lease in 1, 2:
         one.end_lease(lease)
         one.advance(0)
@@ -87,7 +89,7 @@ def test_replicas_agree_and_lose_no_job(seed: int, monkeypatch: pytest.MonkeyPat
     for _ in range(unfinished):
         one.run(1, "_reserve", (0, 100))
         assert one.run(1, "_finish", (0,)) == [True]
-    assert QueueState._measure(vars(one.queue)) == 0
+    assert one.queue.measure() == 0
 
 
 def test_job_that_kills_its_process_does_not_exhaust_its_neighbour() -> None:

@@ -13,19 +13,17 @@ from tests.replicated.support.lab import (
     Members,
     Requests,
     encode_calls,
-    find_commands,
     restore,
     simulate,
 )
 from unisono import Dict, Put, Queue, QuotaExceeded, Set
 from unisono._base.limits import KIB, MIB
 from unisono.replicated import _limits
-from unisono.replicated._state.keys.dictionary import DictState
-from unisono.replicated._state.keys.table import Table
-from unisono.replicated._state.keys.timers import Timer
+from unisono.replicated._state.dictionary import DictState
 from unisono.replicated._state.operations import (
     Request,
 )
+from unisono.replicated._state.timers import Timer
 
 BLOB = bytes(200 * KIB)
 
@@ -90,9 +88,9 @@ def test_uncollected_results_are_bounded(monkeypatch: pytest.MonkeyPatch) -> Non
 
 def test_large_deletions_are_executed_in_separate_turns(monkeypatch: pytest.MonkeyPatch) -> None:
     """The entries are small and arrive together, so their size does not limit the work."""
-    discard_all, order = Table._discard_all, list[str]()
+    discard_all, order = DictState._discard_all, list[str]()
 
-    def trace(self: Table) -> None:
+    def trace(self: DictState) -> None:
         order.append("clear")
         asyncio.get_running_loop().call_soon(order.append, "turn")
         discard_all(self)
@@ -103,7 +101,7 @@ def test_large_deletions_are_executed_in_separate_turns(monkeypatch: pytest.Monk
             await each.update(dict.fromkeys(range(500)))
         await asyncio.gather(*(each.clear() for each in dicts))
 
-    monkeypatch.setattr(Table, "_discard_all", trace)
+    monkeypatch.setattr(DictState, "_discard_all", trace)
     simulate(work, size=1)
     assert order == ["clear", "turn"] * 4
 
@@ -144,7 +142,9 @@ def test_only_members_advance_the_clock() -> None:
     log = Requests()
     log.call(("_put", "a", b"", 10))
     log.tick(0)
-    assert log.call(("_advance_clock", [NAME, log.items._tick_id, 99, 9, 0], "")) == ["UsageError"]
+    assert log.call(("tick", [NAME, log.items.timers.tick_id, 99, 9, 0], b"", 1, 0)) == [
+        "UsageError"
+    ]
     assert [*log.items._items] == ["a"]
     log.tick(99)
     assert not log.items._items
@@ -152,9 +152,9 @@ def test_only_members_advance_the_clock() -> None:
 
 def test_delayed_tick_does_not_start_a_later_timer() -> None:
     log, items = open_with_timer()
-    log.tick(0, serial=items._serial - 1)
+    log.tick(0, serial=items.timers.serial - 1)
     log.tick(5_000)
-    assert Timer.decode(items._key_timers["a"]).due_ms > 6_000
+    assert Timer.decode(items.timers.by_key["a"]).due_ms > 6_000
 
 
 def test_recovery_skips_revisions_and_restarts_timers() -> None:
@@ -162,7 +162,11 @@ def test_recovery_skips_revisions_and_restarts_timers() -> None:
     log, items = open_with_timer()
     log.tick(0)
     log.view(token_base=10**6)
-    assert (items._revision, items._is_compacted(1), items._is_compacted(0)) == (10**6, True, True)
+    assert (
+        items.history.revision,
+        items.history.is_compacted(1),
+        items.history.is_compacted(0),
+    ) == (10**6, True, True)
     for clock_ms, keys in (2_000, ["a"]), (2_001, ["a"]), (3_000, ["a"]), (4_000, []):
         log.tick(clock_ms)
         assert [*items._items] == keys
@@ -173,12 +177,12 @@ def test_malformed_arguments_leave_the_state_and_indexes_consistent() -> None:
     junk: list[Any] = [None, -1, 2**70, 1.5, "a", b"\xc1", ["a"], {"a": 1}, {"b": b"1", "c": 1}]
     junk += [{}, {}, {"a": b"\x01"}, {"a": [None, None]}, {"a": [1]}, [5, None], (1, [2])]
     random = Random(0)
-    for name, function in find_commands(DictState).items():
+    for name, spec in sorted(DictState.commands.items()):
         for _ in range(40):
-            log.call((name, *random.choices(junk, k=function.__code__.co_argcount - 1)))
-        assert sorted(items._indexes.keys.scan(""), key=repr) == sorted(items._items, key=repr)
-        scheduled = [timer for timer, _ in items._indexes.schedule.starting_at(())]
-        assert scheduled == sorted(items._key_timers.values())
+            log.call((name, *random.choices(junk, k=spec.function.__code__.co_argcount - 1)))
+        assert sorted(items._keys.scan(""), key=repr) == sorted(items._items, key=repr)
+        scheduled = [timer for timer, _ in items.timers._schedule.starting_at(())]
+        assert scheduled == sorted(items.timers.by_key.values())
     log.tick(0)
     (copy,), (original,) = Requests().catalogs, log.catalogs
     restore(copy, original)

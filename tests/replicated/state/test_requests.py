@@ -145,7 +145,7 @@ def test_holdings_go_in_steps_across_a_state_transfer(monkeypatch: pytest.Monkey
     assert not catalog.locks.tickets
     restore(other, catalog)
     for _ in range(2):
-        assert catalog.read_builtin("Queue", NAME)._has_lease(client.row.id)
+        assert catalog.read_builtin("Queue", NAME).has_lease(client.row.id)
         log.append(Expire(0, ()))
     assert not catalog.leases.ending
     assert [*other.snapshot()] == [*catalog.snapshot()]

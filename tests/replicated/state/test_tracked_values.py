@@ -1,4 +1,4 @@
-"""Tracked dicts behave like built-in ones, roll back, and support images."""
+"""Tracked dicts and attributes roll back, and support images."""
 
 from collections.abc import Iterable
 from copy import deepcopy
@@ -9,7 +9,11 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from unisono._base.errors import UsageError, WireError
+from unisono.replicated._levels import LEVELS
 from unisono.replicated._limits import IMAGE_RECORD_BYTES
+from unisono.replicated._state.commands import CommandContext, command
+from unisono.replicated._state.dictionary import DictState
+from unisono.replicated._state.leases import LeaseTable
 from unisono.replicated._state.plain_values import copy_plain, decode
 from unisono.replicated._state.tracked_values import DictImage, Journal, TrackedDict
 
@@ -46,7 +50,7 @@ class TrackedMachine(RuleBasedStateMachine):
                 errors.append(type(error).__name__)
         assert errors[0] == errors[1]
         if fails or errors[0]:
-            self.journal.take_back()
+            self.journal.roll_back()
         else:
             self.plain = expected
         self.journal.close()
@@ -149,7 +153,7 @@ def test_bulk_update_with_duplicate_keys_is_rolled_back() -> None:
     journal.open()
     tracked.set_many(["a", "b", "a", "b"], [1, 2, 3, 4])
     assert tracked == {"a": 3, "b": 4}
-    journal.take_back()
+    journal.roll_back()
     assert tracked == {"a": 0}
 
 
@@ -189,5 +193,30 @@ def test_bulk_removal_is_rolled_back_and_hidden_from_images() -> None:
     assert load([*image.records()]) == {"a": 1, "b": 2, "c": 3}
     with pytest.raises(KeyError):
         tracked.pop_many(["b", "b"])
-    journal.take_back()
+    journal.roll_back()
     assert tracked == {"a": 1, "b": 2, "c": 3}
+
+
+class FailingState(DictState):
+    @command(level=LEVELS.high)
+    def fail(self) -> None:
+        self._evicts, self.timers.clock_ms, self.history.revision = True, 7, 8
+        raise UsageError("too late")
+
+    @command(level=LEVELS.high)
+    def invent(self) -> None:
+        self.unknown = 1
+
+
+@pytest.mark.parametrize(("name", "error"), [("fail", "too late"), ("invent", "must define")])
+def test_failed_command_leaves_every_part_unchanged(name: str, error: str) -> None:
+    state = FailingState(LeaseTable(), 0)
+    before = [*state.snapshot()]
+    (result,) = state.run_commands(CommandContext(1, 0), [[name, 0, [None]]], LEVELS.high, 2**40)
+    assert error in str(result.error)
+    assert [*state.snapshot()] == before
+
+
+def test_attributes_cannot_change_outside_a_command() -> None:
+    with pytest.raises(UsageError, match="outside a command"):
+        DictState(LeaseTable(), 0).timers.clock_ms = 1

@@ -17,7 +17,7 @@ from tests.replicated.support.lab import (
 )
 from unisono import Compacted, Dict, KeyEvent
 from unisono.replicated._server import key_expiry
-from unisono.replicated._state.keys.timers import Timer
+from unisono.replicated._state.timers import Timer
 
 
 def read_state(members: Members, node: int = 1) -> Any:

@@ -21,8 +21,7 @@ from tests.replicated.support.lab import (
 )
 from unisono import Compacted, Dict, LeaseLost, Put, QuotaExceeded, blocking
 from unisono.replicated._server import key_watches
-from unisono.replicated._server.queries import keys as queries
-from unisono.replicated._state.keys import clock, dictionary, history, table
+from unisono.replicated._state import dictionary, sorted_list, timers, watch_history
 from unisono.testing import Store
 
 
@@ -99,7 +98,7 @@ def test_reads_deletions_and_watches_share_one_prefix_rule() -> None:
 
 def test_waiting_watch_outlasts_the_history(monkeypatch: pytest.MonkeyPatch) -> None:
     """A watch that is not read falls behind, whereas one that waits follows other keys' changes."""
-    monkeypatch.setattr(history, "WATCH_HISTORY_BYTES_MAX", 800)
+    monkeypatch.setattr(watch_history, "WATCH_HISTORY_BYTES_MAX", 800)
     monkeypatch.setattr(key_watches, "WATCH_HISTORY_BYTES_MIN", 800)
 
     async def work(items: Dict, _cluster: unisono.Cluster) -> None:
@@ -160,7 +159,7 @@ def test_increment_sets_the_ttl_only_of_a_new_key() -> None:
 
 
 def test_pages_neither_miss_nor_repeat_anything(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in queries, key_watches:
+    for module in dictionary, sorted_list, key_watches:
         monkeypatch.setattr(module, "KEY_PAGE_BYTES", 50)
 
     async def work(items: Dict, cluster: unisono.Cluster) -> None:
@@ -189,9 +188,9 @@ def test_value_of_another_type_fails_only_its_own_event() -> None:
 
 
 def test_large_removals_take_bounded_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(clock, "KEYS_PER_STEP_MAX", 4)
+    monkeypatch.setattr(timers, "KEYS_PER_STEP_MAX", 4)
     monkeypatch.setattr(dictionary, "KEYS_PER_STEP_MAX", 4)
-    monkeypatch.setattr(table, "KEYS_PER_COMMAND_MAX", 4)
+    monkeypatch.setattr(dictionary, "KEYS_PER_COMMAND_MAX", 4)
 
     async def work(items: Dict, _cluster: unisono.Cluster) -> None:
         async def fill(ttl: float) -> int:

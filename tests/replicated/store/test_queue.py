@@ -13,8 +13,8 @@ import pytest
 
 import unisono
 from unisono import CommitUnknown, Job, LeaseLost, Queue, Unavailable, UsageError
+from unisono.replicated import _limits as store_limits
 from unisono.replicated._client.aio.reservation import Reservation
-from unisono.replicated._server.queries import job_queue as queries
 from unisono.testing import Cluster, Process
 
 
@@ -273,7 +273,7 @@ def test_listing_spans_pages(limit: str, monkeypatch: pytest.MonkeyPatch) -> Non
         await run_for(0.1, *(take(jobs, 9) for _ in ids))
         assert [job.id async for job in jobs.failed() if await jobs.discard(job.id)] == ids
 
-    monkeypatch.setattr(queries, limit, 2)
+    monkeypatch.setattr(store_limits, limit, 2)
     Lab().run(scenario)
 
 

@@ -18,7 +18,7 @@ from unisono.replicated import _limits as limits
 from unisono.replicated._log.protocol.log import Entry
 from unisono.replicated._state import catalog as catalog_module
 from unisono.replicated._state import object_table
-from unisono.replicated._state.builtin_types import BUILTIN_TYPES
+from unisono.replicated._state.object_table import BUILTIN_TYPES
 from unisono.replicated._state.operations import encode_operation
 
 
@@ -48,8 +48,8 @@ class DeletingFuzzer(Fuzzer):
         objects = [*catalog.objects.values()]
         assert sum(each.measure() for each in objects) == catalog.used_bytes
         assert sum(each.size for each in self.replicas[0].describe()) == catalog.used_bytes
-        states = {x.row.name: x.machine.object for x in objects}
-        histories = sum(vars(each).get("_history_bytes", 0) for each in states.values())
+        states = {x.row.name: x.state for x in objects}
+        histories = sum(x.history.size_bytes for x in states.values() if x.kind == "Dict")
         assert histories == catalog.objects.history_bytes <= 2 * limits.WATCH_HISTORIES_BYTES_MIN
 
 

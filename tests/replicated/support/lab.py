@@ -17,7 +17,6 @@ from unisono.replicated._state.leases import derive_verifier
 from unisono.replicated._state.operations import Connect, Request, Tick, encode_operation
 from unisono.replicated._state.outcomes import Failure, decode_error, decode_results
 from unisono.replicated._state.plain_values import encode
-from unisono.replicated._state.replicated_object import COMMAND_ATTRIBUTE
 from unisono.testing import Cluster, Process
 
 NAME = b"items"
@@ -139,7 +138,7 @@ class Requests:
             self.has_yielded = catalog.apply(entry)
 
     def tick(self, clock_ms: int, serial: int = 2**62) -> None:
-        self.append(Tick(NAME, self.items._tick_id, clock_ms, serial, 0))
+        self.append(Tick(NAME, self.items.timers.tick_id, clock_ms, serial, 0))
 
     def call(self, *calls: tuple[Any, ...], kind: str = "Dict", name: bytes = NAME) -> list[Any]:
         """Execute one batch. Return its results, with the names of errors in their place."""
@@ -155,9 +154,3 @@ class Requests:
 
 def encode_calls(*calls: tuple[Any, ...]) -> bytes:
     return encode(join_runs((each[0], capture(each[1:])[0]) for each in calls))
-
-
-def find_commands(cls: type) -> dict[str, Any]:
-    """Return the commands of a built-in type, sorted by name."""
-    methods = {name: getattr(cls, name) for name in dir(cls)}
-    return {name: each for name, each in methods.items() if hasattr(each, COMMAND_ATTRIBUTE)}

@@ -1,6 +1,6 @@
 """Advancing the logical clocks of the `Dict` and `Queue` objects, which every member does.
 
-`unisono.replicated._state.keys.timers` explains why nothing expires early. A member measures time
+`unisono.replicated._state.timers` explains why nothing expires early. A member measures time
 from the moment at which it executed the last tick, which is after that tick was created. If the
 tick was its own, it measures from the creation, so that the clock does not lose a commit's latency
 each time. The members wait in the order of the view, and so the same one usually sends all ticks.
@@ -12,16 +12,15 @@ import asyncio
 from collections.abc import Callable
 from itertools import islice
 from math import inf
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from unisono._os.lease_host import lease_host
 from unisono._os.wall_clock import wall_time
 from unisono.replicated._limits import CLOCK_CHECKPOINT_SECONDS
 from unisono.replicated._log.pacing import call_in_slices
-from unisono.replicated._state.keys.clock import Clocked
-from unisono.replicated._state.keys.timers import Schedule
 from unisono.replicated._state.object_table import CatalogObject
 from unisono.replicated._state.operations import Tick
+from unisono.replicated._state.timers import Timers
 
 if TYPE_CHECKING:
     from unisono.replicated._server.member import Member
@@ -66,13 +65,14 @@ class KeyExpiry:
             await clock.advance(seconds)
 
     def _on_changed(self, target: CatalogObject) -> None:
-        name, timers = target.row.name, target.machine.object._key_timers
+        name, timers = target.row.name, target.state.timers
+        assert timers is not None
         clock = self._clocks.get(name)
-        if clock is not None and clock.machine is not target.machine:
+        if clock is not None and clock.timers is not timers:
             self._stop_clock(name)
             clock = None
-        if clock is None and timers:
-            clock = self._clocks[name] = _Clock(self._member, target, self._stop_clock)
+        if clock is None and timers.by_key:
+            clock = self._clocks[name] = _Clock(self._member, name, timers, self._stop_clock)
         if clock is not None and not self._is_closed:
             clock.poll()
 
@@ -94,7 +94,7 @@ class KeyExpiry:
 
     def _on_view(self, name: bytes) -> None:
         target = self._member.catalog.objects.running.get(name)
-        if target and issubclass(target.machine.cls, Clocked):
+        if target and target.state.timers is not None:
             if clock := self._clocks.get(name):
                 clock.on_view()
             self._on_changed(target)
@@ -104,17 +104,15 @@ class _Clock:
     """One member's continuation of one object's logical clock."""
 
     def __init__(
-        self, member: Member, target: CatalogObject, on_idle: Callable[[bytes], object]
+        self, member: Member, name: bytes, timers: Timers, on_idle: Callable[[bytes], object]
     ) -> None:
-        self.target, self.machine = target, target.machine
+        self._name, self.timers = name, timers
         self._member = member
         self._on_idle, self._is_stopped = on_idle, False
         self._now = lease_host.get().now
-        self._object = target.machine.object
-        self._state: dict[str, Any] = vars(self._object)
-        self._tick_id = self._state["_tick_id"]
+        self._tick_id = self.timers.tick_id
         self._ticked_at = self._now()
-        self._origin: float = self._ticked_at - self._state["_clock_ms"] / 1000
+        self._origin: float = self._ticked_at - self.timers.clock_ms / 1000
         """The local time that corresponds to logical time 0."""
         self._sent: Tick | None = None
         self._serial_seen = 0
@@ -133,16 +131,16 @@ class _Clock:
 
     async def advance(self, seconds: float) -> None:
         """Start the timers that have been set, skip time, and wait until none is overdue."""
-        schedule, serial = self._object._link.indexes.schedule, self._state["_serial"]
+        timers, serial = self.timers, self.timers.serial
         while not self._is_stopped and any(
-            x.serial <= serial for x, *_ in islice(schedule.list_timers(is_started=False), 1)
+            x.serial <= serial for x, *_ in islice(timers.list_timers(is_started=False), 1)
         ):
             await asyncio.sleep(TICK_SECONDS_MIN / 10)
         self._origin -= seconds
         self.poll()
         now_ms = self.estimate_ms()
         while not self._is_stopped and any(
-            x.due_ms <= now_ms for x, *_ in islice(schedule.list_timers(is_started=True), 1)
+            x.due_ms <= now_ms for x, *_ in islice(timers.list_timers(is_started=True), 1)
         ):
             await asyncio.sleep(TICK_SECONDS_MIN / 10)
 
@@ -157,8 +155,8 @@ class _Clock:
         self._follow_ticks()
         if self._sent is not None or self._is_stopped:
             return
-        if self._timer is None and not self._state["_key_timers"]:
-            self._on_idle(self.target.row.name)  # it would keep a packed object's machine alive
+        if self._timer is None and not self.timers.by_key:
+            self._on_idle(self._name)  # it would keep a packed object's state alive
             return
         if not self._member.is_synced:
             return
@@ -184,27 +182,27 @@ class _Clock:
         self._timer, self._timer_due = None, inf
 
     def _follow_ticks(self) -> None:
-        state, sent = self._state, self._sent
-        if state["_tick_id"] == self._tick_id:
+        timers, sent = self.timers, self._sent
+        if timers.tick_id == self._tick_id:
             return
         self.cancel()
         self._ticked_at = now = self._now()
-        is_own = sent is not None and state["_ticked_by"] == self._member.client.hex()
+        is_own = sent is not None and timers.ticked_by == self._member.client.hex()
         if not is_own:
-            self._origin = now - state["_clock_ms"] / 1000
+            self._origin = now - timers.clock_ms / 1000
         self._serial_seen = sent.serial if sent is not None and is_own else 0
-        self._tick_id = state["_tick_id"]
+        self._tick_id = timers.tick_id
         self._checkpoint_seconds = min(2 * self._checkpoint_seconds, CLOCK_CHECKPOINT_SECONDS)
         self._checkpoint_at = now + self._checkpoint_seconds
 
     def _find_due(self) -> float:
-        schedule: Schedule = self._object._link.indexes.schedule
+        timers = self.timers
         due, pause = inf, TICK_SECONDS_MIN
-        if first := next(schedule.list_timers(is_started=False), None):
+        if first := next(timers.list_timers(is_started=False), None):
             due, pause = 0.0, pause if first[0].serial > self._serial_seen else 0.0
-        if first := next(schedule.list_timers(is_started=True), None):
+        if first := next(timers.list_timers(is_started=True), None):
             due = min(due, self._origin + (first[0].due_ms + 2) / 1000, self._checkpoint_at)
-            pause = pause if first[0].due_ms > self._state["_clock_ms"] else 0.0
+            pause = pause if first[0].due_ms > self.timers.clock_ms else 0.0
         return max(due, self._ticked_at + pause, self._not_before)
 
     @property
@@ -220,10 +218,9 @@ class _Clock:
         if not is_due or not member.is_synced or member.is_stopping:
             self.poll()
             return
-        state, clock_ms = self._state, int(self.estimate_ms())
-        clock_ms = max(clock_ms, state["_clock_ms"])
-        name = self.target.row.name
-        self._sent = Tick(name, self._tick_id, clock_ms, state["_serial"], wall_time())
+        timers = self.timers
+        clock_ms = max(int(self.estimate_ms()), timers.clock_ms)
+        self._sent = Tick(self._name, self._tick_id, clock_ms, timers.serial, wall_time())
         member.submit(self._sent, self._on_done)
 
     def _on_done(self, _unknown: object) -> None:

@@ -16,8 +16,8 @@ from typing import Any, Final, NamedTuple
 
 from unisono._base.errors import UsageError
 from unisono.replicated._limits import KEY_PAGE_BYTES, KEYS_PER_PAGE_MAX, WATCH_HISTORY_BYTES_MIN
-from unisono.replicated._state.keys.history import RawEvent, Revisioned
 from unisono.replicated._state.keys.records import measure_key
+from unisono.replicated._state.watch_history import RawEvent, WatchHistory
 
 PROGRESS_REPORTS_PER_HISTORY: Final = 8
 LOOKUPS_PER_TURN: Final = 20_000
@@ -36,13 +36,13 @@ class Page(NamedTuple):
     is_current: bool
 
 
-def read_changes(state: Revisioned, prefix: str, after: int, skip: int) -> Page:
+def read_changes(history: WatchHistory, prefix: str, after: int, skip: int) -> Page:
     """Return the events that follow a position. Raises Compacted."""
-    state._require_history(after)
+    history.require(after)
     events: list[RawEvent] = []
     size = 0
-    while after < state._revision and size < KEY_PAGE_BYTES and len(events) < KEYS_PER_PAGE_MAX:
-        group = state._read_group(state._find_group(after))
+    while after < history.revision and size < KEY_PAGE_BYTES and len(events) < KEYS_PER_PAGE_MAX:
+        group = history.read_group(after)
         selected = group.select(prefix, after)[skip:]
         if group.first == group.last and (count := _count_fitting(selected)) < len(selected):
             if not events:
@@ -50,7 +50,7 @@ def read_changes(state: Revisioned, prefix: str, after: int, skip: int) -> Page:
             break
         events += selected
         after, skip, size = group.last, 0, size + group.size
-    return Page([*map(list, events)], after, skip, after == state._revision)
+    return Page([*map(list, events)], after, skip, after == history.revision)
 
 
 def _count_fitting(events: list[RawEvent]) -> int:
@@ -66,12 +66,12 @@ class Watches:
 
     def __init__(
         self,
-        find: Callable[[], Revisioned],
+        find: Callable[[], WatchHistory],
         changed: Callable[[], Awaitable[object]],
         on_idle: Callable[[], object],
     ) -> None:
         self._find, self._changed, self._on_idle = find, changed, on_idle
-        self._revision = find()._revision
+        self._revision = find().revision
         """The revision up to which the events have been compared with the prefixes."""
         self._waiting: dict[str, dict[asyncio.Future[int], None]] = {}
         self._lengths = Counter[int]()
@@ -97,18 +97,18 @@ class Watches:
 
     async def _follow(self) -> None:
         with suppress(UsageError):  # the name has been given to an object of another type
-            while self._waiting and not (state := self._find())._is_compacted(self._revision):
-                if self._revision != state._revision:
-                    await self._compare_group(state)
-                elif self._unreported_bytes and not state._history_bytes:
+            while self._waiting and not (history := self._find()).is_compacted(self._revision):
+                if self._revision != history.revision:
+                    await self._compare_group(history)
+                elif self._unreported_bytes and not history.size_bytes:
                     self._wake_all()  # the clients' positions have just left the history
                 else:
                     await self._changed()
         self._revision = 0
         self._wake_all()
 
-    async def _compare_group(self, state: Revisioned) -> None:
-        group = state._read_group(state._find_group(self._revision))
+    async def _compare_group(self, history: WatchHistory) -> None:
+        group = history.read_group(self._revision)
         self._lookups += _GROUP_LOOKUPS
         for key in (*group.removed, *group.keys):
             text = key if type(key) is str else ""
@@ -121,7 +121,7 @@ class Watches:
                 await asyncio.sleep(0)
         self._revision = group.last
         self._unreported_bytes += group.size
-        kept = max(state._history_bytes, WATCH_HISTORY_BYTES_MIN)
+        kept = max(history.size_bytes, WATCH_HISTORY_BYTES_MIN)
         if self._unreported_bytes >= kept // PROGRESS_REPORTS_PER_HISTORY:
             self._wake_all()
 

@@ -33,10 +33,9 @@ from unisono._base.permissions import WRITES_NOTHING
 from unisono.replicated import _limits as limits
 from unisono.replicated._levels import NO_LEVEL
 from unisono.replicated._log.protocol.log import Entry, ViewRecord
-from unisono.replicated._state.builtin_types import list_commands
 from unisono.replicated._state.command_batch import Run, split_run
-from unisono.replicated._state.command_machine import decode_runs
-from unisono.replicated._state.keys.clock import Clocked
+from unisono.replicated._state.commands import QUOTA_MESSAGE, CommandContext, decode_runs
+from unisono.replicated._state.dictionary import DictState
 from unisono.replicated._state.leases import (
     LOCK_TABLE,
     LeaseRecord,
@@ -47,6 +46,7 @@ from unisono.replicated._state.leases import (
 )
 from unisono.replicated._state.lock_table import LockTable, Row, decode_rows
 from unisono.replicated._state.object_table import (
+    BUILTIN_TYPES,
     CatalogObject,
     ObjectLoader,
     ObjectRow,
@@ -66,7 +66,6 @@ from unisono.replicated._state.operations import (
 )
 from unisono.replicated._state.outcomes import Failure, encode_error, encode_results
 from unisono.replicated._state.plain_values import copy_plain
-from unisono.replicated._state.replicated_object import QUOTA_MESSAGE, CommandContext
 
 FORMAT: Final = 2
 
@@ -331,10 +330,10 @@ class Catalog:
             creation_bytes=target.measure() if is_new else 0,
         )
         room = self.quota_bytes - self.used_bytes
-        empty = [*target.machine.snapshot()] if is_new else []
-        results = target.machine.run_commands(context, runs, self.level, room)
+        empty = [*target.state.snapshot()] if is_new else []
+        results = target.state.run_commands(context, runs, self.level, room)
         if is_new:
-            if [*target.machine.snapshot()] == empty:
+            if [*target.state.snapshot()] == empty:
                 return results
             if room <= 0:
                 raise QuotaExceeded(QUOTA_MESSAGE)
@@ -352,37 +351,34 @@ class Catalog:
 
     def _create_object(self, kind: str, name: bytes) -> CatalogObject:
         """Return an empty object that is not in the catalog yet. Raises UsageError."""
-        if not list_commands(kind, self.level):
+        if kind not in BUILTIN_TYPES or not BUILTIN_TYPES[kind].list_commands(self.level):
             raise UsageError(f"there is no built-in type {kind!a} at format level {self.level}")
         if name == LOCK_TABLE:
             raise UsageError("the name of an object must not be empty")
-        target = CatalogObject(ObjectRow(name, kind), self.leases)
-        target.machine.run_hook(0, 0, lambda new: new._start_after(self.floor))
-        return target
+        return CatalogObject(ObjectRow(name, kind), self.leases, self.floor)
 
     def _tick(self, entry: Entry, tick: Tick) -> None:
         """Advance the clock of an object, if it has one."""
         target = self.objects.get(tick.name)
-        if target is not None and issubclass(target.machine.cls, Clocked):
-            target.machine.tick(tick, entry.client, entry.index, self.token_base)
+        if target is not None and target.state.timers is not None:
+            target.state.tick(tick, entry.client, entry.index, self.token_base)
             self._settle(target)
 
     def _settle(self, target: CatalogObject) -> None:
         """Update the quota, the leases and the waiting queries after an object has changed."""
-        size, name, machine = target.measure(), target.row.name, target.machine
+        size, name, state = target.measure(), target.row.name, target.state
         self.used_bytes += size - target.row.charged_bytes
         target.row.charged_bytes = size
-        if marked := machine.leases.marked:
+        if marked := state.leases.marked:
             for lease in marked:
-                if not machine.object._has_lease(lease):
+                if not state.has_lease(lease):
                     self.leases.detach(lease, name)
                 elif lease in self.leases.live:
                     self.leases.attach(lease, name)
             marked.clear()
-        history_bytes = 0
-        if issubclass(machine.cls, Clocked):
+        if state.timers is not None:
             self.on_dict_changed(target)
-            history_bytes = machine.object.__dict__.get("_history_bytes", 0)
+        history_bytes = state.history.size_bytes if type(state) is DictState else 0
         self.objects.on_changed(target, history_bytes)
         self.on_wake(name)
         if history_bytes and self.objects.history_bytes > limits.WATCH_HISTORIES_BYTES_MIN:
@@ -400,7 +396,8 @@ class Catalog:
 
     def _drop_history(self, name: bytes) -> None:
         target = self.objects[name]
-        target.machine.run_hook(0, 0, lambda state: state._forget_history(state._revision))
+        assert type(target.state) is DictState
+        target.state.drop_history()
         self._settle(target)
 
     def _delete_object(self, name: bytes) -> bool:
@@ -409,9 +406,9 @@ class Catalog:
         if target is None:
             return False
         self.used_bytes -= target.row.charged_bytes
-        for lease in target.machine.object._list_leases():
+        for lease in target.state.list_leases():
             self.leases.detach(lease, name)
-        self.floor = max(self.floor, target.machine.object._find_last_number()) + 1
+        self.floor = max(self.floor, target.state.find_last_number()) + 1
         self.on_deleted(name)
         self.on_wake(name)
         return True
@@ -475,16 +472,11 @@ class Catalog:
                 del lease.holdings[LOCK_TABLE]
             return count
         target = self.objects[name := next(reversed(lease.holdings))]
-        counts: list[int] = []
-        target.machine.run_hook(
-            self.leases.index,
-            self.token_base,
-            lambda state: counts.append(state._end_lease(lease.id, count_max)),
-        )
-        if not target.machine.object._has_lease(lease.id):
+        count = target.state.end_lease(lease.id, count_max, self.leases.index, self.token_base)
+        if not target.state.has_lease(lease.id):
             del lease.holdings[name]
         self._settle(target)
-        return counts[0]
+        return count
 
     # -- reads -------------------------------------------------------------------------------------
 
@@ -493,7 +485,7 @@ class Catalog:
         target = self._find_object(kind, name) or self._empty.get(kind)
         if target is None:
             target = self._empty[kind] = self._create_object(kind, name)
-        return target.machine.object
+        return target.state
 
     def describe(self) -> list[ObjectInfo]:
         """Return a summary of each object, sorted by name. A running member lists them in pages."""
@@ -515,7 +507,7 @@ class Catalog:
         target = self.objects.get(name.encode() if isinstance(name, str) else name)
         if target is None:
             raise UsageError(f"there is no object named {name!r}")
-        contents = target.machine.object._export()
+        contents = target.state.export()
         is_lazy = isinstance(contents, Iterator)
         return copy_plain([*contents] if is_lazy else contents, limits.PLAIN_DEPTH_MAX + 1)
 
@@ -578,7 +570,7 @@ class Catalog:
         assert charged == self.used_bytes, "after a transfer, members would refuse different writes"
         holders = {LOCK_TABLE: {*self.locks.accounts}}
         for name, target in objects.running.items():
-            holders[name] = {*target.machine.object._list_leases()}
+            holders[name] = {*target.state.list_leases()}
         for lease in chain(leases.live.values(), leases.ending.values()):
             for name in lease.holdings:
                 if name in holders:

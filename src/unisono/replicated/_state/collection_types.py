@@ -1,40 +1,53 @@
-"""The state machines of `Set` and `Counter`.
+"""The state machines of `Set` and `Counter`."""
 
-Their command signatures appear in the log and their attribute names in snapshots, so changing any
-of these breaks compatibility. A new command belongs to a new format level: see `builtin_types`.
-"""
-
-from collections.abc import Mapping
 from itertools import accumulate
 from typing import Any, Final
 
 from unisono._base.errors import UsageError
-from unisono.replicated._state.key_encoding import check_stored_key, decode_key_for_display
-from unisono.replicated._state.keys.records import KEY_OVERHEAD_BYTES, measure_key
-from unisono.replicated._state.keys.sorted_list import SortedKeys
-from unisono.replicated._state.replicated_object import (
-    Replicated,
-    command,
-    together,
+from unisono.replicated._state.commands import ObjectState, command, query
+from unisono.replicated._state.key_encoding import (
+    StoredKey,
+    check_stored_key,
+    decode_key_for_display,
 )
+from unisono.replicated._state.keys.records import KEY_OVERHEAD_BYTES, check_prefix, measure_key
+from unisono.replicated._state.leases import LeaseTable
+from unisono.replicated._state.sorted_list import SortedKeys
 
 AMOUNT_MAX: Final = 2**256
 """Each result is a copy of a counter, so a huge one would multiply a batch's size by hundreds."""
 
 
-class SetState(Replicated, stored_name="Set"):
+class SetState(ObjectState):
     """A `Set` as the members see it. Its elements are encoded like the keys of a `Dict`."""
 
-    def __init__(self) -> None:
+    __slots__ = ("_keys",)
+    kind = "Set"
+
+    def __init__(self, leases: LeaseTable, floor: int) -> None:
+        super().__init__(leases, floor)
         self._items: dict[Any, None] = {}
         self._item_bytes = 0
-        self._link.indexes = SortedKeys()
+        self._keys = SortedKeys()
 
-    @staticmethod
-    def _measure(attributes: Mapping[str, Any]) -> int:
-        return int(attributes["_item_bytes"])
+    @query()
+    def contains(self, member: StoredKey) -> bool:
+        """Return True if the element is in the set."""
+        check_stored_key(member)
+        return member in self._items
 
-    @command
+    @query()
+    def count(self) -> int:
+        """Return the number of elements."""
+        return len(self._items)
+
+    @query()
+    def scan(self, prefix: str, start: StoredKey) -> list[Any]:
+        """Return a page of elements, the start of the next page or None, and 0 for a revision."""
+        check_stored_key(start)
+        return [*self._keys.read_page(check_prefix(prefix), start, measure_key), 0]
+
+    @command(level=3)
     def _add(self, member: Any) -> bool:
         check_stored_key(member)
         if member in self._items:
@@ -42,36 +55,53 @@ class SetState(Replicated, stored_name="Set"):
         self._require_room(size := KEY_OVERHEAD_BYTES + measure_key(member))
         self._items[member] = None
         self._item_bytes += size
-        self._link.indexes.add(member)
+        self._keys.add(member)
         return True
 
-    @command
+    @command(level=3)
     def _discard(self, member: Any) -> bool:
         check_stored_key(member)
         if member not in self._items:
             return False
         del self._items[member]
         self._item_bytes -= KEY_OVERHEAD_BYTES + measure_key(member)
-        self._link.indexes.remove(member)
+        self._keys.remove(member)
         return True
 
-    @command
+    @command(level=3)
     def clear(self) -> None:
         """Remove all elements."""
         self._items = {}
         self._item_bytes = 0
-        self._link.indexes = SortedKeys()
+        self._keys = SortedKeys()
 
-    def _export(self) -> list[Any]:
+    def export(self) -> list[Any]:
         """Return the elements as plain values. One that is malformed remains encoded."""
         return [*map(decode_key_for_display, self._items)]
 
+    def measure(self) -> int:
+        """Return the approximate memory of the elements."""
+        return self._item_bytes
 
-class CounterState(Replicated, stored_name="Counter"):
+    def index_loaded(self, attribute: str, keys: list[Any], values: list[Any]) -> None:
+        """Sort elements that have been loaded from an image."""
+        for key in keys:
+            self._keys.add(key)
+
+
+class CounterState(ObjectState):
     """A `Counter` as the members see it."""
 
-    def __init__(self) -> None:
+    kind = "Counter"
+
+    def __init__(self, leases: LeaseTable, floor: int) -> None:
+        super().__init__(leases, floor)
         self._value = 0
+
+    @query()
+    def get(self) -> int:
+        """Return the value."""
+        return self._value
 
     def _add_all(self, amounts: list[int]) -> list[int]:
         for amount in amounts:
@@ -84,8 +114,7 @@ class CounterState(Replicated, stored_name="Counter"):
         self._value = values[-1]
         return values
 
-    @together(_add_all)
-    @command
+    @command(level=3, bulk=_add_all)
     def add(self, amount: int = 1) -> int:
         """Add `amount`, which may be negative, and return the new value.
 
@@ -94,5 +123,6 @@ class CounterState(Replicated, stored_name="Counter"):
         """
         return self._add_all([amount])[0]
 
-    def _export(self) -> int:
+    def export(self) -> int:
+        """Return the value."""
         return self._value

@@ -12,7 +12,7 @@ no lease gets two suspects at a time.
 The indexes are not rolled back, so each command validates its arguments before it changes anything.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from functools import partial
 from heapq import merge, nsmallest
 from itertools import islice
@@ -21,11 +21,11 @@ from typing import Any, Final, NamedTuple, Self, cast
 
 from unisono._base.errors import QuotaExceeded, UsageError
 from unisono.replicated import _limits as limits
-from unisono.replicated._state.keys.clock import Clocked, TimerIndexes
+from unisono.replicated._state.commands import ObjectState, command, query
 from unisono.replicated._state.keys.records import validate_number, validate_ttl
-from unisono.replicated._state.keys.sorted_list import SortedList
-from unisono.replicated._state.keys.timers import TIMER_BYTES, Timer
-from unisono.replicated._state.replicated_object import command, together
+from unisono.replicated._state.leases import LeaseTable
+from unisono.replicated._state.sorted_list import SortedList
+from unisono.replicated._state.timers import Timer, Timers
 from unisono.replicated._state.tracked_values import TrackedDict
 from unisono.replicated._state.values import decode_for_display
 
@@ -69,13 +69,12 @@ class Row(NamedTuple):
         return max(self.backoff_ms, min(doubled, limits.JOB_BACKOFF_SECONDS_MAX * 1000))
 
 
-class JobIndexes(TimerIndexes):
+class JobIndexes:
     """What each replica derives from the rows."""
 
     __slots__ = ("by_state", "failed_count", "offered", "suspects", "tickets")
 
     def __init__(self) -> None:
-        super().__init__()
         self.by_state = [SortedList() for _ in range(FAILED + 1)]
         self.failed_count = 0
         self.tickets: dict[int, dict[int, int]] = {}
@@ -84,13 +83,6 @@ class JobIndexes(TimerIndexes):
         """The suspect that each lease has reserved, if any."""
         self.offered = 0
         """The last job for which this member has woken a consumer. Commands must not read it."""
-
-    def load(self, attribute: str, keys: list[Any], values: list[Any]) -> None:
-        """Add items that have been loaded from an image."""
-        super().load(attribute, keys, values)
-        if attribute == "_rows":
-            for job, data in zip(keys, values, strict=True):
-                self.add(job, Row.decode(data))
 
     def add(self, job: int, row: Row) -> None:
         """Index a row."""
@@ -154,42 +146,43 @@ def _begin_attempt(data: bytes, lease: int) -> tuple[Callable[[int], bytes], byt
     return partial(_LAYOUT.pack, *head), old.error, old.attempt + 1, text
 
 
-class QueueState(Clocked, stored_name="Queue"):
+class QueueState(ObjectState):
     """A `Queue` as the members see it. The values of its jobs are encoded."""
 
-    def __init__(self) -> None:
-        super().__init__()
-        self._link.indexes = JobIndexes()
+    __slots__ = ("indexes",)
+    kind = "Queue"
+    timers: Timers
+
+    def __init__(self, leases: LeaseTable, floor: int) -> None:
+        super().__init__(leases, floor)
+        self.timers = Timers(self._journal, floor)
+        self._parts = (self.timers,)
         self._items: dict[int, bytes] = {}
         self._rows: dict[int, bytes] = {}
-        self._last_id = self._item_bytes = 0
+        self._last_id = floor
+        self._item_bytes = 0
+        self.indexes = JobIndexes()
 
-    @staticmethod
-    def _measure(attributes: Mapping[str, Any]) -> int:
-        overhead = JOB_OVERHEAD_BYTES * len(attributes["_items"])
-        timers = TIMER_BYTES * len(attributes["_key_timers"])
-        return int(attributes["_item_bytes"]) + overhead + (timers and timers + limits.CLOCK_BYTES)
+    def measure(self) -> int:
+        """Return the approximate memory of the jobs and their timers."""
+        return self._item_bytes + JOB_OVERHEAD_BYTES * len(self._items) + self.timers.measure()
 
-    def _start_after(self, number: int) -> None:
-        self._last_id = self._serial = number
+    def find_last_number(self) -> int:
+        """Return the highest ID of a job or serial number of a timer."""
+        return max(self._last_id, self.timers.serial)
 
-    def _find_last_number(self) -> int:
-        return max(self._last_id, self._serial)
-
-    @property
-    def indexes(self) -> JobIndexes:
-        """The jobs by state and by reservation."""
-        return cast("JobIndexes", self._link.indexes)
-
-    def __len__(self) -> int:
-        return len(self._items)
+    def index_loaded(self, attribute: str, keys: list[Any], values: list[Any]) -> None:
+        """Index rows that have been loaded from an image."""
+        if attribute == "_rows":
+            for job, data in zip(keys, values, strict=True):
+                self.indexes.add(job, Row.decode(data))
 
     def describe(self, job: int) -> tuple[int, bytes, int, str]:
         """Return a job's ID, value, attempt and last error."""
         row = self._row(job)
         return job, self._items[job], row.attempt, row.error.decode(errors="ignore")
 
-    def _export(self) -> Iterator[Any]:
+    def export(self) -> Iterator[Any]:
         """Return the values of all jobs as plain values. One that is malformed remains encoded."""
         return map(decode_for_display, self._items.values())
 
@@ -200,8 +193,8 @@ class QueueState(Clocked, stored_name="Queue"):
         """Replace a job's row and timer. Without a new row, delete the job."""
         self.indexes.remove(job, old)
         if old.lease:
-            self._context.leases.detach(old.lease)
-        self._set_timer(job, timer_ms)
+            self.leases.detach(old.lease)
+        self.timers.set(job, timer_ms, self._context.token_base)
         if new is None:
             self._item_bytes -= len(self._items.pop(job)) + len(self._rows.pop(job))
             return
@@ -209,6 +202,40 @@ class QueueState(Clocked, stored_name="Queue"):
         self.indexes.add(job, new)
         if growth := len(new.error) - len(old.error):
             self._item_bytes += growth
+
+    # -- queries -----------------------------------------------------------------------------------
+
+    @query()
+    def count(self) -> int:
+        """Return the number of jobs that have not failed."""
+        return len(self._items) - self.indexes.failed_count
+
+    @query()
+    def value(self, lease: int, ticket: int) -> bytes | None:
+        """Return the value of a reserved job, or None if the reservation has ended."""
+        validate_number("lease", lease, 0)
+        validate_number("ticket", ticket, 0)
+        job = self.indexes.tickets.get(lease, {}).get(ticket)
+        return None if job is None else self._items[job]
+
+    @query()
+    def reserved(self, start: int) -> list[Any]:
+        """Return some reserved jobs, and the `start` of the next page or None."""
+        return self._read_page(RESERVED, start)
+
+    @query()
+    def failed(self, start: int) -> list[Any]:
+        """Return some failed jobs, and the `start` of the next page or None."""
+        return self._read_page(FAILED, start)
+
+    def _read_page(self, state: int, start: int) -> list[Any]:
+        validate_number("start", start, 0)
+        jobs, rows, size = self.indexes.by_state[state].starting_at(start), [], 0
+        for row in map(self.describe, islice(jobs, limits.JOB_PAGE_ROWS)):
+            rows.append(row)
+            if (size := size + len(row[1])) >= limits.JOB_PAGE_BYTES:
+                break
+        return [rows, next(jobs, None)]
 
     # -- producers ---------------------------------------------------------------------------------
 
@@ -234,7 +261,7 @@ class QueueState(Clocked, stored_name="Queue"):
         self._require_room(JOB_OVERHEAD_BYTES)
         jobs = self.append(values, Row(DELAYED if delay_ms else READY, attempts, backoff_ms))
         for job in jobs if delay_ms else ():
-            self._set_timer(job, delay_ms)
+            self.timers.set(job, delay_ms, self._context.token_base)
         return jobs
 
     def _put_all(self, values: list[bytes], *options: list[int]) -> list[int]:
@@ -242,12 +269,11 @@ class QueueState(Clocked, stored_name="Queue"):
             raise UsageError("the jobs have different options")
         return self._enqueue(values, *(each[0] for each in options))
 
-    @together(_put_all)
-    @command
+    @command(level=3, bulk=_put_all)
     def _put(self, value: bytes, delay_ms: int, attempts: int, backoff_ms: int) -> int:
         return self._enqueue([value], delay_ms, attempts, backoff_ms)[0]
 
-    @command
+    @command(level=3)
     def _retry(self, job: int) -> bool:
         validate_number("the job's ID", job, 0)
         if job not in self._rows or (row := self._row(job)).state != FAILED:
@@ -255,7 +281,7 @@ class QueueState(Clocked, stored_name="Queue"):
         self._move(job, row, Row(READY, row.attempts, row.backoff_ms, error=row.error))
         return True
 
-    @command
+    @command(level=3)
     def _discard(self, job: int) -> bool:
         validate_number("the job's ID", job, 0)
         if job not in self._rows:
@@ -287,7 +313,7 @@ class QueueState(Clocked, stored_name="Queue"):
     def _hand_out(self, jobs: list[int], tickets: list[int], deadline_ms: int | None) -> list[Any]:
         """Reserve ready jobs, and return what `describe` does, with None for a large value."""
         lease, stored, values = self._context.lease, self._rows, self._items
-        self._context.leases.attach(lease)
+        self.leases.attach(lease)
         self.indexes.add_tickets(lease, tickets, jobs, self._row(jobs[0]).state)
         rows, results = [], []
         templates = {data: _begin_attempt(data, lease) for data in {*map(stored.__getitem__, jobs)}}
@@ -299,11 +325,10 @@ class QueueState(Clocked, stored_name="Queue"):
             results.append([job, value if is_small else None, attempt, text])
         cast("TrackedDict", self._rows).set_many(jobs, rows)
         if deadline_ms is not None:
-            self._add_timers(jobs, deadline_ms)
+            self.timers.add_many(jobs, deadline_ms, self._context.token_base)
         return results
 
-    @together(_reserve_all)
-    @command
+    @command(level=3, bulk=_reserve_all)
     def _reserve(self, ticket: int, deadline_ms: int | None) -> list[Any] | None:
         lease = self._context.lease
         if deadline_ms is not None:
@@ -325,23 +350,22 @@ class QueueState(Clocked, stored_name="Queue"):
             rows = cast("TrackedDict", self._rows).pop_many(jobs)
             values = cast("TrackedDict", self._items).pop_many(jobs)
             self._item_bytes -= sum(map(len, rows + values))
-            self._remove_timers(jobs)
-            self._context.leases.detach(lease)
+            self.timers.cancel_many(jobs)
+            self.leases.detach(lease)
         return [*map(bool, found)]
 
-    @together(_finish_all)
-    @command
+    @command(level=3, bulk=_finish_all)
     def _finish(self, ticket: int) -> bool:
         return self._finish_all([ticket])[0]
 
-    @command
+    @command(level=3)
     def _release(self, ticket: int) -> None:
         """Undo a reservation that the application has never seen."""
         if job := self._find_reserved(ticket):
             row = self._row(job)
             self._move(job, row, row.ready()._replace(attempt=row.attempt - 1))
 
-    @command
+    @command(level=3)
     def _fail(self, ticket: int, error: bytes, is_interrupted: bool) -> None:
         if type(error) is not bytes:
             raise UsageError(f"the error must be bytes, got {type(error).__name__}")
@@ -363,7 +387,7 @@ class QueueState(Clocked, stored_name="Queue"):
 
     # -- timers and leases -------------------------------------------------------------------------
 
-    def _end_timers(self, due: list[tuple[Timer, Any]]) -> None:
+    def _on_due(self, due: list[tuple[Timer, Any]]) -> None:
         """Handle the timers. They have no renewals to lose, so a restore does not restart them."""
         for _, job in due:
             if (row := self._row(job)).state == RESERVED:
@@ -371,13 +395,15 @@ class QueueState(Clocked, stored_name="Queue"):
             else:
                 self._move(job, row, row.ready())
 
-    def _list_leases(self) -> list[int]:
+    def list_leases(self) -> list[int]:
+        """Return the leases that have reserved jobs."""
         return [*self.indexes.tickets]
 
-    def _has_lease(self, lease: int) -> bool:
+    def has_lease(self, lease: int) -> bool:
+        """Return True if `lease` has reserved a job."""
         return lease in self.indexes.tickets
 
-    def _end_lease(self, lease: int, count_max: int) -> int:
+    def _remove_holdings(self, lease: int, count_max: int) -> int:
         jobs = nsmallest(count_max, self.indexes.tickets.get(lease, {}).values())
         for job in jobs:
             self._end_attempt(job, b"the consumer's lease has ended", is_interrupted=True)

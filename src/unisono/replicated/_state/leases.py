@@ -340,7 +340,7 @@ class ObjectLeases:
     """The lease table as the commands of one built-in object see it.
 
     A command may be rolled back, so `attach` and `detach` only mark a lease. After the entry, the
-    catalog asks the object's `_has_lease` about each marked one.
+    catalog asks the object's `has_lease` about each marked one.
     """
 
     __slots__ = ("marked", "table")
@@ -356,7 +356,3 @@ class ObjectLeases:
     def detach(self, lease: int) -> None:
         """Note that the object has dropped something that it held for a lease."""
         self.marked[lease] = None
-
-
-NO_LEASES: Final = ObjectLeases(LeaseTable())
-"""An empty table, for an object that is not in a catalog."""

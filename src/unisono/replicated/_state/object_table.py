@@ -9,7 +9,7 @@ member packs as it sees fit, so no command may depend on it.
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator, MutableMapping
 from itertools import chain, islice
-from typing import Any, Final
+from typing import Final
 from weakref import ref
 
 from msgspec import Struct, msgpack
@@ -18,11 +18,16 @@ from unisono._base.errors import WireError
 from unisono._base.limits import KIB
 from unisono.replicated import _limits as limits
 from unisono.replicated._log.protocol.snapshot import LastInChunk
-from unisono.replicated._state.builtin_types import BUILTIN_TYPES
-from unisono.replicated._state.command_machine import CommandMachine, Loader
-from unisono.replicated._state.keys.history import Revisioned
-from unisono.replicated._state.keys.sorted_list import SortedList
-from unisono.replicated._state.leases import LeaseTable, ObjectLeases
+from unisono.replicated._state.collection_types import CounterState, SetState
+from unisono.replicated._state.commands import ImageLoader, ObjectState
+from unisono.replicated._state.dictionary import DictState
+from unisono.replicated._state.job_queue import QueueState
+from unisono.replicated._state.leases import LeaseTable
+from unisono.replicated._state.sorted_list import SortedList
+
+BUILTIN_TYPES: Final[dict[str, type[ObjectState]]] = {
+    cls.kind: cls for cls in (CounterState, DictState, QueueState, SetState)
+}
 
 # The first byte of an object's snapshot records.
 _OBJECT_TAG: Final = b"O"
@@ -60,20 +65,19 @@ class ObjectRecord(Struct, array_like=True):
 class CatalogObject:
     """A running object."""
 
-    def __init__(self, row: ObjectRow, leases: LeaseTable) -> None:
-        """Create an empty object of a type that exists."""
+    def __init__(self, row: ObjectRow, leases: LeaseTable, floor: int = 0) -> None:
+        """Create an empty object of a type that exists, whose numbers start above `floor`."""
         self.row = row
-        self.machine: CommandMachine[Any] = CommandMachine(BUILTIN_TYPES[row.kind])
-        self.machine.leases = ObjectLeases(leases)
+        self.state = BUILTIN_TYPES[row.kind](leases, floor)
 
     def measure(self) -> int:
         """Return the approximate memory of the object, which is the same on every member."""
-        return limits.OBJECT_BYTES + 2 * len(self.row.name) + self.machine.measure()
+        return limits.OBJECT_BYTES + 2 * len(self.row.name) + self.state.measure()
 
     @property
     def has_timers(self) -> bool:
         """Whether the members have to advance its clock."""
-        return bool(vars(self.machine.object).get("_key_timers"))
+        return self.state.timers is not None and bool(self.state.timers.by_key)
 
     @property
     def is_packable(self) -> bool:
@@ -215,7 +219,7 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
     def _unpack(self, name: bytes) -> CatalogObject:
         first, *image = _decode_packed(self._packed[name])
         target = CatalogObject(_decode_object(first[1:]).row, self._leases)
-        loader = target.machine.load()
+        loader = target.state.load()
         for each in image:
             loader.add(each[1:])
         self.running[name] = target
@@ -230,9 +234,8 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
         A packed one does so when it is unpacked. Members differ in when that is, so the size of the
         discarded history stays on the books until the next command.
         """
-        machine = target.machine
-        if issubclass(machine.cls, Revisioned):
-            machine.run_hook(0, self._leases.token_base, Revisioned._follow_token_base)
+        if type(target.state) is DictState:
+            target.state.follow_token_base(self._leases.token_base)
 
     # -- snapshots ---------------------------------------------------------------------------------
 
@@ -266,7 +269,7 @@ class ObjectLoader:
         self._table = ObjectTable(leases)
         self._row: ObjectRow | None = None
         self._packed: list[bytes] = []
-        self._loader: Loader | None = None
+        self._loader: ImageLoader | None = None
 
     def add(self, record: bytes) -> None:
         """Add the next record. Raises WireError or DecodeError if it is malformed."""
@@ -291,7 +294,7 @@ class ObjectLoader:
             self._packed = [record]
         else:
             target = self._table[row.name] = CatalogObject(row, self._leases)
-            self._loader = target.machine.load()
+            self._loader = target.state.load()
 
     def _end_object(self) -> None:
         if self._row is not None and self._packed:
@@ -350,4 +353,4 @@ def _pack(records: list[bytes]) -> bytes:
 def snapshot_object(target: CatalogObject) -> Iterator[bytes]:
     """Return the records of an object as of this call."""
     head = _OBJECT_TAG + msgpack.encode(ObjectRecord(target.row, target.is_packable))
-    return chain([head], (_IMAGE_TAG + record for record in target.machine.snapshot()))
+    return chain([head], (_IMAGE_TAG + record for record in target.state.snapshot()))

@@ -1,14 +1,13 @@
-"""Dicts that record their changes, and copy-on-write images of them.
+"""Attributes and dicts that record their changes, and copy-on-write images of them.
 
-Tracking lets a replica reject changes outside a command, roll back a command that raises, and take
-a snapshot while commands continue to run. The keys are atoms, and the values are atoms or such
-dicts. A dict is copied when it is stored, so it has exactly one place in its object.
+Every change of an object goes through its `Journal`. That lets a replica roll back a command that
+raises, reject changes outside a command, and stream a snapshot while commands continue to run.
 """
 
 from collections.abc import Iterable, Iterator
 from itertools import repeat
 from types import NoneType
-from typing import Any, Final, NoReturn, TypeAlias
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn, TypeAlias
 
 from unisono._base.errors import UsageError, WireError
 from unisono.replicated._limits import IMAGE_RECORD_BYTES
@@ -47,7 +46,7 @@ CLOSED_UNDO_LOG: Final = _ClosedUndoLog()
 
 
 class Journal:
-    """The change tracking that all the dicts of one object share."""
+    """The undo log and the open images of one object."""
 
     __slots__ = ("images", "undo")
 
@@ -65,7 +64,7 @@ class Journal:
         """Reject further changes."""
         self.undo = CLOSED_UNDO_LOG
 
-    def take_back(self) -> None:
+    def roll_back(self) -> None:
         """Undo the running command's changes. A key that it deleted moves to the end."""
         while self.undo:
             container, key, old = self.undo.pop()
@@ -101,7 +100,11 @@ def _restore(container: dict[Any, Any], items: Iterable[tuple[Any, Any]]) -> Non
 
 
 class TrackedDict(PlainDict):
-    """A dict that records its changes in a journal. `Journal.adopt` creates it."""
+    """A dict that records its changes in a journal. `Journal.adopt` creates it.
+
+    The keys are atoms, and the values are atoms or such dicts. A dict is copied when it is stored,
+    so it has exactly one place in its object.
+    """
 
     __slots__ = ("journal", "root")
     journal: Journal
@@ -227,3 +230,36 @@ def _estimate_size(values: list[Any]) -> int:
         if size > IMAGE_RECORD_BYTES:
             break
     return size
+
+
+class Tracked:
+    """An object, or a part of one, whose attributes are replicated. They hold atoms and dicts.
+
+    The exception is what a subclass names in `__slots__`. Each replica derives that for itself: it
+    is in no snapshot and is not rolled back, so a command must not fail after changing it.
+    """
+
+    __slots__ = ("__dict__", "_journal")
+    _local_names: ClassVar[frozenset[str]] = frozenset({"_journal"})
+
+    def __init_subclass__(cls) -> None:
+        cls._local_names |= {*vars(cls).get("__slots__", ())}
+
+    def __init__(self, journal: Journal) -> None:
+        self._journal = journal
+
+    if not TYPE_CHECKING:  # a type checker would accept any attribute
+
+        def __setattr__(self, name: str, value: Any) -> None:
+            fields = self.__dict__
+            if name in fields:
+                self._journal.undo.append((fields, name, fields[name]))
+            elif name in self._local_names:
+                object.__setattr__(self, name, value)
+                return
+            else:
+                assert self._journal.undo is CLOSED_UNDO_LOG, f"`__init__` must define {name}"
+            fields[name] = value if type(value) in ATOMS else self._journal.adopt(value)
+
+    def index_loaded(self, attribute: str, keys: list[Any], values: list[Any]) -> None:
+        """Update what is derived from a dict, after some of its items have been loaded."""

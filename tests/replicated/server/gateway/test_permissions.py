@@ -17,7 +17,7 @@ from unisono.replicated import _limits
 from unisono.replicated._client.remote import wire
 from unisono.replicated._server import audit, queries
 from unisono.replicated._server.gateway.server import Gateway
-from unisono.replicated._state.builtin_types import BUILTIN_TYPES
+from unisono.replicated._state.object_table import BUILTIN_TYPES
 from unisono.replicated._state.outcomes import decode_error
 from unisono.replicated._state.plain_values import encode
 from unisono.testing import Cluster

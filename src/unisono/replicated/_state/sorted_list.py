@@ -4,10 +4,12 @@ It is a list of short sorted lists, that is, a B+ tree of height two.
 """
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import chain, islice, takewhile
 from operator import itemgetter
 from typing import Any, Final
+
+from unisono.replicated._limits import KEY_PAGE_BYTES, KEYS_PER_PAGE_MAX
 
 BLOCK_ITEMS_MAX: Final = 1_024
 
@@ -102,12 +104,6 @@ class SortedKeys:
         """Remove a key that is present."""
         (self.strings if type(key) is str else self._others).remove(key)
 
-    def load(self, attribute: str, keys: list[Any], _values: list[Any]) -> None:
-        """Add items that have been loaded from an image."""
-        if attribute == "_items":
-            for key in keys:
-                self.add(key)
-
     def scan(self, prefix: str, start: str | bytes = "") -> Iterator[Any]:
         """Iterate over the keys from `start` on that have `prefix`. All have the empty one."""
         if isinstance(start, bytes):
@@ -116,3 +112,14 @@ class SortedKeys:
         if prefix:
             return takewhile(lambda key: key.startswith(prefix), strings)
         return chain(strings, self._others.starting_at(b""))
+
+    def read_page(
+        self, prefix: str, start: str | bytes, measure: Callable[[Any], int]
+    ) -> tuple[list[Any], Any]:
+        """Return the first keys of a `scan` that fill a page, and the next key or None."""
+        keys, page, size = self.scan(prefix, start), [], 0
+        for key in keys:
+            page.append(key)
+            if (size := size + measure(key)) >= KEY_PAGE_BYTES or len(page) == KEYS_PER_PAGE_MAX:
+                break
+        return page, next(keys, None)
