@@ -3,12 +3,14 @@
 import asyncio
 import math
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 import unisono
 from tests.replicated.support.lab import Members, open_items, read_all, run_alone, simulate
 from unisono import Dict, Unavailable, UsageError
+from unisono.replicated._client.aio.key_mirror import DictMirror
 from unisono.replicated._server import key_watches
 from unisono.replicated._state import sorted_list
 from unisono.testing import Store
@@ -60,6 +62,40 @@ def test_stale_mirror_raises_and_resumes_without_a_download(
             assert local == unbounded == {}
 
     simulate(work, size=1, directory=tmp_path)
+
+
+def test_mirror_is_readable_after_latest_has_waited_out_an_outage() -> None:
+    """The reply shows only that the copy was current when its request was sent."""
+
+    async def work(members: Members) -> None:
+        async with open_items(members, timeout=60) as items:
+            await items.set("a", 1)
+            local = await items.mirror(max_staleness=2)
+            members.kill()
+            asyncio.get_running_loop().call_later(3, members.start)
+            assert (await local.latest())["a"] == 1
+
+    simulate(work, size=1)
+
+
+def test_mirror_is_readable_if_an_outage_delays_the_end_of_its_download(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    advance = DictMirror._advance
+
+    async def work(members: Members) -> None:
+        def interrupt(*arguments: Any) -> Any:
+            monkeypatch.undo()
+            members.kill()
+            asyncio.get_running_loop().call_later(3, members.start)
+            return advance(*arguments)
+
+        async with open_items(members, timeout=60) as items:
+            await items.set("a", 1)
+            monkeypatch.setattr(DictMirror, "_advance", interrupt)
+            assert (await items.mirror(max_staleness=2))["a"] == 1
+
+    simulate(work, size=1)
 
 
 def test_mirror_starts_again_after_the_data_is_lost() -> None:

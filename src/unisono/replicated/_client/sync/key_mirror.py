@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 POLLS_PER_STALENESS: Final = 5
 """An idle copy is up to two polls old. The rest of `max_staleness` is left for a failover."""
 POLL_SECONDS_MAX: Final = 5.0
+REFRESHES_MAX: Final = 3
+"""More would not help if a round trip itself takes most of `max_staleness`."""
 RETRY_SECONDS: Final = 0.05
 TOKENS_REMEMBERED_MAX: Final = 4_096
 
@@ -110,6 +112,7 @@ class DictMirror(Mapping[K, V]):
             self._require_follower()
             if session.now() >= deadline:
                 raise Unavailable(f"the mirror of {self._name!r} is still catching up")
+        self._refresh()
         self._remember_grants()
         return self
 
@@ -193,6 +196,7 @@ class DictMirror(Mapping[K, V]):
             self._download()
         except Compacted as error:
             raise Unavailable(f"{self._name!r} changes too fast to be mirrored") from error
+        self._refresh()
         self._remember_grants()
         self._require_follower()
 
@@ -238,6 +242,13 @@ class DictMirror(Mapping[K, V]):
             start = following
         self._advance(copy)
         self._copy = copy
+
+    def _refresh(self) -> None:
+        """Ask again if an outage has delayed the last reply, or the caller's read would fail."""
+        for _ in range(REFRESHES_MAX):
+            if self._session.now() - self._copy.current_at <= self._max_staleness / 2:
+                return
+            self._try_catching_up()
 
     def _try_catching_up(self) -> bool:
         try:
