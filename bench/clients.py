@@ -175,6 +175,7 @@ async def run(directory: Path, size: int, seconds: float) -> dict[str, dict[str,
     network, rows = f"127.{8 + os.getpid() % 240}.74", {}
     for name in ("probe", "crowd", "attacker"):
         (directory / name).write_bytes(Authority(KEY).issue_client(name, NEVER))
+        (directory / name).chmod(0o400)
 
     async def add_row(label: str) -> None:
         nonlocal ring

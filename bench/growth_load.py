@@ -17,6 +17,8 @@ from pathlib import Path
 from statistics import median
 from typing import Any, Final
 
+from msgspec import msgpack
+
 IS_BASELINE: Final = find_spec("unisono.replicated._state") is None
 CLIENT: Final = bytes(20)
 REPEATS: Final = 3
@@ -26,13 +28,15 @@ def _load(package: str, *names: str) -> list[Any]:
     return [import_module(f"unisono.replicated.{package}.{each}") for each in names]
 
 
-catalogs, operations, plain_values, programs, builtin_types = _load(
-    "_core" if IS_BASELINE else "_state",
-    *("catalog", "operations", "plain_values", "program", "builtin_types"),
-)
+catalogs, operations = _load("_core" if IS_BASELINE else "_state", "catalog", "operations")
 configurations, logs, snapshots, settings = _load(
     "_protocol" if IS_BASELINE else "_log.protocol", "configuration", "log", "snapshot", "settings"
 )
+if IS_BASELINE:
+    programs, builtin_types = _load("_core", "program", "builtin_types")
+    LEVEL, PROGRAM = 1, programs.describe_program(builtin_types.BUILTIN_TYPES["Dict"])
+else:
+    LEVEL = import_module("unisono.replicated._levels").LEVELS.high
 
 
 class Replica:
@@ -41,7 +45,6 @@ class Replica:
     def __init__(self) -> None:
         self.catalog = catalogs.Catalog()
         self._indexes = count(1)
-        self._program = programs.describe_program(builtin_types.BUILTIN_TYPES["Dict"])
         [*self.change_view()]
         if not IS_BASELINE:
             self._apply(operations.Connect(CLIENT, 0, 0, 8.0))
@@ -54,9 +57,9 @@ class Replica:
         """Write to a new `Dict`, and clear and close it. Return what it is then charged."""
         before, command = self.catalog.used_bytes, "_set" if IS_BASELINE else "_put"
         calls = [[command, 2, ["key", each]] for each in values]
-        runs = plain_values.encode([*calls, ["_clear", 0, [None]]])
+        runs = msgpack.encode([*calls, ["_clear", 0, [None]]])
         if IS_BASELINE:
-            self._apply(operations.Open(name, self._program, True, ()))
+            self._apply(operations.Open(name, PROGRAM, True, ()))
             self._apply(operations.Batch(name, 2, 1, 0, 0, 0, runs))
             self._apply(operations.Close(name))
         else:
@@ -67,8 +70,8 @@ class Replica:
 
     def change_view(self) -> Iterator[None]:
         """Execute a view record."""
-        index, level = next(self._indexes), 1 if IS_BASELINE else 2
-        configuration = configurations.Configuration(b"c", (), 1, 1, False, 10**15, level=level)
+        index = next(self._indexes)
+        configuration = configurations.Configuration(b"c", (), 1, 1, False, 10**15, level=LEVEL)
         yield self.catalog.start_view(index, logs.ViewRecord(index, configuration, (), (), False))
 
     def checkpoint(self) -> Iterator[bytes]:

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from bench.applications import fleet, plot, report, targets
 from bench.applications.systems import ROOT, Lab, System, measure_row
-from bench.applications.workloads import HAND_OVER, ROWS, Row
+from bench.applications.workloads import HAND_OVER, ROWS, TRANSFER, Row
 from bench.baseline import BASELINE
 from bench.objects import Programs
 from bench.ring import RESULTS, run_metadata
@@ -58,6 +58,7 @@ def measure_table(table: str, rows: list[Row], options: argparse.Namespace) -> r
         programs, data = Programs(options.programs.resolve()), options.data or fleet.DATA
         sessions, seconds = options.sessions or sessions, options.seconds or seconds
         return measure(fleet.Plan(programs, data.resolve(), sessions, seconds, options.repeats))
+    rows = [row for row in rows if table != "members" or row is not TRANSFER]
     with tempfile.TemporaryDirectory(dir=options.data) as directory, ExitStack() as stack:
         lab = Lab(stack, Path(directory), is_durable=options.storage == "disk")
         systems = start_systems(table, lab, options.programs)

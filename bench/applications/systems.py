@@ -170,7 +170,8 @@ class Lab:
         options: dict[str, Any] = {"url": "tls://" * tls + served[0], "timeout": SECONDS_MAX}
         if tls:
             options["credentials"] = file = self._directory / f"{served[0]}.pem"
-            command = [*UNISONO, "credentials", "bench", "--key-file", self._key, "--output", file]
+            command = [*UNISONO, "auth", "credentials", "bench"]
+            command += ["--key-file", self._key, "--output", file]
             subprocess.run([*map(str, command)], check=True, stdout=subprocess.DEVNULL)
         return self._connect("unisono_store", members, **options)
 

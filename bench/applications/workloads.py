@@ -193,6 +193,10 @@ def _latency(name: str, call: Call) -> Row:
 
 MEMORY: Final = Row("memory per record", "B", fill, NOISE, is_repeated=False)
 HAND_OVER: Final = Row("lock hand-over, 10 waiters", "µs", partial(hand_over, 10))
+TRANSFER: Final = Row(
+    "transfer", "/s", partial(rate, lambda store, n: store.transfer(str(n % ACCOUNTS), "7", 1))
+)
+"""A contended transaction. The baseline's workloads have no such row."""
 ROWS: Final = (
     _latency("one write", lambda store, _: store.set("k", "x" * 100)),
     _latency("linearizable read", lambda store, _: store.read("k")),
@@ -201,7 +205,7 @@ ROWS: Final = (
     _rate("set a nested record", lambda store, n: store.set(str(n % 1000), record(n))),
     _rate("set 10 kB of bytes", lambda store, n: store.set(str(n % 100), bytes(10_000))),
     _rate("counter", lambda store, _: store.increment()),
-    _rate("transfer", lambda store, n: store.transfer(str(n % ACCOUNTS), "7", 1)),
+    TRANSFER,
     _rate("queue job", lambda store, n: store.run_job(n)),
     MEMORY,
     HAND_OVER,
