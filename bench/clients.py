@@ -123,7 +123,7 @@ def attack_once(stream: socket.socket, attack: str, deadline: float) -> None:
         time.sleep(0.2)
         stream.sendall(wire.encode_frame(wire.OpenSession(0, os.urandom(32), 8)))
         time.sleep(0.2)
-        runs = encode([["_put", 2, ["key", [None] * 65_000]]])
+        runs = encode([["put", 2, ["key", [None] * 65_000]]])
         for number in count(1):
             scan = wire.encode_frame(wire.Read(number, "Dict", b"prices", "scan", encode(["", ""])))
             if time.monotonic() > deadline:

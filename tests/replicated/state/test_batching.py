@@ -28,17 +28,17 @@ def sample_calls(random: Random, kind: str) -> list[tuple[Any, ...]]:
         if kind == "Counter":
             return [("add", choice([1, -1, "x"]))]
         if kind == "Set":
-            return [("_add", key * 900), ("_discard", key * 900), ("clear",)]
+            return [("add", key * 900), ("discard", key * 900), ("clear",)]
         return [
-            *[("_put", key, value)] * 5,
-            ("_put", key, value, choice([None, 100]), choice([None, -1]), choice([None, 0, 2])),
-            ("_transaction", {key: 0}, {"a": value}, {}, {"b": None}),
-            ("_update", {key: value, "a": value}),
-            ("_add_to", key, 1, choice([None, 100]), True),
-            ("_expire", key, choice([100, -1])),
-            (choice(["_delete", "_pop"]), key),
-            ("_clear",),
-            *[("_set_limits", choice([None, 3]), choice([None, 1_500]), choice([True, False]))] * 2,
+            *[("put", key, value)] * 5,
+            ("put", key, value, choice([None, 100]), choice([None, -1]), choice([None, 0, 2])),
+            ("transaction", {key: 0}, {"a": value}, {}, {"b": None}),
+            ("update", {key: value, "a": value}),
+            ("increment", key, 1, choice([None, 100]), True),
+            ("expire", key, choice([100, -1])),
+            (choice(["delete", "pop"]), key),
+            ("clear",),
+            *[("set_limits", choice([None, 3]), choice([None, 1_500]), choice([True, False]))] * 2,
         ]
 
     index = random.randrange(len(list_options()))
@@ -83,8 +83,8 @@ def test_comparison_detects_a_quota_that_is_checked_once(monkeypatch: pytest.Mon
 
 def test_later_write_makes_no_room_for_an_earlier_one() -> None:
     log = Requests()
-    log.call(("_set_limits", None, 500, False))
-    assert log.call(("_put", "a", bytes(900)), ("_put", "a", b"1")) == ["QuotaExceeded", 2]
+    log.call(("set_limits", None, 500, False))
+    assert log.call(("put", "a", bytes(900)), ("put", "a", b"1")) == ["QuotaExceeded", 2]
 
 
 def test_concurrent_prefixes_take_one_revision_each(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -101,8 +101,8 @@ def test_concurrent_prefixes_take_one_revision_each(monkeypatch: pytest.MonkeyPa
 
 def test_hostile_batch_deletes_only_one_prefix() -> None:
     log = Requests()
-    log.call(("_update", {"a": b"1", "b": b"1"}))
-    assert log.call(("_delete_prefix", "a"), ("_delete_prefix", "b")) == [[1, None], "UsageError"]
+    log.call(("update", {"a": b"1", "b": b"1"}))
+    assert log.call(("delete_prefix", "a"), ("delete_prefix", "b")) == [[1, None], "UsageError"]
 
 
 def test_concurrent_pops_all_get_their_values(monkeypatch: pytest.MonkeyPatch) -> None:

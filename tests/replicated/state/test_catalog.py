@@ -16,13 +16,13 @@ from unisono.replicated._state.plain_values import encode
 
 def put(key: Any, value: Any) -> tuple[Any, ...]:
     """Return the call that `Dict.set` submits."""
-    return "_put", key, encode(value)
+    return "put", key, encode(value)
 
 
 def test_bulk_execution_equals_individual_calls() -> None:
     log = Requests()
-    calls = [put("a", 1), put("b", 2), put("a", [3]), ("_clear",), put("c", 4)]
-    wrong = [put("d", 5), put(["e"], 6), ("_put", "f"), put("g", 7), put("h", 8)]
+    calls = [put("a", 1), put("b", 2), put("a", [3]), ("clear",), put("c", 4)]
+    wrong = [put("d", 5), put(["e"], 6), ("put", "f"), put("g", 7), put("h", 8)]
     outcomes = log.call(*calls, *wrong)
     assert [*log.catalogs[0].export(NAME).items()] == [*zip("cdgh", (4, 5, 7, 8), strict=True)]
     assert [index for index, each in enumerate(outcomes) if type(each) is str] == [6, 7]
@@ -41,7 +41,7 @@ def test_snapshot_is_as_of_the_call() -> None:
     log, recipient = Requests(), Catalog()
     log.call(*(put(f"K{number}", [number]) for number in range(100)))
     records = log.catalogs[0].snapshot()
-    log.call(put("K5", "late"), ("_delete", "K6"), put("NEW", 1))
+    log.call(put("K5", "late"), ("delete", "K6"), put("NEW", 1))
     receiver = recipient.begin_restore()
     for record in records:
         receiver.add(record)
@@ -80,11 +80,11 @@ def test_malformed_operation_changes_nothing(operation: bytes) -> None:
         5,
         [5],
         [[]],
-        [["_put", 2, ["a"]]],
-        [["_put", 2, ["a", b"2", "b"]]],
-        [["_put", -1, ["a", b"2"]]],
-        [[["_put"], 2, ["a", b"2"]]],
-        [["_clear", 0, [None] * 513]],
+        [["put", 2, ["a"]]],
+        [["put", 2, ["a", b"2", "b"]]],
+        [["put", -1, ["a", b"2"]]],
+        [[["put"], 2, ["a", b"2"]]],
+        [["clear", 0, [None] * 513]],
         [["__init__", 0, [None]], ["get", 1, ["a"]], ["_", 0, []]],
     ],
 )

@@ -96,7 +96,7 @@ class Comparison:
 
     def set_many(self) -> None:
         puts = [(self.random.choice(KEYS), self.random.randint(0, 999)) for _ in range(3)]
-        self.call(*(("_put", key, encode(value)) for key, value in puts))
+        self.call(*(("put", key, encode(value)) for key, value in puts))
         for key, value in puts:
             self.model.write({key: value}, {}, [])
 
@@ -108,13 +108,13 @@ class Comparison:
         expiries = {key: random.choice(options) for key in puts if random.random() < 0.6}
         deletes = [key for key in self.sample(1) if key not in puts]
         encoded = {key: encode(value) for key, value in puts.items()}
-        result = self.call(("_transaction", required, encoded, expiries, dict.fromkeys(deletes)))
+        result = self.call(("transaction", required, encoded, expiries, dict.fromkeys(deletes)))
         is_met = all(model.revision_of(key) == each for key, each in required.items())
         assert result == (model.write(puts, expiries, deletes) if is_met else None)
 
     def expire(self) -> None:
         key, ttl_ms = self.random.choice(KEYS), self.random.choice([TTL_MS, -1])
-        assert self.call(("_expire", key, ttl_ms)) == (key in self.model.items)
+        assert self.call(("expire", key, ttl_ms)) == (key in self.model.items)
         if key in self.model.items:
             self.model.set_expiry(key, ttl_ms, None)
 
@@ -132,14 +132,14 @@ class Comparison:
         keys = [
             key for key in self.model.items if (key if type(key) is str else "").startswith(prefix)
         ]
-        result = self.call(("_delete_prefix", prefix) if prefix else ("_clear",))
+        result = self.call(("delete_prefix", prefix) if prefix else ("clear",))
         assert result == ([len(keys), None] if prefix else len(keys))
         self.model.remove(keys, "delete")
 
     def set_limits(self) -> None:
         model = self.model
         model.keys_max, model.evicts = self.random.choice([None, 2, 5]), self.random.random() < 0.7
-        self.call(("_set_limits", model.keys_max, None, model.evicts))
+        self.call(("set_limits", model.keys_max, None, model.evicts))
 
     def tick(self) -> None:
         items = self.log.items

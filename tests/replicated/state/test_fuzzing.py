@@ -130,7 +130,7 @@ class Fuzzer:
                 kind, command = "leases", random.choice(("grant", "renew", "revoke"))
                 arguments = [self.field(random.choice((int, int, float, Any)))]
             case 7 | 8 if name == b"Queue":  # random arguments rarely make a job that is ready
-                runs = [["_put", 4, [b"\x01", 0, 2, 0]], ["_reserve", 2, [self.field(int), None]]]
+                runs = [["put", 4, [b"\x01", 0, 2, 0]], ["reserve", 2, [self.field(int), None]]]
                 return "Queue", name, runs
             case _:
                 return name.decode(), name, [self.run_of(cls) for _ in range(random.randint(1, 4))]

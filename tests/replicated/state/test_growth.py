@@ -73,7 +73,7 @@ def test_no_step_grows_with_the_number_of_objects() -> None:
     small, large = Requests(), Requests()
     for log, count in (small, 32), (large, 192):
         for number in range(count):
-            log.call(("_put", "key", b"1", None, -1), name=b"%03d" % number)
+            log.call(("put", "key", b"1", None, -1), name=b"%03d" % number)
     steps: Callable[[Requests], Iterator[object]]
     count_calls(transfer(Requests()))  # the first one also builds the decoders
     for steps in checkpoint, transfer, change_views, end_session:
@@ -92,10 +92,10 @@ def test_small_records_do_not_set_off_the_garbage_collector() -> None:
 @pytest.mark.parametrize("kind", ["Dict", "Set", "Counter", "Queue"])
 def test_empty_object_is_charged_about_its_memory(kind: str) -> None:
     calls: list[tuple[object, ...]] = {
-        "Dict": [("_put", "a", b"1"), ("_clear",)],
-        "Set": [("_add", "a"), ("clear",)],
+        "Dict": [("put", "a", b"1"), ("clear",)],
+        "Set": [("add", "a"), ("clear",)],
         "Counter": [("add", 1), ("add", -1)],
-        "Queue": [("_put", b"1", 0, 1, 0), ("_discard", 1)],
+        "Queue": [("put", b"1", 0, 1, 0), ("discard", 1)],
     }[kind]
     log, copy, count = Requests(), Catalog(), 50
     for number in range(count):
@@ -118,8 +118,8 @@ def test_idlest_history_is_reclaimed_and_none_is_charged(monkeypatch: pytest.Mon
     (catalog,) = log.catalogs
     log.append(SetQuota(MIB))
     for number in range(20, 0, -1):
-        log.call(("_put", "quiet", b"1"))
-        assert log.call(("_put", "a", bytes(300_000)), ("_clear",), name=b"%d" % number) == [2, 1]
+        log.call(("put", "quiet", b"1"))
+        assert log.call(("put", "a", bytes(300_000)), ("clear",), name=b"%d" % number) == [2, 1]
     states = {name: catalog.read_builtin("Dict", name) for name in catalog.objects}
     assert [name for name, each in states.items() if each.history._groups] == [
         b"1",
@@ -134,7 +134,7 @@ def test_idlest_history_is_reclaimed_and_none_is_charged(monkeypatch: pytest.Mon
 def test_packed_dict_skips_the_revisions_that_a_restore_has_lost() -> None:
     log = Requests()
     for name in NAME, b"a", b"b":
-        log.call(("_put", "key", b"1"), name=name)
+        log.call(("put", "key", b"1"), name=name)
     assert NAME not in log.catalogs[0].objects.running
     log.view(token_base=10**6)
     assert (log.items.history.revision, log.items.history.is_compacted(2)) == (10**6, True)
@@ -142,7 +142,7 @@ def test_packed_dict_skips_the_revisions_that_a_restore_has_lost() -> None:
 
 def test_abandoned_snapshot_preserves_nothing() -> None:
     log = Requests()
-    log.call(("_put", "key", b"1"))
+    log.call(("put", "key", b"1"))
     for count in 0, 2:
         [*islice(log.catalogs[0].snapshot(), count)]
         assert not log.catalogs[0].objects._images

@@ -50,11 +50,11 @@ class Replica:
 def sample_call(random: Random, name: str) -> tuple[Any, ...]:
     ticket = random.randrange(5)
     arguments: dict[str, list[Any]] = {
-        "_put": [b"job", random.choice((0, 0, 0, 50)), random.choice((1, 3, 3)), 20],
-        "_reserve": [ticket, random.choice((None, 100))],
-        "_fail": [ticket, b"e" * random.randrange(600), random.random() < 0.5],
-        "_finish": [ticket],
-        "_release": [ticket],
+        "put": [b"job", random.choice((0, 0, 0, 50)), random.choice((1, 3, 3)), 20],
+        "reserve": [ticket, random.choice((None, 100))],
+        "fail": [ticket, b"e" * random.randrange(600), random.random() < 0.5],
+        "finish": [ticket],
+        "release": [ticket],
     }
     call = arguments.get(name, [random.randrange(40)])
     if random.random() < 0.1:
@@ -67,14 +67,14 @@ def test_replicas_agree_and_lose_no_job(seed: int, monkeypatch: pytest.MonkeyPat
     """One replica runs batches. The other runs single commands, and restarts from snapshots."""
     monkeypatch.setattr(sorted_list, "BLOCK_ITEMS_MAX", 4**seed + 1)
     random, one, two = Random(seed), Replica(), Replica()
-    names, unfinished = [*QueueState.list_commands(LEVELS.high), "_reserve"], 0
+    names, unfinished = [*QueueState.list_commands(LEVELS.high), "reserve"], 0
     for step in range(400):
         lease, name = random.randint(1, 2), random.choice(names)
         calls = [sample_call(random, name) for _ in range(random.randint(1, 3))]
         results = one.run(lease, name, *calls)
         assert results == [two.run(lease, name, call)[0] for call in calls]
         assert all(each.startswith("UsageError") for each in results if type(each) is str)
-        if name in ("_put", "_finish", "_discard"):
+        if name in ("put", "finish", "discard"):
             unfinished += sum((type(each) is int) - (each is True) for each in results)
         for replica in one, two:
             replica.advance(10)
@@ -85,27 +85,27 @@ def test_replicas_agree_and_lose_no_job(seed: int, monkeypatch: pytest.MonkeyPat
         one.end_lease(lease)
         one.advance(0)
     one.advance(1000)
-    one.run(1, "_retry", *((job,) for job in one.queue._items))
+    one.run(1, "retry", *((job,) for job in one.queue._items))
     for _ in range(unfinished):
-        one.run(1, "_reserve", (0, 100))
-        assert one.run(1, "_finish", (0,)) == [True]
+        one.run(1, "reserve", (0, 100))
+        assert one.run(1, "finish", (0,)) == [True]
     assert one.queue.measure() == 0
 
 
 def test_job_that_kills_its_process_does_not_exhaust_its_neighbour() -> None:
     replica = Replica()
-    replica.run(1, "_put", (b"killer", 0, 5, 0), (b"innocent", 0, 5, 0))
+    replica.run(1, "put", (b"killer", 0, 5, 0), (b"innocent", 0, 5, 0))
     for _ in range(5):
-        replica.run(1, "_reserve", (1, None), (2, None))
+        replica.run(1, "reserve", (1, None), (2, None))
         replica.end_lease(1)
-    innocent, other = replica.run(1, "_reserve", (1, None), (2, None))
+    innocent, other = replica.run(1, "reserve", (1, None), (2, None))
     assert (innocent[1], other, replica.queue.indexes.failed_count) == (b"innocent", None, 1)
 
 
 def test_restore_neither_reuses_ids_nor_restarts_delays() -> None:
     replica = Replica()
-    replica.run(1, "_put", (b"delayed", 100, 5, 0))
+    replica.run(1, "put", (b"delayed", 100, 5, 0))
     replica.advance(0)
     replica.advance(200, token_base=1000)
-    assert replica.run(1, "_put", (b"new", 0, 5, 0), token_base=1000) == [1001]
-    assert replica.run(1, "_reserve", (1, None))[0][1] == b"delayed"
+    assert replica.run(1, "put", (b"new", 0, 5, 0), token_base=1000) == [1001]
+    assert replica.run(1, "reserve", (1, None))[0][1] == b"delayed"

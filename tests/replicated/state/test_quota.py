@@ -79,7 +79,7 @@ def test_removing_items_frees_their_memory(cls: Any) -> None:
 
 def test_uncollected_results_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_limits, "RESULT_BYTES_MAX", MIB)
-    log, runs = Requests(), encode_calls(("_put", "a", BLOB), ("_pop", "a"))
+    log, runs = Requests(), encode_calls(("put", "a", BLOB), ("pop", "a"))
     session = log.catalogs[0].leases.sessions[CLIENT]
     for number in range(1, 21):
         log.append(Request(session.id, 1, number, 0, (), "Dict", NAME, runs=runs))
@@ -108,7 +108,7 @@ def test_large_deletions_are_executed_in_separate_turns(monkeypatch: pytest.Monk
 
 def test_batch_writes_a_bounded_number_of_keys() -> None:
     log = Requests()
-    log.call(*(("_update", {f"{n}/{key}": b"1" for key in range(7_000)}) for n in range(3)))
+    log.call(*(("update", {f"{n}/{key}": b"1" for key in range(7_000)}) for n in range(3)))
     assert len(log.items._items) == 14_000
 
 
@@ -125,14 +125,14 @@ def test_valid_batches_stay_within_that_bound() -> None:
 
 def open_with_timer() -> tuple[Requests, Any]:
     log = Requests()
-    log.call(("_put", "a", b"1", 1_000))
+    log.call(("put", "a", b"1", 1_000))
     return log, log.items
 
 
 def test_replay_yields_after_a_large_write_and_after_a_tick() -> None:
     log, _ = open_with_timer()
     for count in 10, 3_000:
-        log.call(("_update", dict.fromkeys(map(str, range(count)), b"1")))
+        log.call(("update", dict.fromkeys(map(str, range(count)), b"1")))
         assert log.has_yielded == (count > 10)
     log.tick(0)
     assert log.has_yielded
@@ -140,7 +140,7 @@ def test_replay_yields_after_a_large_write_and_after_a_tick() -> None:
 
 def test_only_members_advance_the_clock() -> None:
     log = Requests()
-    log.call(("_put", "a", b"", 10))
+    log.call(("put", "a", b"", 10))
     log.tick(0)
     assert log.call(("tick", [NAME, log.items.timers.tick_id, 99, 9, 0], b"", 1, 0)) == [
         "UsageError"
@@ -190,7 +190,7 @@ def test_malformed_arguments_leave_the_state_and_indexes_consistent() -> None:
 
 
 @pytest.mark.parametrize(
-    "call", [("x" * len(BLOB),), ("_add_to", BLOB, 1, None, True)], ids=["name", "key"]
+    "call", [("x" * len(BLOB),), ("increment", BLOB, 1, None, True)], ids=["name", "key"]
 )
 def test_error_does_not_retain_a_large_request(call: tuple[Any, ...]) -> None:
     log = Requests()

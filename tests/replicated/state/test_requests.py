@@ -89,8 +89,8 @@ class Client:
         return int(self.write("locks", ("enter", ticket, 1, False, b"", True), name=name))
 
     def reserve(self, count: int) -> None:
-        self.write("Queue", *[("_put", b"\x01", 0, 5, 0)] * count)
-        self.write("Queue", *(("_reserve", ticket + 1, None) for ticket in range(count)))
+        self.write("Queue", *[("put", b"\x01", 0, 5, 0)] * count)
+        self.write("Queue", *(("reserve", ticket + 1, None) for ticket in range(count)))
 
     @property
     def expiry(self) -> Expire:
@@ -154,9 +154,9 @@ def test_holdings_go_in_steps_across_a_state_transfer(monkeypatch: pytest.Monkey
 def test_session_holds_nothing_once_it_has_let_go() -> None:
     client = Client(Log())
     client.reserve(2)
-    client.write("Queue", ("_finish", 1))
+    client.write("Queue", ("finish", 1))
     assert client.row.holdings
-    client.write("Queue", ("_finish", 2))
+    client.write("Queue", ("finish", 2))
     assert not client.row.holdings
 
 
@@ -180,14 +180,14 @@ def test_session_is_not_renewed_or_revoked_by_others() -> None:
 
 def test_object_is_created_by_the_first_write_that_changes_it() -> None:
     client = Client(log := Log())
-    client.write("Dict", ("_delete", "a"))
-    client.write("Queue", ("_reserve", 1, None))
+    client.write("Dict", ("delete", "a"))
+    client.write("Queue", ("reserve", 1, None))
     assert not client.catalog.objects
     client.write("Dict", put("a", 1))
     with pytest.raises(UsageError, match="used for a Dict, not a Counter"):
         client.write("Counter", ("add", 1))
     log.append(SetQuota(1))
-    client.write("Dict", ("_delete", "a"), name=b"other")
+    client.write("Dict", ("delete", "a"), name=b"other")
     with pytest.raises(QuotaExceeded):
         client.write("Counter", ("add", 1), name=b"other")
     assert [*client.catalog.objects] == [NAME]
@@ -198,7 +198,7 @@ def test_unacknowledged_results_crowd_out_only_their_own(monkeypatch: pytest.Mon
     modest, greedy = Client(log := Log()), Client(log)
     modest.write("Dict", put("a", 1))
     for _ in range(20):
-        log.append(greedy.compose("Dict", put("a", bytes(10_000)), ("_pop", "a")))
+        log.append(greedy.compose("Dict", put("a", bytes(10_000)), ("pop", "a")))
         assert greedy.row.outcome_bytes < 50_000
     assert [*modest.row.outcomes] == [1]
     modest.write("Dict", put("a", 1), received=1)
@@ -229,11 +229,11 @@ def test_object_can_be_emptied_and_deleted_while_an_ended_lease_is_swept(
     monkeypatch.setattr(limits, "HOLDINGS_PER_STEP_MAX", 1)
     holder, other = Client(log := Log()), Client(log)
     if kind == "Dict":
-        holder.write("Dict", ("_put", "key", b"", None, SESSION_LEASE))
-        removal: tuple[Any, ...] = ("_delete", "key")
+        holder.write("Dict", ("put", "key", b"", None, SESSION_LEASE))
+        removal: tuple[Any, ...] = ("delete", "key")
     else:
         holder.reserve(1)
-        removal = ("_discard", holder.catalog.read_builtin(kind, NAME)._last_id)
+        removal = ("discard", holder.catalog.read_builtin(kind, NAME)._last_id)
     holder.lock()
     log.append(holder.expiry)  # this step removes only the lock
     assert other.write(kind, removal)

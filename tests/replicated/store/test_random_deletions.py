@@ -36,7 +36,7 @@ class DeletingFuzzer(Fuzzer):
         kind, name, runs = super().commands()
         if self.random.random() < 0.2:
             lease = self.random.choice((None, -1))
-            kind, name, runs = "Dict", b"Dict", [["_put", 4, ["a", b"1", None, lease]]]
+            kind, name, runs = "Dict", b"Dict", [["put", 4, ["a", b"1", None, lease]]]
         if kind in BUILTIN_TYPES:
             name += self.random.choice((b"", b"1", b"2"))
         if self.random.random() < 0.1:

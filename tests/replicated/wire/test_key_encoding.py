@@ -27,7 +27,7 @@ def test_keys_round_trip_and_equal_ones_match() -> None:
 
 @pytest.mark.parametrize("key", [7, 1.5, (1, 2), UUID(int=1)], ids=str)
 def test_members_refuse_keys_that_are_not_encoded(key: Any) -> None:
-    for kind, call in ("Dict", ("_put", key, b"\x01")), ("Set", ("_add", key)):
+    for kind, call in ("Dict", ("put", key, b"\x01")), ("Set", ("add", key)):
         log = Requests()
         assert log.call(call, call, kind=kind) == ["UsageError"] * 2
         assert not log.catalogs[0].objects

@@ -48,7 +48,8 @@ class SetState(ObjectState):
         return [*self._keys.read_page(check_prefix(prefix), start, measure_key), 0]
 
     @command(level=3)
-    def _add(self, member: Any) -> bool:
+    def add(self, member: Any) -> bool:
+        """Add an element, and return True if it was absent."""
         check_stored_key(member)
         if member in self._items:
             return False
@@ -59,7 +60,8 @@ class SetState(ObjectState):
         return True
 
     @command(level=3)
-    def _discard(self, member: Any) -> bool:
+    def discard(self, member: Any) -> bool:
+        """Remove an element, and return True if it was present."""
         check_stored_key(member)
         if member not in self._items:
             return False

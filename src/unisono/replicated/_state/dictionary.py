@@ -178,7 +178,7 @@ class DictState(ObjectState):
             self._keys.add(key)
 
     @command(level=3, bulk=_put_all)
-    def _put(
+    def put(
         self,
         key: Any,
         value: bytes,
@@ -186,6 +186,7 @@ class DictState(ObjectState):
         lease: int | None = None,
         revision: int | None = None,
     ) -> int | None:
+        """Set a key, unless its revision differs from `revision`. Return the new one, or None."""
         validate_key(key)
         if revision is not None and revision != self._revision_of(key):
             return None
@@ -193,20 +194,22 @@ class DictState(ObjectState):
         return self._commit({key: value}, {} if keeps_expiry else {key: (ttl_ms, lease)})
 
     @command(level=3)
-    def _update(self, puts: dict[Any, bytes]) -> None:
+    def update(self, puts: dict[Any, bytes]) -> None:
+        """Set several keys in one revision, and keep their expiries."""
         self._charge_keys(len(puts))
         for key in _check_dict(puts):
             validate_key(key)
         self._commit(puts, {})
 
     @command(level=3)
-    def _transaction(
+    def transaction(
         self,
         required: dict[Any, int],
         puts: dict[Any, bytes],
         expiries: dict[Any, Expiry],
         deletes: dict[Any, None],
     ) -> int | None:
+        """Apply all changes in one revision and return it, or None if a requirement fails."""
         self._charge_keys(len(required) + len(puts) + len(deletes), len(expiries))
         if not _check_dict(puts).keys().isdisjoint(_check_dict(deletes)):
             raise UsageError("a transaction cannot both put and delete a key")
@@ -221,17 +224,18 @@ class DictState(ObjectState):
         return self._commit(puts, expiries, [key for key in deletes if key in self._items])
 
     @command(level=3)
-    def _add_to(self, key: Any, amount: int, ttl_ms: int | None, creates: bool) -> int | None:
+    def increment(self, key: Any, amount: int, ttl_ms: int | None, creates: bool) -> int | None:
+        """Add to an int and return the sum, or None if the key is missing and is not created."""
         validate_key(key)
         validate_number("amount", amount, -(2**63))
         if key in self._items:
-            return self._add_to_existing(key, amount)
+            return self._increment_existing(key, amount)
         if not creates:
             return None
         self._commit({key: encode(amount)}, {} if ttl_ms is None else {key: (ttl_ms, None)})
         return amount
 
-    def _add_to_existing(self, key: Any, amount: int) -> int:
+    def _increment_existing(self, key: Any, amount: int) -> int:
         record = self._items[key]
         try:
             number = decode(record[HEADER_BYTES : HEADER_BYTES + _INTEGER_BYTES_MAX])
@@ -245,7 +249,8 @@ class DictState(ObjectState):
     # -- commands that delete ----------------------------------------------------------------------
 
     @command(level=3)
-    def _delete(self, key: Any, revision: int | None = None) -> bool:
+    def delete(self, key: Any, revision: int | None = None) -> bool:
+        """Delete a key, unless its revision differs from `revision`. Return True if it went."""
         validate_key(key)
         if key not in self._items or revision not in (None, self._revision_of(key)):
             return False
@@ -253,7 +258,8 @@ class DictState(ObjectState):
         return True
 
     @command(level=3)
-    def _pop(self, key: Any) -> bytes | None:
+    def pop(self, key: Any) -> bytes | None:
+        """Delete a key, and return its value or None."""
         validate_key(key)
         record: bytes | None = self._items.get(key)
         if record is None:
@@ -262,13 +268,14 @@ class DictState(ObjectState):
         return record[HEADER_BYTES:]
 
     @command(level=3)
-    def _clear(self) -> int:
+    def clear(self) -> int:
+        """Delete all keys, and return their number."""
         count = len(self._items)
         self._discard_all()
         return count
 
     @command(level=3)
-    def _delete_prefix(self, prefix: str, start: str = "", until: int | None = None) -> list[Any]:
+    def delete_prefix(self, prefix: str, start: str = "", until: int | None = None) -> list[Any]:
         """Delete the next keys from `start` on, except those written after revision `until`.
 
         Return their number, and the `start` and `until` of the next step if there has to be one.
@@ -286,8 +293,8 @@ class DictState(ObjectState):
         return [len(doomed), [keys[count], until] if len(keys) > count else None]
 
     @command(level=3)
-    def _set_limits(self, keys_max: int | None, bytes_max: int | None, evicts: bool) -> bool:
-        """Return True if no keys have to be evicted."""
+    def set_limits(self, keys_max: int | None, bytes_max: int | None, evicts: bool) -> bool:
+        """Change the limits, and return True if no keys have to be evicted."""
         for name, limit in ("keys_max", keys_max), ("bytes_max", bytes_max):
             if limit is not None:
                 validate_number(name, limit, 0)
@@ -296,7 +303,7 @@ class DictState(ObjectState):
         return not evicts or max(self._find_excess(0, 0)) <= 0
 
     @command(level=3)
-    def _evict(self) -> bool:
+    def evict(self) -> bool:
         """Evict the next keys that exceed the limits. Return True if no more have to go."""
         if not self._evicts:
             return True
@@ -308,7 +315,8 @@ class DictState(ObjectState):
     # -- the command that changes a TTL ------------------------------------------------------------
 
     @command(level=3)
-    def _expire(self, key: Any, ttl_ms: int) -> bool:
+    def expire(self, key: Any, ttl_ms: int) -> bool:
+        """Replace a key's TTL or lease with a TTL. Return False if the key is missing."""
         validate_key(key)
         validate_ttl(ttl_ms)
         record = self._items.get(key)

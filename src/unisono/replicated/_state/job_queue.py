@@ -270,11 +270,13 @@ class QueueState(ObjectState):
         return self._enqueue(values, *(each[0] for each in options))
 
     @command(level=3, bulk=_put_all)
-    def _put(self, value: bytes, delay_ms: int, attempts: int, backoff_ms: int) -> int:
+    def put(self, value: bytes, delay_ms: int, attempts: int, backoff_ms: int) -> int:
+        """Add a job, and return its ID."""
         return self._enqueue([value], delay_ms, attempts, backoff_ms)[0]
 
     @command(level=3)
-    def _retry(self, job: int) -> bool:
+    def retry(self, job: int) -> bool:
+        """Make a failed job ready again. Return False if there is no such job."""
         validate_number("the job's ID", job, 0)
         if job not in self._rows or (row := self._row(job)).state != FAILED:
             return False
@@ -282,7 +284,8 @@ class QueueState(ObjectState):
         return True
 
     @command(level=3)
-    def _discard(self, job: int) -> bool:
+    def discard(self, job: int) -> bool:
+        """Delete a job in any state. Return False if there is none."""
         validate_number("the job's ID", job, 0)
         if job not in self._rows:
             return False
@@ -329,7 +332,8 @@ class QueueState(ObjectState):
         return results
 
     @command(level=3, bulk=_reserve_all)
-    def _reserve(self, ticket: int, deadline_ms: int | None) -> list[Any] | None:
+    def reserve(self, ticket: int, deadline_ms: int | None) -> list[Any] | None:
+        """Reserve the next ready job for the caller's lease, or return None if there is none."""
         lease = self._context.lease
         if deadline_ms is not None:
             validate_ttl(deadline_ms, 1)
@@ -355,18 +359,20 @@ class QueueState(ObjectState):
         return [*map(bool, found)]
 
     @command(level=3, bulk=_finish_all)
-    def _finish(self, ticket: int) -> bool:
+    def finish(self, ticket: int) -> bool:
+        """Delete a reserved job. Return False if the reservation has already ended."""
         return self._finish_all([ticket])[0]
 
     @command(level=3)
-    def _release(self, ticket: int) -> None:
+    def release(self, ticket: int) -> None:
         """Undo a reservation that the application has never seen."""
         if job := self._find_reserved(ticket):
             row = self._row(job)
             self._move(job, row, row.ready()._replace(attempt=row.attempt - 1))
 
     @command(level=3)
-    def _fail(self, ticket: int, error: bytes, is_interrupted: bool) -> None:
+    def fail(self, ticket: int, error: bytes, is_interrupted: bool) -> None:
+        """End the current attempt of a reserved job with an error."""
         if type(error) is not bytes:
             raise UsageError(f"the error must be bytes, got {type(error).__name__}")
         size = _ERROR_BYTES_AT_QUOTA if self._context.is_full else limits.JOB_ERROR_BYTES_MAX

@@ -249,7 +249,7 @@ async def test_watch_does_not_depend_on_the_client_that_watched_first(members: M
         await asyncio.sleep(0.1)
     first.link.close("")
     await asyncio.sleep(0.1)
-    second.write("Dict", b"keys", "_put", "a", b"\x01")
+    second.write("Dict", b"keys", "put", "a", b"\x01")
     await asyncio.sleep(0.1)
     assert isinstance(second.answers.get(watch), wire.Reply)
 

@@ -31,7 +31,7 @@ _cpu = [0.0]
 class Rogue(RawClient):
     def burn(self, seconds: float) -> int:
         """Send a write that takes the member this much CPU time."""
-        return self.write("Set", b"work", "_add", f"{seconds}")
+        return self.write("Set", b"work", "add", f"{seconds}")
 
 
 def burn_and_check(element: str) -> None:
@@ -144,7 +144,7 @@ def test_client_that_does_not_read_is_dropped(limit: str, monkeypatch: pytest.Mo
         await files.update({str(number): bytes(100_000) for number in range(8)})
         await files.update({str(number): bytes(100_000) for number in range(8, 16)})
         for start in range(0, 16, 8):
-            runs = encode([["_pop", 1, [str(start + each) for each in range(8)]]])
+            runs = encode([["pop", 1, [str(start + each) for each in range(8)]]])
             rogue.send(wire.Write(0, next(rogue.numbers), 0, (), "Dict", b"files", runs))
         rogue.stop_reading()
         for _round in range(8):

@@ -187,7 +187,7 @@ async def test_leases_of_others_are_out_of_reach(site: Site) -> None:
         for call in (
             ("leases", b"", "revoke", lease),
             ("leases", b"", "renew", lease),
-            ("Dict", b"own/d", "_put", "key", b"\0", None, lease),
+            ("Dict", b"own/d", "put", "key", b"\0", None, lease),
         ):
             async with denied("another client"):
                 await execute(raw, *call)

@@ -42,12 +42,12 @@ class Set(Generic[K]):
 
         If several clients add the same element concurrently, only one gets True.
         """
-        return self._session.write(self._destination, "_add", (self._encode(member),))
+        return self._session.write(self._destination, "add", (self._encode(member),))
 
     def discard(self, member: K) -> Call[bool]:
         """Remove `member`, and return True if it was present."""
         call: Call[bool] = self._session.write(
-            self._destination, "_discard", (self._encode(member),)
+            self._destination, "discard", (self._encode(member),)
         )
         return call
 

@@ -71,7 +71,7 @@ class Queue(Generic[V]):
             attempts,
             to_ms("backoff", backoff),
         )
-        return self._session.write(self._to, "_put", arguments)
+        return self._session.write(self._to, "put", arguments)
 
     def reserve(
         self, *, deadline: float | None = 1800, timeout: float | None = None
@@ -153,14 +153,14 @@ class Queue(Generic[V]):
 
     def retry(self, job_id: int) -> Call[bool]:
         """Give the job `job_id` all of its attempts again. Return False unless it had failed."""
-        return self._session.command(KIND, self._name, "_retry", (job_id,), bool)
+        return self._session.command(KIND, self._name, "retry", (job_id,), bool)
 
     def discard(self, job_id: int) -> Call[bool]:
         """Delete the job `job_id`, and return True if it existed.
 
         If the job is reserved, its block raises `LeaseLost` when it ends.
         """
-        return self._session.command(KIND, self._name, "_discard", (job_id,), bool)
+        return self._session.command(KIND, self._name, "discard", (job_id,), bool)
 
 
 def _check_finished(result: object) -> None:

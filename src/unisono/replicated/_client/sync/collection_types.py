@@ -42,11 +42,11 @@ class Set(Generic[K]):
 
         If several clients add the same element concurrently, only one gets True.
         """
-        return self._session.write(self._destination, "_add", (self._encode(member),))
+        return self._session.write(self._destination, "add", (self._encode(member),))
 
     def discard(self, member: K) -> bool:
         """Remove `member`, and return True if it was present."""
-        call: bool = self._session.write(self._destination, "_discard", (self._encode(member),))
+        call: bool = self._session.write(self._destination, "discard", (self._encode(member),))
         return call
 
     def clear(self) -> None:

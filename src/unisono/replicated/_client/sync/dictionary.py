@@ -190,18 +190,18 @@ class Dict(Generic[K, V]):
         """
         pair = self._keys.encode_key(key), self._values.encode(value)
         if ttl is None and lease is None and if_revision is None and not ephemeral:
-            call: int = self._session.write(self._destination, "_put", pair)
+            call: int = self._session.write(self._destination, "put", pair)
             return call
         ttl_ms, number = self._encode_expiry(ttl, lease, ephemeral=ephemeral)
         arguments = *pair, ttl_ms, number, _check_revision(if_revision)
-        return self._write("_put", *arguments, keeps_lease=number == SESSION_LEASE)
+        return self._write("put", *arguments, keeps_lease=number == SESSION_LEASE)
 
     def update(self, items: Mapping[K, V]) -> None:
         """Atomically set all the keys and values in `items`, of which there may be 10,000."""
         check_key_count(len(items := dict(items)))
         encode_key, encode = self._keys.encode_key, self._values.encode
         puts = {encode_key(key): encode(value) for key, value in items.items()}
-        call: None = self._write("_update", puts)
+        call: None = self._write("update", puts)
         return call
 
     def transaction(
@@ -240,7 +240,7 @@ class Dict(Generic[K, V]):
         deletes = dict.fromkeys(map(encode_key, _check_collection("delete", delete)))
         check_key_count(len(required) + len(puts) + len(deletes), len(expiries))
         keeps = any(number == SESSION_LEASE for _, number in expiries.values())
-        return self._write("_transaction", required, puts, expiries, deletes, keeps_lease=keeps)
+        return self._write("transaction", required, puts, expiries, deletes, keeps_lease=keeps)
 
     def increment(
         self, key: K, amount: int = 1, *, ttl: float | None = None, create: bool = True
@@ -265,7 +265,7 @@ class Dict(Generic[K, V]):
             return total
 
         stored, ttl_ms = self._keys.encode_key(key), None if ttl is None else _encode_ttl(ttl)
-        return self._write("_add_to", stored, amount, ttl_ms, bool(create), convert=convert)
+        return self._write("increment", stored, amount, ttl_ms, bool(create), convert=convert)
 
     def expire(self, key: K, ttl: float) -> bool:
         """Make `key` expire `ttl` seconds from now, or never if that is `math.inf`.
@@ -275,7 +275,7 @@ class Dict(Generic[K, V]):
         Returns:
             False if the key is missing.
         """
-        return self._write("_expire", self._keys.encode_key(key), _encode_ttl(ttl))
+        return self._write("expire", self._keys.encode_key(key), _encode_ttl(ttl))
 
     # -- deleting ----------------------------------------------------------------------------------
 
@@ -286,7 +286,7 @@ class Dict(Generic[K, V]):
             key: The key.
             if_revision: If given, the key is removed only if this is its `Entry.revision`.
         """
-        return self._write("_delete", self._keys.encode_key(key), _check_revision(if_revision))
+        return self._write("delete", self._keys.encode_key(key), _check_revision(if_revision))
 
     @overload
     def pop(self, key: K) -> V | None: ...
@@ -299,7 +299,7 @@ class Dict(Generic[K, V]):
         """
         stored, convert = self._keys.encode_key(key), self._decode_or(default)
         return self._write(
-            "_pop",
+            "pop",
             stored,
             convert=convert,
             batch_max=VALUES_PER_BATCH_MAX,
@@ -311,7 +311,7 @@ class Dict(Generic[K, V]):
 
         If there are more than 10,000, watches raise `Compacted`.
         """
-        return self._write("_clear")
+        return self._write("clear")
 
     def delete_prefix(self, prefix: str) -> int:
         """Remove the keys that start with `prefix`, and return their number.
@@ -322,13 +322,13 @@ class Dict(Generic[K, V]):
         """
         if not check_prefix(prefix):
             return self.clear()
-        first: list[Any] = self._write("_delete_prefix", prefix, alone=True)
+        first: list[Any] = self._write("delete_prefix", prefix, alone=True)
         return defer(self._finish_deletion, first, prefix)
 
     def _finish_deletion(self, first: list[Any], prefix: str) -> int:
         total, rest = first
         while rest is not None:
-            count, rest = self._continue("_delete_prefix", prefix, *rest)
+            count, rest = self._continue("delete_prefix", prefix, *rest)
             total += count
         return int(total)
 
@@ -344,13 +344,13 @@ class Dict(Generic[K, V]):
             evict: Whether to make room by deleting the keys that were created first, starting now.
                 Otherwise, a write that would exceed a limit raises `QuotaExceeded`.
         """
-        first: bool = self._write("_set_limits", keys_max, bytes_max, evict)
+        first: bool = self._write("set_limits", keys_max, bytes_max, evict)
         return defer(self._finish_eviction, first)
 
     def _finish_eviction(self, first: bool) -> None:
         is_done = first
         while not is_done:
-            is_done = self._continue("_evict")
+            is_done = self._continue("evict")
 
     def _continue(self, command: str, *arguments: Any) -> Any:
         try:

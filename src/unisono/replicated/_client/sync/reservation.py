@@ -159,10 +159,10 @@ class Reservation(Generic[V]):
                     continue
                 shared.leave(self._ticket)
             except CommitUnknown:
-                self._clean_up("_release")
+                self._clean_up("release")
             except BaseException as error:
                 has_lapsed = isinstance(error, LeaseLost) and shared.hold.loss
-                self._clean_up("_release")
+                self._clean_up("release")
                 if not has_lapsed:
                     raise
                 continue
@@ -171,7 +171,7 @@ class Reservation(Generic[V]):
     def request(self, timeout: float | None) -> Any:
         """Reserve a job and return its row, or None if no job is ready."""
         to, arguments = self._shared.destination, (self._ticket, self._deadline_ms)
-        return self._consumer.session.write(to, "_reserve", arguments, waits=True, timeout=timeout)
+        return self._consumer.session.write(to, "reserve", arguments, waits=True, timeout=timeout)
 
     def _read_value(self, timeout: float | None) -> Any:
         consumer, arguments = self._consumer, (self._shared.hold.lease, self._ticket)
@@ -181,7 +181,7 @@ class Reservation(Generic[V]):
     def _begin(self, row: list[Any]) -> Job[V] | None:
         """Return the job, or end the reservation if the job is lost or cannot be decoded."""
         if row[1] is None or self._shared.hold.loss:
-            self._clean_up("_release")
+            self._clean_up("release")
             return None
         job = Job(row, self._consumer.decode)
         self._job = job.id
@@ -206,9 +206,9 @@ class Reservation(Generic[V]):
         if self._shared.hold.is_inherited:
             return
         try:
-            is_in_time = session.write(to, "_finish", (self._ticket,), is_fenced=False)
+            is_in_time = session.write(to, "finish", (self._ticket,), is_fenced=False)
         except BaseException as failure:
-            self._clean_up("_finish")  # it is idempotent
+            self._clean_up("finish")  # it is idempotent
             if isinstance(failure, LeaseLost | UsageError):
                 raise self._describe_loss(failure) from None
             if isinstance(failure, UnisonoError):
@@ -237,7 +237,7 @@ class Reservation(Generic[V]):
 
     def _fail(self, error: BaseException, *, is_interrupted: bool) -> None:
         reason = describe_error(error).encode(errors="replace")[:JOB_ERROR_BYTES_MAX]
-        self._clean_up("_fail", reason, is_interrupted)
+        self._clean_up("fail", reason, is_interrupted)
 
     def _clean_up(self, command: str, *arguments: object) -> None:
         """End the reservation in the background."""
