@@ -18,7 +18,12 @@ CASES = {
     "the quota would miss": (Catalog, "_release", "self._settle(target)", "pass"),
     "outlive its lease": (Catalog, "_settle", "self.leases.attach(lease, name)", "pass"),
     "at a missing object": (Catalog, "_delete_object", "self.leases.detach(lease, name)", "pass"),
-    "would get no outcome": (Catalog, "run_request", "not session.has_ended", "request.number % 2"),
+    "would get no outcome": (
+        Catalog,
+        "_run_request",
+        "not session.has_ended",
+        "request.number % 2",
+    ),
     "watch histories": (ObjectTable, "__delitem__", "-= target.row.history_bytes", "-= 0"),
     "admit different clients": (LeaseTable, "end", "self._discount(lease.identity)", "pass"),
     "more holders": (LockQueue, "admits", "< self.permits", "<= self.permits"),

@@ -16,7 +16,7 @@ CASES = [
             "old-connection-writes",
             "Resuming fences nothing.",
             Catalog,
-            "run_request",
+            "_run_request",
             "(session.attempt,",
             "(request.attempt,",
         ),

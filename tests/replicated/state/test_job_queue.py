@@ -18,7 +18,7 @@ class Replica:
     """A queue, and the leases 1 and 2."""
 
     def __init__(self) -> None:
-        self.queue = QueueState(table := LeaseTable(), 0)
+        self.queue = QueueState(table := LeaseTable([]), 0)
         assert [table.grant(8).id for _ in range(2)] == [1, 2]
 
     def run(self, lease: int, name: str, *calls: tuple[Any, ...], token_base: int = 0) -> list[Any]:

@@ -9,6 +9,7 @@ import pytest
 from unisono import QuotaExceeded, UnisonoError, UsageError
 from unisono.replicated import _limits as limits
 from unisono.replicated._client.remote import wire
+from unisono.replicated._state.effects import Effect, Wake
 from unisono.replicated._state.leases import LeaseTable
 from unisono.replicated._state.lock_records import TICKET_BYTES
 from unisono.replicated._state.lock_table import KIND, LockTable, decode_rows
@@ -18,16 +19,20 @@ ONE, TWO, THREE = LEASES = 1, 2, 3
 
 class Table(LockTable):
     def __init__(self) -> None:
-        self.leases = LeaseTable()
-        self.woken: list[Hashable] = []
-        super().__init__(self.leases, self.woken.append)
+        self.effects: list[Effect] = []
+        self.leases = LeaseTable(self.effects)
+        super().__init__(self.leases, self.effects)
         for each in LEASES:
             self.leases.open_session(bytes([each]), 1.0, "client")
+
+    @property
+    def woken(self) -> list[Hashable]:
+        return [each.topic for each in self.effects if isinstance(each, Wake)]
 
     def run(self, lease: int, command: str, *arguments: object, name: bytes = b"job") -> Any:
         """Execute a command as a log entry of its own. Return its result or its error's class."""
         self.leases.index += 1
-        self.woken.clear()
+        self.effects.clear()
         try:
             return self.execute(self.leases.live[lease], name, command, arguments)
         except UnisonoError as error:

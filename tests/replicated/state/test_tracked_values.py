@@ -210,7 +210,7 @@ class FailingState(DictState):
 
 @pytest.mark.parametrize(("name", "error"), [("fail", "too late"), ("invent", "must define")])
 def test_failed_command_leaves_every_part_unchanged(name: str, error: str) -> None:
-    state = FailingState(LeaseTable(), 0)
+    state = FailingState(LeaseTable([]), 0)
     before = [*state.snapshot()]
     (result,) = state.run_commands(CommandContext(1, 0), [[name, 0, [None]]], LEVELS.high, 2**40)
     assert error in str(result.error)
@@ -219,4 +219,4 @@ def test_failed_command_leaves_every_part_unchanged(name: str, error: str) -> No
 
 def test_attributes_cannot_change_outside_a_command() -> None:
     with pytest.raises(UsageError, match="outside a command"):
-        DictState(LeaseTable(), 0).timers.clock_ms = 1
+        DictState(LeaseTable([]), 0).timers.clock_ms = 1

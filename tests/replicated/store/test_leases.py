@@ -287,9 +287,10 @@ def test_silent_clients_lose_their_locks_a_few_at_a_time(monkeypatch: pytest.Mon
         member = ModelMember(ModelLog())
         clients, apply = [ModelClient(member) for _ in range(4)], member.catalog.apply
 
-        def record(entry: Any) -> None:
-            apply(entry)
+        def record(entry: Any) -> Any:
+            applied = apply(entry)
             sizes.append(len(member.catalog.locks.tickets))
+            return applied
 
         monkeypatch.setattr(member.catalog, "apply", record)
         await asyncio.gather(*(clients[n % 4].lock(f"job{n}").acquire() for n in range(24)))

@@ -135,7 +135,7 @@ class Requests:
         self.index += 1
         entry = Entry(self.index, b"", sender, 0, (1, 1), encode_operation(operation))
         for catalog in self.catalogs:
-            self.has_yielded = catalog.apply(entry)
+            self.has_yielded = catalog.apply(entry).is_expensive
 
     def tick(self, clock_ms: int, serial: int = 2**62) -> None:
         self.append(Tick(NAME, self.items.timers.tick_id, clock_ms, serial, 0))

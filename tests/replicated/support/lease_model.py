@@ -135,7 +135,7 @@ class ModelMember:
         settings = MemberSettings(Path(), "default", "model", 1, "model", LEASE, LEASE_SECONDS)
         with patch.object(Member, "_create_driver", lambda _: self):
             member = Member(cast(Any, None), settings, Keyring())
-        self.catalog = member.catalog
+        self._member, self.catalog = member, member.catalog
         self._receive()
         member.expiry.on_status()
         return Gateway(member, is_public=True)
@@ -162,9 +162,9 @@ class ModelMember:
             self.executed += 1
             self.position = SimpleNamespace(index=self.executed)
             if not each.client:
-                self.catalog.start_view(self.executed, self._create_view(each.token_base))
+                self._member.start_view(self.executed, self._create_view(each.token_base))
             elif each.data:
-                self.catalog.apply(Entry(self.executed, b"", each.client, 0, (1, 1), each.data))
+                self._member.apply(Entry(self.executed, b"", each.client, 0, (1, 1), each.data))
             if each.client == self.client and each.callback is not None:
                 self._pending.popleft()
                 each.callback(None)

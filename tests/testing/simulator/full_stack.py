@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import Any
+from typing import Any, cast
 from unittest.mock import patch
 
 import unisono
@@ -337,7 +337,7 @@ class FullStack:
             except StorageError:
                 return None
         catalog = Catalog()
-        maintenance.replay(maintenance.read_log(path).contents, catalog)
+        maintenance.replay(maintenance.read_log(path).contents, cast("Any", catalog))
         return _read_ledger(catalog)
 
 

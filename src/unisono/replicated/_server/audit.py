@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Final
 from unisono._base.errors import PermissionDenied
 from unisono._base.permissions import show_name
 from unisono.replicated._server.clients import Principal
-from unisono.replicated._state.leases import LOCK_TABLE, LeaseRecord
+from unisono.replicated._state.effects import CommandDenied, SessionAbandoned
+from unisono.replicated._state.leases import LeaseRecord
 
 if TYPE_CHECKING:
     from unisono.replicated._server.member import Member
@@ -36,8 +37,6 @@ class Audit:
         self._counts: Counter[tuple[str, str]] = Counter()
         self._timer: asyncio.TimerHandle | None = None
         self._member, self._loop = member, asyncio.get_running_loop()
-        member.catalog.leases.on_denied = self._on_denied
-        member.catalog.on_abandoned = self._on_abandoned
 
     def close(self) -> None:
         """Report how many events have not been logged."""
@@ -80,26 +79,23 @@ class Audit:
                 level = _LEVELS.get(kind, logging.INFO)
                 LOG.log(level, "Did not log %d further %s of %s", excess, kind, name)
 
-    def _on_denied(self, session: LeaseRecord, problem: str) -> None:
+    def on_denied(self, denial: CommandDenied) -> None:
+        """Log a command that the catalog has refused, if its client is one of this member's."""
+        session = denial.session
         if session.gateway == self._member.client:
-            self.refuse(session.identity, session.host, problem)
+            self.refuse(session.identity, session.host, denial.problem)
 
-    def _on_abandoned(self, session: LeaseRecord, has_exited: bool) -> None:
-        """Every member logs the loss of a holder, since the holder's own may have gone with it."""
-        is_own = session.gateway == self._member.client
-        if is_own or (session.holdings and self._member.is_synced):
-            fate = "has crashed or exited" if has_exited else "has crashed or is unreachable"
-            self.report_loss(session, f"{fate}: ending its session")
+    def on_abandoned(self, loss: SessionAbandoned) -> None:
+        """Log the loss of a holder on every member, since its own may have gone with it."""
+        is_own = loss.session.gateway == self._member.client
+        if is_own or (loss.holdings and self._member.is_synced):
+            fate = "has crashed or exited" if loss.has_exited else "has crashed or is unreachable"
+            self.report_loss(loss.session, f"{fate}: ending its session", loss.holdings)
 
-    def report_loss(self, session: LeaseRecord, event: str) -> None:
+    def report_loss(self, session: LeaseRecord, event: str, holdings: str) -> None:
         """Log what has happened to a client that has not closed its session."""
         text = f"Client {session.identity} on {session.host} (pid {session.process[1]}) {event}"
-        if account := self._member.catalog.locks.accounts.get(session.id):
-            first, others = next(iter(account.tickets)), len(account.tickets) - 1
-            text += f"; it {'holds' if first.token else 'awaits'} lock {show_name(first.name)}"
-            text += f" and has {others} more requests" if others else ""
-        elif name := next(filter(LOCK_TABLE.__ne__, session.holdings), None):
-            text += f"; it has keys or jobs in {show_name(name)}"
+        text += f"; {holdings}" if holdings else ""
         self.report("lost sessions", session.identity, text)
 
 

@@ -18,7 +18,6 @@ from unisono._os.lease_host import lease_host
 from unisono._os.wall_clock import wall_time
 from unisono.replicated._limits import CLOCK_CHECKPOINT_SECONDS
 from unisono.replicated._log.pacing import call_in_slices
-from unisono.replicated._state.object_table import CatalogObject
 from unisono.replicated._state.operations import Tick
 from unisono.replicated._state.timers import Timers
 
@@ -44,9 +43,6 @@ class KeyExpiry:
         self._member = member
         self._clocks: dict[bytes, _Clock] = {}
         self._is_closed = False
-        member.catalog.on_dict_changed = self._on_changed
-        member.catalog.on_deleted = self._stop_clock
-        member.catalog.on_restored = self._on_restored
 
     def close(self) -> None:
         """Leave the timers to the other members."""
@@ -64,14 +60,14 @@ class KeyExpiry:
         for clock in [*self._clocks.values()]:
             await clock.advance(seconds)
 
-    def _on_changed(self, target: CatalogObject) -> None:
-        name, timers = target.row.name, target.state.timers
-        assert timers is not None
-        clock = self._clocks.get(name)
+    def on_changed(self, name: bytes) -> None:
+        """Start, follow or stop the clock of an object. One that has timers is never packed."""
+        target, clock = self._member.catalog.objects.running.get(name), self._clocks.get(name)
+        timers = None if target is None else target.state.timers
         if clock is not None and clock.timers is not timers:
             self._stop_clock(name)
             clock = None
-        if clock is None and timers.by_key:
+        if clock is None and timers is not None and timers.by_key:
             clock = self._clocks[name] = _Clock(self._member, name, timers, self._stop_clock)
         if clock is not None and not self._is_closed:
             clock.poll()
@@ -80,24 +76,19 @@ class KeyExpiry:
         if (clock := self._clocks.pop(name, None)) is not None:
             clock.stop()
 
-    def _on_restored(self) -> None:
-        """Start over, since the time at which the last ticks were executed is not known."""
+    def on_restored(self) -> None:
+        """Replace the clocks, since the time at which the last ticks were executed is not known."""
         for name in [*self._clocks]:
-            self._stop_clock(name)
-            target = self._member.catalog.objects.running.get(name)
-            if target is not None and target.has_timers:
-                self._on_changed(target)
+            self.on_changed(name)
 
     def on_synced(self) -> None:
         """Handle the start of a view."""
         call_in_slices(self._on_view, self._member.catalog.objects.running)
 
     def _on_view(self, name: bytes) -> None:
-        target = self._member.catalog.objects.running.get(name)
-        if target and target.state.timers is not None:
-            if clock := self._clocks.get(name):
-                clock.on_view()
-            self._on_changed(target)
+        if clock := self._clocks.get(name):
+            clock.on_view()
+        self.on_changed(name)
 
 
 class _Clock:

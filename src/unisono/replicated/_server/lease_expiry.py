@@ -32,7 +32,7 @@ from unisono._os.lease_host import ProcessIdentity, lease_host
 from unisono.replicated._limits import LEASES_PER_ENTRY_MAX
 from unisono.replicated._log.driver import LOG
 from unisono.replicated._log.status import StoreWait
-from unisono.replicated._state.leases import LeaseRecord, Observer
+from unisono.replicated._state.leases import LeaseRecord
 from unisono.replicated._state.operations import EndDelay, Evict, Expire
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ class _Countdown(Struct, frozen=True, gc=False):
     reprieves: int = 0
 
 
-class LeaseExpiry(Observer):
+class LeaseExpiry:
     """Ends silent leases and lock delays. Every member runs one.
 
     Countdowns are not stored or transferred, so a member that has restarted begins afresh.
@@ -95,11 +95,10 @@ class LeaseExpiry(Observer):
         """The log index of the last lock delay, and when this member first saw it."""
         self._has_logged_delay = False
         self._is_closed = False
-        self._table.observer = self
 
     def close(self) -> None:
         """Stop all countdowns."""
-        self._is_closed, self._table.observer = True, Observer()
+        self._is_closed = True
         for timer in self._timers.values():
             timer.cancel()
 
@@ -167,10 +166,9 @@ class LeaseExpiry(Observer):
         """Discard a countdown, and see to any holdings that this entry leaves."""
         for index in (self._countdowns, self._overdue, self._neighbours):
             index.pop(lease.id, None)
-        self._catalog.wake(("lease ended", lease.id))
         if len(self._heap) > 2 * len(self._countdowns) + STALE_COUNTDOWNS_MAX:
             self._rebuild_heap()
-        if len(self._table.ending) == 1:
+        if self._table.ending:
             self._tick_soon()
 
     def on_reset(self) -> None:

@@ -9,7 +9,7 @@ read: `LeaseExpiry` and `KeyExpiry` turn deadlines into entries of the log.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from hashlib import blake2b
@@ -34,7 +34,7 @@ from unisono.replicated._log.driver import LOG, ReplicaDriver
 from unisono.replicated._log.events import Synced
 from unisono.replicated._log.interfaces import MemberHost
 from unisono.replicated._log.protocol.client import CommitCallback
-from unisono.replicated._log.protocol.log import Entry
+from unisono.replicated._log.protocol.log import Entry, ViewRecord
 from unisono.replicated._log.protocol.settings import ReplicaSettings
 from unisono.replicated._log.status import StoreWait, list_waits
 from unisono.replicated._log.store import open_store
@@ -48,7 +48,8 @@ from unisono.replicated._server.key_expiry import KeyExpiry
 from unisono.replicated._server.key_watches import Watches
 from unisono.replicated._server.keyring import Keyring
 from unisono.replicated._server.lease_expiry import LeaseExpiry
-from unisono.replicated._state.catalog import Catalog
+from unisono.replicated._state import effects
+from unisono.replicated._state.catalog import Catalog, CatalogReceiver
 from unisono.replicated._state.leases import Outcome
 from unisono.replicated._state.operations import Renewal, Request, encode_operation
 
@@ -160,14 +161,12 @@ class Member:
         self.expiry = LeaseExpiry(self)
         self.key_expiry = KeyExpiry(self)
         self.admin = StoreAdmin(self, read_blackbox)
-        self.catalog.on_wake = self.changes.wake
-        self.catalog.execute_request = self._execute
 
     def _create_driver(self) -> ReplicaDriver:
         name, voters = self.settings.name, self.settings.voters
         driver = ReplicaDriver(
             ReplicaSettings(name, voters, is_durable=True, levels=LEVELS),
-            self.catalog,
+            self,
             store=open_store(self.settings.data_dir, self.log_name),
             watch=self._on_event,
         )
@@ -250,17 +249,6 @@ class Member:
 
         self.submit(request, finish)
 
-    def _execute(self, entry: Entry, request: Request) -> None:
-        """Execute a request, and record its outcome and its cost if it is one of this member's."""
-        execution = self._executions.get((request.lease, request.attempt, request.number))
-        if execution is None:
-            self.note_demand()
-            self.catalog.run_request(entry, request)
-            return
-        started_at = self.stopwatch.start()
-        execution.outcome = self.catalog.run_request(entry, request)
-        execution.was_seen, execution.cpu_seconds = True, self.stopwatch.stop(started_at)
-
     def note_demand(self) -> None:
         """Record that a client without a budget here is waiting, such as one of another member."""
         self.connection_demand.party = self.identity_demand.party = None
@@ -285,6 +273,65 @@ class Member:
         for start in range(0, len(renewals), LEASES_PER_ENTRY_MAX):
             leases, callbacks = zip(*renewals[start : start + LEASES_PER_ENTRY_MAX], strict=True)
             self.submit(Renewal(leases), partial(_call_all, [*callbacks]))
+
+    # -- the state machine that the log drives -----------------------------------------------------
+
+    def apply(self, entry: Entry) -> bool:
+        """Execute a committed operation. Return True if other work should run before the next."""
+        started_at = self.stopwatch.start()
+        applied = self.catalog.apply(entry)
+        self._perform(applied.effects)
+        if (request := applied.request) is not None:
+            execution = self._executions.get((request.lease, request.attempt, request.number))
+            if execution is None:
+                self.note_demand()
+            else:
+                execution.was_seen, execution.outcome = True, applied.outcome
+                execution.cpu_seconds = self.stopwatch.stop(started_at)
+        return applied.is_expensive
+
+    def _perform(self, pending: list[effects.Effect]) -> None:
+        for effect in pending:
+            match effect:
+                case effects.Wake():
+                    self.changes.wake(effect.topic)
+                case effects.LeaseRenewed():
+                    self.expiry.on_renewal(effect.lease)
+                case effects.TimersChanged():
+                    self.key_expiry.on_changed(effect.name)
+                case effects.LeaseAttached():
+                    self.expiry.on_attached(effect.lease)
+                case effects.LeaseEnded():
+                    self.expiry.on_ended(effect.lease)
+                case effects.SessionAbandoned():
+                    self.audit.on_abandoned(effect)
+                case effects.CommandDenied():
+                    self.audit.on_denied(effect)
+                case effects.ViewStarted() | effects.StateReplaced():
+                    if type(effect) is effects.StateReplaced:
+                        self.key_expiry.on_restored()
+                    self.expiry.on_reset()
+                    self.changes.wake(None)
+
+    def start_view(self, index: int, view: ViewRecord) -> None:
+        """Execute a committed view record."""
+        self._perform(self.catalog.start_view(index, view))
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Return the records of the catalog as of this call."""
+        return self.catalog.snapshot()
+
+    def begin_restore(self) -> _Restore:
+        """Return a receiver for a snapshot from the disk or from another member."""
+        return _Restore(self.catalog.begin_restore(), self._perform)
+
+    def merge(self, records: Iterator[bytes]) -> None:
+        """Never called, because a member's log needs a majority."""
+        raise NotImplementedError
+
+    def check_invariants(self) -> None:
+        """Assert the catalog's invariants. Only simulations call this."""
+        self.catalog.check_invariants()
 
     # -- status ------------------------------------------------------------------------------------
 
@@ -390,6 +437,19 @@ class Member:
     def list_clients(self) -> list[ClientInfo]:
         """Return the connected clients in other processes, sorted by name and host."""
         return next((each.list_clients() for each in self._gateways if each.is_public), [])
+
+
+class _Restore:
+    """A snapshot that is arriving. The member acts on its effects once it is complete."""
+
+    def __init__(
+        self, receiver: CatalogReceiver, perform: Callable[[list[effects.Effect]], None]
+    ) -> None:
+        self.add = receiver.add
+        self._receiver, self._perform = receiver, perform
+
+    def finish(self) -> None:
+        self._perform(self._receiver.finish())
 
 
 def _call_all(callbacks: list[CommitCallback], unknown: CommitUnknown | None) -> None:

@@ -11,9 +11,11 @@ member. A client's write arrives as a `Request`, and takes these steps:
 
 The other operations come from the members, which watch the time: they renew and expire leases, and
 advance the clocks of objects.
+
+The catalog performs no I/O and calls nothing outside itself. It returns `effects` instead.
 """
 
-from collections.abc import Callable, Hashable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import chain
 from typing import Any, Final, NamedTuple
@@ -29,13 +31,22 @@ from unisono._base.errors import (
     WireError,
 )
 from unisono._base.levels import Levels, describe_mismatch
-from unisono._base.permissions import WRITES_NOTHING
+from unisono._base.permissions import WRITES_NOTHING, show_name
 from unisono.replicated import _limits as limits
 from unisono.replicated._levels import NO_LEVEL
 from unisono.replicated._log.protocol.log import Entry, ViewRecord
 from unisono.replicated._state.command_batch import Run, split_run
 from unisono.replicated._state.commands import QUOTA_MESSAGE, CommandContext, decode_runs
 from unisono.replicated._state.dictionary import DictState
+from unisono.replicated._state.effects import (
+    Applied,
+    Effect,
+    SessionAbandoned,
+    StateReplaced,
+    TimersChanged,
+    ViewStarted,
+    Wake,
+)
 from unisono.replicated._state.leases import (
     LOCK_TABLE,
     LeaseRecord,
@@ -113,8 +124,10 @@ class Catalog:
     """All objects, leases and locks of one log."""
 
     def __init__(self) -> None:
-        self.leases = LeaseTable()
-        self.locks = LockTable(self.leases, self.wake)
+        self._effects: list[Effect] = []
+        """Those of the current entry. The tables add theirs to the same list."""
+        self.leases = LeaseTable(self._effects)
+        self.locks = LockTable(self.leases, self._effects)
         self.objects = ObjectTable(self.leases)
         self.participants: tuple[bytes, ...] = ()
         """The client IDs of the members that take part in the current view."""
@@ -131,14 +144,6 @@ class Catalog:
         New objects start from it, so nothing has to be kept about the names of deleted ones.
         """
         self.malformed_operations = 0
-        self.execute_request: Callable[[Entry, Request], object] = self.run_request
-        """A member wraps this in order to learn the outcomes and the costs of its own requests."""
-        self.on_wake: Callable[[Hashable], object] = lambda topic: None
-        self.on_deleted: Callable[[bytes], object] = lambda name: None
-        self.on_dict_changed: Callable[[CatalogObject], object] = lambda target: None
-        self.on_restored: Callable[[], object] = lambda: None
-        self.on_abandoned: Callable[[LeaseRecord, bool], object] = lambda session, has_exited: None
-        """Called before the members end a session that its client has not closed."""
         self._empty: dict[str, CatalogObject] = {}
         """An empty object of each type, for reads of names that do not exist."""
 
@@ -147,32 +152,26 @@ class Catalog:
         """The offset from log indexes to fencing tokens, revisions and lease IDs."""
         return self.leases.token_base
 
-    def wake(self, topic: Hashable) -> None:
-        """Wake the queries that wait for `topic`."""
-        self.on_wake(topic)
-
     # -- entries of the log ------------------------------------------------------------------------
 
-    def apply(self, entry: Entry) -> bool:
-        """Execute an operation. One that is malformed is counted and ignored.
-
-        Return True if it may have taken so long that the caller should let other work run first.
-        """
+    def apply(self, entry: Entry) -> Applied:
+        """Execute an operation. One that is malformed is counted and ignored."""
         used_bytes, self.leases.index = self.used_bytes, entry.index
+        request = outcome = None
+        may_sweep = False  # a tiny operation can remove thousands of holdings or timers
         try:
             operation = decode_entry(entry.data)
             if type(operation) is Request:
-                self.execute_request(entry, operation)
-                if operation.kind == "leases":  # it may have removed thousands of holdings
-                    return True
+                request, outcome = operation, self._run_request(entry, operation)
+                may_sweep = operation.kind == "leases"
             else:
                 self._maintain(entry, operation)
-                if isinstance(operation, Tick | Expire | Evict):  # or thousands of timers
-                    return True
+                may_sweep = isinstance(operation, Tick | Expire | Evict)
         except (DecodeError, UnicodeDecodeError, WireError):
             self.malformed_operations += 1
         growth = self.used_bytes - used_bytes
-        return not -limits.FREED_BYTES_PER_TURN <= growth <= limits.ADDED_BYTES_PER_TURN
+        is_small = -limits.FREED_BYTES_PER_TURN <= growth <= limits.ADDED_BYTES_PER_TURN
+        return Applied(self._take_effects(), request, outcome, may_sweep or not is_small)
 
     def _maintain(self, entry: Entry, operation: object) -> None:
         """Execute an operation that a member has composed."""
@@ -186,8 +185,7 @@ class Catalog:
                 self._expire(operation)
             case Evict(number):
                 if session := self.leases.find(number):
-                    self.on_abandoned(session, True)
-                    self.leases.end(session)
+                    self._abandon(session, has_exited=True)
                 self._sweep()
             case EndDelay(began_at, seconds):
                 self.locks.end_delay(began_at, seconds)
@@ -198,7 +196,7 @@ class Catalog:
             case Delete(name):
                 self._delete_object(name)
 
-    def start_view(self, index: int, view: ViewRecord) -> None:
+    def start_view(self, index: int, view: ViewRecord) -> list[Effect]:
         """Execute a view record."""
         self.view_index = self.leases.index = index
         token_base, self.leases.token_base = self.token_base, view.configuration.token_base
@@ -209,19 +207,16 @@ class Catalog:
             self.objects.follow_token_base(self.objects[name])
         if view.is_forced:
             self._end_sessions()
-        self._notify_all()
+        return [*self._take_effects(), ViewStarted()]
 
-    def merge(self, records: Iterator[bytes]) -> None:
-        """Never called, because the log of a catalog needs a majority."""
-        raise NotImplementedError
-
-    def _notify_all(self) -> None:
-        self.leases.observer.on_reset()
-        self.on_wake(None)
+    def _take_effects(self) -> list[Effect]:
+        effects = self._effects.copy()
+        self._effects.clear()
+        return effects
 
     # -- clients' requests -------------------------------------------------------------------------
 
-    def run_request(self, entry: Entry, request: Request) -> Outcome | None:
+    def _run_request(self, entry: Entry, request: Request) -> Outcome | None:
         """Execute a request if it is the next one of its session's latest connection."""
         # A request that the client has sent again would otherwise take effect twice, and one that
         # an earlier connection delivers late would take effect after the client had given it up.
@@ -376,11 +371,12 @@ class Catalog:
                 elif lease in self.leases.live:
                     self.leases.attach(lease, name)
             marked.clear()
-        if state.timers is not None:
-            self.on_dict_changed(target)
+        if (has_timers := target.has_timers) or target.had_timers:
+            self._effects.append(TimersChanged(name))
+            target.had_timers = has_timers
         history_bytes = state.history.size_bytes if type(state) is DictState else 0
         self.objects.on_changed(target, history_bytes)
-        self.on_wake(name)
+        self._effects.append(Wake(name))
         if history_bytes and self.objects.history_bytes > limits.WATCH_HISTORIES_BYTES_MIN:
             self._reclaim_histories(name)
 
@@ -409,8 +405,7 @@ class Catalog:
         for lease in target.state.list_leases():
             self.leases.detach(lease, name)
         self.floor = max(self.floor, target.state.find_last_number()) + 1
-        self.on_deleted(name)
-        self.on_wake(name)
+        self._effects += TimersChanged(name), Wake(name)
         return True
 
     # -- sessions and leases -----------------------------------------------------------------------
@@ -440,10 +435,13 @@ class Catalog:
         if operation.view_index == self.view_index:
             for number, renewed_at in operation.leases:
                 if (lease := self.leases.find(number)) and lease.renewed_at == renewed_at:
-                    if lease.client:
-                        self.on_abandoned(lease, False)
-                    self.leases.end(lease)
+                    self._abandon(lease, has_exited=False)
         self._sweep()
+
+    def _abandon(self, lease: LeaseRecord, *, has_exited: bool) -> None:
+        if lease.client:
+            self._effects.append(SessionAbandoned(lease, has_exited, self.describe_holdings(lease)))
+        self.leases.end(lease)
 
     def _end_sessions(self) -> None:
         """Handle a view that may have lost entries, and with them writes and renewals."""
@@ -495,6 +493,15 @@ class Catalog:
         """Return the summary of an object that exists."""
         row = self.objects.peek(name)
         return ObjectInfo(name.decode(errors="backslashreplace"), row.kind, row.charged_bytes)
+
+    def describe_holdings(self, lease: LeaseRecord) -> str:
+        """Return a clause that names one of a lease's holdings, or "" if it has none."""
+        if account := self.locks.accounts.get(lease.id):
+            first, others = next(iter(account.tickets)), len(account.tickets) - 1
+            text = f"it {'holds' if first.token else 'awaits'} lock {show_name(first.name)}"
+            return f"{text} and has {others} more requests" if others else text
+        name = next(iter(lease.holdings), None)
+        return "" if name is None else f"it has keys or jobs in {show_name(name)}"
 
     def export(self, name: str | bytes) -> Any:
         """Return the contents of an object as plain values.
@@ -548,8 +555,6 @@ class Catalog:
         self.floor, self.used_bytes = header.floor, snapshot.objects.charged_bytes
         self.objects = snapshot.objects.finish()
         self.objects.history_growth = header.history_growth
-        self.on_restored()
-        self._notify_all()
 
     # -- invariants --------------------------------------------------------------------------------
 
@@ -624,9 +629,10 @@ class CatalogReceiver:
         except (DecodeError, UnicodeDecodeError) as error:
             raise WireError(f"malformed snapshot record: {error}") from error
 
-    def finish(self) -> None:
+    def finish(self) -> list[Effect]:
         """Replace the state of the catalog."""
         self._catalog._restore(self)
+        return [StateReplaced()]
 
 
 def _check_format(found: int) -> None:

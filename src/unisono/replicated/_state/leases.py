@@ -10,7 +10,7 @@ its row until the catalog has removed its holdings, which may take several entri
 """
 
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from hashlib import blake2b
 from typing import Final, TypeAlias
 
@@ -20,9 +20,19 @@ from unisono._base.errors import LeaseLost, PermissionDenied, UsageError
 from unisono._base.limits import KIB
 from unisono._base.permissions import WRITES_ALL, WRITES_NOTHING
 from unisono.replicated import _limits as limits
+from unisono.replicated._state.effects import (
+    CommandDenied,
+    Effect,
+    LeaseAttached,
+    LeaseEnded,
+    LeaseRenewed,
+    Wake,
+)
 
 LOCK_TABLE: Final = b""
 """The name under which the lock table attaches to leases. No object has it."""
+ENDED: Final = "lease ended"
+"""The end of a lease wakes the topic `(ENDED, ID)`."""
 CLIENT_ID_BYTES: Final = 20
 """The size of a session's client ID."""
 _MODEST_NOTICES: Final = 32
@@ -94,28 +104,11 @@ class LeaseRecord(Struct, array_like=True, gc=False):
 decode_lease: Final = msgpack.Decoder(LeaseRecord).decode
 
 
-class Observer:
-    """Is called in the middle of commands, so it must not change the table."""
-
-    def on_renewal(self, lease: LeaseRecord) -> None:
-        """Handle a lease that has been created or renewed."""
-
-    def on_attached(self, lease: LeaseRecord) -> None:
-        """Handle a lease that has a new entry in its `holdings`."""
-
-    def on_ended(self, lease: LeaseRecord) -> None:
-        """Handle the end of a lease."""
-
-    def on_reset(self) -> None:
-        """Handle a state transfer or a view."""
-
-
 class LeaseTable:
     """A deterministic state machine, which the catalog runs beside its objects."""
 
-    def __init__(self) -> None:
-        self.observer = Observer()
-        self.on_denied: Callable[[LeaseRecord, str], object] = lambda session, problem: None
+    def __init__(self, effects: list[Effect]) -> None:
+        self._effects = effects
         self.index = self.token_base = 0
         """The entry that is being executed, and the offset from its index to IDs."""
         self.last_id = 0
@@ -134,7 +127,7 @@ class LeaseTable:
 
     def deny(self, session: LeaseRecord, problem: str) -> PermissionDenied:
         """Report that a session's command is not allowed, and return the error."""
-        self.on_denied(session, problem)
+        self._effects.append(CommandDenied(session, problem))
         return PermissionDenied(f"client {session.identity} {problem}")
 
     def check_use(self, session: int, lease: int) -> None:
@@ -192,7 +185,7 @@ class LeaseTable:
     def renew(self, lease: LeaseRecord) -> None:
         """Void the expiries that members have based on earlier renewals."""
         lease.renewed_at = self.index
-        self.observer.on_renewal(lease)
+        self._effects.append(LeaseRenewed(lease))
 
     def end(self, lease: LeaseRecord) -> None:
         """End a live lease, and queue it for the removal of its holdings."""
@@ -205,7 +198,7 @@ class LeaseTable:
         lease.has_ended, lease.notices = True, {}
         if lease.holdings:
             self.ending[lease.id] = lease
-        self.observer.on_ended(lease)
+        self._effects += LeaseEnded(lease), Wake((ENDED, lease.id))
 
     def end_session(self, session: int) -> None:
         """End a session, if it still exists."""
@@ -219,7 +212,7 @@ class LeaseTable:
         record = self.require(lease)
         if name not in record.holdings:
             record.holdings[name] = None
-            self.observer.on_attached(record)
+            self._effects.append(LeaseAttached(record))
 
     def detach(self, lease: int, name: bytes) -> None:
         """Record that the object `name` holds nothing for a lease any more.

@@ -9,7 +9,7 @@ one sorted list of names.
 
 from bisect import bisect_left, insort
 from collections import OrderedDict
-from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any, Final, TypeAlias
 
@@ -18,6 +18,7 @@ from msgspec import msgpack
 from unisono._base.errors import QuotaExceeded, UsageError
 from unisono.replicated import _limits as limits
 from unisono.replicated._log.protocol.log import ViewRecord
+from unisono.replicated._state.effects import Effect, Wake
 from unisono.replicated._state.leases import LOCK_TABLE, LeaseRecord, LeaseTable
 from unisono.replicated._state.lock_records import Account, Counters, Key, LockQueue, Passed, Ticket
 
@@ -37,14 +38,14 @@ SIGNATURES: Final[dict[str, tuple[type, ...]]] = {
 class LockTable:
     """A deterministic state machine, which the catalog runs beside its objects."""
 
-    def __init__(self, leases: LeaseTable, wake: Callable[[Hashable], object]) -> None:
+    def __init__(self, leases: LeaseTable, effects: list[Effect]) -> None:
         """Create an empty table.
 
-        `wake` is called with `(KIND, key)` when a ticket is granted or removed, and with
-        `(KIND, name)` when the holders of a lock change.
+        It adds a `Wake` to `effects`: for `(KIND, key)` when a ticket is granted or removed, and
+        for `(KIND, name)` when the holders of a lock change.
         """
         self._leases = leases
-        self._wake = wake
+        self._effects = effects
         self._broken_at = 0
         self.load(())
 
@@ -149,8 +150,8 @@ class LockTable:
             queue.holders[ticket] = None
             ticket.token = counters.token = self.next_token
             self._grants[ticket.token] = ticket.key[0]
-            self._wake((KIND, ticket.key))
-            self._wake((KIND, name))
+            self._effects.append(Wake((KIND, ticket.key)))
+            self._effects.append(Wake((KIND, name)))
 
     # -- leases and the lock delay -----------------------------------------------------------------
 
@@ -214,7 +215,7 @@ class LockTable:
                 del self.accounts[lease]
                 self._leases.detach(lease, LOCK_TABLE)
             self._dequeue(ticket)
-            self._wake((KIND, ticket.key))
+            self._effects.append(Wake((KIND, ticket.key)))
         for ticket in tickets:
             self._grant(ticket.name)
 
@@ -231,7 +232,7 @@ class LockTable:
             del self.queues[name], self.names[bisect_left(self.names, name)]
         if ticket.token:
             del self._grants[ticket.token]
-            self._wake((KIND, name))
+            self._effects.append(Wake((KIND, name)))
 
     # -- snapshots ---------------------------------------------------------------------------------
 

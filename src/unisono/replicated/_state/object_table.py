@@ -69,6 +69,8 @@ class CatalogObject:
         """Create an empty object of a type that exists, whose numbers start above `floor`."""
         self.row = row
         self.state = BUILTIN_TYPES[row.kind](leases, floor)
+        self.had_timers = True
+        """False if it is known to have had no timers after its previous change."""
 
     def measure(self) -> int:
         """Return the approximate memory of the object, which is the same on every member."""

@@ -4,11 +4,12 @@ import os
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal, TypeAlias, cast
 
 from unisono._base.errors import StorageError, UsageError, WireError
 from unisono._base.limits import REPLICA_GROUP_PREFIX
 from unisono.replicated._levels import LEVELS
+from unisono.replicated._log.protocol.executor import StateMachine
 from unisono.replicated._log.protocol.negotiation import check_level
 from unisono.replicated._log.status import StoreMember, StoreStatus
 from unisono.replicated._log.storage import maintenance
@@ -181,7 +182,8 @@ def _replay(log: NamedLog, progress: Progress | None) -> Catalog:
         check_level(metadata.level, LEVELS, label, metadata.release)
     catalog = Catalog()
     try:
-        maintenance.replay(contents, catalog, progress)
+        # A replay never merges, and has no use for the effects that a catalog returns.
+        maintenance.replay(contents, cast("StateMachine", catalog), progress)
     except WireError as error:
         raise StorageError(
             f"cannot replay log {name.decode(errors='replace')!r}: {error}"

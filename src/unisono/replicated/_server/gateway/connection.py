@@ -180,7 +180,8 @@ class Connection:
         member = self.host.member
         session = member.catalog.leases.find(self.writes.lease)
         if session and session.holdings and not self.host.is_stopping:  # else it was told to move
-            member.audit.report_loss(session, "has disconnected without closing its session")
+            event = "has disconnected without closing its session"
+            member.audit.report_loss(session, event, member.catalog.describe_holdings(session))
         self.close("the client has disconnected")
 
     def _handle_frames(self) -> None:

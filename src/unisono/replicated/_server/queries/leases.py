@@ -1,6 +1,7 @@
 """Queries of the lease table. They reveal neither a lease's owner nor what it holds."""
 
 from unisono.replicated._server.queries import Need, Query, answers
+from unisono.replicated._state.leases import ENDED
 
 
 @answers("leases", "get", needs=Need.ANYONE)
@@ -14,7 +15,7 @@ def get_seconds(query: Query, lease: int) -> float | None:
 async def wait_for_end(query: Query, lease: int) -> None:
     """Wait until a lease has ended."""
     while query.catalog.leases.find(lease):
-        await query.changed(("lease ended", lease))
+        await query.changed((ENDED, lease))
 
 
 @answers("leases", "sync", needs=Need.ANYONE)
