@@ -26,9 +26,9 @@ import unisono
 from unisono import Dict
 from unisono._base.crypto.certificates import NEVER, Authority
 from unisono._linux.process import raise_descriptor_limit
-from unisono.replicated._client.remote import tls, wire
 from unisono.replicated._levels import LEVELS
-from unisono.replicated._state.plain_values import encode
+from unisono.replicated._wire import messages, tls
+from unisono.replicated._wire.plain_values import encode
 
 KEY = bytes(range(256))
 MEMBERS = 3
@@ -118,23 +118,25 @@ def attack_once(stream: socket.socket, attack: str, deadline: float) -> None:
     with stream:
         if attack == "handshake flood":
             return
-        hello = wire.Hello(wire.VERSION, os.urandom(32), 1, 1, "", LEVELS, "")
-        stream.sendall(wire.encode_frame(hello))
+        hello = messages.Hello(messages.VERSION, os.urandom(32), 1, 1, "", LEVELS, "")
+        stream.sendall(messages.encode_frame(hello))
         time.sleep(0.2)
-        stream.sendall(wire.encode_frame(wire.OpenSession(0, os.urandom(32), 8)))
+        stream.sendall(messages.encode_frame(messages.OpenSession(0, os.urandom(32), 8)))
         time.sleep(0.2)
         runs = encode([["put", 2, ["key", [None] * 65_000]]])
         for number in count(1):
-            scan = wire.encode_frame(wire.Read(number, "Dict", b"prices", "scan", encode(["", ""])))
+            scan = messages.encode_frame(
+                messages.Read(number, "Dict", b"prices", "scan", encode(["", ""]))
+            )
             if time.monotonic() > deadline:
                 return
             if attack == "never reads":
                 stream.sendall(scan)
             elif attack == "huge batches":
-                write = wire.Write(number, number, number - 1, (), "Dict", b"prices", runs)
-                stream.sendall(wire.encode_frame(write))
+                write = messages.Write(number, number, number - 1, (), "Dict", b"prices", runs)
+                stream.sendall(messages.encode_frame(write))
             elif attack == "ping flood":
-                stream.sendall(wire.encode_frame(wire.Ping(0)) * 1_000)
+                stream.sendall(messages.encode_frame(messages.Ping(0)) * 1_000)
             else:
                 stream.sendall(scan)
                 stream.recv(65_536)

@@ -22,16 +22,16 @@ from typing import BinaryIO, Final, NamedTuple
 
 from unisono import blocking
 from unisono._base.crypto.certificates import NEVER, Authority
-from unisono.replicated._client.remote import tls, wire
 from unisono.replicated._levels import LEVELS
-from unisono.replicated._state.outcomes import Failure, decode_results
-from unisono.replicated._state.plain_values import encode
+from unisono.replicated._wire import messages, tls
+from unisono.replicated._wire.payloads import Failure, decode_results
+from unisono.replicated._wire.plain_values import encode
 
 COUNTS: Final = (5_000, 20_000)
 THREADS: Final = 16
 LEASE_SECONDS: Final = 3.0
 TIMEOUT_SECONDS: Final = 60.0
-_HELLO: Final = wire.Hello(wire.VERSION, bytes(wire.SECRET_BYTES), 1, 1, "", LEVELS, "")
+_HELLO: Final = messages.Hello(messages.VERSION, bytes(messages.SECRET_BYTES), 1, 1, "", LEVELS, "")
 
 
 class Doors(NamedTuple):
@@ -52,14 +52,14 @@ def visit(doors: Doors, number: int, lease_seconds: float = LEASE_SECONDS) -> No
     if number % 3:
         commands += [("locks", lock, ["leave", 1, [1]]), ("leases", b"", ["close", 0, [None]])]
     writes = [
-        wire.Write(order, order, 0, (), kind, name, encode([run]))
+        messages.Write(order, order, 0, (), kind, name, encode([run]))
         for order, (kind, name, run) in enumerate(commands, 1)
     ]
-    opening = wire.OpenSession(1, os.urandom(wire.SECRET_BYTES), lease_seconds)
+    opening = messages.OpenSession(1, os.urandom(messages.SECRET_BYTES), lease_seconds)
     with _connect(doors, is_remote=not number % 4) as stream, stream.makefile("rb") as reader:
-        stream.sendall(wire.encode_frame(_HELLO) + wire.encode_frame(opening))
+        stream.sendall(messages.encode_frame(_HELLO) + messages.encode_frame(opening))
         _receive(reader)
-        stream.sendall(b"".join(map(wire.encode_frame, writes)))
+        stream.sendall(b"".join(map(messages.encode_frame, writes)))
         for _ in writes:
             if isinstance(result := decode_results(_receive(reader))[0], Failure):
                 raise result.error
@@ -78,12 +78,12 @@ def _connect(doors: Doors, *, is_remote: bool) -> socket.socket:
 
 def _receive(reader: BinaryIO) -> bytes:
     while True:
-        head = reader.read(wire.LENGTH_BYTES)
+        head = reader.read(messages.LENGTH_BYTES)
         frame = head + reader.read(int.from_bytes(head, "little"))
-        message = wire.decode_from_member(memoryview(frame))
-        if isinstance(message, wire.Reply):
+        message = messages.decode_from_member(memoryview(frame))
+        if isinstance(message, messages.Reply):
             return message.value
-        if not isinstance(message, wire.Status):
+        if not isinstance(message, messages.Status):
             raise ConnectionError(f"unexpected answer: {message}")
 
 

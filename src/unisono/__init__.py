@@ -44,8 +44,8 @@ if TYPE_CHECKING:
     from unisono.replicated._client.aio.lease import Lease
     from unisono.replicated._client.aio.locks import Lock
     from unisono.replicated._client.deadlines import timeout
+    from unisono.replicated._client.entries import Entry, KeyEvent, Put
     from unisono.replicated._client.job import Job
-    from unisono.replicated._state.keys.results import Entry, KeyEvent, Put
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
@@ -83,7 +83,7 @@ else:
             "unisono.replicated._client.aio.job_queue": ("Queue",),
             "unisono.replicated._client.deadlines": ("timeout",),
             "unisono.replicated._client.job": ("Job",),
-            "unisono.replicated._state.keys.results": ("Entry", "KeyEvent", "Put"),
+            "unisono.replicated._client.entries": ("Entry", "KeyEvent", "Put"),
             "unisono.sam": (),
         },
     )

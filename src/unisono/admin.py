@@ -6,7 +6,6 @@ from unisono._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
     from unisono._client.aio.admin import Admin
-    from unisono.replicated._client.lock_info import LockHolder, LockInfo
     from unisono.replicated._log.status import StoreMember, StoreStatus, StoreWait
     from unisono.replicated._server.admin.offline import (
         StoreReport,
@@ -18,12 +17,13 @@ if TYPE_CHECKING:
     )
     from unisono.replicated._server.admin.quota import MemoryQuota
     from unisono.replicated._state.catalog import ObjectInfo
+    from unisono.replicated._wire.lock_info import LockHolder, LockInfo
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
         {
             "unisono._client.aio.admin": ("Admin",),
-            "unisono.replicated._client.lock_info": ("LockHolder", "LockInfo"),
+            "unisono.replicated._wire.lock_info": ("LockHolder", "LockInfo"),
             "unisono.replicated._log.status": ("StoreMember", "StoreStatus", "StoreWait"),
             "unisono.replicated._server.admin.offline": (
                 "StoreReport",

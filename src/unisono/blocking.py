@@ -35,13 +35,13 @@ if TYPE_CHECKING:
     from unisono._client.sync.group import Group
     from unisono._engine.embedded.blocking_api import embedded
     from unisono.replicated._client.deadlines import timeout
+    from unisono.replicated._client.entries import Entry, KeyEvent, Put
     from unisono.replicated._client.job import Job
     from unisono.replicated._client.sync.collection_types import Counter, Set
     from unisono.replicated._client.sync.dictionary import Dict
     from unisono.replicated._client.sync.job_queue import Queue
     from unisono.replicated._client.sync.lease import Lease
     from unisono.replicated._client.sync.locks import Lock
-    from unisono.replicated._state.keys.results import Entry, KeyEvent, Put
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
@@ -74,7 +74,7 @@ else:
             "unisono.replicated._client.sync.lease": ("Lease",),
             "unisono.replicated._client.sync.locks": ("Lock",),
             "unisono.replicated._client.sync.job_queue": ("Queue",),
-            "unisono.replicated._state.keys.results": ("Entry", "KeyEvent", "Put"),
+            "unisono.replicated._client.entries": ("Entry", "KeyEvent", "Put"),
         },
     )
 

@@ -22,8 +22,8 @@ from unisono._os.trusted_path import (
 )
 from unisono._runtime.host import warn_of_untrusted
 from unisono.ais._daemon.storage import check_directory
-from unisono.replicated._client.remote.tls import load_credentials
 from unisono.replicated._server.gateway.access import read_revoked
+from unisono.replicated._wire.tls import load_credentials
 
 STRANGER = 61_001
 

@@ -22,7 +22,7 @@ from unisono._linux.key_file import read_key_file
 from unisono._runtime.cli_arguments import CommandParser, report_error
 from unisono._runtime.printable import printable
 from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
-from unisono.replicated._client.remote.addresses import UNIX
+from unisono.replicated._wire.addresses import UNIX
 
 if TYPE_CHECKING:
     from unisono.replicated._server.admin.key_rotation import KeyCensus

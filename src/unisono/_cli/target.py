@@ -26,8 +26,8 @@ from unisono._client.url import (
 from unisono._linux.command import between
 from unisono._linux.qb.endpoint import Endpoint
 from unisono._runtime.instance import Instance
-from unisono.replicated._client.remote.addresses import UNIX, is_tcp
 from unisono.replicated._server.admin.overview import Overview, decode_overview
+from unisono.replicated._wire.addresses import UNIX, is_tcp
 
 if TYPE_CHECKING:
     from unisono._base.status import Status

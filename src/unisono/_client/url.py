@@ -15,7 +15,7 @@ from urllib.parse import quote, unquote
 from unisono._base.errors import UsageError
 from unisono._os.trusted_path import find_own_directory
 from unisono.replicated._client.member_options import DEFAULT_NAMESPACE, parse_member_options
-from unisono.replicated._client.remote.addresses import UNIX, parse_address
+from unisono.replicated._wire.addresses import UNIX, parse_address
 
 URL_VARIABLE: Final = "UNISONO_URL"
 INSTANCE_VARIABLE: Final = "UNISONO_INSTANCE"

@@ -16,8 +16,8 @@ from unisono._base.ids import Pid
 from unisono._base.ipc_interface import Credentials
 from unisono._base.permissions import UNRESTRICTED
 from unisono._os.watched_socket import Socket, WatchedSocket
-from unisono.replicated._client.remote.addresses import parse_address
 from unisono.replicated._server.clients import Principal
+from unisono.replicated._wire.addresses import parse_address
 from unisono.testing.local_socket import LocalSocket
 
 if TYPE_CHECKING:

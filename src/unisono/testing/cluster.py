@@ -37,13 +37,13 @@ from unisono._os.watched_socket import Socket
 from unisono.ais._client.aio.backend import opener as ais_opener
 from unisono.replicated._client import fences
 from unisono.replicated._client.deadlines import context_without_deadline
-from unisono.replicated._client.remote.addresses import UNIX
 from unisono.replicated._client.remote.dial import dialer
 from unisono.replicated._log.driver import core_factory
 from unisono.replicated._log.interfaces import Store
 from unisono.replicated._log.storage.layout import LogFiles
 from unisono.replicated._log.store import store_factory
 from unisono.replicated._server.gateway.listeners import listener
+from unisono.replicated._wire.addresses import UNIX
 from unisono.testing._simulator import cluster as simulated
 from unisono.testing._simulator.checkers import Violation, group_checkers, ring_checkers
 from unisono.testing._simulator.cluster import engine_settings

@@ -13,9 +13,9 @@ from tests.replicated.support.simulated_members import Members
 from unisono import CommitUnknown, Counter, Dict, LeaseLost, Unavailable, UsageError
 from unisono.replicated._client import fences
 from unisono.replicated._client.aio.session import Session
-from unisono.replicated._client.remote import wire
 from unisono.replicated._client.remote.dial import dialer
 from unisono.replicated._server.gateway.connection import Connection
+from unisono.replicated._wire import messages
 from unisono.testing import Cluster
 
 
@@ -81,12 +81,12 @@ async def test_unsent_commands_are_never_sent(site: Site) -> None:
 @simulated
 async def test_command_in_doubt_cannot_follow_a_later_read(site: Site) -> None:
     """The client leaves the connection, but the member gets the write on it afterwards."""
-    site.blocked = wire.Write
+    site.blocked = messages.Write
     with pytest.raises(CommitUnknown), unisono.timeout(0.1):
         await site.visits.add()
     connection, write = site.seen[-1]
     connection._on_closed = lambda: None
-    site.blocked = wire.Resume
+    site.blocked = messages.Resume
     session = site.client._session
     session.step(session.core.repair)
     with pytest.raises(Unavailable), unisono.timeout(1):
@@ -100,7 +100,7 @@ async def test_command_in_doubt_cannot_follow_a_later_read(site: Site) -> None:
 
 @simulated
 async def test_cancelled_command_is_left_out_of_a_resent_batch(site: Site) -> None:
-    site.blocked = wire.Write
+    site.blocked = messages.Write
     first, cancelled, last = [site.visits.add(amount) for amount in (1, 2, 4)]
     await asyncio.sleep(0.1)
     cancelled.close()
@@ -114,7 +114,7 @@ async def test_idle_connection_is_probed_before_a_write(site: Site) -> None:
     await asyncio.sleep(1.5)
     with pytest.raises(Unavailable), unisono.timeout(1):
         await site.visits.add()
-    assert site.count(wire.Write) == 1
+    assert site.count(messages.Write) == 1
 
 
 @simulated
@@ -129,7 +129,7 @@ async def test_lapsed_session_is_replaced_in_order(site: Site) -> None:
 
 @simulated
 async def test_command_in_doubt_stays_in_its_session(site: Site) -> None:
-    site.blocked = wire.Write
+    site.blocked = messages.Write
     with unisono.timeout(None):
         call = site.visits.add()
     await asyncio.sleep(0.1)
@@ -156,19 +156,19 @@ async def test_oversized_command_fails_alone(site: Site) -> None:
 @simulated
 async def test_commands_of_one_iteration_share_writes(site: Site) -> None:
     assert await asyncio.gather(*[site.visits.add() for _ in range(500)]) == [*range(1, 501)]
-    assert site.count(wire.Write) <= 3
+    assert site.count(messages.Write) <= 3
 
 
 @simulated
 async def test_only_holders_renew_and_not_behind_data(site: Site) -> None:
     await asyncio.sleep(12)
-    assert not site.count(wire.Renew)
+    assert not site.count(messages.Renew)
     async with site.client.lock("report") as lock:
         await asyncio.sleep(12)
         assert lock.is_held
-    renewing = {connection for connection, each in site.seen if isinstance(each, wire.Renew)}
+    renewing = {connection for connection, each in site.seen if isinstance(each, messages.Renew)}
     kinds = {type(each) for connection, each in site.seen if connection in renewing}
-    assert kinds <= {wire.Hello, wire.Ping, wire.Renew}
+    assert kinds <= {messages.Hello, messages.Ping, messages.Renew}
     await asyncio.sleep(3)
     assert not any(each.is_open for each in renewing)
 
@@ -179,7 +179,7 @@ async def test_doubt_about_a_lease_precedes_its_end(site: Site) -> None:
     await workers.set("ann", 1, ephemeral=True)
     with pytest.raises(Unavailable), unisono.timeout(12):
         await lease.lost()
-    site.blocked = wire.Renew
+    site.blocked = messages.Renew
     await lease.lost()
     assert await workers.count() == 1
     await lease.lost(confirmed=True)
@@ -205,7 +205,7 @@ async def test_granted_lease_lasts_for_its_block(site: Site) -> None:
     with pytest.raises(LeaseLost):
         await lease.renew()
     lease = await (await site.client.grant_lease(1)).__aenter__()
-    site.blocked = wire.Renew
+    site.blocked = messages.Renew
     await asyncio.sleep(3)
     with pytest.raises(LeaseLost):
         await lease.__aexit__(None, None, None)

@@ -11,8 +11,8 @@ from unittest.mock import Mock
 
 from tests.replicated.client.test_calls import Site, simulated
 from unisono import Queue, blocking
-from unisono.replicated._client.remote import wire
 from unisono.replicated._server.gateway.pipe import open_pipe
+from unisono.replicated._wire import messages
 
 
 @simulated
@@ -26,8 +26,8 @@ async def test_concurrent_jobs_share_writes(site: Site) -> None:
                 pass
 
     await asyncio.gather(*(work() for _ in range(100)))
-    assert site.count(wire.Write) <= 45
-    assert not site.count(wire.Read)
+    assert site.count(messages.Write) <= 45
+    assert not site.count(messages.Read)
 
 
 @simulated
@@ -38,7 +38,7 @@ async def test_hand_over_takes_one_write_and_one_read(site: Site) -> None:
 
     site.seen.clear()
     await asyncio.gather(*(work() for _ in range(20)))
-    assert (site.count(wire.Write), site.count(wire.Read)) == (2 + 20, 19)
+    assert (site.count(messages.Write), site.count(messages.Read)) == (2 + 20, 19)
 
 
 @simulated
@@ -71,7 +71,7 @@ async def test_uncontended_lock_takes_two_writes(site: Site) -> None:
     site.seen.clear()
     async with site.client.lock("report"):
         assert len(site.seen) == 1
-    assert [type(message) for _, message in site.seen] == [wire.Write] * 2
+    assert [type(message) for _, message in site.seen] == [messages.Write] * 2
 
 
 def trace_calls(call: Callable[[], object]) -> list[str]:

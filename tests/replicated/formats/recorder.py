@@ -29,7 +29,6 @@ from tests.replicated.state.test_fuzzing import Fuzzer
 from tests.replicated.support.simulated_members import Members
 from unisono import Counter, Dict, Put, Queue, Set, admin
 from unisono.admin import StoreStatus
-from unisono.replicated._client.remote import wire
 from unisono.replicated._levels import LEVELS
 from unisono.replicated._log import envelope
 from unisono.replicated._log.protocol import messages, replica
@@ -40,16 +39,14 @@ from unisono.replicated._log.storage import database, records
 from unisono.replicated._log.storage.maintenance import read_log
 from unisono.replicated._server.admin.control_socket import ADMIN_LEVELS
 from unisono.replicated._state import catalog as catalog_module
-from unisono.replicated._state import (
-    operations,
-    outcomes,
-)
+from unisono.replicated._state import operations
 from unisono.replicated._state.catalog import FORMAT, Catalog, CatalogHeader
-from unisono.replicated._state.key_encoding import encode_key
 from unisono.replicated._state.leases import LeaseRecord
 from unisono.replicated._state.lock_table import Row
 from unisono.replicated._state.object_table import BUILTIN_TYPES, ObjectRecord
-from unisono.replicated._state.plain_values import encode_plain
+from unisono.replicated._wire import messages, payloads
+from unisono.replicated._wire.keys import encode_key
+from unisono.replicated._wire.plain_values import encode_plain
 from unisono.testing import Cluster
 
 GOLDEN = Path(__file__).with_name("golden")
@@ -67,13 +64,13 @@ CONTENTS = {"dict": {"key": [1, "two"]}, "set": ["member"], "queue": [b"item"], 
 def describe_layouts() -> list[str]:
     """Return the version numbers, and the fields of everything that is sent or stored."""
     versions = (
-        f"replication protocol {messages.PROTOCOL_VERSION}, client protocol {wire.VERSION}, "
+        f"replication protocol {messages.PROTOCOL_VERSION}, client protocol {messages.VERSION}, "
         f"control protocol {ADMIN_LEVELS}, storage format {records.FORMAT_VERSION}, "
         f"snapshot layout {FORMAT}"
     )
     layouts = describe(
         *(messages.Message, Trailer),
-        *(wire.FromClient, wire.FromMember, StoreStatus),
+        *(messages.FromClient, messages.FromMember, StoreStatus),
         operations.Operation,
         *(LeaseRecord, CatalogHeader, ObjectRecord, Row),
         *(
@@ -112,7 +109,7 @@ def without_error_texts() -> Iterator[None]:
         return type(error).__name__.encode()
 
     with (
-        patch.object(outcomes, "encode_error", encode_type),
+        patch.object(payloads, "encode_error", encode_type),
         patch.object(catalog_module, "encode_error", encode_type),
     ):
         yield
@@ -190,7 +187,7 @@ def collect_samples() -> dict[str, Any]:
     with (
         TemporaryDirectory() as name,
         patch.object(replica, "decode_message", wraps=messages.decode_message) as decode,
-        patch.object(wire, "_encode", wraps=wire._encode) as encode,
+        patch.object(messages, "_encode", wraps=messages._encode) as encode,
     ):
         root = Path(name)
         cluster.run(_use_cluster(Members(cluster, directory=root)))
@@ -200,7 +197,9 @@ def collect_samples() -> dict[str, Any]:
         contents = read_log(root / "backup").contents
     received = [bytes(call.args[0]) for call in decode.call_args_list]
     by_type = {type(messages.decode_message(each)): each for each in received}
-    frames = {type(call.args[0]): wire.encode_frame(call.args[0]) for call in encode.call_args_list}
+    frames = {
+        type(call.args[0]): messages.encode_frame(call.args[0]) for call in encode.call_args_list
+    }
     return {
         "messages": [*by_type.values()],
         "frames": [*frames.values()],

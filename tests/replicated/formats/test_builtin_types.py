@@ -11,7 +11,7 @@ from unisono.replicated._state.collection_types import CounterState
 from unisono.replicated._state.commands import ObjectState, command
 from unisono.replicated._state.leases import LeaseTable
 from unisono.replicated._state.object_table import BUILTIN_TYPES
-from unisono.replicated._state.outcomes import decode_results
+from unisono.replicated._wire.payloads import decode_results
 
 NEXT_LEVEL = LEVELS.high + 1
 

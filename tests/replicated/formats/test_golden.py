@@ -9,7 +9,6 @@ from msgspec import convert, msgpack
 from tests.replicated.formats import recorder
 from tests.replicated.formats.recorder import CONTENTS, GOLDEN
 from unisono import admin
-from unisono.replicated._client.remote import wire
 from unisono.replicated._levels import LEVELS
 from unisono.replicated._log.protocol.log import Entry, decode_view_record
 from unisono.replicated._log.protocol.messages import decode_message, encode_message
@@ -17,6 +16,7 @@ from unisono.replicated._log.storage.backup_file import read_backup_file, write_
 from unisono.replicated._log.storage.records import find_latest, seal
 from unisono.replicated._state.catalog import Catalog
 from unisono.replicated._state.object_table import BUILTIN_TYPES
+from unisono.replicated._wire import messages
 
 ADVICE = (
     "a format has changed: enable the change from a new level (see unisono.replicated._levels), "
@@ -67,8 +67,10 @@ def test_recorded_messages_are_encoded_as_before(samples: dict[str, Any]) -> Non
     for data in samples["messages"]:
         assert encode_message(decode_message(data)) == data, ADVICE
     for frame in samples["frames"]:
-        message = msgpack.decode(frame[wire.LENGTH_BYTES :], type=wire.FromClient | wire.FromMember)
-        assert wire.encode_frame(message) == frame, ADVICE
+        message = msgpack.decode(
+            frame[messages.LENGTH_BYTES :], type=messages.FromClient | messages.FromMember
+        )
+        assert messages.encode_frame(message) == frame, ADVICE
 
 
 def test_recorded_files_are_read_and_encoded_as_before(

@@ -12,9 +12,10 @@ from tests.replicated.support.lab import NAME, Requests, run_alone
 from unisono import Dict
 from unisono._base.limits import KIB
 from unisono.replicated._limits import OBJECT_BYTES, QUOTA_BYTES
-from unisono.replicated._state import commands, dictionary, outcomes
+from unisono.replicated._state import commands, dictionary
 from unisono.replicated._state.operations import SetQuota
-from unisono.replicated._state.plain_values import encode
+from unisono.replicated._wire import payloads
+from unisono.replicated._wire.plain_values import encode
 
 QUOTAS = [QUOTA_BYTES, QUOTA_BYTES, 0, OBJECT_BYTES + KIB, OBJECT_BYTES + 6 * KIB]
 
@@ -106,7 +107,7 @@ def test_hostile_batch_deletes_only_one_prefix() -> None:
 
 
 def test_concurrent_pops_all_get_their_values(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(outcomes, "RESULT_BYTES_MAX", 64 * KIB)
+    monkeypatch.setattr(payloads, "RESULT_BYTES_MAX", 64 * KIB)
 
     async def work(items: Dict, _cluster: unisono.Cluster) -> None:
         await items.update(values := dict.fromkeys(range(80), bytes(2 * KIB)))
@@ -117,7 +118,7 @@ def test_concurrent_pops_all_get_their_values(monkeypatch: pytest.MonkeyPatch) -
 
 def test_values_in_flight_fit_into_a_sessions_results(monkeypatch: pytest.MonkeyPatch) -> None:
     """Pops of different objects share no batch, but a reconnection needs all of their results."""
-    monkeypatch.setattr(outcomes, "RESULT_BYTES_MAX", 64 * KIB)
+    monkeypatch.setattr(payloads, "RESULT_BYTES_MAX", 64 * KIB)
     value = bytes(4 * KIB)
 
     async def work(items: Dict, cluster: unisono.Cluster) -> None:

@@ -9,9 +9,9 @@ from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError, WireError
 from unisono.replicated._log.protocol.log import Entry
 from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.key_encoding import encode_key
 from unisono.replicated._state.operations import Request
-from unisono.replicated._state.plain_values import encode
+from unisono.replicated._wire.keys import encode_key
+from unisono.replicated._wire.plain_values import encode
 
 
 def put(key: Any, value: Any) -> tuple[Any, ...]:

@@ -11,11 +11,10 @@ from tests.replicated.support.lab import NAME, Requests, restore
 from unisono.replicated._state import dictionary, sorted_list, watch_history
 from unisono.replicated._state.catalog import Catalog
 from unisono.replicated._state.dictionary import DictState
-from unisono.replicated._state.key_encoding import encode_key
-from unisono.replicated._state.keys.records import HEADER, measure
 from unisono.replicated._state.operations import Tick
-from unisono.replicated._state.plain_values import decode, encode
 from unisono.replicated._state.timers import Timer, Timers
+from unisono.replicated._wire.keys import HEADER, encode_key, measure
+from unisono.replicated._wire.plain_values import decode, encode
 
 KEYS = ["a", "a/1", "a/2", "a0", "b", "b/1", encode_key(7), encode_key((1, "x"))]
 TTL_MS = 100

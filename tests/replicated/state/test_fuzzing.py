@@ -18,12 +18,11 @@ from unisono.replicated._log.protocol.configuration import Configuration
 from unisono.replicated._log.protocol.log import Entry, Participant, ViewRecord
 from unisono.replicated._state import operations
 from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.decoding_cost import check_client_batch
 from unisono.replicated._state.leases import LeaseRecord
 from unisono.replicated._state.lock_table import SIGNATURES
 from unisono.replicated._state.object_table import BUILTIN_TYPES
 from unisono.replicated._state.operations import Connect, Expire, Request
-from unisono.replicated._state.plain_values import encode, pack
+from unisono.replicated._wire.plain_values import check_client_batch, encode, pack
 
 MEMBER = b"member"
 CLIENTS = [bytes([number]) * 20 for number in range(3)]

@@ -11,7 +11,7 @@ from unisono.replicated._state.commands import CommandContext
 from unisono.replicated._state.job_queue import QueueState
 from unisono.replicated._state.leases import LeaseTable
 from unisono.replicated._state.operations import Tick
-from unisono.replicated._state.outcomes import Failure
+from unisono.replicated._wire.payloads import Failure
 
 
 class Replica:

@@ -8,11 +8,11 @@ import pytest
 
 from unisono import QuotaExceeded, UnisonoError, UsageError
 from unisono.replicated import _limits as limits
-from unisono.replicated._client.remote import wire
 from unisono.replicated._state.effects import Effect, Wake
 from unisono.replicated._state.leases import LeaseTable
 from unisono.replicated._state.lock_records import TICKET_BYTES
 from unisono.replicated._state.lock_table import KIND, LockTable, decode_rows
+from unisono.replicated._wire import messages
 
 ONE, TWO, THREE = LEASES = 1, 2, 3
 
@@ -138,8 +138,8 @@ def test_passed_parties_outlive_their_lease_up_to_a_limit(monkeypatch: pytest.Mo
 
 def test_largest_replies_fit() -> None:
     row_bytes = limits.HOLDERS_LISTED_MAX * (TICKET_BYTES + limits.LOCK_VALUE_BYTES_MAX)
-    name_bytes = limits.LOCK_PAGE_ROWS * wire.NAME_BYTES_MAX
-    assert row_bytes + name_bytes + limits.LOCK_PAGE_BYTES < wire.REPLY_FRAME_BYTES_MAX
+    name_bytes = limits.LOCK_PAGE_ROWS * messages.NAME_BYTES_MAX
+    assert row_bytes + name_bytes + limits.LOCK_PAGE_BYTES < messages.REPLY_FRAME_BYTES_MAX
     assert limits.REMOTE_LOCK_BYTES_MAX // TICKET_BYTES < limits.NOTICES_MAX
 
 

@@ -20,9 +20,7 @@ from unisono.replicated import _limits as limits
 from unisono.replicated._levels import LEVELS
 from unisono.replicated._log.protocol.configuration import Configuration
 from unisono.replicated._log.protocol.log import Entry, Participant, ViewRecord
-from unisono.replicated._state import outcomes
 from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.keys.records import SESSION_LEASE
 from unisono.replicated._state.leases import derive_verifier
 from unisono.replicated._state.operations import (
     Connect,
@@ -33,7 +31,9 @@ from unisono.replicated._state.operations import (
     SetQuota,
     encode_operation,
 )
-from unisono.replicated._state.outcomes import Failure, decode_error, decode_results
+from unisono.replicated._wire import payloads
+from unisono.replicated._wire.keys import SESSION_LEASE
+from unisono.replicated._wire.payloads import Failure, decode_error, decode_results
 
 NAME = b"object"
 MEMBER = b"member"
@@ -208,7 +208,7 @@ def test_unacknowledged_results_crowd_out_only_their_own(monkeypatch: pytest.Mon
 def test_errors_keep_their_class_or_the_nearest_known_one() -> None:
     errors = LeaseLost("lost"), type("Odd", (KeyError,), {})(1), ValueError({1})
     results = [(1, 2**70), *map(Failure, errors), Failure(ClusterError(CsError.TOO_BIG, "big"))]
-    value, *failures = decode_results(outcomes.encode_results(results))
+    value, *failures = decode_results(payloads.encode_results(results))
     assert value == results[0]
     assert failures.pop().error.code is CsError.TOO_BIG
     assert repr([each.error for each in failures]) == (
@@ -217,8 +217,8 @@ def test_errors_keep_their_class_or_the_nearest_known_one() -> None:
 
 
 def test_result_that_does_not_fit_fails_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(outcomes, "RESULT_BYTES_MAX", 1_000)
-    first, second, third = decode_results(outcomes.encode_results([bytes(900), bytes(900), 1]))
+    monkeypatch.setattr(payloads, "RESULT_BYTES_MAX", 1_000)
+    first, second, third = decode_results(payloads.encode_results([bytes(900), bytes(900), 1]))
     assert (first, type(second.error), third) == (bytes(900), CommitUnknown, 1)
 
 

@@ -14,8 +14,8 @@ from unisono.replicated._limits import IMAGE_RECORD_BYTES
 from unisono.replicated._state.commands import CommandContext, command
 from unisono.replicated._state.dictionary import DictState
 from unisono.replicated._state.leases import LeaseTable
-from unisono.replicated._state.plain_values import copy_plain, decode
 from unisono.replicated._state.tracked_values import DictImage, Journal, TrackedDict
+from unisono.replicated._wire.plain_values import copy_plain, decode
 
 KEYS = st.sampled_from("abc")
 VALUES = st.integers(0, 3) | st.sampled_from([{}, {"x": 1}, {"x": {"y": 1}}])

@@ -14,7 +14,7 @@ from unisono import Dict
 from unisono._base.limits import KIB
 from unisono.replicated._log.protocol.storage import Transaction
 from unisono.replicated._log.store import ThreadedStore
-from unisono.replicated._state.plain_values import encode
+from unisono.replicated._wire.plain_values import encode
 from unisono.testing import Cluster
 
 

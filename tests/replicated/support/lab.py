@@ -12,11 +12,16 @@ from unisono.replicated._levels import LEVELS
 from unisono.replicated._log.protocol.configuration import Configuration
 from unisono.replicated._log.protocol.log import Entry, ViewRecord
 from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.command_batch import capture, join_runs
 from unisono.replicated._state.leases import derive_verifier
 from unisono.replicated._state.operations import Connect, Request, Tick, encode_operation
-from unisono.replicated._state.outcomes import Failure, decode_error, decode_results
-from unisono.replicated._state.plain_values import encode
+from unisono.replicated._wire.payloads import (
+    Failure,
+    capture,
+    decode_error,
+    decode_results,
+    join_runs,
+)
+from unisono.replicated._wire.plain_values import encode
 from unisono.testing import Cluster, Process
 
 NAME = b"items"

@@ -5,15 +5,15 @@ from collections.abc import Callable
 from itertools import count
 from typing import Any, ClassVar, Self
 
-from unisono.replicated._client.remote import wire
 from unisono.replicated._client.remote.channel import _create_decoder
 from unisono.replicated._client.remote.dial import dialer
 from unisono.replicated._client.remote.link import Link
 from unisono.replicated._levels import LEVELS
-from unisono.replicated._state.outcomes import decode_error, decode_value
-from unisono.replicated._state.plain_values import encode
+from unisono.replicated._wire import messages
+from unisono.replicated._wire.payloads import decode_error, decode_value
+from unisono.replicated._wire.plain_values import encode
 
-HELLO = wire.Hello(wire.VERSION, bytes(wire.SECRET_BYTES), 1, 1, "", LEVELS, "")
+HELLO = messages.Hello(messages.VERSION, bytes(messages.SECRET_BYTES), 1, 1, "", LEVELS, "")
 _secrets = count(1)
 
 
@@ -28,10 +28,10 @@ class RawClient:
     instances: ClassVar[list["RawClient"]] = []
 
     def __init__(self) -> None:
-        self.received: list[wire.FromMember] = []
-        self.answers: dict[int, wire.Reply | wire.Failed] = {}
+        self.received: list[messages.FromMember] = []
+        self.answers: dict[int, messages.Reply | messages.Failed] = {}
         self.ids, self.numbers = count(1), count(1)
-        self.secret = next(_secrets).to_bytes(wire.SECRET_BYTES)
+        self.secret = next(_secrets).to_bytes(messages.SECRET_BYTES)
         self.lease = 0
         self.link: Link
         self._decoder = _create_decoder()
@@ -46,7 +46,7 @@ class RawClient:
         if says_hello:
             self.send(HELLO)
         if says_hello and seconds:
-            self.lease = await self.ask(wire.OpenSession, self.secret, seconds) or 0
+            self.lease = await self.ask(messages.OpenSession, self.secret, seconds) or 0
             self.answers.clear()
         return self
 
@@ -55,36 +55,38 @@ class RawClient:
         while cls.instances:
             cls.instances.pop().link.close("")
 
-    def send(self, *messages: wire.FromClient | bytes) -> None:
-        frames = [each if isinstance(each, bytes) else wire.encode_frame(each) for each in messages]
+    def send(self, *items: messages.FromClient | bytes) -> None:
+        frames = [
+            each if isinstance(each, bytes) else messages.encode_frame(each) for each in items
+        ]
         self.link.send(b"".join(frames))
 
     def stop_reading(self) -> None:
         self.link._socket.watch_readable(None)
 
-    async def ask(self, request: Callable[..., wire.FromClient], *fields: Any) -> Any:
+    async def ask(self, request: Callable[..., messages.FromClient], *fields: Any) -> Any:
         self.send(request(number := next(self.ids), *fields))
         return await self.answer(number)
 
     async def answer(self, request: int) -> Any:
         """Return the value of a reply, or None if the connection closes first."""
         await until(lambda: request in self.answers or not self.link.is_open)
-        if isinstance(answer := self.answers.get(request), wire.Failed):
+        if isinstance(answer := self.answers.get(request), messages.Failed):
             raise decode_error(answer.error)
         return answer and decode_value(answer.value)
 
     def read(self, kind: str, name: bytes, method: str, *arguments: Any) -> int:
-        self.send(wire.Read(request := next(self.ids), kind, name, method, encode(arguments)))
+        self.send(messages.Read(request := next(self.ids), kind, name, method, encode(arguments)))
         return request
 
     def write(self, kind: str, name: bytes, command: str, *arguments: Any, times: int = 1) -> int:
         runs, request = encode([[command, len(arguments), arguments * times]]), next(self.ids)
-        self.send(wire.Write(request, next(self.numbers), 0, (), kind, name, runs))
+        self.send(messages.Write(request, next(self.numbers), 0, (), kind, name, runs))
         return request
 
     def _on_input(self, data: bytes) -> None:
         self._decoder.feed(data)
         while (frame := self._decoder.next()) is not None:
-            self.received.append(message := wire.decode_from_member(frame))
-            if isinstance(message, wire.Reply | wire.Failed):
+            self.received.append(message := messages.decode_from_member(frame))
+            if isinstance(message, messages.Reply | messages.Failed):
                 self.answers[message.id] = message

@@ -4,8 +4,8 @@ import pytest
 
 from unisono._base.errors import UsageError, WireError
 from unisono.replicated._limits import BATCH_BYTES, STRING_DISCOUNT
-from unisono.replicated._state.command_batch import capture, check_runs, join_runs, split_runs
-from unisono.replicated._state.plain_values import decode, encode
+from unisono.replicated._wire.payloads import capture, check_runs, join_runs, split_runs
+from unisono.replicated._wire.plain_values import decode, encode
 
 
 def test_calls_arrive_in_order_as_they_were_when_added() -> None:

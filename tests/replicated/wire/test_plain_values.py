@@ -14,7 +14,7 @@ from msgspec import msgpack
 from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError, WireError
 from unisono.replicated._limits import PLAIN_DEPTH_MAX
-from unisono.replicated._state.plain_values import (
+from unisono.replicated._wire.plain_values import (
     DECODED_DEPTH_MAX,
     copy_plain,
     decode,

@@ -11,7 +11,7 @@ from unisono._runtime.cli_arguments import CommandParser, report_error
 from unisono._runtime.printable import printable
 
 if TYPE_CHECKING:
-    from unisono.replicated._client.lock_info import LockHolder, LockInfo
+    from unisono.replicated._wire.lock_info import LockHolder, LockInfo
 
 EXIT_NOT_HELD: Final = 1
 

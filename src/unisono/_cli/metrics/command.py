@@ -91,7 +91,7 @@ async def _serve(target: Target, listener: Listener, *, is_fenced: bool) -> None
     """Serve the metrics over HTTP until SIGTERM or SIGINT arrives."""
     # An upgrade may replace these modules before the first scrape would load them.
     import unisono._client.aio.connect
-    import unisono.replicated._client.remote.tls  # noqa: F401  # only loads them
+    import unisono.replicated._wire.tls  # noqa: F401  # only loads them
     from unisono._client.metrics.exposition import expose
 
     stop = asyncio.Event()

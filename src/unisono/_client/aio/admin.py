@@ -20,8 +20,8 @@ from unisono._base.errors import (
 )
 from unisono.replicated._client.aio.lock_admin import break_lock, list_locks
 from unisono.replicated._client.deadlines import seconds_left
-from unisono.replicated._client.remote.addresses import UNIX
 from unisono.replicated._server.serve_options import ServeOptions
+from unisono.replicated._wire.addresses import UNIX
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -29,12 +29,12 @@ if TYPE_CHECKING:
     from unisono._base.values import Member
     from unisono._client.aio.node import Node
     from unisono._client.aio.route import Route
-    from unisono.replicated._client.lock_info import LockInfo
     from unisono.replicated._log.status import StoreMember, StoreStatus
     from unisono.replicated._server.admin.live import StoreAdmin
     from unisono.replicated._server.admin.overview import Overview
     from unisono.replicated._server.admin.quota import MemoryQuota
     from unisono.replicated._state.catalog import ObjectInfo
+    from unisono.replicated._wire.lock_info import LockInfo
 
 T = TypeVar("T")
 

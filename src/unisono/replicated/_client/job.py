@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import Any, Generic
 
-from unisono.replicated._state.values import V
+from unisono.replicated._wire.values import V
 
 
 class Job(Generic[V]):

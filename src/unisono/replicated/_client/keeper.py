@@ -6,10 +6,10 @@ from typing import Any
 
 from unisono._base.errors import PermissionDenied, WireError
 from unisono._base.holds import Hold, LeaseKeeper, LeaseState
-from unisono.replicated._client.remote import wire
 from unisono.replicated._client.remote.channel import Channel, Roster
 from unisono.replicated._client.remote.requests import CLOSED
-from unisono.replicated._state.outcomes import decode_error, decode_value
+from unisono.replicated._wire import messages
+from unisono.replicated._wire.payloads import decode_error, decode_value
 
 
 class Keeper(LeaseKeeper):
@@ -35,14 +35,16 @@ class Keeper(LeaseKeeper):
             self.channel.target = self._data.target
             self.channel.start()
         elif self.channel.is_ready:
-            self.channel.send(wire.Renew(self._begin_renewal(state, now), state.id, state.secret))
+            self.channel.send(
+                messages.Renew(self._begin_renewal(state, now), state.id, state.secret)
+            )
 
-    def on_answer(self, answer: wire.Reply | wire.Failed) -> None:
+    def on_answer(self, answer: messages.Reply | messages.Failed) -> None:
         """Extend or end a lease. After a failure, the next renewal is sent when it is due."""
         if answer.id not in self._renewals:
             return
         state, sent_at = self._renewals[answer.id]
-        if isinstance(answer, wire.Reply):
+        if isinstance(answer, messages.Reply):
             if (notices := decode_value(answer.value)) is None:
                 self.end(state)
             else:

@@ -4,8 +4,8 @@ from typing import Final
 
 from unisono._base.errors import UsageError
 from unisono.replicated import _limits as limits
-from unisono.replicated._client.remote.wire import NAME_BYTES_MAX
-from unisono.replicated._state.values import encode_value
+from unisono.replicated._wire.messages import NAME_BYTES_MAX
+from unisono.replicated._wire.values import encode_value
 
 KIND: Final = "locks"
 

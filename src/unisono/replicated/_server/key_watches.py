@@ -16,8 +16,8 @@ from typing import Any, Final, NamedTuple
 
 from unisono._base.errors import UsageError
 from unisono.replicated._limits import KEY_PAGE_BYTES, KEYS_PER_PAGE_MAX, WATCH_HISTORY_BYTES_MIN
-from unisono.replicated._state.keys.records import measure_key
 from unisono.replicated._state.watch_history import RawEvent, WatchHistory
+from unisono.replicated._wire.keys import measure_key
 
 PROGRESS_REPORTS_PER_HISTORY: Final = 8
 LOOKUPS_PER_TURN: Final = 20_000

@@ -35,7 +35,6 @@ from unisono._base.permissions import WRITES_NOTHING, show_name
 from unisono.replicated import _limits as limits
 from unisono.replicated._levels import NO_LEVEL
 from unisono.replicated._log.protocol.log import Entry, ViewRecord
-from unisono.replicated._state.command_batch import Run, split_run
 from unisono.replicated._state.commands import QUOTA_MESSAGE, CommandContext, decode_runs
 from unisono.replicated._state.dictionary import DictState
 from unisono.replicated._state.effects import (
@@ -75,8 +74,8 @@ from unisono.replicated._state.operations import (
     Tick,
     decode_entry,
 )
-from unisono.replicated._state.outcomes import Failure, encode_error, encode_results
-from unisono.replicated._state.plain_values import copy_plain
+from unisono.replicated._wire.payloads import Failure, Run, encode_error, encode_results, split_run
+from unisono.replicated._wire.plain_values import copy_plain
 
 FORMAT: Final = 2
 

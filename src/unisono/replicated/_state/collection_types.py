@@ -5,14 +5,16 @@ from typing import Any, Final
 
 from unisono._base.errors import UsageError
 from unisono.replicated._state.commands import ObjectState, command, query
-from unisono.replicated._state.key_encoding import (
-    StoredKey,
-    check_stored_key,
-    decode_key_for_display,
-)
-from unisono.replicated._state.keys.records import KEY_OVERHEAD_BYTES, check_prefix, measure_key
 from unisono.replicated._state.leases import LeaseTable
 from unisono.replicated._state.sorted_list import SortedKeys
+from unisono.replicated._wire.keys import (
+    KEY_OVERHEAD_BYTES,
+    StoredKey,
+    check_prefix,
+    check_stored_key,
+    decode_key_for_display,
+    measure_key,
+)
 
 AMOUNT_MAX: Final = 2**256
 """Each result is a copy of a counter, so a huge one would multiply a batch's size by hundreds."""

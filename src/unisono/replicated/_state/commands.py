@@ -14,11 +14,12 @@ from typing import Any, ClassVar, Final, NamedTuple, NoReturn, TypeVar
 from msgspec import Struct
 
 from unisono._base.errors import QuotaExceeded, UsageError, WireError
-from unisono.replicated._state.command_batch import Run, check_runs, split_run, split_runs
 from unisono.replicated._state.leases import LeaseTable, ObjectLeases
 from unisono.replicated._state.operations import Tick
-from unisono.replicated._state.outcomes import Failure
-from unisono.replicated._state.plain_values import (
+from unisono.replicated._state.timers import Timer, Timers
+from unisono.replicated._state.tracked_values import DictImage, Journal, Tracked, TrackedDict
+from unisono.replicated._wire.payloads import Failure, Run, check_runs, split_run, split_runs
+from unisono.replicated._wire.plain_values import (
     are_atom_types,
     check_nesting,
     copy_plain,
@@ -26,8 +27,6 @@ from unisono.replicated._state.plain_values import (
     decode_unchecked,
     encode,
 )
-from unisono.replicated._state.timers import Timer, Timers
-from unisono.replicated._state.tracked_values import DictImage, Journal, Tracked, TrackedDict
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -19,34 +19,31 @@ from unisono.replicated._limits import (
     KEYS_PER_STEP_MAX,
 )
 from unisono.replicated._state.commands import ObjectState, command, query
-from unisono.replicated._state.decoding_cost import SMALL_BYTES
-from unisono.replicated._state.key_encoding import (
-    StoredKey,
-    check_stored_key,
-    decode_key_for_display,
-)
-from unisono.replicated._state.keys.records import (
+from unisono.replicated._state.leases import LeaseTable
+from unisono.replicated._state.sorted_list import SortedKeys
+from unisono.replicated._state.timers import TIMER_BYTES, Timer, Timers
+from unisono.replicated._state.tracked_values import TrackedDict
+from unisono.replicated._state.watch_history import Kind, WatchHistory
+from unisono.replicated._wire.keys import (
     HEADER,
     HEADER_BYTES,
     KEY_OVERHEAD_BYTES,
     NO_EXPIRY,
     REVISION,
     SESSION_LEASE,
+    StoredKey,
     check_key_count,
     check_prefix,
+    check_stored_key,
+    decode_key_for_display,
     measure,
     measure_key,
     validate_key,
     validate_number,
     validate_ttl,
 )
-from unisono.replicated._state.leases import LeaseTable
-from unisono.replicated._state.plain_values import decode, encode
-from unisono.replicated._state.sorted_list import SortedKeys
-from unisono.replicated._state.timers import TIMER_BYTES, Timer, Timers
-from unisono.replicated._state.tracked_values import TrackedDict
-from unisono.replicated._state.values import decode_for_display
-from unisono.replicated._state.watch_history import Kind, WatchHistory
+from unisono.replicated._wire.plain_values import SMALL_BYTES, decode, encode
+from unisono.replicated._wire.values import decode_for_display
 
 Expiry: TypeAlias = Sequence[int | None]
 """A TTL in milliseconds and a lease, of which exactly one is None."""

@@ -22,12 +22,12 @@ from typing import Any, Final, NamedTuple, Self, cast
 from unisono._base.errors import QuotaExceeded, UsageError
 from unisono.replicated import _limits as limits
 from unisono.replicated._state.commands import ObjectState, command, query
-from unisono.replicated._state.keys.records import validate_number, validate_ttl
 from unisono.replicated._state.leases import LeaseTable
 from unisono.replicated._state.sorted_list import SortedList
 from unisono.replicated._state.timers import Timer, Timers
 from unisono.replicated._state.tracked_values import TrackedDict
-from unisono.replicated._state.values import decode_for_display
+from unisono.replicated._wire.keys import validate_number, validate_ttl
+from unisono.replicated._wire.values import decode_for_display
 
 READY, READY_SUSPECT, DELAYED, RESERVED, FAILED = range(5)
 JOB_OVERHEAD_BYTES: Final = 220

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn, TypeAlias
 
 from unisono._base.errors import UsageError, WireError
 from unisono.replicated._limits import IMAGE_RECORD_BYTES
-from unisono.replicated._state.plain_values import (
+from unisono.replicated._wire.plain_values import (
     ATOMS,
     PlainDict,
     are_atom_types,

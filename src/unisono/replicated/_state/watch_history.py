@@ -5,9 +5,9 @@ from typing import Any, Final, Literal, NamedTuple, cast
 
 from unisono._base.errors import Compacted
 from unisono.replicated._limits import WATCH_HISTORY_BYTES_MAX
-from unisono.replicated._state.keys.records import has_prefix
-from unisono.replicated._state.plain_values import decode_unchecked, encode
 from unisono.replicated._state.tracked_values import Journal, Tracked, TrackedDict
+from unisono.replicated._wire.keys import has_prefix
+from unisono.replicated._wire.plain_values import decode_unchecked, encode
 
 FIRST_REVISION: Final = 1
 """The revision of a `Dict` that has never changed. 0 is reserved for keys that are missing."""

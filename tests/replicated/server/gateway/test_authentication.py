@@ -26,9 +26,10 @@ from unisono._base.errors import ConfigError
 from unisono._base.ids import Pid
 from unisono._base.ipc_interface import Credentials
 from unisono._cli import credentials as command
-from unisono.replicated._client.remote import dial, tls
+from unisono.replicated._client.remote import dial
 from unisono.replicated._server.gateway import access, limits, listeners, server
 from unisono.replicated._server.gateway.server import Gateway
+from unisono.replicated._wire import tls
 
 KEY = bytes(range(256))
 HOST = f"{LOOP}.73.1"

@@ -12,9 +12,9 @@ from tests.replicated.support.simulated_members import Members
 from unisono import CommitUnknown, CsError, PermissionDenied, Unavailable
 from unisono._base.levels import Levels
 from unisono.replicated import _limits as limits
-from unisono.replicated._client.remote import wire
 from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._server.gateway.budget import Stopwatch
+from unisono.replicated._wire import messages
 from unisono.testing import Cluster
 
 Test = Callable[[Members], Awaitable[None]]
@@ -58,10 +58,10 @@ async def add(client: RawClient) -> object:
 async def test_resumed_session_repeats_replies_and_fences_its_past(members: Members) -> None:
     old, new = await RawClient.connect(1), await RawClient.connect(2, seconds=0)
     assert await add(old) == 1
-    assert await new.ask(wire.Resume, old.lease, new.secret, 1) is None
+    assert await new.ask(messages.Resume, old.lease, new.secret, 1) is None
     with pytest.raises(PermissionDenied):
-        await new.ask(wire.Renew, old.lease, new.secret)
-    assert await new.ask(wire.Resume, old.lease, old.secret, 1) == 1
+        await new.ask(messages.Renew, old.lease, new.secret)
+    assert await new.ask(messages.Resume, old.lease, old.secret, 1) == 1
     assert [await add(each) for each in (old, new, new)] == [None, 1, 2]
 
 
@@ -84,11 +84,11 @@ async def test_silent_holder_expires_on_time_and_is_told_so(members: Members) ->
     await asyncio.sleep(8.7)
     assert is_live(members, client)
     await asyncio.sleep(0.2)
-    assert await client.ask(wire.Renew, client.lease, client.secret) is None
+    assert await client.ask(messages.Renew, client.lease, client.secret) is None
     with pytest.raises(Unavailable):
         await add(client)
     with pytest.raises(CommitUnknown):
-        await client.ask(wire.Write, 1, 0)
+        await client.ask(messages.Write, 1, 0)
 
 
 @on_members(3)
@@ -143,7 +143,7 @@ async def test_renewals_bypass_throttled_data_and_share_entries(members: Members
     lane, reader = await RawClient.connect(seconds=0), await RawClient.connect(seconds=0)
     reader.read("Counter", b"visits", "get")
     before = gateway.member.driver.position.index
-    renewals = [lane.ask(wire.Renew, client.lease, client.secret) for _ in range(50)]
+    renewals = [lane.ask(messages.Renew, client.lease, client.secret) for _ in range(50)]
     assert await asyncio.gather(*renewals) == [[]] * 50
     assert gateway.member.driver.position.index <= before + 2
     assert not reader.answers
@@ -233,7 +233,7 @@ async def test_long_polls_leave_nothing_behind(members: Members) -> None:
     (connection,) = gateway.connections
     for _ in range(300):
         client.read("leases", b"", "ended", client.lease)
-    client.send(wire.Cancel(client.read("leases", b"", "ended", client.lease)))
+    client.send(messages.Cancel(client.read("leases", b"", "ended", client.lease)))
     assert await add(client) == 1
     assert len(connection.reads._open) == 300
     client.link.close("")
@@ -251,7 +251,7 @@ async def test_watch_does_not_depend_on_the_client_that_watched_first(members: M
     await asyncio.sleep(0.1)
     second.write("Dict", b"keys", "put", "a", b"\x01")
     await asyncio.sleep(0.1)
-    assert isinstance(second.answers.get(watch), wire.Reply)
+    assert isinstance(second.answers.get(watch), messages.Reply)
 
 
 @on_members(3)
@@ -263,7 +263,7 @@ async def test_stopping_member_says_so_and_finishes_its_requests(members: Member
     gateway.close()
     await until(lambda: not client.link.is_open)
     assert len(client.answers) == 100
-    assert any(type(each) is wire.Status and each.is_stopping for each in client.received)
+    assert any(type(each) is messages.Status and each.is_stopping for each in client.received)
 
 
 @on_members(1)
@@ -272,5 +272,5 @@ async def test_client_of_protocol_2_is_refused_by_version(members: Members) -> N
     client.send(replace(HELLO, version=2, levels=Levels(1, 1), release="0.2.0"))
     await until(lambda: not client.link.is_open)
     (refusal,) = client.received
-    assert isinstance(refusal, wire.Refusal)
+    assert isinstance(refusal, messages.Refusal)
     assert (refusal.code, "0.2.0" in refusal.reason) == (CsError.VERSION, True)

@@ -19,11 +19,11 @@ from unisono._base.ids import Pid
 from unisono._base.ipc_interface import Credentials
 from unisono._base.permissions import READ_WRITE, UNRESTRICTED, Permissions, parse_uris
 from unisono._cli import credentials as command
-from unisono.replicated._client.remote import tls
 from unisono.replicated._server.clients import EMBEDDED_NAME, name_certificate
 from unisono.replicated._server.gateway import connection, listeners, reads, stream, writes
 from unisono.replicated._server.gateway.access import UnixAccounts
 from unisono.replicated._state.operations import Evict
+from unisono.replicated._wire import tls
 
 
 @pytest.fixture

@@ -13,15 +13,15 @@ from tests.replicated.support.simulated_members import Members
 from unisono import Counter, CsError, Dict, Put, UsageError
 from unisono._base.errors import WireError
 from unisono.replicated import _limits
-from unisono.replicated._client.remote import wire
 from unisono.replicated._limits import COMMANDS_PER_BATCH_MAX
 from unisono.replicated._server import queries
 from unisono.replicated._server.gateway import limits, writes
 from unisono.replicated._server.gateway.server import Gateway
 from unisono.replicated._server.queries import Need
 from unisono.replicated._state import collection_types
-from unisono.replicated._state.key_encoding import check_stored_key
-from unisono.replicated._state.plain_values import encode
+from unisono.replicated._wire import messages
+from unisono.replicated._wire.keys import check_stored_key
+from unisono.replicated._wire.plain_values import encode
 from unisono.testing import Cluster
 
 URL = "tls://node1:7000"
@@ -110,15 +110,15 @@ async def test_invalid_messages_end_the_connection(scene: Scene) -> None:
         lambda rogue: rogue.send(b"\x03\0\0\0abc"),
         lambda rogue: rogue.read("Dict", b"x" * 2_000, "get"),
         lambda rogue: rogue.send(HELLO),
-        lambda rogue: rogue.send(wire.Write(1, 2, 0)),
-        lambda rogue: rogue.send(*[wire.Read(1, "leases", b"", "sync", b"\x90")] * 2),
-        lambda rogue: rogue.send(wire.Resume(1, 0, rogue.secret, 1)),
-        lambda rogue: rogue.send(wire.OpenSession(1, bytes(32), 8), wire.Write(2, 1, 0)),
+        lambda rogue: rogue.send(messages.Write(1, 2, 0)),
+        lambda rogue: rogue.send(*[messages.Read(1, "leases", b"", "sync", b"\x90")] * 2),
+        lambda rogue: rogue.send(messages.Resume(1, 0, rogue.secret, 1)),
+        lambda rogue: rogue.send(messages.OpenSession(1, bytes(32), 8), messages.Write(2, 1, 0)),
     ]
     for misbehave in cases:
         misbehave(rogue := await Rogue.connect())
         await asyncio.sleep(0.1)
-        assert isinstance(refusal := rogue.received[-1], wire.Refusal)
+        assert isinstance(refusal := rogue.received[-1], messages.Refusal)
         assert (refusal.code, rogue.link.is_open) == (CsError.MESSAGE_ERROR, False)
     assert scene.gateway.member.count_clients()["malformed_messages"] == len(cases)
 
@@ -145,7 +145,7 @@ def test_client_that_does_not_read_is_dropped(limit: str, monkeypatch: pytest.Mo
         await files.update({str(number): bytes(100_000) for number in range(8, 16)})
         for start in range(0, 16, 8):
             runs = encode([["pop", 1, [str(start + each) for each in range(8)]]])
-            rogue.send(wire.Write(0, next(rogue.numbers), 0, (), "Dict", b"files", runs))
+            rogue.send(messages.Write(0, next(rogue.numbers), 0, (), "Dict", b"files", runs))
         rogue.stop_reading()
         for _round in range(8):
             assert await time_of(files.set("a", bytes(100_000))) < 0.1
@@ -178,9 +178,9 @@ async def test_unread_pings_take_bounded_memory(scene: Scene) -> None:
     scene.patch.setattr(limits, "WRITE_BYTES", 100)
     rogue = await Rogue.connect()
     rogue.stop_reading()
-    rogue.send(wire.encode_frame(wire.Ping(2**62)) * 12_000)
+    rogue.send(messages.encode_frame(messages.Ping(2**62)) * 12_000)
     await asyncio.sleep(0.3)
-    rogue.send(wire.Ping(1))
+    rogue.send(messages.Ping(1))
     await asyncio.sleep(0.1)
     *_, stalled = scene.gateway.connections
     assert 0 < stalled.stream.unsent_bytes < 120
@@ -374,10 +374,10 @@ async def test_invalid_reads_fail_alone(scene: Scene) -> None:
     rogue = await Rogue.connect()
     for method, arguments in ("nothing", b"\x90"), ("get", b"\xc1"), ("get", b"\x01"):
         with pytest.raises(UsageError):
-            await rogue.ask(wire.Read, "Dict", b"files", method, arguments)
+            await rogue.ask(messages.Read, "Dict", b"files", method, arguments)
     for seconds in (0.0, 301.0, float("nan")):
         with pytest.raises(UsageError, match="at most 300 seconds"):
-            await rogue.ask(wire.OpenSession, rogue.secret, seconds)
+            await rogue.ask(messages.OpenSession, rogue.secret, seconds)
     assert (rogue.link.is_open, scene.gateway.counters["malformed_messages"]) == (True, 2)
 
 

@@ -14,12 +14,12 @@ from tests.replicated.support.simulated_members import Members
 from unisono import Counter, Dict, PermissionDenied, Queue
 from unisono._base.permissions import Permissions
 from unisono.replicated import _limits
-from unisono.replicated._client.remote import wire
 from unisono.replicated._server import audit, queries
 from unisono.replicated._server.gateway.server import Gateway
 from unisono.replicated._state.object_table import BUILTIN_TYPES
-from unisono.replicated._state.outcomes import decode_error
-from unisono.replicated._state.plain_values import encode
+from unisono.replicated._wire import messages
+from unisono.replicated._wire.payloads import decode_error
+from unisono.replicated._wire.plain_values import encode
 from unisono.testing import Cluster
 
 
@@ -140,7 +140,7 @@ async def test_only_administrators_break_locks(site: Site) -> None:
     async with site.owner.lock("own/a") as lock:
         runs = encode([["leave", 1, [1]], ["break", 1, [True]]])
         async with denied("forcibly break lock: it lacks admin permission"):
-            await raw.ask(wire.Write, 1, 0, (), "locks", b"own/a", runs)
+            await raw.ask(messages.Write, 1, 0, (), "locks", b"own/a", runs)
         await lock.check()
     site.grant(admin="own/")
     assert not await site.client.admin.break_lock("own/a")
@@ -192,9 +192,9 @@ async def test_leases_of_others_are_out_of_reach(site: Site) -> None:
             async with denied("another client"):
                 await execute(raw, *call)
         async with denied("another client"):
-            await raw.ask(wire.Renew, lease)
+            await raw.ask(messages.Renew, lease)
     assert site.log.text.count("Permission denied: client web") == 8
-    assert await raw.ask(wire.Resume, site.owner.lease.id, raw.secret, 9) is None
+    assert await raw.ask(messages.Resume, site.owner.lease.id, raw.secret, 9) is None
     assert await (await site.owner.open("own/d", Dict)).count() == 0
     await granted.renew()
     site.grant(read="")

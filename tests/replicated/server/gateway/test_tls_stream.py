@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from tests.replicated.server.gateway.test_authentication import KEY, Site
-from unisono.replicated._client.remote import tls
 from unisono.replicated._server.gateway.access import create_member_context
+from unisono.replicated._wire import tls
 
 Pair = tuple[tls.TlsStream, tls.TlsStream]
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Generic
 from unisono.replicated._client.aio.key_watch import Scan
 from unisono.replicated._client.aio.primitives import Call
 from unisono.replicated._client.remote.requests import Destination, encode_name
-from unisono.replicated._state.values import K, create_codecs
+from unisono.replicated._wire.values import K, create_codecs
 
 if TYPE_CHECKING:
     from unisono.replicated._client.aio.session import Session

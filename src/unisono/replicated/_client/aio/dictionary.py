@@ -10,6 +10,7 @@ from unisono._base.errors import CommitUnknown, Unavailable, UsageError
 from unisono.replicated._client.aio.key_mirror import DictMirror
 from unisono.replicated._client.aio.key_watch import KeyWatch, Scan
 from unisono.replicated._client.aio.primitives import IS_BLOCKING, Call, defer
+from unisono.replicated._client.entries import AnyLease, Entry, KeyEvent, Put
 from unisono.replicated._client.remote.requests import Destination, encode_name
 from unisono.replicated._limits import (
     KEY_PAGE_BYTES,
@@ -18,7 +19,7 @@ from unisono.replicated._limits import (
     VALUES_IN_FLIGHT_MAX,
     VALUES_PER_BATCH_MAX,
 )
-from unisono.replicated._state.keys.records import (
+from unisono.replicated._wire.keys import (
     HEADER,
     HEADER_BYTES,
     NO_EXPIRY,
@@ -28,8 +29,7 @@ from unisono.replicated._state.keys.records import (
     measure_key,
     validate_number,
 )
-from unisono.replicated._state.keys.results import AnyLease, Entry, KeyEvent, Put
-from unisono.replicated._state.values import K, V, create_codecs
+from unisono.replicated._wire.values import K, V, create_codecs
 
 if TYPE_CHECKING:
     from unisono.replicated._client.aio.session import Session

@@ -15,7 +15,7 @@ from typing import Any, Final
 from unisono._base.errors import UsageError
 from unisono._os import forks, leaks
 from unisono.replicated._client.aio.dial import Dialer
-from unisono.replicated._client.command_future import CommandFuture
+from unisono.replicated._client.aio.primitives import Call, CommandFuture, Deferred
 from unisono.replicated._client.deadlines import context_without_deadline
 from unisono.replicated._client.remote.channel import Channel
 from unisono.replicated._client.remote.core import ClientCore
@@ -27,7 +27,6 @@ from unisono.replicated._client.remote.driver import (
 )
 from unisono.replicated._client.remote.link import Link
 from unisono.replicated._client.remote.requests import Command, Condition, Query
-from unisono.replicated._state.calls import Call, Deferred
 
 _OTHER_LOOP: Final = (
     "the connection belongs to another event loop: from other threads, use "

@@ -15,8 +15,8 @@ from unisono._os import forks
 from unisono.replicated._client import fences
 from unisono.replicated._client.aio.primitives import IS_BLOCKING, sleep, spawn
 from unisono.replicated._client.deadlines import current_deadline
-from unisono.replicated._state.keys.records import HEADER_BYTES
-from unisono.replicated._state.values import Codec, K, V
+from unisono.replicated._wire.keys import HEADER_BYTES
+from unisono.replicated._wire.values import Codec, K, V
 
 if TYPE_CHECKING:
     from unisono.replicated._client.aio.session import Session

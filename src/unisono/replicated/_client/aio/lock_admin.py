@@ -2,7 +2,7 @@
 
 from unisono.replicated._client.aio.session import Session
 from unisono.replicated._client.lock_checks import KIND, check_name
-from unisono.replicated._client.lock_info import LockInfo, to_info
+from unisono.replicated._wire.lock_info import LockInfo, to_info
 
 
 async def list_locks(session: Session, prefix: str) -> list[LockInfo]:

@@ -21,8 +21,8 @@ from unisono.replicated._client.lock_checks import (
     check_seconds,
     check_value,
 )
-from unisono.replicated._client.lock_info import LockHolder, to_holders
-from unisono.replicated._client.remote.wire import FENCES_MAX
+from unisono.replicated._wire.lock_info import LockHolder, to_holders
+from unisono.replicated._wire.messages import FENCES_MAX
 
 _NO_VALUE: Final = check_value(None)
 

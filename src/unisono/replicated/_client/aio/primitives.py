@@ -1,21 +1,23 @@
-"""What the facades need from asyncio. `sync.primitives` offers the same with threads."""
+"""What the facades need from asyncio. `sync.primitives` offers the same with threads.
+
+A command is submitted when it is called, whether or not its result is ever awaited. The result is
+nevertheless a coroutine, because `asyncio.create_task` and its relatives accept nothing else, and
+because type checkers report a coroutine that is not awaited.
+"""
 
 import asyncio
 from asyncio import current_task as current_owner
 from asyncio import sleep
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Generator
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, TypeAlias, TypeVar
 
 from unisono._os.loss_guard import LossGuard
 from unisono.replicated._client.deadlines import context_without_deadline
-from unisono.replicated._state.calls import Call, Deferred
 
 __all__ = ["IS_BLOCKING", "Call", "Event", "LossGuard", "current_owner", "defer", "sleep", "spawn"]
 
 IS_BLOCKING: bool = False
-defer: Final = Deferred
-"""Calls a function with the given arguments once the result is awaited."""
 _tasks: Final[set[asyncio.Task[object]]] = set()
 
 
@@ -56,3 +58,69 @@ def spawn(work: Callable[[], Coroutine[Any, Any, object]], name: str) -> None:
     task = asyncio.create_task(work(), name=name, context=context_without_deadline())
     _tasks.add(task)
     task.add_done_callback(_tasks.discard)
+
+
+R = TypeVar("R")
+
+Call: TypeAlias = Coroutine[Any, Any, R]
+"""The return type of a method that submits a command."""
+
+
+class Deferred(Coroutine[Any, Any, R]):
+    """A coroutine that is created only when it is awaited, and so can be dropped silently."""
+
+    __slots__ = ("_arguments", "_function", "_running")
+
+    def __init__(self, function: Callable[..., Call[R]], *arguments: Any) -> None:
+        self._function = function
+        self._arguments = arguments
+        self._running: Call[R] | None = None
+
+    def __await__(self) -> Generator[Any, None, R]:
+        return self._function(*self._arguments).__await__()
+
+    def _start(self) -> Call[R]:
+        if self._running is None:
+            self._running = self._function(*self._arguments)
+        return self._running
+
+    def send(self, value: Any, /) -> Any:
+        """Resume the coroutine."""
+        return self._start().send(value)
+
+    def throw(self, *error: Any) -> Any:
+        """Raise an exception in the coroutine."""
+        return self._start().throw(*error)
+
+    def close(self) -> None:
+        """Stop waiting for the result."""
+        self._start().close()
+
+
+defer: Final = Deferred
+"""Calls a function with the given arguments once the result is awaited."""
+
+
+class CommandFuture(asyncio.Future[Any]):
+    """A future that also implements the coroutine protocol, so that a task can run it.
+
+    `await` and `gather` treat it as a future, and never call the methods below.
+    """
+
+    __slots__ = ()
+
+    def send(self, _value: None, /) -> "CommandFuture":
+        """Take one step of `Future.__await__`."""
+        if self.done():
+            raise StopIteration(self.result())
+        self._asyncio_future_blocking = True
+        return self
+
+    def throw(self, error: Any, /, *_legacy: Any) -> Any:
+        """Stop waiting for the result, and raise `error`."""
+        self.cancel()
+        raise error
+
+    def close(self) -> None:
+        """Stop waiting for the result."""
+        self.cancel()

@@ -16,7 +16,7 @@ from unisono.replicated._client.deadlines import seconds_left
 from unisono.replicated._client.job import Job
 from unisono.replicated._client.remote.requests import Destination, encode_name
 from unisono.replicated._limits import JOB_ERROR_BYTES_MAX, TTL_SECONDS_MAX
-from unisono.replicated._state.values import V
+from unisono.replicated._wire.values import V
 
 KIND: Final = "Queue"
 LOG: Final = logging.getLogger("unisono")

@@ -16,10 +16,10 @@ from unisono._base.version import VERSION
 from unisono._base.wire.framing import FrameDecoder
 from unisono._os.entropy import random_bytes
 from unisono._os.lease_host import lease_host
-from unisono.replicated._client.remote import wire
-from unisono.replicated._client.remote.addresses import is_tcp
 from unisono.replicated._client.remote.cluster_pin import ClusterPin
 from unisono.replicated._levels import LEVELS
+from unisono.replicated._wire import messages
+from unisono.replicated._wire.addresses import is_tcp
 
 TICK_SECONDS: Final = 0.25
 """The unit of the timeouts below. Ticks do not pass while this process is blocked or paused."""
@@ -42,8 +42,8 @@ PROBE_SECONDS: Final = 1.0
 RETRY_SECONDS_MIN: Final = 0.02
 RETRY_SECONDS_MAX: Final = 0.5
 LOCAL_RETRY_SECONDS_MAX: Final = 0.2
-NO_STATUS: Final = wire.Status(0, 0.0, "", False, "", "", b"", 10.0)
-_PING: Final = wire.Ping(0)
+NO_STATUS: Final = messages.Status(0, 0.0, "", False, "", "", b"", 10.0)
+_PING: Final = messages.Ping(0)
 _STOPPING: Final = "the member is stopping"
 
 
@@ -71,7 +71,7 @@ class User(Protocol):
     def is_owed(self) -> bool:
         """Whether a request is outstanding that a healthy member answers promptly."""
 
-    def on_answer(self, answer: wire.Reply | wire.Failed) -> None:
+    def on_answer(self, answer: messages.Reply | messages.Failed) -> None:
         """Handle the outcome of a request. Raises WireError."""
 
     def on_disconnected(self) -> None:
@@ -111,7 +111,7 @@ class Roster:
         """Return the members in the order in which they are tried."""
         return [Target(each, turn) for each in self.addresses for turn in range(self._count(each))]
 
-    def admit(self, channel: Channel, status: wire.Status) -> Exception | None:
+    def admit(self, channel: Channel, status: messages.Status) -> Exception | None:
         """Return why a member is the wrong one, or else record its cluster."""
         is_last_resort = {*channel.problems, channel.target}.issuperset(self.list_targets())
         address, now = channel.target.address, self.host.clock()
@@ -161,10 +161,6 @@ class _NoMajority(OSError):
 
 class _Refused(OSError):
     """A member cannot take this client at the moment."""
-
-
-class Rejected(PermissionError):
-    """An authenticated member has turned this client away."""
 
 
 class Channel:
@@ -233,12 +229,12 @@ class Channel:
         self.problems.clear()
         self._failures = []
 
-    def send(self, message: wire.FromClient) -> None:
+    def send(self, message: messages.FromClient) -> None:
         """Send a message on the current connection."""
         assert self.transport is not None
-        if type(message) is wire.Resume:
+        if type(message) is messages.Resume:
             self._watch.resume_id = message.id
-        self.output.append(wire.encode_frame(message))
+        self.output.append(messages.encode_frame(message))
         if self._is_idle:
             self.due, self._is_idle = min(self.due, self._now() + TICK_SECONDS), False
 
@@ -261,8 +257,8 @@ class Channel:
         self._is_connected, self._watch.silent = True, 0
         identity = self._roster.host.identify()
         process = identity.pid, identity.scope
-        unused = bytes(wire.SECRET_BYTES), 1
-        self.send(wire.Hello(wire.VERSION, *unused, *process, *self._roster.versions))
+        unused = bytes(messages.SECRET_BYTES), 1
+        self.send(messages.Hello(messages.VERSION, *unused, *process, *self._roster.versions))
 
     def on_progress(self) -> None:
         """Note that a part of a large message has been transferred."""
@@ -273,11 +269,11 @@ class Channel:
         decoder, self._watch.silent = self._decoder, 0
         try:
             if (frame := decoder.single_frame(data)) is not None:
-                self._handle(wire.decode_from_member(frame))
+                self._handle(messages.decode_from_member(frame))
             else:
                 decoder.feed(data)
                 while self._decoder is decoder and (frame := decoder.next()) is not None:
-                    self._handle(wire.decode_from_member(frame))
+                    self._handle(messages.decode_from_member(frame))
                 if decoder.buffered_bytes:
                     self.on_progress()
         except WireError as error:
@@ -333,11 +329,11 @@ class Channel:
         elif self.is_greeted and watch.silent > 1:
             self._ping()
 
-    def _handle(self, message: wire.FromMember) -> None:
-        if isinstance(message, wire.Status):
+    def _handle(self, message: messages.FromMember) -> None:
+        if isinstance(message, messages.Status):
             self._on_status(message)
             return
-        if isinstance(message, wire.Refusal):
+        if isinstance(message, messages.Refusal):
             self._on_refusal(message)
             return
         watch = self._watch
@@ -353,7 +349,7 @@ class Channel:
             if watch.age > FAILOVER_TICKS * self._slowness:
                 self._slowness = 1
 
-    def _on_status(self, status: wire.Status) -> None:
+    def _on_status(self, status: messages.Status) -> None:
         if error := self._roster.admit(self, status):
             self.on_failure(error)
             return
@@ -367,13 +363,13 @@ class Channel:
         if self.is_ready:
             self.problems.clear()
 
-    def _on_refusal(self, refusal: wire.Refusal) -> None:
+    def _on_refusal(self, refusal: messages.Refusal) -> None:
         self.is_ready = False
         if refusal.code is CsError.MESSAGE_ERROR:  # sending it again would be refused again
             problem = f"{self.target.address} has refused a request: {refusal.reason}"
             self._user.on_refused(ClusterError(refusal.code, problem))
         if refusal.code in {CsError.ACCESS, CsError.SECURITY}:
-            self.on_failure(Rejected(refusal.reason))
+            self.on_failure(messages.Rejected(refusal.reason))
         elif refusal.code is CsError.VERSION:
             self.on_failure(ClusterError(refusal.code, refusal.reason))
         else:
@@ -412,7 +408,7 @@ class Channel:
             self._factor = min(2 * self._factor, TIMEOUT_FACTOR_MAX)
         lasting = [each for each in failures if not isinstance(each, OSError)]
         is_hopeless = len(lasting) == len(failures) or self._now() >= self._roster.pin.gives_up_at
-        if Rejected in kinds:
+        if messages.Rejected in kinds:
             self._user.on_refused(PermissionDenied(self.explain()))
         elif lasting and (self.status is NO_STATUS or is_hopeless):
             lasting[-1].args = (self.explain(),)
@@ -420,4 +416,6 @@ class Channel:
 
 
 def _create_decoder() -> FrameDecoder:
-    return FrameDecoder(wire.LENGTH_BYTES, wire.REPLY_FRAME_BYTES_MAX, includes_header=False)
+    return FrameDecoder(
+        messages.LENGTH_BYTES, messages.REPLY_FRAME_BYTES_MAX, includes_header=False
+    )

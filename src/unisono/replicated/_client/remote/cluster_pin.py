@@ -4,7 +4,7 @@ from math import inf
 from typing import Final
 
 from unisono._base.errors import ConfigError
-from unisono.replicated._client.remote.wire import Status
+from unisono.replicated._wire.messages import Status
 
 SEARCH_SECONDS: Final = 10.0
 """How long a client that finds only another cluster waits for its own before calls fail."""

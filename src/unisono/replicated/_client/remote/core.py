@@ -17,11 +17,11 @@ from typing import Any, Final
 
 from unisono._base.errors import Unavailable, UsageError
 from unisono.replicated._client.keeper import Keeper
-from unisono.replicated._client.remote import wire
 from unisono.replicated._client.remote.channel import NO_STATUS, Channel, Roster
 from unisono.replicated._client.remote.requests import CLOSED, Command, Condition, Query, Request
 from unisono.replicated._client.remote.writer import Writer, describe_doubt
-from unisono.replicated._state.outcomes import decode_error, decode_value
+from unisono.replicated._wire import messages
+from unisono.replicated._wire.payloads import decode_error, decode_value
 
 STALL_WARNING_SECONDS: Final = 5.0
 SWEEP_SECONDS_MAX: Final = 1.0
@@ -133,7 +133,7 @@ class ClientCore:
     def withdraw(self, query: Query) -> None:
         """Tell the member that a read is no longer wanted."""
         if self._asked.pop(query.order, None) is not None:
-            self.channel.send(wire.Cancel(query.order))
+            self.channel.send(messages.Cancel(query.order))
 
     def add_timer(self, timer: Timer) -> None:
         """Schedule a callback."""
@@ -190,7 +190,7 @@ class ClientCore:
         if not query.waiter.done():
             self._asked[query.order] = query
             self.channel.send(
-                wire.Read(query.order, query.kind, query.name, query.method, query.arguments)
+                messages.Read(query.order, query.kind, query.name, query.method, query.arguments)
             )
 
     def _check_conditions(self) -> None:
@@ -277,16 +277,16 @@ class ClientCore:
 
     # -- events of the channel ---------------------------------------------------------------------
 
-    def on_answer(self, answer: wire.Reply | wire.Failed) -> None:
+    def on_answer(self, answer: messages.Reply | messages.Failed) -> None:
         """Handle the outcome of a request. Raises WireError."""
-        if isinstance(answer, wire.Reply) and answer.index > self.index:
+        if isinstance(answer, messages.Reply) and answer.index > self.index:
             self.index = answer.index
         if (query := self._asked.get(answer.id)) is None:
             self.writer.on_answer(answer)
             return
         if (self.writer.sent or self.writer.queue) and self._is_premature(query):
             self._repeat([query])
-        elif isinstance(answer, wire.Reply):
+        elif isinstance(answer, messages.Reply):
             query.finish(decode_value(answer.value))
         else:
             query.throw(decode_error(answer.error))

@@ -26,7 +26,7 @@ from unisono._os.trusted_path import (
     UntrustedPath,
     check_path,
 )
-from unisono.replicated._client.remote.addresses import TcpAddress, parse_address
+from unisono.replicated._wire.addresses import TcpAddress, parse_address
 
 if TYPE_CHECKING:
     import ssl
@@ -125,7 +125,7 @@ class _CredentialsFile:
         self._stamp = stamp
 
     def load(self) -> tuple[int, ssl.SSLContext]:
-        from unisono.replicated._client.remote.tls import load_credentials
+        from unisono.replicated._wire.tls import load_credentials
 
         self.check()
         return self.version, load_credentials(self.path)
@@ -143,7 +143,7 @@ class BaseDialer:
         if isinstance(credentials, str | os.PathLike):
             self._file = _CredentialsFile(Path(credentials).absolute())
         elif credentials is not None:
-            from unisono.replicated._client.remote.tls import check_context
+            from unisono.replicated._wire.tls import check_context
 
             check_context(credentials)
         self._credentials = credentials
@@ -210,7 +210,7 @@ class BaseDialer:
     def _connect_tls(
         self, address: str, target: TcpAddress, turn: int, opened: list[socket.socket], context: Any
     ) -> Steps[RawSocket]:
-        from unisono.replicated._client.remote import tls
+        from unisono.replicated._wire import tls
 
         candidates = yield from self._resolve(address, target)
         family, *_, peer = candidates[(self._offset + os.getpid() + turn) % len(candidates)]

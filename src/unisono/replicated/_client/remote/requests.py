@@ -7,8 +7,8 @@ from msgspec import Struct
 
 from unisono._base.errors import ClusterError, CsError, UsageError
 from unisono.replicated._client.fences import Fence
-from unisono.replicated._client.remote import wire
 from unisono.replicated._limits import COMMANDS_PER_BATCH_MAX
+from unisono.replicated._wire import messages
 
 Convert: TypeAlias = Callable[[Any], Any] | None
 CLOSED: Final = "the connection to the cluster has been closed"
@@ -114,14 +114,14 @@ def encode_name(name: str | bytes) -> bytes:
         data = name if isinstance(name, bytes) else name.encode()
     except (UnicodeError, AttributeError):
         raise UsageError(f"invalid name {name!r}: expected a valid Unicode string") from None
-    if len(data) > wire.NAME_BYTES_MAX:
-        raise UsageError(f"name too long: {len(data)} bytes (maximum {wire.NAME_BYTES_MAX})")
+    if len(data) > messages.NAME_BYTES_MAX:
+        raise UsageError(f"name too long: {len(data)} bytes (maximum {messages.NAME_BYTES_MAX})")
     return data
 
 
 def describe_excess(data: bytes) -> ClusterError:
     """Return the error for encoded arguments that do not fit into a request."""
-    message = f"arguments too large: {len(data)} bytes (maximum {wire.OPERATION_BYTES_MAX})"
+    message = f"arguments too large: {len(data)} bytes (maximum {messages.OPERATION_BYTES_MAX})"
     return ClusterError(CsError.TOO_BIG, message)
 
 

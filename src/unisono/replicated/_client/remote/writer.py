@@ -29,14 +29,18 @@ from unisono._base.holds import LEASE_ENDED, LeaseState
 from unisono._os.entropy import random_bytes
 from unisono.replicated._client import fences
 from unisono.replicated._client.keeper import Keeper
-from unisono.replicated._client.remote import wire
 from unisono.replicated._client.remote.channel import Channel
 from unisono.replicated._client.remote.requests import Command, Query, describe_excess
 from unisono.replicated._limits import BATCH_BYTES, CLIENT_ITEMS_PER_BATCH_MAX
-from unisono.replicated._state.command_batch import join_runs
-from unisono.replicated._state.decoding_cost import check_client_batch
-from unisono.replicated._state.outcomes import Failure, decode_error, decode_results, decode_value
-from unisono.replicated._state.plain_values import encode
+from unisono.replicated._wire import messages
+from unisono.replicated._wire.payloads import (
+    Failure,
+    decode_error,
+    decode_results,
+    decode_value,
+    join_runs,
+)
+from unisono.replicated._wire.plain_values import check_client_batch, encode
 
 WRITES_IN_FLIGHT_MAX: Final = 64
 BATCHES_IN_FLIGHT_MAX: Final = 4
@@ -78,7 +82,7 @@ class Writer:
         """The last session whose end the application has to learn of, such as one with keys."""
         self.is_attached = False
         """Whether the session is on the current connection, which has carried all of `sent`."""
-        self.handshake: tuple[wire.OpenSession | wire.Resume, float] | None = None
+        self.handshake: tuple[messages.OpenSession | messages.Resume, float] | None = None
         self.expects_crowd = False
         """Whether the last batch had several callers, whose next commands should stay together."""
         self.on_refused: Callable[[Exception], object] = lambda error: None
@@ -153,7 +157,7 @@ class Writer:
             return False
         if len(self.sent) < BATCHES_IN_FLIGHT_MAX:
             return True
-        if self._number - next(iter(self.sent.values())).number >= wire.WRITE_WINDOW - 1:
+        if self._number - next(iter(self.sent.values())).number >= messages.WRITE_WINDOW - 1:
             return False
         may_grow = first.destination.batch_max > 1
         return not (may_grow and self.queue[-1].destination == first.destination)
@@ -202,12 +206,12 @@ class Writer:
         number = batch.number
         received = (next(iter(self.sent.values())).number if len(self.sent) > 1 else number) - 1
         if not batch.commands:
-            self._channel.send(wire.Write(request, number, received))
+            self._channel.send(messages.Write(request, number, received))
             return
         to = batch.commands[0].destination
         tokens = self._list_tokens(to.fences) if to.fences else ()
         self._channel.send(
-            wire.Write(request, number, received, tokens, to.kind, to.name, batch.runs)
+            messages.Write(request, number, received, tokens, to.kind, to.name, batch.runs)
         )
 
     def _list_tokens(self, held: tuple[fences.Fence, ...]) -> tuple[int, ...]:
@@ -219,21 +223,21 @@ class Writer:
     def _attach(self) -> None:
         if self.handshake is not None or not self._channel.is_ready:
             return
-        message: wire.OpenSession | wire.Resume
+        message: messages.OpenSession | messages.Resume
         if self.session is None:
-            secret = random_bytes(wire.SECRET_BYTES)
-            message = wire.OpenSession(next(self._ids), secret, self.lease_seconds)
+            secret = random_bytes(messages.SECRET_BYTES)
+            message = messages.OpenSession(next(self._ids), secret, self.lease_seconds)
         else:
             self._attempt += 1
             lease, secret = self.session.id, self.session.secret
-            message = wire.Resume(next(self._ids), lease, secret, self._attempt)
+            message = messages.Resume(next(self._ids), lease, secret, self._attempt)
         self.handshake = message, self._keeper.now()
         self._channel.send(message)
 
-    def _on_handshake(self, answer: wire.Reply | wire.Failed) -> None:
+    def _on_handshake(self, answer: messages.Reply | messages.Failed) -> None:
         assert self.handshake is not None
         (message, sent_at), self.handshake = self.handshake, None
-        if isinstance(answer, wire.Failed):
+        if isinstance(answer, messages.Failed):
             error = decode_error(answer.error)
             if not isinstance(error, Unavailable | CommitUnknown):
                 self.on_refused(error)
@@ -243,7 +247,7 @@ class Writer:
             self._keeper.end(self.session)
         elif type(value) is not int:
             raise WireError(f"malformed session: {value!r:.40}")
-        elif isinstance(message, wire.OpenSession):
+        elif isinstance(message, messages.OpenSession):
             self.session = LeaseState(value, message.seconds, sent_at, message.secret)
             self._number, self.is_attached = 0, True
         else:
@@ -271,14 +275,14 @@ class Writer:
             del self.sent[request]
         self.is_attached, self.handshake, self.session = False, None, None
 
-    def on_answer(self, answer: wire.Reply | wire.Failed) -> None:
+    def on_answer(self, answer: messages.Reply | messages.Failed) -> None:
         """Handle the outcome of a write or a handshake. Raises WireError."""
         if (batch := self.sent.get(answer.id)) is None:
             if self.handshake is not None and answer.id == self.handshake[0].id:
                 self._on_handshake(answer)
             return
         assert self.session is not None
-        if isinstance(answer, wire.Reply):
+        if isinstance(answer, messages.Reply):
             self.session.on_written(batch.sent_at)
             self.expects_crowd = len(batch.commands) > 1
             _deliver(batch.commands, answer.value)
@@ -306,7 +310,7 @@ def describe_doubt(reason: object) -> CommitUnknown:
 def _encode_runs(commands: list[Command]) -> bytes:
     """Encode a batch. Raises ClusterError if it would make the member disconnect this client."""
     data = encode(join_runs(map(_get_call, commands)))
-    if len(data) > wire.OPERATION_BYTES_MAX:
+    if len(data) > messages.OPERATION_BYTES_MAX:
         raise describe_excess(data)
     # No byte counts as more than two items, so a small batch is always within the limits.
     if 2 * len(data) > CLIENT_ITEMS_PER_BATCH_MAX:

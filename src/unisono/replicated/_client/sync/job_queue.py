@@ -13,7 +13,7 @@ from unisono.replicated._client.remote.requests import Destination, encode_name
 from unisono.replicated._client.sync.reservation import KIND, LOG, Consumer, Reservation, to_ms
 from unisono.replicated._client.sync.session import Session
 from unisono.replicated._limits import JOB_ATTEMPTS_MAX
-from unisono.replicated._state.values import Codec, V
+from unisono.replicated._wire.values import Codec, V
 
 
 class Queue(Generic[V]):

@@ -2,8 +2,8 @@
 """Listing and breaking locks."""
 
 from unisono.replicated._client.lock_checks import KIND, check_name
-from unisono.replicated._client.lock_info import LockInfo, to_info
 from unisono.replicated._client.sync.session import Session
+from unisono.replicated._wire.lock_info import LockInfo, to_info
 
 
 def list_locks(session: Session, prefix: str) -> list[LockInfo]:

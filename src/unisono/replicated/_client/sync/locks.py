@@ -19,11 +19,11 @@ from unisono.replicated._client.lock_checks import (
     check_seconds,
     check_value,
 )
-from unisono.replicated._client.lock_info import LockHolder, to_holders
-from unisono.replicated._client.remote.wire import FENCES_MAX
 from unisono.replicated._client.sync.lock_claims import Claim, Terms
 from unisono.replicated._client.sync.primitives import IS_BLOCKING, LossGuard
 from unisono.replicated._client.sync.session import Session
+from unisono.replicated._wire.lock_info import LockHolder, to_holders
+from unisono.replicated._wire.messages import FENCES_MAX
 
 _NO_VALUE: Final = check_value(None)
 

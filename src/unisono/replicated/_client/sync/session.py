@@ -15,7 +15,6 @@ from unisono._base.holds import Hold, LeaseState
 from unisono._os import forks
 from unisono.replicated._client import fences
 from unisono.replicated._client.deadlines import current_deadline, current_scope, is_duration
-from unisono.replicated._client.remote import wire
 from unisono.replicated._client.remote.core import Timer
 from unisono.replicated._client.remote.requests import (
     CLOSED,
@@ -31,8 +30,9 @@ from unisono.replicated._client.remote.requests import (
 from unisono.replicated._client.sync.driver import Driver
 from unisono.replicated._client.sync.primitives import Event
 from unisono.replicated._limits import COMMANDS_PER_BATCH_MAX, COMMANDS_WAITING_MAX
-from unisono.replicated._state.command_batch import capture
-from unisono.replicated._state.plain_values import encode_plain
+from unisono.replicated._wire import messages
+from unisono.replicated._wire.payloads import capture
+from unisono.replicated._wire.plain_values import encode_plain
 
 GOODBYE_SECONDS_MAX: Final = 2.0
 """How long closing waits for the end of the session, which otherwise expires."""
@@ -77,7 +77,7 @@ class Session(Driver):
         self.now = self.core.now
 
     @property
-    def status(self) -> wire.Status:
+    def status(self) -> messages.Status:
         """The latest status of any member."""
         return self.core.channel.status
 
@@ -140,7 +140,7 @@ class Session(Driver):
         if self._core.backlog >= COMMANDS_WAITING_MAX:
             raise describe_backlog(COMMANDS_WAITING_MAX)
         name, data = encode_name(name), encode_plain([*arguments])
-        if len(data) > wire.OPERATION_BYTES_MAX:
+        if len(data) > messages.OPERATION_BYTES_MAX:
             raise describe_excess(data)
         waiter, deadline = self._create_waiter(), self._find_deadline(timeout, waits)
         query = Query(waiter, deadline, convert, kind, name, method, data, waits)
@@ -196,8 +196,10 @@ class Session(Driver):
             raise describe_backlog(COMMANDS_WAITING_MAX)
         if is_fenced and fences.attached():
             to = replace(to, fences=fences.current())
-            if len(to.fences) > wire.FENCES_MAX:
-                problem = f"cannot write under {len(to.fences)} locks (maximum {wire.FENCES_MAX})"
+            if len(to.fences) > messages.FENCES_MAX:
+                problem = (
+                    f"cannot write under {len(to.fences)} locks (maximum {messages.FENCES_MAX})"
+                )
                 raise UsageError(f"{problem}: use unfenced()")
         arguments, size = capture(arguments)
         waiter, deadline = self._create_waiter(), self._find_deadline(timeout, waits)

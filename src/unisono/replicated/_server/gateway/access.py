@@ -20,7 +20,7 @@ from unisono._os.trusted_path import (
     Role,
     check_path,
 )
-from unisono.replicated._client.remote.tls import create_context
+from unisono.replicated._wire.tls import create_context
 
 REVOKED_BYTES_MAX: Final = MIB
 

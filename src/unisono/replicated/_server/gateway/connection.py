@@ -11,7 +11,6 @@ from unisono._base.errors import CsError, WireError
 from unisono._base.levels import Levels, clean_release, describe_mismatch
 from unisono._base.version import VERSION
 from unisono._os.watched_socket import Socket
-from unisono.replicated._client.remote import wire
 from unisono.replicated._server.clients import Principal
 from unisono.replicated._server.gateway import limits
 from unisono.replicated._server.gateway.budget import Budget
@@ -21,7 +20,8 @@ from unisono.replicated._server.gateway.reads import Reads
 from unisono.replicated._server.gateway.stream import Stream
 from unisono.replicated._server.gateway.writes import Writes
 from unisono.replicated._server.queries import Query
-from unisono.replicated._state.outcomes import encode_value
+from unisono.replicated._wire import messages
+from unisono.replicated._wire.payloads import encode_value
 
 
 class Connection:
@@ -37,7 +37,7 @@ class Connection:
         """Start serving an authenticated client."""
         self.host = host
         self.identity = identity
-        self.hello: wire.Hello | None = None
+        self.hello: messages.Hello | None = None
         """The client's first message. It has a scope only if the kernel confirms its `pid`."""
         self.client = client
         self.stream = Stream(stream, self._on_readable, self.serve)
@@ -50,7 +50,7 @@ class Connection:
         self._budget = Budget(limits.CONNECTION_SHARE, host.connection_demand)
         self._shared = identity.renewal_budget
         """The identity's budget that applies. It changes with the first request for data."""
-        self._deferred: wire.FromClient | None = None
+        self._deferred: messages.FromClient | None = None
         """The next request, if it has been decoded and has to wait."""
         self._awaited: Budget | None = None
         """The budget from which the connection is expecting a turn."""
@@ -191,7 +191,7 @@ class Connection:
                     if (frame := self.stream.decoder.next()) is None:
                         self._has_input = False
                         return
-                    message = self._deferred = wire.decode_from_client(frame)
+                    message = self._deferred = messages.decode_from_client(frame)
                 if self._shared is not self.identity.budget and self._changes_budget(message):
                     return
                 if self._shared.is_held or not self._has_room:
@@ -202,41 +202,41 @@ class Connection:
             self.host.counters["malformed_messages"] += 1
             self.refuse(CsError.MESSAGE_ERROR, str(error))
 
-    def _changes_budget(self, message: wire.FromClient) -> bool:
+    def _changes_budget(self, message: messages.FromClient) -> bool:
         """Return True if this is the first request for data, and it has to wait for a turn."""
-        if isinstance(message, wire.Hello | wire.Ping | wire.Renew):
+        if isinstance(message, messages.Hello | messages.Ping | messages.Renew):
             return False
         self._shared = self.identity.budget
         return self._shared.is_contended
 
-    def _handle(self, message: wire.FromClient) -> None:
-        if (self.hello is None) is not (type(message) is wire.Hello):
+    def _handle(self, message: messages.FromClient) -> None:
+        if (self.hello is None) is not (type(message) is messages.Hello):
             raise WireError(f"unexpected message {type(message).__name__}")
         match message:
-            case wire.Read():
+            case messages.Read():
                 self.reads.start(message)
-            case wire.Write():
+            case messages.Write():
                 self.writes.write(message)
-            case wire.Renew():
+            case messages.Renew():
                 self.writes.renew(message)
-            case wire.Ping():
+            case messages.Ping():
                 self.reply(message.id, encode_value(None))
-            case wire.Cancel():
+            case messages.Cancel():
                 self.reads.cancel(message.id)
-            case wire.OpenSession():
+            case messages.OpenSession():
                 self.writes.open_session(message)
-            case wire.Resume():
+            case messages.Resume():
                 self.writes.resume(message)
-            case wire.Hello():
+            case messages.Hello():
                 self._on_hello(message)
 
-    def _on_hello(self, hello: wire.Hello) -> None:
+    def _on_hello(self, hello: messages.Hello) -> None:
         scope = hello.scope if hello.pid == self._pid else ""
         release = clean_release(hello.release)
         self.hello = replace(hello, pid=self._pid or hello.pid, scope=scope, release=release)
-        if hello.version != wire.VERSION:
+        if hello.version != messages.VERSION:
             supported = Levels(hello.version, hello.version)
-            self._refuse_version("client protocol", wire.VERSION, supported, release)
+            self._refuse_version("client protocol", messages.VERSION, supported, release)
         else:
             self.on_status()
 
@@ -257,12 +257,12 @@ class Connection:
 
     def reply(self, request: int, value: bytes) -> None:
         """Send a `Reply`."""
-        self.send(wire.Reply(request, self._driver.position.index, value))
+        self.send(messages.Reply(request, self._driver.position.index, value))
 
-    def send(self, message: wire.FromMember, *, may_serve: bool = True) -> None:
+    def send(self, message: messages.FromMember, *, may_serve: bool = True) -> None:
         """Send a message. If it `may_serve`, reads may be answered before it returns."""
         if self.stream.unsent_bytes <= limits.BACKLOG_BYTES_MAX:
-            self.stream.queue(wire.encode_frame(message))
+            self.stream.queue(messages.encode_frame(message))
         if may_serve:
             self.wake()
         else:
@@ -304,7 +304,7 @@ class Connection:
     @property
     def _deferred_bytes(self) -> int:
         match self._deferred:
-            case wire.Write(runs=data) | wire.Read(arguments=data):
+            case messages.Write(runs=data) | messages.Read(arguments=data):
                 return len(data)
             case _:
                 return 0
@@ -340,7 +340,7 @@ class Connection:
     def refuse(self, code: CsError, reason: str) -> None:
         """Tell the client why, if the socket has room for that, and close the connection."""
         if self.stream.is_open:
-            self.stream.queue(wire.encode_frame(wire.Refusal(code, reason)))
+            self.stream.queue(messages.encode_frame(messages.Refusal(code, reason)))
             self.stream.flush()
             self.close(reason)
 

@@ -15,10 +15,10 @@ from typing import Any
 
 from unisono._os import forks
 from unisono._os.watched_socket import Socket, WatchedSocket
-from unisono.replicated._client.remote.tls import ACCEPTED, TlsStream
 from unisono.replicated._server.gateway import limits
 from unisono.replicated._server.gateway.budget import Budget, Demand
 from unisono.replicated._server.gateway.host import Host
+from unisono.replicated._wire.tls import ACCEPTED, TlsStream
 
 _IPV6_PREFIX_BYTES = 8
 

@@ -5,13 +5,13 @@ from typing import Any, Protocol, TypeVar
 
 from unisono._base.errors import CsError
 from unisono._os.lease_host import ProcessIdentity
-from unisono.replicated._client.remote import wire
 from unisono.replicated._server.clients import Principal
 from unisono.replicated._server.gateway.budget import Budget, Demand, Stopwatch
 from unisono.replicated._server.gateway.identity import Identity
 from unisono.replicated._server.gateway.stream import Stream
 from unisono.replicated._server.member import Member
 from unisono.replicated._server.queries import Query
+from unisono.replicated._wire import messages
 
 C_contra = TypeVar("C_contra", contravariant=True)
 
@@ -42,7 +42,7 @@ class Peer(Protocol):
     host: Host[Any]
     identity: Identity[Any]
     client: Principal
-    hello: wire.Hello | None
+    hello: messages.Hello | None
     stream: Stream
 
     def create_query(self, kind: str, name: bytes) -> Query:
@@ -60,7 +60,7 @@ class Peer(Protocol):
     def reply(self, request: int, value: bytes) -> None:
         """Send a `Reply`."""
 
-    def send(self, message: wire.FromMember, *, may_serve: bool = True) -> None:
+    def send(self, message: messages.FromMember, *, may_serve: bool = True) -> None:
         """Send a message."""
 
     def refuse(self, code: CsError, reason: str) -> None:

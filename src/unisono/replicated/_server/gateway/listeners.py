@@ -18,7 +18,6 @@ from unisono._linux.credentials import peer_credentials, peer_groups
 from unisono._linux.listen_socket import Listener, ListenError, PathSocket
 from unisono._os import forks
 from unisono._os.watched_socket import WatchedSocket
-from unisono.replicated._client.remote.addresses import TcpAddress, parse_address
 from unisono.replicated._server.clients import Principal
 from unisono.replicated._server.gateway import access, limits
 from unisono.replicated._server.gateway.handshakes import Handshakes
@@ -26,6 +25,7 @@ from unisono.replicated._server.gateway.local_socket import SocketKeeper, outlas
 from unisono.replicated._server.gateway.server import Gateway
 from unisono.replicated._server.gateway.tls_door import TlsDoor
 from unisono.replicated._server.serve_options import ServeOptions
+from unisono.replicated._wire.addresses import TcpAddress, parse_address
 
 Listen: TypeAlias = Callable[[Gateway, ServeOptions], AbstractAsyncContextManager[None]]
 listener: Final[ContextVar[Listen | None]] = ContextVar("unisono_listener", default=None)

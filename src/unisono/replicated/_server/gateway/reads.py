@@ -16,7 +16,6 @@ from unisono._base.errors import (
     UsageError,
     WireError,
 )
-from unisono.replicated._client.remote import wire
 from unisono.replicated._limits import RESULT_BYTES_MAX
 from unisono.replicated._server.audit import describe_call
 from unisono.replicated._server.changes import Waiters, complete
@@ -24,11 +23,11 @@ from unisono.replicated._server.gateway import limits
 from unisono.replicated._server.gateway.host import Peer
 from unisono.replicated._server.gateway.writes import Writes
 from unisono.replicated._server.queries import Need, find_handler
-from unisono.replicated._state.decoding_cost import check_client_batch
-from unisono.replicated._state.outcomes import encode_error, encode_value
-from unisono.replicated._state.plain_values import decode_unchecked
+from unisono.replicated._wire import messages
+from unisono.replicated._wire.payloads import encode_error, encode_value
+from unisono.replicated._wire.plain_values import check_client_batch, decode_unchecked
 
-Accepted: TypeAlias = tuple[wire.Read, Callable[..., Any], int]
+Accepted: TypeAlias = tuple[messages.Read, Callable[..., Any], int]
 """A read, its handler, and the value of `Writes.finished` from which it may run."""
 _READ: Final = Need.READ
 
@@ -49,11 +48,11 @@ class Reads:
         self._readable = peer.client.permissions.read
         self._host = peer.host
         self._loop = asyncio.get_running_loop()
-        self._open: dict[int, wire.Read | asyncio.Task[Any]] = {}
+        self._open: dict[int, messages.Read | asyncio.Task[Any]] = {}
         self.woken: OrderedDict[int, Waiters] = OrderedDict()
         self._step_started_at = 0.0
 
-    def start(self, read: wire.Read) -> None:
+    def start(self, read: messages.Read) -> None:
         """Accept a read. Raises WireError if its ID is in use."""
         if read.id in self._open:
             raise WireError(f"request ID {read.id} is already in use")
@@ -79,7 +78,7 @@ class Reads:
         else:
             self.batch.append(accepted)
 
-    def _authorize(self, read: wire.Read, need: Need) -> None:
+    def _authorize(self, read: messages.Read, need: Need) -> None:
         query = self._peer.create_query(read.kind, read.name)
         action = f"call {read.kind}.{read.method}"
         query.require(need, action)
@@ -116,7 +115,7 @@ class Reads:
             if self.ready and self._host.stopwatch.start() > ends_at:
                 return
 
-    def _run(self, read: wire.Read, function: Callable[..., Any]) -> None:
+    def _run(self, read: messages.Read, function: Callable[..., Any]) -> None:
         try:
             arguments = self._decode_arguments(read.arguments)
             value = function(self._peer.create_query(read.kind, read.name), *arguments)
@@ -136,7 +135,7 @@ class Reads:
             raise UsageError(f"invalid arguments: {error}") from None
 
     def _fail(self, request: int, error: Exception) -> None:
-        self._peer.send(wire.Failed(request, encode_error(error)))
+        self._peer.send(messages.Failed(request, encode_error(error)))
 
     def cancel(self, request: int) -> None:
         """Withdraw a read, if it is still open."""
@@ -157,7 +156,7 @@ class Reads:
 
     # -- long polls --------------------------------------------------------------------------------
 
-    def _start_poll(self, read: wire.Read, poll: Coroutine[Any, Any, Any]) -> None:
+    def _start_poll(self, read: messages.Read, poll: Coroutine[Any, Any, Any]) -> None:
         identity = self._peer.identity
         size = limits.POLL_OVERHEAD_BYTES + limits.DECODED_BYTES_PER_BYTE * len(read.arguments)
         if identity.poll_bytes + size > limits.IDENTITY_POLL_BYTES_MAX:
@@ -170,12 +169,12 @@ class Reads:
         task.add_done_callback(partial(self._on_poll_done, poll, size))
 
     async def _poll(self, request: int, poll: Coroutine[Any, Any, Any]) -> None:
-        answer: wire.Reply | wire.Failed
+        answer: messages.Reply | messages.Failed
         try:
             value = _encode_answer(await poll)
-            answer = wire.Reply(request, self._host.member.driver.position.index, value)
+            answer = messages.Reply(request, self._host.member.driver.position.index, value)
         except Exception as error:  # noqa: BLE001  # re-raised in the client
-            answer = wire.Failed(request, encode_error(error))
+            answer = messages.Failed(request, encode_error(error))
         self._peer.send(answer, may_serve=False)  # this step is being measured
         if self._open.get(request) is asyncio.current_task():
             del self._open[request]

@@ -21,7 +21,6 @@ from unisono._base.permissions import UNRESTRICTED
 from unisono._os.lease_host import lease_host
 from unisono._os.wall_clock import wall_time
 from unisono._os.watched_socket import Socket
-from unisono.replicated._client.remote import wire
 from unisono.replicated._log.driver import KeyMissing
 from unisono.replicated._server.clients import EMBEDDED_NAME, ClientInfo, Principal
 from unisono.replicated._server.gateway import limits
@@ -32,6 +31,7 @@ from unisono.replicated._server.gateway.pipe import open_pipe
 from unisono.replicated._server.gateway.stream import SEND_FLAGS
 from unisono.replicated._server.member import Member
 from unisono.replicated._server.queries import load_handlers
+from unisono.replicated._wire import messages
 
 LIVENESS_INTERVAL_SECONDS: Final = 0.5
 DRAIN_POLL_SECONDS: Final = 0.005
@@ -114,7 +114,7 @@ class Gateway:
         member = self.member
         problem = member.explain_unavailability()
         lacks_majority = member.lacks_majority or member.error is not None
-        status = wire.Status(
+        status = messages.Status(
             member.node_id,
             member.settings.failure_detection_seconds,
             problem,
@@ -126,7 +126,7 @@ class Gateway:
             self.is_stopping,
             *self._describe_lineage(),
         )
-        return wire.encode_frame(status)
+        return messages.encode_frame(status)
 
     def count_clients(self) -> dict[str, int]:
         """Return the number of connections, and the `counters`."""
@@ -245,5 +245,5 @@ class Gateway:
 
 def _turn_away(stream: Socket, code: CsError, reason: str) -> None:
     with suppress(OSError):
-        stream.sendmsg([wire.encode_frame(wire.Refusal(code, reason))], (), SEND_FLAGS)
+        stream.sendmsg([messages.encode_frame(messages.Refusal(code, reason))], (), SEND_FLAGS)
     stream.close()

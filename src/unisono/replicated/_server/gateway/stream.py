@@ -7,7 +7,7 @@ from typing import Final
 from unisono._base.wire.framing import FrameDecoder
 from unisono._os import forks
 from unisono._os.watched_socket import Socket
-from unisono.replicated._client.remote.wire import FRAME_BYTES_MAX, LENGTH_BYTES
+from unisono.replicated._wire.messages import FRAME_BYTES_MAX, LENGTH_BYTES
 
 SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 

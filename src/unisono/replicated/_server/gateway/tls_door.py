@@ -19,17 +19,17 @@ from unisono._base.errors import UsageError
 from unisono._base.permissions import parse_uris
 from unisono._os.wall_clock import wall_time
 from unisono._os.watched_socket import Socket
-from unisono.replicated._client.remote.tls import (
-    RECORD_BYTES_MAX,
-    TlsStream,
-    check_context,
-    name_authority,
-)
 from unisono.replicated._server.clients import Principal, name_certificate
 from unisono.replicated._server.gateway import access, limits
 from unisono.replicated._server.gateway.server import Gateway
 from unisono.replicated._server.keyring import Keyring, KeyUser, follow_file
 from unisono.replicated._server.serve_options import ServeOptions
+from unisono.replicated._wire.tls import (
+    RECORD_BYTES_MAX,
+    TlsStream,
+    check_context,
+    name_authority,
+)
 
 REMEMBERED_MAX: Final = 1024
 """How many credentials of past clients are kept, to warn before their key is removed."""

@@ -13,17 +13,16 @@ from unisono._base.errors import (
     UsageError,
     WireError,
 )
-from unisono.replicated._client.remote import wire
 from unisono.replicated._limits import REMOTE_SESSIONS_MAX
 from unisono.replicated._server.gateway import limits
 from unisono.replicated._server.gateway.host import Peer
 from unisono.replicated._server.gateway.write_permissions import DATA_KINDS, authorize
 from unisono.replicated._server.member import Execution
-from unisono.replicated._state.decoding_cost import check_client_batch
 from unisono.replicated._state.leases import LeaseRecord, Outcome, check_seconds, derive_verifier
 from unisono.replicated._state.operations import Connect, Request
-from unisono.replicated._state.outcomes import RESULT_LOST, encode_error, encode_value
-from unisono.replicated._state.plain_values import encode
+from unisono.replicated._wire import messages
+from unisono.replicated._wire.payloads import RESULT_LOST, encode_error, encode_value
+from unisono.replicated._wire.plain_values import check_client_batch, encode
 
 _NOT_EXECUTED: Final = encode_error(Unavailable("the session ended before the write was executed"))
 _IN_DOUBT: Final = encode_error(CommitUnknown("the session ended while the write was in flight"))
@@ -59,16 +58,16 @@ class Writes:
 
     # -- the session -------------------------------------------------------------------------------
 
-    def open_session(self, request: wire.OpenSession) -> None:
+    def open_session(self, request: messages.OpenSession) -> None:
         """Start a session in place of the current one."""
         try:
             check_seconds(request.seconds, is_session=True)
         except UsageError as error:
-            self._peer.send(wire.Failed(request.id, encode_error(error)))
+            self._peer.send(messages.Failed(request.id, encode_error(error)))
         else:
             self._connect(request.id, request.secret, 0, 0, request.seconds)
 
-    def resume(self, request: wire.Resume) -> None:
+    def resume(self, request: messages.Resume) -> None:
         """Take over a session from another connection."""
         if not (request.lease and request.attempt):
             raise WireError("the lease and the attempt of a resumed session must not be 0")
@@ -134,7 +133,7 @@ class Writes:
 
     # -- writes ------------------------------------------------------------------------------------
 
-    def write(self, write: wire.Write) -> None:
+    def write(self, write: messages.Write) -> None:
         """Log a write, or repeat its reply. Raises WireError if it is not allowed."""
         if not self.lease:
             raise WireError("a write needs a session")
@@ -148,7 +147,7 @@ class Writes:
         self._count_in_flight(1, len(write.runs))
         self._member.write(request, partial(self._on_executed, write, self.lease))
 
-    def _vet(self, write: wire.Write) -> Request:
+    def _vet(self, write: messages.Write) -> Request:
         head = self.lease, self._attempt, write.number, write.received
         if not self._peer.identity.is_privileged:
             check_client_batch(write.runs)
@@ -165,7 +164,7 @@ class Writes:
             return Request(*head, refusal=encode_error(error))
         return Request(*head, write.fences, write.kind, write.name, write.runs)
 
-    def _on_executed(self, write: wire.Write, lease: int, execution: Execution) -> None:
+    def _on_executed(self, write: messages.Write, lease: int, execution: Execution) -> None:
         seconds = execution.cpu_seconds
         backlog = seconds * self._peer.identity.writes
         if seconds > limits.STEP_SECONDS_MAX or backlog > limits.BACKLOG_SECONDS_MAX:
@@ -178,31 +177,31 @@ class Writes:
         if execution.outcome is not None:
             self._send_outcome(write, execution.outcome)
         elif execution.was_seen and lease not in self._table.live:
-            self._peer.send(wire.Failed(write.id, _NOT_EXECUTED, has_session_ended=True))
+            self._peer.send(messages.Failed(write.id, _NOT_EXECUTED, has_session_ended=True))
         elif execution.was_seen:
             self._peer.refuse(CsError.TRY_AGAIN, "the session has moved to another connection")
         else:
             self._repeat_reply(write, lease)
 
-    def _repeat_reply(self, write: wire.Write, lease: int) -> None:
+    def _repeat_reply(self, write: messages.Write, lease: int) -> None:
         row = self._table.find(lease)
         if row is None:
-            self._peer.send(wire.Failed(write.id, _IN_DOUBT, has_session_ended=True))
+            self._peer.send(messages.Failed(write.id, _IN_DOUBT, has_session_ended=True))
         elif row.number < write.number:
             self._peer.refuse(CsError.TRY_AGAIN, "the write was not confirmed")
         else:
             self._send_outcome(write, row.outcomes.get(write.number, _RESULT_LOST))
 
-    def _send_outcome(self, write: wire.Write, outcome: Outcome) -> None:
+    def _send_outcome(self, write: messages.Write, outcome: Outcome) -> None:
         has_results, data = outcome
         if has_results:
             self._peer.reply(write.id, data)
         else:
-            self._peer.send(wire.Failed(write.id, data))
+            self._peer.send(messages.Failed(write.id, data))
 
     # -- renewals ----------------------------------------------------------------------------------
 
-    def renew(self, request: wire.Renew) -> None:
+    def renew(self, request: messages.Renew) -> None:
         """Log a renewal."""
         self.renewals += 1
         self._peer.identity.add_renewals(1)
@@ -211,14 +210,14 @@ class Writes:
         else:  # this member may be lagging
             self._member.read(partial(self._authorize, request))
 
-    def _authorize(self, request: wire.Renew, unknown: CommitUnknown | None) -> None:
+    def _authorize(self, request: messages.Renew, unknown: CommitUnknown | None) -> None:
         row = self._table.find(request.lease)
         if unknown is None and row is not None and self._may_renew(row, request.secret):
             self._member.renew(row.id, partial(self._on_renewed, request))
         else:
             self._on_renewed(request, unknown)
 
-    def _on_renewed(self, request: wire.Renew, unknown: CommitUnknown | None) -> None:
+    def _on_renewed(self, request: messages.Renew, unknown: CommitUnknown | None) -> None:
         self.renewals -= 1
         self._peer.identity.add_renewals(-1)
         peer, row = self._peer, self._table.find(request.lease)
@@ -233,7 +232,7 @@ class Writes:
             problem = f"may not renew lease {row.id}, which {what} another client"
             self._member.audit.refuse(peer.client.name, peer.client.host, problem)
             error = PermissionDenied(f"client {peer.client.name} {problem}")
-            peer.send(wire.Failed(request.id, encode_error(error)))
+            peer.send(messages.Failed(request.id, encode_error(error)))
 
     def _may_renew(self, lease: LeaseRecord, secret: bytes) -> bool:
         if lease.client:

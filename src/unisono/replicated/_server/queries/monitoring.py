@@ -15,7 +15,6 @@ from msgspec import msgpack
 
 from unisono._base.errors import UsageError
 from unisono._os.wall_clock import wall_time
-from unisono.replicated._client.lock_info import LockHolder
 from unisono.replicated._log.driver import ReplicaDriver
 from unisono.replicated._log.status import StoreStatus, describe_cluster
 from unisono.replicated._server.admin.overview import (
@@ -29,6 +28,7 @@ from unisono.replicated._server.admin.waiting import observe, wait_until
 from unisono.replicated._server.member import Member
 from unisono.replicated._server.queries import Need, Query, answers
 from unisono.replicated._server.queries.locks import describe_holders, list_readable
+from unisono.replicated._wire.lock_info import LockHolder
 
 ROWS_MAX: Final = 100
 HOLDERS_MAX: Final = 8

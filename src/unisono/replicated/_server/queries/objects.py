@@ -8,9 +8,9 @@ from unisono.replicated._server.key_watches import Watches, read_changes
 from unisono.replicated._server.queries import Need, Query, answers
 from unisono.replicated._state.commands import QuerySpec
 from unisono.replicated._state.job_queue import JobIndexes
-from unisono.replicated._state.keys.records import check_prefix, validate_number
 from unisono.replicated._state.object_table import BUILTIN_TYPES
 from unisono.replicated._state.watch_history import FIRST_REVISION, WatchHistory
+from unisono.replicated._wire.keys import check_prefix, validate_number
 
 OFFER_SECONDS: Final = 0.1
 """How long other consumers stay asleep while the one that was woken has not reserved its job."""

@@ -2,7 +2,7 @@
 
 from typing import Generic, Literal, NamedTuple, Protocol
 
-from unisono.replicated._state.values import K, V
+from unisono.replicated._wire.values import K, V
 
 
 class Entry(NamedTuple, Generic[K, V]):

@@ -1,19 +1,86 @@
-"""How a `Dict` stores a key, and the checks on what commands may put there.
+"""The keys of `Dict` and `Set`: their encoding, their limits, and the record that a `Dict` stores.
+
+A `str` is stored as it is, and any other key as bytes.
+
+Python randomises only the hashes of strings and bytes. With numbers, UUIDs or tuples as keys, a
+client could choose colliding ones and make every member's work quadratic, as `plain_values`
+explains. Members only compare the bytes, so equal keys must have the same encoding.
 
 A record is one `bytes` object: a header, followed by the value as its writer encoded it.
 """
 
+from datetime import UTC, date, datetime, timedelta
 from struct import Struct
-from typing import Any, Final
+from types import NoneType
+from typing import Any, Final, TypeAlias
+from uuid import UUID
 
-from unisono._base.errors import UsageError
+from unisono._base.errors import UsageError, WireError
 from unisono.replicated._limits import (
     KEY_BYTES_MAX,
     KEYS_PER_COMMAND_MAX,
     KEYS_PER_STEP_MAX,
     TTL_SECONDS_MAX,
 )
-from unisono.replicated._state.key_encoding import StoredKey, check_stored_key
+from unisono.replicated._wire.plain_values import check_cost, check_depth, decode, encode_plain
+
+StoredKey: TypeAlias = str | bytes
+
+_CANONICAL_TYPES: Final = frozenset({NoneType, bool, int, str, bytes, UUID, date, timedelta})
+_DEPTH_MAX: Final = 16
+
+
+def encode_key(key: Any) -> StoredKey:
+    """Return the stored form of a key. Raises UsageError if it cannot be one."""
+    return key if type(key) is str else encode_plain(_canonicalize(key, _DEPTH_MAX))
+
+
+def decode_key(stored: StoredKey) -> Any:
+    """Return a key that equals the original one. Raises UsageError if `stored` is malformed."""
+    if isinstance(stored, str):
+        return stored
+    try:
+        check_cost(stored)
+        return _canonicalize(decode(stored), _DEPTH_MAX)
+    except WireError as error:
+        raise UsageError(f"the stored key is malformed: {error}") from error
+
+
+def decode_key_for_display(stored: StoredKey) -> Any:
+    """Like `decode_key`, but return `stored` itself if it is malformed."""
+    try:
+        return decode_key(stored)
+    except UsageError:
+        return stored
+
+
+def check_stored_key(stored: object) -> None:
+    """Raise UsageError unless a command's argument has the type of a stored key."""
+    if type(stored) is not str and type(stored) is not bytes:
+        raise UsageError(f"expected an encoded key, got {type(stored).__name__}")
+
+
+def _canonicalize(key: Any, depth: int) -> Any:
+    kind = type(key)
+    if kind in _CANONICAL_TYPES:
+        return key
+    if kind is tuple:
+        check_depth(depth)
+        return tuple([_canonicalize(each, depth - 1) for each in key])
+    if kind is float:
+        if key != key:  # NaN
+            raise UsageError("a key must not be or contain NaN")
+        return int(key) if key.is_integer() else key
+    if kind is datetime:
+        try:
+            return key if key.utcoffset() is None else key.astimezone(UTC)
+        except OverflowError as error:
+            raise UsageError(f"the key {key} is out of range in UTC") from error
+    raise UsageError(
+        "keys must be None, bool, int, float, str, bytes, UUID, date, datetime, timedelta or "
+        f"tuples of these, got {kind.__name__}"
+    )
+
 
 HEADER: Final = Struct("<QQQ")
 """The revision of the last write, the revision that created the key, and its lease or 0."""

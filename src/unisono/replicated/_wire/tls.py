@@ -26,7 +26,7 @@ from unisono._os.trusted_path import (
     explain_distrust,
     is_read_only,
 )
-from unisono.replicated._client.remote.channel import Rejected
+from unisono.replicated._wire.messages import Rejected
 
 if TYPE_CHECKING:
     from unisono._base.ring_interface import Buffer

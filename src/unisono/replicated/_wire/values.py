@@ -14,10 +14,14 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from unisono._base.errors import UsageError, WireError
-from unisono.replicated._state.decoding_cost import check_cost, check_written
-from unisono.replicated._state.key_encoding import StoredKey, decode_key, encode_key
-from unisono.replicated._state.plain_values import decode_unchecked, encode_plain
-from unisono.replicated._state.structured import Schema
+from unisono.replicated._wire.keys import StoredKey, decode_key, encode_key
+from unisono.replicated._wire.plain_values import (
+    check_cost,
+    check_written,
+    decode_unchecked,
+    encode_plain,
+)
+from unisono.replicated._wire.structured import Schema
 
 if TYPE_CHECKING:  # with the defaults, a bare `Dict` means `Dict[Any, Any]`
     from typing_extensions import TypeVar

@@ -4,7 +4,7 @@ The client sends `Hello`, and the member answers with its `Status`. After that, 
 `id` and gets one `Reply` or `Failed`, in any order. Only `Status` and `Refusal` are pushed. A
 client that has to wait for something sends a `Read` that the member answers later.
 
-`unisono.replicated._state.outcomes` encodes the values and errors in the replies.
+`payloads` encodes the commands in a write, and the values and errors in the replies.
 """
 
 from typing import Annotated, Final, TypeAlias
@@ -201,6 +201,10 @@ FromMember: TypeAlias = Refusal | Status | Reply | Failed
 _encode: Final = msgpack.Encoder().encode
 _FROM_CLIENT: Final = msgpack.Decoder(FromClient)
 _FROM_MEMBER: Final = msgpack.Decoder(FromMember)
+
+
+class Rejected(PermissionError):
+    """An authenticated member has turned this client away."""
 
 
 def encode_frame(message: FromClient | FromMember) -> bytes:

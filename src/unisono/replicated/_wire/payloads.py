@@ -1,14 +1,18 @@
-"""The encoding of the results and errors that members return to clients.
+"""The contents of requests and replies: batches of commands, and their results and errors.
+
+Consecutive calls of the same command form a run, whose arguments share one flat list. That is
+cheaper to encode and decode than a list per call, and lets a replica execute a run in bulk.
 
 An exception travels as the names of its class and base classes, and its arguments. Decoding imports
 nothing: it uses the first of those classes that Unisono or Python defines.
 """
 
 import builtins
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from itertools import chain
+from itertools import chain, repeat
 from operator import length_hint
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from msgspec import Raw
 
@@ -21,14 +25,97 @@ from unisono._base.errors import (
     UsageError,
     WireError,
 )
-from unisono.replicated._limits import BATCH_BYTES, RESULT_BYTES_MAX
-from unisono.replicated._state.plain_values import (
+from unisono.replicated._limits import (
+    BATCH_BYTES,
+    COMMANDS_PER_BATCH_MAX,
+    DICT_ENTRY_BYTES,
+    RESULT_BYTES_MAX,
+    STRING_DISCOUNT,
+)
+from unisono.replicated._wire.plain_values import (
     ATOMS,
     DECODED_DEPTH_MAX,
+    SMALL_BYTES,
+    check_written,
     decode_unchecked,
     encode,
+    encode_plain,
     pack,
 )
+
+Run: TypeAlias = list[Any]
+"""`[name, width, arguments]`: a command, its number of arguments per call, and the arguments of
+all the calls. If the width is 0, `arguments` holds one None per call."""
+
+COMMAND_BYTES: Final = 40
+"""The estimated size of a call, not counting strings, bytes and containers."""
+_RUN_TYPES: Final = [str, int, list]
+_MALFORMED: Final = "malformed batch: expected runs of [command, width, arguments]"
+
+
+def capture(arguments: tuple[Any, ...]) -> tuple[tuple[Any, ...], int]:
+    """Return arguments that can no longer change, and what they count for in a batch.
+
+    Raises:
+        UsageError: If an argument is not a plain value.
+    """
+    size = COMMAND_BYTES
+    for each in arguments:
+        kind = type(each)
+        if kind is str or kind is bytes:
+            size += len(each) // STRING_DISCOUNT
+        elif kind not in ATOMS:
+            break
+    else:
+        return arguments, size
+    entries = sum([len(argument) for argument in arguments if type(argument) is dict])
+    arguments = tuple([Raw(encode_plain(argument)) for argument in arguments])
+    size = COMMAND_BYTES + sum(map(len, arguments)) + DICT_ENTRY_BYTES * entries
+    if size > SMALL_BYTES:
+        for encoded in arguments:
+            check_written(bytes(encoded))
+    return arguments, size
+
+
+def join_runs(calls: Iterable[tuple[str, tuple[Any, ...]]]) -> list[Run]:
+    """Return the runs for a sequence of command names and captured arguments."""
+    runs: list[Run] = []
+    run: Run = ["", -1]
+    for name, arguments in calls:
+        if name != run[0] or len(arguments) != run[1]:
+            runs.append(run := [name, len(arguments), []])
+        run[2] += arguments or (None,)
+    return runs
+
+
+def check_runs(runs: Any) -> list[Run]:
+    """Validate and return decoded runs. Raises WireError if they are malformed."""
+    if type(runs) is not list:
+        raise WireError(_MALFORMED)
+    calls = 0
+    for run in runs:
+        if type(run) is not list or [*map(type, run)] != _RUN_TYPES:
+            raise WireError(_MALFORMED)
+        width, count = run[1], len(run[2])
+        if not 0 <= width <= count or count % (width or 1):
+            raise WireError(_MALFORMED)
+        calls += count // (width or 1)
+    if calls > COMMANDS_PER_BATCH_MAX:
+        raise WireError(f"malformed batch: more than {COMMANDS_PER_BATCH_MAX} commands")
+    return runs
+
+
+def split_run(width: int, arguments: list[Any]) -> Iterable[tuple[Any, ...]]:
+    """Return the arguments of each call in a run."""
+    return zip(*[iter(arguments)] * width, strict=True) if width else repeat((), len(arguments))
+
+
+def split_runs(runs: list[Run]) -> Iterator[tuple[str, tuple[Any, ...]]]:
+    """Yield the command name and the arguments of each call, in order."""
+    for name, width, arguments in runs:
+        for each in split_run(width, arguments):
+            yield name, each
+
 
 RESULT_LOST: Final = "the command was committed, but its result is no longer available"
 _SMALL_TYPES: Final = frozenset({type(None), bool, int, float})

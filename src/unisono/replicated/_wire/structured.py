@@ -15,8 +15,8 @@ from msgspec import UNSET, Struct
 
 from unisono._base.errors import UsageError
 from unisono.replicated._limits import PLAIN_DEPTH_MAX
-from unisono.replicated._state.plain_values import ATOMS, check_depth, encode_plain
-from unisono.replicated._state.rich_scalars import RICH_SCALARS
+from unisono.replicated._wire.plain_values import ATOMS, check_depth, encode_plain
+from unisono.replicated._wire.rich_scalars import RICH_SCALARS
 
 _SCALARS: Final = ATOMS | RICH_SCALARS
 _NOT_FROM_STRINGS: Final = (bytes, bytearray, *RICH_SCALARS)

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any, Literal, NamedTuple
 
-from unisono.replicated._state.values import decode_for_display
+from unisono.replicated._wire.values import decode_for_display
 
 
 class LockHolder(NamedTuple):

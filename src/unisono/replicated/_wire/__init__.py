@@ -1,0 +1,1 @@
+"""What clients and members share: their protocol, and the encodings of keys and values."""
