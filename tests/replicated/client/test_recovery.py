@@ -10,8 +10,7 @@ from msgspec.structs import replace
 import unisono
 from tests.replicated.support.simulated_members import Members, in_listed_order  # noqa: F401  # a fixture
 from unisono import Counter, Dict
-from unisono.replicated._client.remote.channel import NO_STATUS
-from unisono.replicated._client.remote.cluster_pin import ClusterPin
+from unisono.replicated._client.remote.channel import NO_STATUS, ClusterPin
 from unisono.replicated._client.remote.writer import Writer
 from unisono.testing import Cluster
 

@@ -44,7 +44,8 @@ from unisono.replicated._state.catalog import FORMAT, Catalog, CatalogHeader
 from unisono.replicated._state.leases import LeaseRecord
 from unisono.replicated._state.lock_table import Row
 from unisono.replicated._state.object_table import BUILTIN_TYPES, ObjectRecord
-from unisono.replicated._wire import messages, payloads
+from unisono.replicated._wire import messages as client_messages
+from unisono.replicated._wire import payloads
 from unisono.replicated._wire.keys import encode_key
 from unisono.replicated._wire.plain_values import encode_plain
 from unisono.testing import Cluster
@@ -64,13 +65,14 @@ CONTENTS = {"dict": {"key": [1, "two"]}, "set": ["member"], "queue": [b"item"], 
 def describe_layouts() -> list[str]:
     """Return the version numbers, and the fields of everything that is sent or stored."""
     versions = (
-        f"replication protocol {messages.PROTOCOL_VERSION}, client protocol {messages.VERSION}, "
+        f"replication protocol {messages.PROTOCOL_VERSION}, "
+        f"client protocol {client_messages.VERSION}, "
         f"control protocol {ADMIN_LEVELS}, storage format {records.FORMAT_VERSION}, "
         f"snapshot layout {FORMAT}"
     )
     layouts = describe(
         *(messages.Message, Trailer),
-        *(messages.FromClient, messages.FromMember, StoreStatus),
+        *(client_messages.FromClient, client_messages.FromMember, StoreStatus),
         operations.Operation,
         *(LeaseRecord, CatalogHeader, ObjectRecord, Row),
         *(
@@ -187,7 +189,7 @@ def collect_samples() -> dict[str, Any]:
     with (
         TemporaryDirectory() as name,
         patch.object(replica, "decode_message", wraps=messages.decode_message) as decode,
-        patch.object(messages, "_encode", wraps=messages._encode) as encode,
+        patch.object(client_messages, "_encode", wraps=client_messages._encode) as encode,
     ):
         root = Path(name)
         cluster.run(_use_cluster(Members(cluster, directory=root)))
@@ -198,7 +200,8 @@ def collect_samples() -> dict[str, Any]:
     received = [bytes(call.args[0]) for call in decode.call_args_list]
     by_type = {type(messages.decode_message(each)): each for each in received}
     frames = {
-        type(call.args[0]): messages.encode_frame(call.args[0]) for call in encode.call_args_list
+        type(call.args[0]): client_messages.encode_frame(call.args[0])
+        for call in encode.call_args_list
     }
     return {
         "messages": [*by_type.values()],

@@ -5,9 +5,9 @@ from collections.abc import Callable
 from itertools import count
 from typing import Any, ClassVar, Self
 
+from unisono.replicated._client.aio.driver import Link
 from unisono.replicated._client.remote.channel import _create_decoder
 from unisono.replicated._client.remote.dial import dialer
-from unisono.replicated._client.remote.link import Link
 from unisono.replicated._levels import LEVELS
 from unisono.replicated._wire import messages
 from unisono.replicated._wire.payloads import decode_error, decode_value

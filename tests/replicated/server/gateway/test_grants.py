@@ -20,7 +20,7 @@ from unisono._base.ipc_interface import Credentials
 from unisono._base.permissions import READ_WRITE, UNRESTRICTED, Permissions, parse_uris
 from unisono._cli import credentials as command
 from unisono.replicated._server.clients import EMBEDDED_NAME, name_certificate
-from unisono.replicated._server.gateway import connection, listeners, reads, stream, writes
+from unisono.replicated._server.gateway import connection, listeners, reads, writes
 from unisono.replicated._server.gateway.access import UnixAccounts
 from unisono.replicated._state.operations import Evict
 from unisono.replicated._wire import tls
@@ -120,7 +120,7 @@ def test_grant_that_would_not_apply_is_refused(users: Any) -> None:
 
 async def test_closed_connections_leave_nothing_behind(site: Site) -> None:
     """They are freed without the garbage collector, which does not know their true size."""
-    kinds = {connection.Connection, reads.Reads, writes.Writes, stream.Stream, tls.TlsStream}
+    kinds = {connection.Connection, reads.Reads, writes.Writes, connection.Stream, tls.TlsStream}
     path, context = site.local.removeprefix("unix:"), tls.load_credentials(site.pem)
     doors = connections.Doors(path, (HOST, site.port), context)
 

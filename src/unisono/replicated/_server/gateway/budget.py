@@ -1,17 +1,22 @@
-"""Work-conserving shares of the event loop's time.
+"""The shares of time and memory that keep one user or certificate from crowding out the others.
+
+Shares of the event loop's time are work-conserving.
 
 The rule is that of Floyd and Jacobson ("Link-sharing and Resource Management Models for Packet
 Networks", 1995): a party may exceed its share unless another, which is within its own, is waiting.
 Each party has a token bucket, and work beyond its share is free while there is no such competitor.
 """
 
+from __future__ import annotations
+
 import asyncio
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Collection, Hashable, Iterator
 from math import inf
 from time import perf_counter, thread_time
-from typing import Final, NamedTuple
+from typing import Final, Generic, Protocol, TypeVar
 
 from unisono._base.inline_calls import run_inline
+from unisono.replicated._server.gateway import limits
 
 CALLBACKS_PER_TURN_MAX: Final = 16
 SLICE_SECONDS: Final = 0.005
@@ -27,14 +32,6 @@ SAMPLE_SECONDS: Final = 0.01
 """The minimum time between two readings of the thread's CPU clock, and so the maximum error."""
 
 
-class Share(NamedTuple):
-    """The parameters of a `Budget`."""
-
-    rate: float
-    """CPU seconds per second, while others are waiting."""
-    burst_seconds: float
-
-
 class Demand:
     """The last sign that one of several parties is waiting although it is within its share."""
 
@@ -46,7 +43,7 @@ class Demand:
 class Budget:
     """Work is recorded after it is done, so the balance can be negative. Further work waits."""
 
-    def __init__(self, share: Share, demand: Demand) -> None:
+    def __init__(self, share: limits.Share, demand: Demand) -> None:
         """Create a full budget, which competes with the others that have the same `demand`."""
         self.is_held = False
         """Whether work has to wait regardless of the balance."""
@@ -164,3 +161,64 @@ class Stopwatch:
         previous, self._sample = self._sample, self.cpu_time()
         self._sample_due = now + SAMPLE_SECONDS
         return min(now - started_at, self._sample - previous)
+
+
+class Buffered(Protocol):
+    """What `find_memory_hogs` needs of a connection."""
+
+    @property
+    def buffered_bytes(self) -> int:
+        """The memory that is held for this client."""
+
+
+C = TypeVar("C", bound=Buffered)
+
+
+class Identity(Generic[C]):
+    """The connections that have authenticated under one name."""
+
+    def __init__(self, name: str, demand: Demand, *, is_privileged: bool = False) -> None:
+        self.name = name
+        self.is_privileged = is_privileged
+        """Whether these clients are in the member's own process, and so are not throttled."""
+        self.connections: dict[C, None] = {}
+        """Oldest first."""
+        self.budget = Budget(limits.IDENTITY_SHARE, demand)
+        self.renewal_budget = Budget(limits.RENEWAL_SHARE, demand)
+        """The budget of the connections that carry no data."""
+        self.poll_bytes = 0
+        """The approximate memory of the long polls."""
+        self.writes = 0
+        """The number of uncommitted writes."""
+        self._bytes_in_flight = self._renewals = 0
+
+    @property
+    def is_unused(self) -> bool:
+        """Whether a new account would be the same as this one."""
+        is_active = self.connections or self._bytes_in_flight or self._renewals
+        return not is_active and self.budget.is_unused and self.renewal_budget.is_unused
+
+    def add_renewals(self, count: int) -> None:
+        """Count uncommitted renewals. `count` may be negative."""
+        self._renewals += count
+        self.renewal_budget.set_held(is_held=self._renewals >= limits.IDENTITY_RENEWALS_MAX)
+
+    def add_in_flight(self, size: int) -> None:
+        """Count uncommitted requests, behind which all others queue. `size` may be negative."""
+        self._bytes_in_flight += size
+        is_held = self._bytes_in_flight >= limits.IDENTITY_BYTES_IN_FLIGHT_MAX
+        if is_held is not self.budget.is_held:
+            self.budget.set_held(is_held=is_held)
+
+
+def find_memory_hogs(identities: Collection[Identity[C]]) -> Iterator[C]:
+    """Yield the connections to close, starting with the largest of the largest identity."""
+    sizes = {each: each.buffered_bytes for identity in identities for each in identity.connections}
+    if sum(sizes.values()) <= limits.BUFFER_BYTES_MAX:
+        return
+    queues = {each: sorted(each.connections, key=sizes.__getitem__) for each in identities}
+    totals = {each: sum(map(sizes.__getitem__, queue)) for each, queue in queues.items()}
+    while sum(totals.values()) > limits.BUFFER_BYTES_MAX:
+        largest = max(totals, key=totals.__getitem__)
+        totals[largest] -= sizes[victim := queues[largest].pop()]
+        yield victim

@@ -6,9 +6,7 @@ from typing import Any, Protocol, TypeVar
 from unisono._base.errors import CsError
 from unisono._os.lease_host import ProcessIdentity
 from unisono.replicated._server.clients import Principal
-from unisono.replicated._server.gateway.budget import Budget, Demand, Stopwatch
-from unisono.replicated._server.gateway.identity import Identity
-from unisono.replicated._server.gateway.stream import Stream
+from unisono.replicated._server.gateway.budget import Budget, Demand, Identity, Stopwatch
 from unisono.replicated._server.member import Member
 from unisono.replicated._server.queries import Query
 from unisono.replicated._wire import messages
@@ -36,6 +34,18 @@ class Host(Protocol[C_contra]):
         """Discard a connection."""
 
 
+class Output(Protocol):
+    """The state of a connection's `Stream`."""
+
+    @property
+    def is_open(self) -> bool:
+        """Whether replies can still be sent."""
+
+    @property
+    def unsent_bytes(self) -> int:
+        """The size of the replies that the socket has yet to take."""
+
+
 class Peer(Protocol):
     """See `Connection` for the meaning of each attribute."""
 
@@ -43,7 +53,10 @@ class Peer(Protocol):
     identity: Identity[Any]
     client: Principal
     hello: messages.Hello | None
-    stream: Stream
+
+    @property
+    def stream(self) -> Output:
+        """The connection's socket."""
 
     def create_query(self, kind: str, name: bytes) -> Query:
         """Return the context for a request."""

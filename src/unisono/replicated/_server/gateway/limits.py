@@ -1,9 +1,17 @@
 """What one remote client, and all of them together, may demand of a member."""
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from unisono._base.limits import KIB, MIB
-from unisono.replicated._server.gateway.budget import Share
+
+
+class Share(NamedTuple):
+    """The parameters of a `Budget`."""
+
+    rate: float
+    """CPU seconds per second, while others are waiting."""
+    burst_seconds: float
+
 
 # -- before authentication -------------------------------------------------------------------------
 HANDSHAKES_MAX: Final = 1_024

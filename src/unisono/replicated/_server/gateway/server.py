@@ -24,11 +24,9 @@ from unisono._os.watched_socket import Socket
 from unisono.replicated._log.driver import KeyMissing
 from unisono.replicated._server.clients import EMBEDDED_NAME, ClientInfo, Principal
 from unisono.replicated._server.gateway import limits
-from unisono.replicated._server.gateway.budget import Budget, Demand
-from unisono.replicated._server.gateway.connection import Connection
-from unisono.replicated._server.gateway.identity import Identity, find_memory_hogs
+from unisono.replicated._server.gateway.budget import Budget, Demand, Identity, find_memory_hogs
+from unisono.replicated._server.gateway.connection import SEND_FLAGS, Connection
 from unisono.replicated._server.gateway.pipe import open_pipe
-from unisono.replicated._server.gateway.stream import SEND_FLAGS
 from unisono.replicated._server.member import Member
 from unisono.replicated._server.queries import load_handlers
 from unisono.replicated._wire import messages

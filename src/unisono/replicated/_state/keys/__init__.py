@@ -1,1 +1,0 @@
-"""`Dict`: its replicated state, and the interface that applications use."""
