@@ -76,14 +76,6 @@ def test_voter_that_lacks_the_level_does_not_count() -> None:
     assert "(release 0.3.0) uses level 2" in blocked.reason
 
 
-def test_merge_follows_most_replicas_and_never_lowers_a_level() -> None:
-    a, b = (upgraded(name, RAISED, is_mergeable=True) for name in "ab")
-    assert level(a, upgraded("b", THREE, is_mergeable=True)) == 2
-    c, d = (report(name, THREE, is_mergeable=True) for name in "cd")
-    assert participants(start(a, b, c)) == "ab"
-    assert participants(start(a, c, d)) == "cd"
-
-
 def test_view_record_of_an_unsupported_level_is_not_stored() -> None:
     state = local_state()
     head = state.log.head

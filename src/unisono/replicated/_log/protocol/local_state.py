@@ -288,7 +288,6 @@ class LocalState:
         position = Position(index, self._random_bytes(DIGEST_BYTES))
         self.executor.merge(header, iter(records), position)
         self.log, self.commit, self.normal_view = Log(position), index, self.view
-        self.level = max(self.level, header.configuration.level if header.configuration else 0)
         if self._settings.is_durable:
             header, records = self.executor.snapshot()
             self.writes.replace(header, cut_into_chunks(records, self._tuning.chunk_bytes))

@@ -35,17 +35,13 @@ def check_level(level: int, supported: Levels, source: object, release: str = ""
         raise StorageError(text)
 
 
-def choose_level(reports: Reports, *, is_mergeable: bool) -> int:
-    """Return the level of the most recent log, or else the one that most replicas can use.
-
-    A new cluster prefers the highest level. A log that merges prefers the lowest, because any
-    member can create one alone and meet older ones later.
-    """
+def choose_level(reports: Reports) -> int:
+    """Return the level of the most recent log, or else the highest that most replicas support."""
     histories = [each for each in reports.values() if each.configurations and has_history(each)]
-    if histories and not is_mergeable:
+    if histories:
         return max(histories, key=rank).configurations[-1].level
-    ranges = [_usable_levels(report) for report in reports.values()]
-    candidates = sorted({level for each in ranges for level in each}, reverse=not is_mergeable)
+    ranges = [report.levels for report in reports.values()]
+    candidates = sorted({level for each in ranges for level in each}, reverse=True)
     return max(
         candidates,
         key=lambda level: sum(each.supports(level) for each in ranges),
@@ -53,23 +49,15 @@ def choose_level(reports: Reports, *, is_mergeable: bool) -> int:
     )
 
 
-def _usable_levels(report: DoViewChange) -> Levels:
-    """Return the levels at which a replica can take part. Data that merges keeps its level."""
-    stored = [each.level for each in report.configurations if report.is_mergeable]
-    return Levels(max([report.levels.low, *stored]), report.levels.high)
-
-
 def find_incompatible(reports: Reports, level: int) -> dict[ProcessId, str]:
     """Return the replicas that cannot take part at `level`, each with the reason."""
-    refused = {
-        key: each for key, each in reports.items() if not _usable_levels(each).supports(level)
-    }
+    refused = {key: each for key, each in reports.items() if not each.levels.supports(level)}
     releases = {clean_release(each.release) for key, each in reports.items() if key not in refused}
     others = f" (release {', '.join(sorted(releases))})" if releases else ""
     return {
         process: (
             f"version mismatch: member {report.name} (release {clean_release(report.release)}) "
-            f"supports format level {_usable_levels(report)}, but the cluster{others} uses level "
+            f"supports format level {report.levels}, but the cluster{others} uses level "
             f"{level}. Its data is unchanged. "
             + (
                 f"Upgrade {report.name}"

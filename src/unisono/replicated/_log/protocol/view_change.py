@@ -98,7 +98,7 @@ class ViewChange:
         }
         reports = {key: self.reports[key] for key in sorted({*self.reports} - {*rejected})}
         is_complete = not self.silent
-        level = choose_level(reports, is_mergeable=is_mergeable)
+        level = choose_level(reports)
         if is_mergeable:
             plan = _plan_merge(reports, level)
         else:
