@@ -7,10 +7,13 @@ import pytest
 import unisono
 from tests.mutants.mutant import Mutant
 from unisono.replicated._state.catalog import Catalog
+from unisono.replicated._state.dictionary import DictState
+from unisono.replicated._state.job_queue import JobIndexes
 from unisono.replicated._state.leases import LeaseTable
 from unisono.replicated._state.lock_records import LockQueue
 from unisono.replicated._state.lock_table import LockTable
 from unisono.replicated._state.object_table import ObjectTable
+from unisono.replicated._state.timers import Timers
 from unisono.testing import Cluster, PropertyBroken
 
 CASES = {
@@ -26,6 +29,9 @@ CASES = {
     ),
     "watch histories": (ObjectTable, "__delitem__", "-= target.row.history_bytes", "-= 0"),
     "admit different clients": (LeaseTable, "end", "self._discount(lease.identity)", "pass"),
+    "would drift": (DictState, "_store", "return len(record) - len(old)", "return 0"),
+    "expire early": (Timers, "set", "self._schedule.remove(", "bool("),
+    "two consumers": (JobIndexes, "add_tickets", "self.by_state[state].remove_many(jobs)", "pass"),
     "more holders": (LockQueue, "admits", "< self.permits", "<= self.permits"),
     "wait forever": (LockTable, "_remove", "self._grant(ticket.name)", "pass"),
     "still fence writes": (LockTable, "_dequeue", "del self._grants[ticket.token]", "pass"),
@@ -47,6 +53,15 @@ def use_the_store() -> None:
             for name in ("deleted", "kept"):
                 await (await member.open(name, unisono.Dict)).set("key", 1, ephemeral=True)
             await member.delete("deleted")
+            items, jobs = (
+                await member.open("items", unisono.Dict),
+                await member.open("jobs", unisono.Queue),
+            )
+            for value in ("short", "much longer"):
+                await items.set("key", value, ttl=60)
+            await jobs.put("job")
+            async with jobs.reserve():
+                pass
 
     cluster.run(main())
 

@@ -87,6 +87,12 @@ class SetState(ObjectState):
         """Return the approximate memory of the elements."""
         return self._item_bytes
 
+    def check_invariants(self) -> None:
+        """Assert that the size and the index agree with the elements."""
+        size = sum(KEY_OVERHEAD_BYTES + measure_key(each) for each in self._items)
+        assert self._item_bytes == size, "the quota would drift"
+        assert {*self._keys.scan("")} == self._items.keys(), "a scan would miss an element"
+
     def index_loaded(self, attribute: str, keys: list[Any], values: list[Any]) -> None:
         """Sort elements that have been loaded from an image."""
         for key in keys:

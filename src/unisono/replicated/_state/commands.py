@@ -259,6 +259,9 @@ class ObjectState(Tracked):
         """Return the approximate memory of the contents, in constant time."""
         return 0
 
+    def check_invariants(self) -> None:
+        """Assert that the sizes and indexes agree with the contents, also after a rollback."""
+
     def find_last_number(self) -> int:
         """Return the highest revision or ID that the object has handed out."""
         return 0

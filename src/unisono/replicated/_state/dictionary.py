@@ -560,6 +560,18 @@ class DictState(ObjectState):
         size = self._item_bytes + LEASE_BYTES * len(self._keys_by_lease)
         return size + self.timers.measure() if self.timers.by_key else size
 
+    def check_invariants(self) -> None:
+        """Assert that the size, the index, the timers and the leases agree with the records."""
+        items, leased = self._items, self._keys_by_lease
+        assert self._item_bytes == sum(map(measure, items, items.values())), "the quota would drift"
+        assert {*self._keys.scan("")} == items.keys(), "a scan would miss a key, or invent one"
+        assert self.timers.by_key.keys() <= items.keys(), "a key would get an earlier key's TTL"
+        self.timers.check_invariants()
+        owners = {key: lease for key in items if (lease := self._lease_of(key))}
+        assert owners == {key: lease for lease, keys in leased.items() for key in keys}, (
+            "a key would outlive its lease, or end with another"
+        )
+
     def find_last_number(self) -> int:
         """Return the highest revision or serial number of a timer."""
         return max(self.history.revision, self.timers.serial)

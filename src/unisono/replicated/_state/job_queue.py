@@ -167,6 +167,23 @@ class QueueState(ObjectState):
         """Return the approximate memory of the jobs and their timers."""
         return self._item_bytes + JOB_OVERHEAD_BYTES * len(self._items) + self.timers.measure()
 
+    def check_invariants(self) -> None:
+        """Assert that the size, the indexes and the timers agree with the rows."""
+        size = sum(map(len, [*self._items.values(), *self._rows.values()]))
+        assert self._item_bytes == size, "the quota would drift"
+        self.timers.check_invariants()
+        rows, indexes = {job: self._row(job) for job in self._rows}, self.indexes
+        for state, jobs in enumerate(indexes.by_state):
+            expected = {job for job, row in rows.items() if row.state == state}
+            assert {*jobs.starting_at(0)} == expected, "a job would be lost, or have two consumers"
+        held = {job: (x.lease, x.ticket) for job, x in rows.items() if x.state == RESERVED}
+        tickets = indexes.tickets.items()
+        assert held == {job: (lease, n) for lease, own in tickets for n, job in own.items()}, (
+            "a reservation would outlive its lease"
+        )
+        for job in indexes.by_state[DELAYED].starting_at(0):
+            assert job in self.timers.by_key, "a delayed job would never become ready"
+
     def find_last_number(self) -> int:
         """Return the highest ID of a job or serial number of a timer."""
         return max(self._last_id, self.timers.serial)

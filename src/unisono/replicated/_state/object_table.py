@@ -203,6 +203,8 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
         )
         for target in self.running.values():
             assert target.row.charged_bytes == target.measure(), "the quota would miss a change"
+            if target.row.charged_bytes <= limits.PACKED_BYTES_MAX:  # or it takes too long
+                target.state.check_invariants()
 
     # -- packing -----------------------------------------------------------------------------------
 

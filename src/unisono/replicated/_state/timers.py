@@ -148,3 +148,8 @@ class Timers(Tracked):
         self.cancel_many(keys)
         cast("TrackedDict", self.by_key).set_many(keys, started)
         self._schedule.add_many(sorted(zip(started, keys, strict=True)))
+
+    def check_invariants(self) -> None:
+        """Assert that the schedule has exactly the timers of the state."""
+        expected = {(data, key) for key, data in self.by_key.items()}
+        assert {*self._schedule.starting_at(())} == expected, "a key would expire early, or never"
