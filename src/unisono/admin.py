@@ -15,7 +15,7 @@ if TYPE_CHECKING:
         read_object,
         restore_backup,
     )
-    from unisono.replicated._server.admin.quota import MemoryQuota
+    from unisono.replicated._server.admin.overview import MemoryQuota
     from unisono.replicated._state.catalog import ObjectInfo
     from unisono.replicated._wire.lock_info import LockHolder, LockInfo
 else:
@@ -33,7 +33,7 @@ else:
                 "read_object",
                 "restore_backup",
             ),
-            "unisono.replicated._server.admin.quota": ("MemoryQuota",),
+            "unisono.replicated._server.admin.overview": ("MemoryQuota",),
             "unisono.replicated._state.catalog": ("ObjectInfo",),
         },
     )

@@ -21,8 +21,8 @@ from unisono.replicated._wire.addresses import parse_address
 from unisono.testing.local_socket import LocalSocket
 
 if TYPE_CHECKING:
+    from unisono.replicated._server.clients import ServeOptions
     from unisono.replicated._server.gateway.server import Gateway
-    from unisono.replicated._server.serve_options import ServeOptions
     from unisono.testing.process import ProcessState
     from unisono.testing.simulated_socket import Direction
 

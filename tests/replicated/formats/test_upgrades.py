@@ -19,7 +19,7 @@ from unisono.replicated._log.protocol.settings import ReplicaSettings
 from unisono.replicated._log.storage import maintenance, records
 from unisono.replicated._server import member
 from unisono.replicated._server.admin import offline
-from unisono.replicated._server.admin.voters import propose
+from unisono.replicated._server.admin.reconfiguration import propose
 from unisono.testing import Cluster
 
 OLD, NEXT, LATER = "1.0", "2.0", "3.0"

@@ -25,8 +25,8 @@ from unisono._runtime.daemon import Daemon, RunningDaemon
 from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
 from unisono.replicated._log.driver import LOG
 from unisono.replicated._log.storage.records import is_io_error
+from unisono.replicated._server.clients import ServeOptions
 from unisono.replicated._server.member import Member
-from unisono.replicated._server.serve_options import ServeOptions
 
 POLL_SECONDS: Final = 0.25
 

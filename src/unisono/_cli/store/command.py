@@ -22,7 +22,7 @@ from unisono.replicated._log.storage.backup_file import save_backup
 from unisono.replicated._log.storage.records import storage_errors
 from unisono.replicated._server.admin import offline
 from unisono.replicated._server.admin.json_values import to_json
-from unisono.replicated._server.admin.quota import MemoryQuota
+from unisono.replicated._server.admin.overview import MemoryQuota
 from unisono.replicated._state.catalog import ObjectInfo, ObjectPage
 
 __all__ = ["parser", "run"]

@@ -14,8 +14,8 @@ if TYPE_CHECKING:
     from unisono._client.aio.node import Node
     from unisono._client.destination import Destination
     from unisono.replicated._client.remote.dial import Dial
+    from unisono.replicated._server.clients import ServeOptions
     from unisono.replicated._server.member import Member
-    from unisono.replicated._server.serve_options import ServeOptions
 
 
 class Route:

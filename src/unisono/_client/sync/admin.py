@@ -21,7 +21,7 @@ from unisono._base.errors import (
 )
 from unisono.replicated._client.deadlines import seconds_left
 from unisono.replicated._client.sync.lock_admin import break_lock, list_locks
-from unisono.replicated._server.serve_options import ServeOptions
+from unisono.replicated._server.clients import ServeOptions
 from unisono.replicated._wire.addresses import UNIX
 
 if TYPE_CHECKING:
@@ -32,8 +32,7 @@ if TYPE_CHECKING:
     from unisono._client.sync.route import Route
     from unisono.replicated._log.status import StoreMember, StoreStatus
     from unisono.replicated._server.admin.live import StoreAdmin
-    from unisono.replicated._server.admin.overview import Overview
-    from unisono.replicated._server.admin.quota import MemoryQuota
+    from unisono.replicated._server.admin.overview import MemoryQuota, Overview
     from unisono.replicated._state.catalog import ObjectInfo
     from unisono.replicated._wire.lock_info import LockInfo
 
@@ -387,7 +386,7 @@ class Admin:
         Raises:
             Unavailable: If there is no majority for that long.
         """
-        from unisono.replicated._server.admin.quota import MemoryQuota
+        from unisono.replicated._server.admin.overview import MemoryQuota
 
         return self._call("quota", (), timeout, MemoryQuota)
 
@@ -408,7 +407,7 @@ class Admin:
             CommitUnknown: If there is no majority for that long.
             UsageError: If `bytes_max` is out of range.
         """
-        from unisono.replicated._server.admin.quota import MemoryQuota
+        from unisono.replicated._server.admin.overview import MemoryQuota
 
         return self._change("set_quota", (bytes_max,), timeout, MemoryQuota)
 

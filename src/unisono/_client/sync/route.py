@@ -13,8 +13,8 @@ from unisono.replicated._client.sync.session import Session
 if TYPE_CHECKING:
     from unisono._client.destination import Destination
     from unisono._client.sync.node import Node
+    from unisono.replicated._server.clients import ServeOptions
     from unisono.replicated._server.member import Member
-    from unisono.replicated._server.serve_options import ServeOptions
 
 
 class Route:

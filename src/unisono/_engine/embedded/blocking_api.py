@@ -30,8 +30,8 @@ from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
 from unisono.replicated._client.remote.dial import Job, PlainStream, Steps
 from unisono.replicated._client.sync import driver
 from unisono.replicated._client.sync.dial import Dialer
+from unisono.replicated._server.clients import ServeOptions
 from unisono.replicated._server.member import Member
-from unisono.replicated._server.serve_options import ServeOptions
 
 
 def embedded(

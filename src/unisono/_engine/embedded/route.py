@@ -25,7 +25,7 @@ from unisono._engine.embedded.preload import (
 from unisono._engine.embedded.server import Server
 from unisono._os import forks
 from unisono._os.watched_socket import Socket, WatchedSocket
-from unisono.replicated._server.serve_options import ServeOptions
+from unisono.replicated._server.clients import ServeOptions
 
 if TYPE_CHECKING:
     from unisono.replicated._client.remote.dial import Dial

@@ -22,8 +22,8 @@ from unisono._engine.embedded.running_member import MemberSpec
 from unisono._engine.embedded.settings import parse_failover
 from unisono._linux.cluster_key import choose_key
 from unisono.replicated._client.member_options import DEFAULT_NAMESPACE, parse_member_options
+from unisono.replicated._server.clients import ServeOptions
 from unisono.replicated._server.keyring import Keyring
-from unisono.replicated._server.serve_options import ServeOptions
 
 if TYPE_CHECKING:
     from unisono.replicated._log.interfaces import MemberHost

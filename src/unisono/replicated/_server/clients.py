@@ -1,9 +1,19 @@
-"""Who a member's clients are. Nothing here is taken from what a client says about itself."""
+"""Which clients a member admits, and who they are.
 
-from typing import Final, NamedTuple
+Nothing here is taken from what a client says about itself.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import quote
 
 from unisono._base.permissions import Permissions
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
 
 EMBEDDED_NAME: Final = "(embedded)"
 """The name of the clients in a member's own process."""
@@ -45,3 +55,14 @@ class ClientInfo(NamedTuple):
 def name_certificate(common_name: str) -> str:
     """Return a client's name. Another authority's names must not pass for those of Unix users."""
     return quote(common_name, safe="@* ", errors="backslashreplace")
+
+
+class ServeOptions(NamedTuple):
+    """Where a member listens for clients, and which of them it admits."""
+
+    addresses: tuple[str, ...]
+    users: Iterable[str | int] = ()
+    groups: Iterable[str | int] = ()
+    key_file: str | os.PathLike[str] | None = None
+    revoked_file: str | os.PathLike[str] | None = None
+    tls: SSLContext | None = None

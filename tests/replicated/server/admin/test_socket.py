@@ -20,8 +20,8 @@ from unisono._client.control import ControlError, NotRunning, read_response, sen
 from unisono._linux import control_server
 from unisono._linux.control_server import CONNECTIONS_MAX, OWNER, ControlServer
 from unisono._linux.qb.endpoint import shorten_path
+from unisono.replicated._server.admin.backup import DOWNLOADS_MAX, PART_BYTES, Downloads
 from unisono.replicated._server.admin.control_socket import SOCKET_NAME, admin_endpoint, serve_admin
-from unisono.replicated._server.admin.downloads import DOWNLOADS_MAX, PART_BYTES, Downloads
 
 ECHO = json.dumps({**make_header(), "command": "echo", "text": "x"}).encode()
 

@@ -7,29 +7,31 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from heapq import merge
+from itertools import groupby, islice, takewhile
+from operator import methodcaller
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from msgspec import ValidationError, convert
 
 from unisono._base.errors import CommitUnknown, UsageError
+from unisono.replicated import _limits as limits
+from unisono.replicated._log.driver import ReplicaDriver
 from unisono.replicated._log.protocol.configuration import Reconfiguration
 from unisono.replicated._log.status import StoreStatus, list_waits
 from unisono.replicated._server.admin import backup
-from unisono.replicated._server.admin.downloads import Downloads
-from unisono.replicated._server.admin.format_level import raise_level
+from unisono.replicated._server.admin.backup import Downloads
 from unisono.replicated._server.admin.json_values import to_json
 from unisono.replicated._server.admin.key_rotation import KeyCensus, rotate, take_census
-from unisono.replicated._server.admin.objects import read_page
-from unisono.replicated._server.admin.quota import MemoryQuota, change_quota
-from unisono.replicated._server.admin.voters import change_voters
+from unisono.replicated._server.admin.overview import MemoryQuota
+from unisono.replicated._server.admin.reconfiguration import change_voters, raise_level
 from unisono.replicated._server.admin.waiting import observe, time_limit, wait_until
-from unisono.replicated._state.operations import Delete, EndDelay, encode_operation
+from unisono.replicated._state.catalog import Catalog, ObjectPage
+from unisono.replicated._state.operations import Delete, EndDelay, SetQuota, encode_operation
 
 if TYPE_CHECKING:
-    from unisono.replicated._log.driver import ReplicaDriver
     from unisono.replicated._server.member import Member
-    from unisono.replicated._state.catalog import Catalog, ObjectPage
 
 TIMEOUT_SECONDS: Final = 30.0
 
@@ -182,7 +184,7 @@ class StoreAdmin(LogAdmin):
     ) -> ObjectPage:
         """Return a page of the objects whose names have one of `prefixes`, sorted by name."""
         catalog = await self._read_catalog(timeout)
-        return read_page(catalog, start, prefixes)
+        return _read_page(catalog, start, prefixes)
 
     async def delete_object(self, name: str, *, timeout: float | None) -> bool:
         """Delete an object without a session, and return True if it existed."""
@@ -202,7 +204,7 @@ class StoreAdmin(LogAdmin):
     ) -> MemoryQuota:
         """Change the cluster's memory quota, which is stored with the objects."""
         async with time_limit(self._driver, timeout, "change the quota"):
-            await change_quota(self._driver, bytes_max)
+            await _change_quota(self._driver, bytes_max)
         return await self.quota(timeout=timeout)
 
     async def keys(self, *, timeout: float | None) -> KeyCensus:
@@ -233,3 +235,29 @@ class StoreAdmin(LogAdmin):
             await wait_until(self._driver, lambda: self._driver.is_synced)
             await self._driver.commit()
         return self._member.catalog
+
+
+def _read_page(catalog: Catalog, start: bytes, prefixes: tuple[bytes, ...]) -> ObjectPage:
+    """Return the next objects, of those whose names have one of `prefixes`."""
+    starting_at = catalog.objects.names.starting_at
+    ranges = (
+        takewhile(methodcaller("startswith", each), starting_at(max(start, each)))
+        for each in prefixes
+    )
+    names = (name for name, _ in groupby(merge(*ranges)))
+    rows = [*map(catalog.summarize, islice(names, limits.OBJECT_PAGE_ROWS))]
+    return ObjectPage(rows, next(names, None))
+
+
+async def _change_quota(driver: ReplicaDriver, bytes_max: int) -> None:
+    """Commit a new quota. Raises UsageError if it is out of range, or CommitUnknown."""
+    low, high = limits.QUOTA_BYTES_MIN, limits.QUOTA_BYTES_MAX
+    if type(bytes_max) is not int or not low <= bytes_max <= high:
+        expected = f"from {low} to {high} bytes"
+        raise UsageError(f"the quota must be {expected}, got {bytes_max!r}")
+    await wait_until(driver, lambda: driver.is_synced and not driver.core.client.is_full)
+    outcome: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
+    operation = encode_operation(SetQuota(bytes_max))
+    driver.submit((operation,), lambda error: None if outcome.done() else outcome.set_result(error))
+    if error := await outcome:
+        raise error

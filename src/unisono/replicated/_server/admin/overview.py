@@ -1,7 +1,7 @@
 """What the monitoring tools learn from a member. docs/reference/store-status.md has the fields."""
 
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import DecodeError, msgpack
 
@@ -66,6 +66,22 @@ class Overview(StoreStatus):
     def is_ready(self) -> bool:
         """Whether the member has a majority, and its commits complete."""
         return self.is_available and self.commit_latency.pending_seconds < STALL_SECONDS
+
+
+class MemoryQuota(NamedTuple):
+    """The memory that a cluster's objects occupy on each member, and the limit for it.
+
+    Example:
+        >>> await cluster.ready()
+        >>> quota = await cluster.admin.quota()
+        >>> quota.bytes_max, quota.used_bytes < quota.bytes_max
+        (1073741824, True)
+    """
+
+    used_bytes: int
+    """An estimate that is the same on all members."""
+    bytes_max: int
+    """The size from which writes that need more memory are refused."""
 
 
 def decode_overview(data: bytes) -> Overview:

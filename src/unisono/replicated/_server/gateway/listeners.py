@@ -18,13 +18,12 @@ from unisono._linux.credentials import peer_credentials, peer_groups
 from unisono._linux.listen_socket import Listener, ListenError, PathSocket
 from unisono._os import forks
 from unisono._os.watched_socket import WatchedSocket
-from unisono.replicated._server.clients import Principal
+from unisono.replicated._server.clients import Principal, ServeOptions
 from unisono.replicated._server.gateway import access, limits
 from unisono.replicated._server.gateway.handshakes import Handshakes
 from unisono.replicated._server.gateway.local_socket import SocketKeeper, outlast_holders
 from unisono.replicated._server.gateway.server import Gateway
 from unisono.replicated._server.gateway.tls_door import TlsDoor
-from unisono.replicated._server.serve_options import ServeOptions
 from unisono.replicated._wire.addresses import TcpAddress, parse_address
 
 Listen: TypeAlias = Callable[[Gateway, ServeOptions], AbstractAsyncContextManager[None]]

@@ -19,11 +19,10 @@ from unisono._base.errors import UsageError
 from unisono._base.permissions import parse_uris
 from unisono._os.wall_clock import wall_time
 from unisono._os.watched_socket import Socket
-from unisono.replicated._server.clients import Principal, name_certificate
+from unisono.replicated._server.clients import Principal, ServeOptions, name_certificate
 from unisono.replicated._server.gateway import access, limits
 from unisono.replicated._server.gateway.server import Gateway
 from unisono.replicated._server.keyring import Keyring, KeyUser, follow_file
-from unisono.replicated._server.serve_options import ServeOptions
 from unisono.replicated._wire.tls import (
     RECORD_BYTES_MAX,
     TlsStream,

@@ -1,4 +1,8 @@
-"""The queries of locks and barriers. A hand-over wakes only the next holder and the watchers."""
+"""The queries of locks, barriers and leases.
+
+A hand-over wakes only the next holder and the watchers. The queries of a lease are open to every
+client, so they reveal neither its owner nor what it holds.
+"""
 
 from bisect import bisect_left
 from collections.abc import Iterator
@@ -9,6 +13,7 @@ from unisono._base.errors import UsageError
 from unisono.replicated import _limits as limits
 from unisono.replicated._server.queries import Need, Query, answers
 from unisono.replicated._state.catalog import Catalog
+from unisono.replicated._state.leases import ENDED
 from unisono.replicated._state.lock_records import Key, LockQueue, Ticket
 from unisono.replicated._state.lock_table import KIND
 
@@ -108,3 +113,22 @@ def _check_key(lease: object, number: object) -> Key:
     if type(lease) is not int or type(number) is not int:
         raise UsageError("invalid ticket: expected the ID of a lease and a number")
     return lease, number
+
+
+@answers("leases", "get", needs=Need.ANYONE)
+def get_seconds(query: Query, lease: int) -> float | None:
+    """Return the length of a lease, or None if it has ended."""
+    record = query.catalog.leases.find(lease)
+    return None if record is None else record.seconds
+
+
+@answers("leases", "ended", needs=Need.ANYONE)
+async def wait_for_end(query: Query, lease: int) -> None:
+    """Wait until a lease has ended."""
+    while query.catalog.leases.find(lease):
+        await query.changed((ENDED, lease))
+
+
+@answers("leases", "sync", needs=Need.ANYONE)
+def pass_barrier(_query: Query) -> None:
+    """Do nothing besides the read barrier."""
