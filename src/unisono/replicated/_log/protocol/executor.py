@@ -59,6 +59,11 @@ class Executor:
         self.sessions: dict[bytes, Session] = {}
         """The client table, with the client that has been absent longest first."""
 
+    @property
+    def is_table_full(self) -> bool:
+        """Whether the client table may have evicted a client."""
+        return len(self.sessions) >= SESSIONS_MAX
+
     def execute(self, entry: Entry) -> bool | None:
         """Execute the next committed entry. Return True if it was expensive for its size."""
         self.position = Position(entry.index, entry.digest)

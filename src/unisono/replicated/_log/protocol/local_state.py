@@ -10,7 +10,6 @@ from typing import Final, NamedTuple
 
 from unisono._base.errors import StorageError
 from unisono.replicated._levels import NO_LEVEL
-from unisono.replicated._limits import SESSIONS_MAX
 from unisono.replicated._log.protocol.configuration import Configuration
 from unisono.replicated._log.protocol.executor import Executor, SnapshotReceiver, StateMachine
 from unisono.replicated._log.protocol.log import (
@@ -445,11 +444,13 @@ class LocalState:
         for client, old in before.sessions.items():
             new = executor.sessions.get(client)
             if new is None or new.registered != old.registered:
-                is_evicted = len(executor.sessions) >= SESSIONS_MAX
-                assert is_evicted or new or not old.number, "a client's operations were lost"
+                may_be_evicted = executor.is_table_full or new is not None
+                assert may_be_evicted or not old.number, "a client's operations were lost"
                 continue
             assert new.number >= old.number, "an operation was lost, or will be executed twice"
-            assert log is not before.log or new.number - old.number <= steps, "one was skipped"
+            assert log is not before.log or new.number - old.number <= steps, (
+                "a request was skipped"
+            )
         if log is not before.log:
             return
         assert self.commit >= before.commit, "an acknowledged entry can be replaced"
