@@ -41,7 +41,7 @@ from unisono.replicated._server.admin.control_socket import ADMIN_LEVELS
 from unisono.replicated._state import catalog as catalog_module
 from unisono.replicated._state import operations
 from unisono.replicated._state.catalog import FORMAT, Catalog, CatalogHeader
-from unisono.replicated._state.leases import LeaseRecord
+from unisono.replicated._state.lease_records import LeaseRecord
 from unisono.replicated._state.lock_table import Row
 from unisono.replicated._state.object_table import BUILTIN_TYPES, ObjectRecord
 from unisono.replicated._wire import messages as client_messages

@@ -18,7 +18,7 @@ from unisono.replicated._log.protocol.configuration import Configuration
 from unisono.replicated._log.protocol.log import Entry, Participant, ViewRecord
 from unisono.replicated._state import operations
 from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.leases import LeaseRecord
+from unisono.replicated._state.lease_records import LeaseRecord
 from unisono.replicated._state.lock_table import SIGNATURES
 from unisono.replicated._state.object_table import BUILTIN_TYPES
 from unisono.replicated._state.operations import Connect, Expire, Request

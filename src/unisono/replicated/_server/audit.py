@@ -15,7 +15,7 @@ from unisono._base.errors import PermissionDenied
 from unisono._base.permissions import show_name
 from unisono.replicated._server.clients import Principal
 from unisono.replicated._state.effects import CommandDenied, SessionAbandoned
-from unisono.replicated._state.leases import LeaseRecord
+from unisono.replicated._state.lease_records import LeaseRecord
 
 if TYPE_CHECKING:
     from unisono.replicated._server.member import Member

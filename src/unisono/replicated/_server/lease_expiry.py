@@ -32,7 +32,7 @@ from unisono._os.lease_host import ProcessIdentity, lease_host
 from unisono.replicated._limits import LEASES_PER_ENTRY_MAX
 from unisono.replicated._log.driver import LOG
 from unisono.replicated._log.status import StoreWait
-from unisono.replicated._state.leases import LeaseRecord
+from unisono.replicated._state.lease_records import LeaseRecord
 from unisono.replicated._state.operations import EndDelay, Evict, Expire
 
 if TYPE_CHECKING:

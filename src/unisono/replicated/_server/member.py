@@ -50,7 +50,7 @@ from unisono.replicated._server.keyring import Keyring
 from unisono.replicated._server.lease_expiry import LeaseExpiry
 from unisono.replicated._state import effects
 from unisono.replicated._state.catalog import Catalog, CatalogReceiver
-from unisono.replicated._state.leases import Outcome
+from unisono.replicated._state.lease_records import Outcome
 from unisono.replicated._state.operations import Renewal, Request, encode_operation
 
 if TYPE_CHECKING:

@@ -46,14 +46,8 @@ from unisono.replicated._state.effects import (
     ViewStarted,
     Wake,
 )
-from unisono.replicated._state.leases import (
-    LOCK_TABLE,
-    LeaseRecord,
-    LeaseTable,
-    Outcome,
-    check_seconds,
-    decode_lease,
-)
+from unisono.replicated._state.lease_records import LeaseRecord, Outcome, decode_lease
+from unisono.replicated._state.leases import LOCK_TABLE, LeaseTable, check_seconds
 from unisono.replicated._state.lock_table import LockTable, Row, decode_rows
 from unisono.replicated._state.object_table import (
     BUILTIN_TYPES,

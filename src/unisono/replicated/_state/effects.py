@@ -4,16 +4,13 @@ The catalog calls nothing outside itself. The member acts on the effects in orde
 entry has been executed. They are not replicated, so a member may skip them by a state transfer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 from msgspec import Struct
 
-if TYPE_CHECKING:
-    from unisono.replicated._state.leases import LeaseRecord, Outcome
-    from unisono.replicated._state.operations import Request
+from unisono.replicated._state.lease_records import LeaseRecord, Outcome
+from unisono.replicated._state.operations import Request
 
 
 class _Effect(Struct, frozen=True, gc=False):

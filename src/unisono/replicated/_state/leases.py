@@ -12,13 +12,12 @@ its row until the catalog has removed its holdings, which may take several entri
 from collections import Counter, OrderedDict
 from collections.abc import Iterable, Iterator
 from hashlib import blake2b
-from typing import Final, TypeAlias
+from typing import Final
 
-from msgspec import Struct, msgpack
+from msgspec import msgpack
 
 from unisono._base.errors import LeaseLost, PermissionDenied, UsageError
 from unisono._base.limits import KIB
-from unisono._base.permissions import WRITES_ALL, WRITES_NOTHING
 from unisono.replicated import _limits as limits
 from unisono.replicated._state.effects import (
     CommandDenied,
@@ -28,6 +27,7 @@ from unisono.replicated._state.effects import (
     LeaseRenewed,
     Wake,
 )
+from unisono.replicated._state.lease_records import LeaseRecord, Outcome
 
 LOCK_TABLE: Final = b""
 """The name under which the lock table attaches to leases. No object has it."""
@@ -39,9 +39,6 @@ _MODEST_NOTICES: Final = 32
 _RESULT_OVERHEAD_BYTES: Final = 160
 _MODEST_RESULT_BYTES: Final = 4 * KIB
 """The results that a session keeps regardless of the others."""
-
-Outcome: TypeAlias = tuple[bool, bytes]
-"""True and the encoded results of a write, or False and the error that refused it."""
 
 
 def derive_verifier(secret: bytes) -> bytes:
@@ -55,53 +52,6 @@ def check_seconds(seconds: object, *, is_session: bool) -> float:
     if not (isinstance(seconds, int | float) and 0 < seconds <= limit):
         raise UsageError(f"a lease must last more than 0 and at most {limit:.0f} seconds")
     return float(seconds)
-
-
-class LeaseRecord(Struct, array_like=True, gc=False):
-    """A row of the table."""
-
-    id: int
-    seconds: float
-    renewed_at: int
-    """The log index of the last renewal."""
-    process: tuple[int, int] = (0, 0)
-    """The node through which the holder is connected, and the holder's process ID."""
-    has_ended: bool = False
-    holdings: dict[bytes, None] = {}
-    """The objects in which something is attached to it, and perhaps `LOCK_TABLE`."""
-    notices: dict[tuple[str, int], None] = {}
-    """The holdings that have been broken or taken away, which each renewal reports."""
-    client: bytes = b""
-    """The verifier of a session. Of the rest, other leases use only `identity` and `scope`."""
-    identity: str = ""
-    """The name under which the client has authenticated."""
-    gateway: bytes = b""
-    """The member to which it last connected."""
-    attempt: int = 0
-    origin: tuple[str, int, int] | None = None
-    """The `ProcessIdentity` of the client, if that is also the process of its member."""
-    level_max: int = 0
-    release: str = ""
-    number: int = 0
-    """The number of the last write that was executed."""
-    outcomes: dict[int, Outcome] = {}
-    outcome_bytes: int = 0
-    host: str = ""
-    """Where the client has connected from."""
-    scope: bytes = WRITES_ALL
-    """The client's `Permissions.write_scope`."""
-
-    def admits(self, identity: str, scope: bytes) -> bool:
-        """Return True if a client may attach keys and, unless this is a session, renew or revoke.
-
-        That is the owner, or a client that could change everything that the owner has attached,
-        such as the owner itself after its credentials have been replaced under a new name.
-        """
-        is_peer = identity == self.identity or scope in (WRITES_ALL, self.scope)
-        return is_peer and scope != WRITES_NOTHING
-
-
-decode_lease: Final = msgpack.Decoder(LeaseRecord).decode
 
 
 class LeaseTable:

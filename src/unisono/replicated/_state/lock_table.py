@@ -19,7 +19,8 @@ from unisono._base.errors import QuotaExceeded, UsageError
 from unisono.replicated import _limits as limits
 from unisono.replicated._log.protocol.log import ViewRecord
 from unisono.replicated._state.effects import Effect, Wake
-from unisono.replicated._state.leases import LOCK_TABLE, LeaseRecord, LeaseTable
+from unisono.replicated._state.lease_records import LeaseRecord
+from unisono.replicated._state.leases import LOCK_TABLE, LeaseTable
 from unisono.replicated._state.lock_records import Account, Counters, Key, LockQueue, Passed, Ticket
 
 Row: TypeAlias = Ticket | Passed | Counters

@@ -18,7 +18,7 @@ from unisono.replicated._log.protocol.configuration import Reconfiguration, majo
 from unisono.replicated._log.status import StoreStatus, describe_cluster
 from unisono.replicated._server.admin.waiting import catch_up, observe, time_limit, wait_until
 from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.leases import LeaseRecord
+from unisono.replicated._state.lease_records import LeaseRecord
 
 RETRY_SECONDS: Final = 0.5
 """The delay between attempts, each of which pauses all writers for a view change."""

@@ -18,7 +18,8 @@ from unisono.replicated._server.gateway import limits
 from unisono.replicated._server.gateway.host import Peer
 from unisono.replicated._server.gateway.write_permissions import DATA_KINDS, authorize
 from unisono.replicated._server.member import Execution
-from unisono.replicated._state.leases import LeaseRecord, Outcome, check_seconds, derive_verifier
+from unisono.replicated._state.lease_records import LeaseRecord, Outcome
+from unisono.replicated._state.leases import check_seconds, derive_verifier
 from unisono.replicated._state.operations import Connect, Request
 from unisono.replicated._wire import messages
 from unisono.replicated._wire.payloads import RESULT_LOST, encode_error, encode_value
