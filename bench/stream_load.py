@@ -43,7 +43,7 @@ class Load:
 
     # -- receiving --------------------------------------------------------------------------------
 
-    def count(self, data: bytes, sender: unisono.Member) -> None:
+    def count(self, data: bytes, sender: unisono.GroupMember) -> None:
         """Update the statistics for one delivered message."""
         self.crc = crc32(data if len(data) <= CRC_BYTES else data[:CRC_BYTES], self.crc)
         if len(data) == HEADER.size:

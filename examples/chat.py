@@ -11,12 +11,12 @@ import sys
 import threading
 from contextlib import suppress
 
-from unisono import ClusterError, Member, Message, UsageError, View, blocking
+from unisono import ClusterError, GroupMember, Message, UsageError, View, blocking
 
 
 def listen(group: blocking.Group, name: str) -> None:
     """Print messages and membership changes until this process leaves the group."""
-    names: dict[Member, str] = {}
+    names: dict[GroupMember, str] = {}
     for event in group:
         match event:
             case View(joined=joined, left=left):

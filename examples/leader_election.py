@@ -17,9 +17,9 @@ import unisono
 class Candidate:
     """A candidate for leadership. `predecessors` holds the members that joined before it."""
 
-    def __init__(self, me: unisono.Member) -> None:
+    def __init__(self, me: unisono.GroupMember) -> None:
         self.me = me
-        self.predecessors: set[unisono.Member] | None = None
+        self.predecessors: set[unisono.GroupMember] | None = None
 
     def on_view(self, view: unisono.View) -> bool:
         """Process a view and return True if this candidate is now the leader."""

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
         UnisonoError,
         UsageError,
     )
-    from unisono._base.values import Batch, Gap, Member, Message, Reason, Ring, View
+    from unisono._base.values import Batch, Gap, GroupMember, Message, Reason, Ring, View
     from unisono._base.version import __version__
     from unisono._client.aio.cluster import Cluster
     from unisono._client.aio.connect import connect
@@ -66,7 +66,15 @@ else:
                 "UnisonoError",
                 "UsageError",
             ),
-            "unisono._base.values": ("Batch", "Gap", "Member", "Message", "Reason", "Ring", "View"),
+            "unisono._base.values": (
+                "Batch",
+                "Gap",
+                "GroupMember",
+                "Message",
+                "Reason",
+                "Ring",
+                "View",
+            ),
             "unisono._base.version": ("__version__",),
             "unisono._client.aio.cluster": ("Cluster",),
             "unisono._client.aio.connect": ("connect",),
@@ -103,12 +111,12 @@ __all__ = [
     "Entry",
     "Gap",
     "Group",
+    "GroupMember",
     "Job",
     "KeyEvent",
     "Lease",
     "LeaseLost",
     "Lock",
-    "Member",
     "Message",
     "PermissionDenied",
     "Put",

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
         UnisonoError,
         UsageError,
     )
-    from unisono._base.values import Batch, Gap, Member, Message, Reason, Ring, View
+    from unisono._base.values import Batch, Gap, GroupMember, Message, Reason, Ring, View
     from unisono._client.sync.cluster import Cluster
     from unisono._client.sync.connect import connect
     from unisono._client.sync.group import Group
@@ -62,7 +62,15 @@ else:
                 "UnisonoError",
                 "UsageError",
             ),
-            "unisono._base.values": ("Batch", "Gap", "Member", "Message", "Reason", "Ring", "View"),
+            "unisono._base.values": (
+                "Batch",
+                "Gap",
+                "GroupMember",
+                "Message",
+                "Reason",
+                "Ring",
+                "View",
+            ),
             "unisono._client.sync.cluster": ("Cluster",),
             "unisono._client.sync.connect": ("connect",),
             "unisono._client.sync.group": ("Group",),
@@ -93,12 +101,12 @@ __all__ = [
     "Entry",
     "Gap",
     "Group",
+    "GroupMember",
     "Job",
     "KeyEvent",
     "Lease",
     "LeaseLost",
     "Lock",
-    "Member",
     "Message",
     "PermissionDenied",
     "Put",

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from unisono._base.errors import ClusterError, CsError, UsageError, WireError
 from unisono._base.ids import NodeId, Pid, RingId, RingSeq
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX, CPG_ATOMIC_BYTES_MAX, MESSAGE_BYTES_MAX
-from unisono._base.values import Batch, Member, Reason, Ring, View
+from unisono._base.values import Batch, GroupMember, Reason, Ring, View
 from unisono._base.wire.ipc import cpg, qb
 from unisono._client.core import AddResult, State
 from unisono._client.cpg import CpgCore
@@ -161,7 +161,7 @@ def test_consecutive_messages_of_one_sender_form_a_batch() -> None:
             cpg.encode_confchg(b"g", [ME], [OTHER._replace(reason=3)], []),
         ]
     )
-    other = Member(NodeId(2), Pid(200))
+    other = GroupMember(NodeId(2), Pid(200))
     assert [core.take() for _ in range(6)] == [
         Batch(other, [b"1", b"2"]),
         Batch(core.me, [b"3"]),
@@ -197,7 +197,7 @@ def test_membership_query_is_supported_but_status_is_not() -> None:
     core.handle_reply(cpg.encode_membership_reply([ME, OTHER]))
     reply = core.pop_response(request_id)
     assert reply is not None
-    assert core.decode_members(reply.body) == (core.me, Member(NodeId(2), Pid(200)))
+    assert core.decode_members(reply.body) == (core.me, GroupMember(NodeId(2), Pid(200)))
     with pytest.raises(ClusterError) as caught:
         core.request_status()
     assert caught.value.code is CsError.NOT_SUPPORTED
@@ -223,8 +223,8 @@ def test_interleaved_fragments_are_reassembled_per_sender() -> None:
     first, middle, last = cpg.Fragment
     core.receive([part(1, first, b"a", 3), part(2, first, b"x", 2), part(1, middle, b"b", 3)])
     core.receive([part(2, last, b"y", 2), part(1, last, b"c", 3)])
-    assert core.take() == Batch(Member(NodeId(2), Pid(9)), [b"xy"])
-    assert core.take() == Batch(Member(NodeId(1), Pid(9)), [b"abc"])
+    assert core.take() == Batch(GroupMember(NodeId(2), Pid(9)), [b"xy"])
+    assert core.take() == Batch(GroupMember(NodeId(1), Pid(9)), [b"abc"])
 
 
 @pytest.mark.parametrize(
@@ -254,4 +254,4 @@ def test_partial_message_is_discarded_if_sender_leaves_or_restarts() -> None:
     assert core.take() is None
     core.receive([part(2, cpg.Fragment.FIRST, b"x", 2), part(2, cpg.Fragment.FIRST, b"a", 2)])
     core.receive([part(2, cpg.Fragment.LAST, b"b", 2)])
-    assert core.take() == Batch(Member(NodeId(2), Pid(9)), [b"ab"])
+    assert core.take() == Batch(GroupMember(NodeId(2), Pid(9)), [b"ab"])

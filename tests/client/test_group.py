@@ -10,7 +10,7 @@ import pytest
 import unisono
 from tests.client.fake_daemon import FakeDaemon
 from tests.client.waiting import record_retries, run_until_idle, until
-from unisono import ClusterTimeout, Gap, Member, Message, Reason, Ring, View
+from unisono import ClusterTimeout, Gap, GroupMember, Message, Reason, Ring, View
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX, MESSAGE_BYTES_MAX
 from unisono._base.values import Batch
@@ -561,7 +561,7 @@ async def test_closing_node_closes_its_groups(daemon: FakeDaemon) -> None:
     async with connect(daemon) as node:
         group = node.group("g")
         await group.join()
-        assert isinstance(group.me, Member)
+        assert isinstance(group.me, GroupMember)
     with pytest.raises(UsageError):
         await group.send(b"late")
 

@@ -12,7 +12,7 @@ import pytest
 
 from tests.simulation.replication.ledger import Ledger
 from unisono._base.ids import NodeId, Pid
-from unisono._base.values import BatchEvent, Gap, Member, Reason, View
+from unisono._base.values import BatchEvent, Gap, GroupMember, Reason, View
 from unisono._cli import pair as command
 from unisono._client import pair_monitor, pair_setup
 from unisono._client.cmap_client import CmapClient
@@ -35,7 +35,7 @@ RING: Keys = {
 }
 DEVICE: Keys = {"quorum.device.model": "net"}
 ALGORITHM = "quorum.device.net.algorithm"
-ME, PEER = Member(NodeId(1), Pid(10)), Member(NodeId(2), Pid(20))
+ME, PEER = GroupMember(NodeId(1), Pid(10)), GroupMember(NodeId(2), Pid(20))
 
 
 class FakeCmap(CmapClient):

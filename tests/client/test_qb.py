@@ -16,7 +16,7 @@ from unisono import Message, Ring, View
 from unisono._base.errors import ClusterError, CommitUnknown, ConnectionLost, CsError
 from unisono._base.ids import ClientId, NodeId, Pid, RingId, RingSeq
 from unisono._base.limits import MESSAGE_BYTES_MAX
-from unisono._base.values import Member, Reason
+from unisono._base.values import GroupMember, Reason
 from unisono._base.wire.ipc import cpg
 
 
@@ -147,7 +147,7 @@ async def test_node_failure_is_reported_as_nodedown(server: LocalCpg, tmp_path: 
         server.change(b"g", [gone], [])
         event = await group.next(timeout=60)
         assert isinstance(event, View)
-        assert event.left == {Member(NodeId(9), Pid(5)): Reason.NODEDOWN}
+        assert event.left == {GroupMember(NodeId(9), Pid(5)): Reason.NODEDOWN}
 
 
 async def test_blocking_group_works_over_libqb(server: LocalCpg, tmp_path: Path) -> None:

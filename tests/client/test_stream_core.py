@@ -8,7 +8,7 @@ from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageErr
 from unisono._base.ids import NodeId, RingId, RingSeq
 from unisono._base.levels import Levels
 from unisono._base.limits import BATCH_BYTES_MAX, MESSAGE_BYTES_MAX
-from unisono._base.values import Batch, Gap, Member, Reason, Ring, View
+from unisono._base.values import Batch, Gap, GroupMember, Reason, Ring, View
 from unisono._base.wire import stream_protocol
 from unisono._base.wire.announcement import Announcement
 from unisono._base.wire.batch import decode_batch, encode_batch
@@ -80,7 +80,7 @@ def sent_batches(core: StreamCore, *, everything: bool = True) -> list[tuple[boo
 
 def test_handshake_sets_identity() -> None:
     core = ready()
-    assert core.me == Member(NodeId(1), 100)
+    assert core.me == GroupMember(NodeId(1), 100)
 
 
 def test_join_completes_with_own_view() -> None:
@@ -92,7 +92,7 @@ def test_join_completes_with_own_view() -> None:
     assert core.state is State.JOINING
     feed(core, stream_protocol.encode_view([ME, OTHER], [ME._replace(reason=1)], []))
     assert core.state is State.JOINED
-    assert core.members == (Member(NodeId(1), 100), Member(NodeId(2), 200))
+    assert core.members == (GroupMember(NodeId(1), 100), GroupMember(NodeId(2), 200))
     assert core.take() == View(core.members, {core.me: Reason.JOIN}, {})
     assert core.take() is None
 
@@ -249,7 +249,7 @@ def test_events_are_taken_in_arrival_order() -> None:
         + stream_protocol.encode_view([ME, OTHER], [], [stream_protocol.Member(NodeId(3), 300, 3)])
         + stream_protocol.encode_batch_frame(1, 100, encode_batch([b"3"])),
     )
-    other, gone = Member(NodeId(2), 200), Member(NodeId(3), 300)
+    other, gone = GroupMember(NodeId(2), 200), GroupMember(NodeId(3), 300)
     assert core.take() == Batch(other, [b"1", b"2"])
     assert core.take() == Ring(ring, (NodeId(1), NodeId(2)))
     assert core.members == (core.me,)
@@ -270,7 +270,7 @@ def test_malformed_batch_is_skipped() -> None:
     core = joined()
     feed(core, stream_protocol.encode_batch_frame(2, 200, b"\xff\xff\xff\xffnonsense"))
     feed(core, stream_protocol.encode_batch_frame(2, 200, encode_batch([b"good"])))
-    assert core.take() == Batch(Member(NodeId(2), 200), [b"good"])
+    assert core.take() == Batch(GroupMember(NodeId(2), 200), [b"good"])
     assert core.dropped_batches == 1
     assert core.inbox_bytes == 0
 

@@ -90,7 +90,7 @@ class EventLog:
         self._file.close()
 
 
-def _name(member: unisono.Member) -> str:
+def _name(member: unisono.GroupMember) -> str:
     return f"{member.node_id}:{member.pid}"
 
 

@@ -62,7 +62,7 @@ class Node:
             joined=[[*member, int(reason)] for member, reason in view.joined.items()],
         )
 
-    def on_message(self, sender: unisono.Member, data: bytes) -> None:
+    def on_message(self, sender: unisono.GroupMember, data: bytes) -> None:
         _, kind, run, seq, _, _, _ = HEAD.unpack_from(data)
         if kind == MARK:
             self.emit("mark", **{"from": sender.node_id}, label=data[HEAD.size :].decode())

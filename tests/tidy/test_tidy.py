@@ -102,6 +102,17 @@ def test_modules_have_no_import_cycles() -> None:
     graphlib.TopologicalSorter(imports).prepare()
 
 
+def test_classes_of_the_store_have_unique_names() -> None:
+    """The counterparts in `aio` and `sync` count as one class."""
+    places: dict[str, set[str]] = {}
+    for path in (SOURCE / "replicated").rglob("*.py"):
+        for node in ast.parse(path.read_text()).body:
+            if isinstance(node, ast.ClassDef):
+                place = str(path.relative_to(SOURCE)).replace("/sync/", "/aio/")
+                places.setdefault(node.name.lstrip("_"), set()).add(place)
+    assert not {name: found for name, found in places.items() if len(found) > 1}
+
+
 def test_every_module_has_a_docstring() -> None:
     """Ruff requires one in public modules only."""
     modules = SOURCE.rglob("*.py")

@@ -11,7 +11,7 @@ from unisono._base.event import event
 from unisono._base.ids import NodeId, Pid, RingId
 
 
-class Member(NamedTuple):
+class GroupMember(NamedTuple):
     """A process that is a member of a group.
 
     Attributes:
@@ -19,7 +19,7 @@ class Member(NamedTuple):
         pid: The process ID on that node.
 
     Example:
-        >>> print(unisono.Member(node_id=2, pid=4711))
+        >>> print(unisono.GroupMember(node_id=2, pid=4711))
         2:4711
     """
 
@@ -71,7 +71,7 @@ class Message:
         (b'hello', True)
     """
 
-    sender: Member
+    sender: GroupMember
     data: bytes
     transitional: ClassVar[bool] = False
     """Whether the message was delivered during a membership change.
@@ -110,7 +110,7 @@ class Batch:
         [b'a', b'b']
     """
 
-    sender: Member
+    sender: GroupMember
     payloads: Sequence[bytes]
     transitional: bool = False
     """Whether the messages were delivered during a membership change. See `Message`."""
@@ -140,9 +140,9 @@ class View:
         (True, True)
     """
 
-    members: tuple[Member, ...]
-    joined: Mapping[Member, Reason]
-    left: Mapping[Member, Reason]
+    members: tuple[GroupMember, ...]
+    joined: Mapping[GroupMember, Reason]
+    left: Mapping[GroupMember, Reason]
     quorate: bool | None = True
     """Whether the local daemon's partition has quorum.
 

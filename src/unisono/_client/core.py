@@ -33,7 +33,7 @@ from unisono._base.event import event
 from unisono._base.ids import NodeId, Pid
 from unisono._base.limits import GROUP_NAME_BYTES_MAX, MESSAGE_BYTES_MAX
 from unisono._base.ring_interface import Buffer
-from unisono._base.values import REASONS, Batch, BatchEvent, Gap, Member, Reason, Ring, View
+from unisono._base.values import REASONS, Batch, BatchEvent, Gap, GroupMember, Reason, Ring, View
 from unisono._base.wire.announcement import Announcement
 from unisono._base.wire.batch import count_batch, decode_batch, single_payload
 from unisono._base.wire.stream_protocol import describe_mismatch
@@ -78,7 +78,7 @@ class AddResult(Enum):
 class EncodedBatch:
     """A received batch that is not decoded until the application asks for it."""
 
-    sender: Member
+    sender: GroupMember
     batch: bytes
     transitional: bool = False
 
@@ -132,10 +132,10 @@ class Core(ABC):
 
     def __init__(self) -> None:
         self.state = State.HANDSHAKE
-        self.me = Member(NodeId(0), Pid(0))
+        self.me = GroupMember(NodeId(0), Pid(0))
         """This process's identity, valid from state READY onwards."""
         self.name = b""
-        self.members: tuple[Member, ...] = ()
+        self.members: tuple[GroupMember, ...] = ()
         """The members in the last view that was returned to the application."""
         self.inbox: deque[EncodedBatch | BatchEvent] = deque()
         self.rejection: CsError | None = None
@@ -158,7 +158,7 @@ class Core(ABC):
         self._consumed_bytes = 0
         self._handled = 0
         """The number of frames from the last read that have been processed. Updated atomically."""
-        self._senders: dict[tuple[int, int], Member] = {}
+        self._senders: dict[tuple[int, int], GroupMember] = {}
         self._last_request_id = 0
         self._responses: dict[int, Response | None] = {}
 
@@ -226,7 +226,7 @@ class Core(ABC):
         """Queue a query for a group's members and return its request ID."""
 
     @abstractmethod
-    def decode_members(self, body: bytes) -> tuple[Member, ...]:
+    def decode_members(self, body: bytes) -> tuple[GroupMember, ...]:
         """Decode the response to `request_members`. Raises WireError if it is malformed."""
 
     # -- connection state --------------------------------------------------------------------------
@@ -377,7 +377,7 @@ class Core(ABC):
         return self._last_request_id
 
     def _on_handshake(self, node_id: NodeId, pid: Pid) -> None:
-        me = Member(node_id, pid)
+        me = GroupMember(node_id, pid)
         self.me, self.state = me, State.READY
 
     def _on_reply(self, error: int) -> None:
@@ -463,17 +463,17 @@ class Core(ABC):
         self._handled += handled
         self.inbox.append(item)
 
-    def _intern_member(self, node_id: int, pid: int) -> Member:
+    def _intern_member(self, node_id: int, pid: int) -> GroupMember:
         """Return an interned Member, which saves an allocation and compares by identity."""
         member = self._senders.get((node_id, pid))
         if member is None:
             if len(self._senders) >= CLIENT_SENDERS_MAX:
                 self._senders.clear()
-            member = Member(NodeId(node_id), Pid(pid))
+            member = GroupMember(NodeId(node_id), Pid(pid))
             self._senders[node_id, pid] = member
         return member
 
-    def _with_reasons(self, entries: Iterable[MemberEntry]) -> dict[Member, Reason]:
+    def _with_reasons(self, entries: Iterable[MemberEntry]) -> dict[GroupMember, Reason]:
         return {
             self._intern_member(node_id, pid): REASONS.get(reason, Reason.UNDEFINED)
             for node_id, pid, reason in entries

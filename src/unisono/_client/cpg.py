@@ -15,7 +15,7 @@ from unisono._base.event import event
 from unisono._base.ids import Pid
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX, CPG_ATOMIC_BYTES_MAX, MESSAGE_BYTES_MAX
 from unisono._base.ring_interface import Buffer
-from unisono._base.values import Batch, Member, Ring
+from unisono._base.values import Batch, GroupMember, Ring
 from unisono._base.wire.ipc import cpg, qb
 from unisono._base.wire.ipc.fragments import Assembler
 from unisono._client.core import AddResult, Core, MemberEntry, State, as_bytes, too_big_error
@@ -166,7 +166,7 @@ class CpgCore(Core):
         self.output.append(Request((request,), request_id=request_id))
         return request_id
 
-    def decode_members(self, body: bytes) -> tuple[Member, ...]:
+    def decode_members(self, body: bytes) -> tuple[GroupMember, ...]:
         """Decode the reply to a MEMBERSHIP request."""
         reply = cpg.decode_membership_reply(memoryview(body))
         return tuple(self._intern_member(member.node_id, member.pid) for member in reply.members)
@@ -281,7 +281,7 @@ class CpgCore(Core):
             case other:
                 raise WireError(f"unexpected CPG event ID {other}")
 
-    def _enqueue_batch(self, sender: Member, payloads: list[bytes]) -> None:
+    def _enqueue_batch(self, sender: GroupMember, payloads: list[bytes]) -> None:
         count = len(payloads)
         if self.state is State.JOINED and payloads:
             own = self._on_self_delivery(count) if sender == self.me else 0

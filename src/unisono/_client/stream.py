@@ -14,7 +14,7 @@ from typing import Final, assert_never, cast
 from unisono._base.errors import WireError
 from unisono._base.limits import BATCH_BYTES_MAX, CLIENT_UNSENT_BYTES_MAX, MESSAGE_BYTES_MAX
 from unisono._base.ring_interface import Buffer
-from unisono._base.values import Member, Ring
+from unisono._base.values import GroupMember, Ring
 from unisono._base.wire import relay, stream_protocol
 from unisono._base.wire.batch import (
     HEADER_BYTES,
@@ -158,7 +158,7 @@ class BatchingCore(Core):
         self._queue_query(request_id, stream_protocol.QueryType.MEMBERS, name)
         return request_id
 
-    def decode_members(self, body: bytes) -> tuple[Member, ...]:
+    def decode_members(self, body: bytes) -> tuple[GroupMember, ...]:
         """Decode the response to a membership query, which has the body of a VIEW frame."""
         view = stream_protocol.decode_view_body(memoryview(body))
         return tuple(self._intern_member(entry.node_id, entry.pid) for entry in view.members)

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from unisono._base.errors import StorageError
 from unisono.replicated._log.interfaces import Loader, Store
-from unisono.replicated._log.protocol.log import Entry
+from unisono.replicated._log.protocol.log import LogEntry
 from unisono.replicated._log.protocol.snapshot import SnapshotHeader
 from unisono.replicated._log.protocol.storage import (
     AppendEntries,
@@ -144,7 +144,7 @@ class VirtualLog:
         self._snapshot: SnapshotHeader | None = None
         self._chunks: list[bytes] = []
         self._staged: list[bytes] = []
-        self._entries: list[Entry] = []
+        self._entries: list[LogEntry] = []
 
     def read(self) -> Contents:
         """Return what a real store would after the same transactions."""

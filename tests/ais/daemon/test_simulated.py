@@ -158,7 +158,7 @@ class Words:
 
     def __init__(self) -> None:
         self.words: list[bytes] = []
-        self.views: list[tuple[unisono.Member, ...]] = []
+        self.views: list[tuple[unisono.GroupMember, ...]] = []
 
     def apply(self, word: bytes) -> None:
         self.words.append(word)
@@ -214,7 +214,7 @@ def test_attacker_with_reused_pid_cannot_replay_authentication() -> None:
             node: cluster.spawn(node, state.replicate, b"%d" % node)
             for node, state in states.items()
         }
-        victim = unisono.Member(daemons[2].node, daemons[2].pid)
+        victim = unisono.GroupMember(daemons[2].node, daemons[2].pid)
         await until(lambda: all(len(state.words) == 3 for state in states.values()))
         daemons[2].kill()
         daemons[3].kill()
@@ -229,7 +229,7 @@ def test_attacker_with_reused_pid_cannot_replay_authentication() -> None:
         assert recorded
         assert not any(victim in view for view in late.views)
 
-    victim = unisono.Member(NodeId(0), Pid(0))
+    victim = unisono.GroupMember(NodeId(0), Pid(0))
     cluster.run(main())
 
 

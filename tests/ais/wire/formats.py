@@ -31,7 +31,7 @@ from unisono.ais._wire.messages import Announcement, Operation, OperationType
 from unisono.ais._wire.objects import Reply, Response
 from unisono.ais._wire.records import encode
 from unisono.ais._wire.versions import CLIENT_LEVELS, GROUP_PROTOCOL, LEVELS, PeerVersion
-from unisono.replicated._log.protocol.log import Entry, ViewRecord
+from unisono.replicated._log.protocol.log import LogEntry, ViewRecord
 from unisono.replicated._log.protocol.messages import Message
 from unisono.replicated._log.protocol.snapshot import SnapshotHeader
 from unisono.replicated._log.storage.records import Manifest
@@ -93,7 +93,10 @@ def describe_group_protocol() -> list[str]:
         sent.append(message)
         member.receive(message, me)
     sent.append(member.seal(b"message"))
-    return [*(each.hex() for each in sent), *describe(Message, Entry, ViewRecord, SnapshotHeader)]
+    return [
+        *(each.hex() for each in sent),
+        *describe(Message, LogEntry, ViewRecord, SnapshotHeader),
+    ]
 
 
 def describe_format_level() -> list[str]:
@@ -106,7 +109,7 @@ def describe_format_level() -> list[str]:
         Absence,
         *(each.record for each in COLLECTIONS),
     )
-    stored = Manifest, Entry, ViewRecord, SnapshotHeader
+    stored = Manifest, LogEntry, ViewRecord, SnapshotHeader
     layouts = describe(
         *operations, messages.StatePart, *records, *stored, *messages.MESSAGES.values()
     )

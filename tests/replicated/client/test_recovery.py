@@ -11,7 +11,7 @@ import unisono
 from tests.replicated.support.simulated_members import Members, in_listed_order  # noqa: F401  # a fixture
 from unisono import Counter, Dict
 from unisono.replicated._client.remote.channel import NO_STATUS, ClusterPin
-from unisono.replicated._client.remote.writer import Writer
+from unisono.replicated._client.remote.writer import CommandWriter
 from unisono.testing import Cluster
 
 pytestmark = pytest.mark.usefixtures("in_listed_order")
@@ -135,9 +135,9 @@ def test_client_stays_with_its_cluster() -> None:
 
 def test_session_that_ends_while_it_is_resumed_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
     """The connection for renewals can report the end before the other has its answer."""
-    cluster, attach = Cluster(1), Writer._attach
+    cluster, attach = Cluster(1), CommandWriter._attach
 
-    def attach_and_end(writer: Writer) -> None:
+    def attach_and_end(writer: CommandWriter) -> None:
         attach(writer)
         if writer.session and writer.handshake and not writer.session.end_reason:
             writer._keeper.end(writer.session)
@@ -149,7 +149,7 @@ def test_session_that_ends_while_it_is_resumed_is_replaced(monkeypatch: pytest.M
             visits = await client.open("visits", Counter)
             await visits.add()
             session, lease = client._session, client.lease.id
-            monkeypatch.setattr(Writer, "_attach", attach_and_end)
+            monkeypatch.setattr(CommandWriter, "_attach", attach_and_end)
             session.step(session.core.channel.on_failure, OSError("cut by the test"))
             assert await visits.add() == 2
             assert client.lease.id != lease

@@ -32,7 +32,7 @@ from unisono.admin import StoreStatus
 from unisono.replicated._levels import LEVELS
 from unisono.replicated._log import envelope
 from unisono.replicated._log.protocol import messages, replica
-from unisono.replicated._log.protocol.log import Entry, decode_view_record
+from unisono.replicated._log.protocol.log import LogEntry, decode_view_record
 from unisono.replicated._log.protocol.snapshot import SnapshotHeader
 from unisono.replicated._log.protocol.transfer import Trailer
 from unisono.replicated._log.storage import database, records
@@ -117,14 +117,14 @@ def without_error_texts() -> Iterator[None]:
         yield
 
 
-def apply_entry(catalog: Catalog, entry: Entry) -> None:
+def apply_entry(catalog: Catalog, entry: LogEntry) -> None:
     if entry.client:
         catalog.apply(entry)
     else:
         catalog.start_view(entry.index, decode_view_record(entry.data))
 
 
-def execute(log: Sequence[Entry]) -> tuple[list[str], list[bytes]]:
+def execute(log: Sequence[LogEntry]) -> tuple[list[str], list[bytes]]:
     """Return digests of the state at regular intervals, and the final snapshot."""
     catalog, digests = Catalog(), []
     with without_error_texts():
@@ -136,17 +136,17 @@ def execute(log: Sequence[Entry]) -> tuple[list[str], list[bytes]]:
         return digests, [*catalog.snapshot()]
 
 
-def generate_log() -> list[Entry]:
+def generate_log() -> list[LogEntry]:
     """Return random operations on all types and on the lock table, valid or not."""
-    log: list[Entry] = []
+    log: list[LogEntry] = []
     apply, start_view = Catalog.apply, Catalog.start_view
 
-    def record_entry(catalog: Catalog, entry: Entry) -> None:
+    def record_entry(catalog: Catalog, entry: LogEntry) -> None:
         log.append(entry)
         apply(catalog, entry)
 
     def record_view(catalog: Catalog, index: int, view: Any) -> None:
-        log.append(Entry(index, b"", b"", index, (0, 0), msgpack.encode(view)))
+        log.append(LogEntry(index, b"", b"", index, (0, 0), msgpack.encode(view)))
         start_view(catalog, index, view)
 
     with patch.multiple(Catalog, apply=record_entry, start_view=record_view):

@@ -10,7 +10,7 @@ from tests.replicated.formats import recorder
 from tests.replicated.formats.recorder import CONTENTS, GOLDEN
 from unisono import admin
 from unisono.replicated._levels import LEVELS
-from unisono.replicated._log.protocol.log import Entry, decode_view_record
+from unisono.replicated._log.protocol.log import LogEntry, decode_view_record
 from unisono.replicated._log.protocol.messages import decode_message, encode_message
 from unisono.replicated._log.storage.backup_file import read_backup_file, write_backup_file
 from unisono.replicated._log.storage.records import find_latest, seal
@@ -49,7 +49,7 @@ def test_every_builtin_command_belongs_to_a_supported_level() -> None:
 
 def test_recorded_log_leads_to_the_recorded_state(samples: dict[str, Any]) -> None:
     for log, digests, snapshot in samples["histories"]:
-        assert recorder.execute(convert(log, list[Entry])) == (digests, snapshot), ADVICE
+        assert recorder.execute(convert(log, list[LogEntry])) == (digests, snapshot), ADVICE
 
 
 def test_recorded_snapshot_is_restored(samples: dict[str, Any]) -> None:

@@ -7,9 +7,9 @@ import pytest
 from tests.replicated.support.lab import CLIENT, MEMBER, NAME, Requests
 from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError, WireError
-from unisono.replicated._log.protocol.log import Entry
+from unisono.replicated._log.protocol.log import LogEntry
 from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.operations import Request
+from unisono.replicated._state.operations import ClientWrite
 from unisono.replicated._wire.keys import encode_key
 from unisono.replicated._wire.plain_values import encode
 
@@ -68,7 +68,7 @@ def test_malformed_operation_changes_nothing(operation: bytes) -> None:
     (catalog,) = log.catalogs
     log.call(put("a", 1))
     log.index += 1
-    catalog.apply(Entry(log.index, b"", MEMBER, 0, (1, 1), operation))
+    catalog.apply(LogEntry(log.index, b"", MEMBER, 0, (1, 1), operation))
     log.call(put("b", 2))
     assert [*catalog.objects] == [NAME]
     assert catalog.export(NAME) == {"a": 1, "b": 2}
@@ -93,7 +93,7 @@ def test_malformed_batch_changes_nothing(runs: Any) -> None:
     (catalog,) = log.catalogs
     log.call(put("a", 1))
     session = catalog.leases.sessions[CLIENT]
-    log.append(Request(session.id, 1, 2, 1, (), "Dict", NAME, runs=encode(runs)))
+    log.append(ClientWrite(session.id, 1, 2, 1, (), "Dict", NAME, runs=encode(runs)))
     assert session.number == 2
     assert catalog.export(NAME) == {"a": 1}
 

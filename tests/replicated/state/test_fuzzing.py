@@ -15,13 +15,13 @@ from msgspec import structs
 from unisono._base.errors import UnisonoError, WireError
 from unisono.replicated._levels import LEVELS
 from unisono.replicated._log.protocol.configuration import Configuration
-from unisono.replicated._log.protocol.log import Entry, Participant, ViewRecord
+from unisono.replicated._log.protocol.log import LogEntry, Participant, ViewRecord
 from unisono.replicated._state import operations
 from unisono.replicated._state.catalog import Catalog
 from unisono.replicated._state.lease_records import LeaseRecord
 from unisono.replicated._state.lock_table import SIGNATURES
 from unisono.replicated._state.object_table import BUILTIN_TYPES
-from unisono.replicated._state.operations import Connect, Expire, Request
+from unisono.replicated._state.operations import ClientWrite, Connect, Expire
 from unisono.replicated._wire.plain_values import check_client_batch, encode, pack
 
 MEMBER = b"member"
@@ -55,7 +55,7 @@ class Fuzzer:
 
     def apply(self, operation: Any) -> None:
         data = operations.encode_operation(operation)
-        entry = Entry(next(self.indexes), b"", MEMBER, 0, (1, 1), data)
+        entry = LogEntry(next(self.indexes), b"", MEMBER, 0, (1, 1), data)
         for replica in self.replicas:
             replica.apply(entry)
             replica.check_invariants()
@@ -140,7 +140,7 @@ class Fuzzer:
             check_client_batch(runs)
             fences = (self.replicas[0].locks.counters.token,) * (self.random.random() < 0.05)
             head = row.id, row.attempt, row.number + 1, row.number - self.random.randrange(3)
-            self.apply(Request(*head, fences, kind, name, runs=runs))
+            self.apply(ClientWrite(*head, fences, kind, name, runs=runs))
 
     def step(self) -> None:
         random, catalog = self.random, self.replicas[0]

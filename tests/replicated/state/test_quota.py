@@ -21,7 +21,7 @@ from unisono._base.limits import KIB, MIB
 from unisono.replicated import _limits
 from unisono.replicated._state.dictionary import DictState
 from unisono.replicated._state.operations import (
-    Request,
+    ClientWrite,
 )
 from unisono.replicated._state.timers import Timer
 
@@ -82,7 +82,7 @@ def test_uncollected_results_are_bounded(monkeypatch: pytest.MonkeyPatch) -> Non
     log, runs = Requests(), encode_calls(("put", "a", BLOB), ("pop", "a"))
     session = log.catalogs[0].leases.sessions[CLIENT]
     for number in range(1, 21):
-        log.append(Request(session.id, 1, number, 0, (), "Dict", NAME, runs=runs))
+        log.append(ClientWrite(session.id, 1, number, 0, (), "Dict", NAME, runs=runs))
     assert MIB // 2 < session.outcome_bytes <= MIB
 
 

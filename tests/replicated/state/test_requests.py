@@ -19,15 +19,15 @@ from unisono import (
 from unisono.replicated import _limits as limits
 from unisono.replicated._levels import LEVELS
 from unisono.replicated._log.protocol.configuration import Configuration
-from unisono.replicated._log.protocol.log import Entry, Participant, ViewRecord
+from unisono.replicated._log.protocol.log import LogEntry, Participant, ViewRecord
 from unisono.replicated._state.catalog import Catalog
 from unisono.replicated._state.leases import derive_verifier
 from unisono.replicated._state.operations import (
+    ClientWrite,
     Connect,
     Evict,
     Expire,
     Renewal,
-    Request,
     SetQuota,
     encode_operation,
 )
@@ -58,7 +58,7 @@ class Log:
     def append(self, operation: object) -> None:
         self.index += 1
         for catalog in self.catalogs:
-            catalog.apply(Entry(self.index, b"", MEMBER, 0, (1, 1), encode_operation(operation)))
+            catalog.apply(LogEntry(self.index, b"", MEMBER, 0, (1, 1), encode_operation(operation)))
             catalog.check_invariants()
 
 
@@ -71,9 +71,9 @@ class Client:
         log.append(Connect(client, 0, 0, 8.0))
         self.row = self.catalog.leases.sessions[client]
 
-    def compose(self, kind: str, *calls: tuple[Any, ...], **fields: Any) -> Request:
+    def compose(self, kind: str, *calls: tuple[Any, ...], **fields: Any) -> ClientWrite:
         row = self.row
-        request = Request(row.id, row.attempt, row.number + 1, 0, (), kind, NAME)
+        request = ClientWrite(row.id, row.attempt, row.number + 1, 0, (), kind, NAME)
         return replace(request, runs=encode_calls(*calls), **fields)
 
     def write(self, kind: str, *calls: tuple[Any, ...], **fields: Any) -> Any:

@@ -15,7 +15,7 @@ from tests.replicated.conftest import shrink_chunks
 from tests.replicated.state.test_fuzzing import MEMBER, Fuzzer
 from tests.replicated.support.lab import Members, simulate
 from unisono.replicated import _limits as limits
-from unisono.replicated._log.protocol.log import Entry
+from unisono.replicated._log.protocol.log import LogEntry
 from unisono.replicated._state import catalog as catalog_module
 from unisono.replicated._state import object_table
 from unisono.replicated._state.object_table import BUILTIN_TYPES
@@ -26,7 +26,7 @@ class DeletingFuzzer(Fuzzer):
     """Uses several objects of each type. One replica packs all that it can, and the other none."""
 
     def apply(self, operation: Any) -> None:
-        entry = Entry(next(self.indexes), b"", MEMBER, 0, (1, 1), encode_operation(operation))
+        entry = LogEntry(next(self.indexes), b"", MEMBER, 0, (1, 1), encode_operation(operation))
         for replica, count in zip(self.replicas, (1, 100), strict=False):
             with patch.object(limits, "UNPACKED_OBJECTS_MAX", count):
                 replica.apply(entry)

@@ -16,7 +16,7 @@ from tests.replicated.support.simulated_members import Members
 from tests.replicated.support.workload import KEYS, call_counter, call_register
 from unisono import CommitUnknown, Counter, Dict, Unavailable
 from unisono.replicated._client.remote import core
-from unisono.replicated._client.remote.writer import Writer
+from unisono.replicated._client.remote.writer import CommandWriter
 from unisono.testing import Cluster, Deadlock
 
 pytestmark = pytest.mark.usefixtures("small_chunks")
@@ -157,14 +157,14 @@ def test_clients_are_linearizable_under_faults(seed: int) -> None:
 
 def renumber_unanswered_writes(patch: pytest.MonkeyPatch) -> None:
     """The client resends what an earlier connection has already committed, as new writes."""
-    resend = Writer._resend
+    resend = CommandWriter._resend
 
-    def renumber(self: Writer, executed: int) -> None:
+    def renumber(self: CommandWriter, executed: int) -> None:
         for number, batch in enumerate(self.sent.values(), executed + 1):
             batch.number = number
         resend(self, executed)
 
-    patch.setattr(Writer, "_resend", renumber)
+    patch.setattr(CommandWriter, "_resend", renumber)
 
 
 def deny_doubt(patch: pytest.MonkeyPatch) -> None:

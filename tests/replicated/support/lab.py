@@ -10,10 +10,10 @@ import unisono
 from unisono import Dict
 from unisono.replicated._levels import LEVELS
 from unisono.replicated._log.protocol.configuration import Configuration
-from unisono.replicated._log.protocol.log import Entry, ViewRecord
+from unisono.replicated._log.protocol.log import LogEntry, ViewRecord
 from unisono.replicated._state.catalog import Catalog
 from unisono.replicated._state.leases import derive_verifier
-from unisono.replicated._state.operations import Connect, Request, Tick, encode_operation
+from unisono.replicated._state.operations import ClientWrite, Connect, Tick, encode_operation
 from unisono.replicated._wire.payloads import (
     Failure,
     capture,
@@ -138,7 +138,7 @@ class Requests:
 
     def append(self, operation: object, sender: bytes = MEMBER) -> None:
         self.index += 1
-        entry = Entry(self.index, b"", sender, 0, (1, 1), encode_operation(operation))
+        entry = LogEntry(self.index, b"", sender, 0, (1, 1), encode_operation(operation))
         for catalog in self.catalogs:
             self.has_yielded = catalog.apply(entry).is_expensive
 
@@ -149,7 +149,7 @@ class Requests:
         """Execute one batch. Return its results, with the names of errors in their place."""
         session, number = self.catalogs[0].leases.sessions[CLIENT], self._number + 1
         runs, self._number = encode_calls(*calls), number
-        self.append(Request(session.id, 1, number, number - 1, (), kind, name, runs=runs))
+        self.append(ClientWrite(session.id, 1, number, number - 1, (), kind, name, runs=runs))
         is_executed, self.outcome = session.outcomes[number]
         if not is_executed:
             return [type(decode_error(self.outcome)).__name__] * len(calls)

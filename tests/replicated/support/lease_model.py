@@ -21,7 +21,7 @@ from unisono._os.lease_host import LeaseHost, ProcessIdentity, lease_host
 from unisono.replicated._levels import LEVELS
 from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._log.protocol.configuration import TOKEN_GAP
-from unisono.replicated._log.protocol.log import Entry
+from unisono.replicated._log.protocol.log import LogEntry
 from unisono.replicated._server.clients import Principal
 from unisono.replicated._server.gateway.pipe import PipeEnd
 from unisono.replicated._server.gateway.server import Gateway
@@ -164,7 +164,7 @@ class ModelMember:
             if not each.client:
                 self._member.start_view(self.executed, self._create_view(each.token_base))
             elif each.data:
-                self._member.apply(Entry(self.executed, b"", each.client, 0, (1, 1), each.data))
+                self._member.apply(LogEntry(self.executed, b"", each.client, 0, (1, 1), each.data))
             if each.client == self.client and each.callback is not None:
                 self._pending.popleft()
                 each.callback(None)

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from itertools import count
 from typing import Any, ClassVar, Self
 
-from unisono.replicated._client.aio.driver import Link
+from unisono.replicated._client.aio.driver import LoopStream
 from unisono.replicated._client.remote.channel import _create_decoder
 from unisono.replicated._client.remote.dial import dialer
 from unisono.replicated._levels import LEVELS
@@ -33,7 +33,7 @@ class RawClient:
         self.ids, self.numbers = count(1), count(1)
         self.secret = next(_secrets).to_bytes(messages.SECRET_BYTES)
         self.lease = 0
-        self.link: Link
+        self.link: LoopStream
         self._decoder = _create_decoder()
 
     @classmethod
@@ -41,7 +41,7 @@ class RawClient:
         """Connect, and try to open a session unless `seconds` is 0."""
         dial, self = dialer.get(), cls()
         assert dial is not None
-        self.link = Link(await dial(f"node{node}:7000"), self._on_input, lambda _: None)
+        self.link = LoopStream(await dial(f"node{node}:7000"), self._on_input, lambda _: None)
         cls.instances.append(self)
         if says_hello:
             self.send(HELLO)

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from tests.simulation.replication.plan import Action
 from unisono.replicated._log.protocol.configuration import Configuration, Voter
-from unisono.replicated._log.protocol.log import ORIGIN, Entry, ViewRecord, make_entry
+from unisono.replicated._log.protocol.log import ORIGIN, LogEntry, ViewRecord, make_entry
 from unisono.replicated._log.protocol.messages import MEMBER_ID_BYTES
 from unisono.replicated._log.protocol.snapshot import SnapshotHeader
 from unisono.replicated._log.protocol.storage import (
@@ -27,7 +27,7 @@ class _Image(NamedTuple):
     metadata: Metadata | None = None
     snapshot: SnapshotHeader | None = None
     chunks: tuple[bytes, ...] = ()
-    entries: tuple[Entry, ...] = ()
+    entries: tuple[LogEntry, ...] = ()
     damage: str = ""
     is_rolled_back: bool = False
     is_copy: bool = False

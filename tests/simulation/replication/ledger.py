@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator
 
-from unisono.replicated._log.protocol.log import Entry, ViewRecord
+from unisono.replicated._log.protocol.log import LogEntry, ViewRecord
 
 
 class Ledger:
@@ -15,7 +15,7 @@ class Ledger:
         self._token_base = 0
         self._on_change = on_change
 
-    def apply(self, entry: Entry) -> None:
+    def apply(self, entry: LogEntry) -> None:
         """Execute a write, which is its number in decimal, or a lock operation."""
         if entry.data.isdigit():
             self.writes.append(int(entry.data))

@@ -26,7 +26,7 @@ from unisono.replicated._wire.addresses import UNIX
 if TYPE_CHECKING:
     from ssl import SSLContext
 
-    from unisono._base.values import Member
+    from unisono._base.values import GroupMember
     from unisono._client.aio.node import Node
     from unisono._client.aio.route import Route
     from unisono.replicated._log.status import StoreMember, StoreStatus
@@ -68,7 +68,7 @@ class Admin:
         """The protocol of the local ring, "stream" or "qb". It may be "auto" before connecting."""
         return self._node.protocol
 
-    async def group_members(self, group: str | bytes) -> tuple[Member, ...]:
+    async def group_members(self, group: str | bytes) -> tuple[GroupMember, ...]:
         """Return the current members of a process group, as known to the local node.
 
         Args:
@@ -484,12 +484,12 @@ class Admin:
     async def _call_locally(
         self, method: str, arguments: tuple[object, ...], work: Callable[[StoreAdmin], Any]
     ) -> Any:
-        from unisono.replicated._server.admin.live import REQUESTS, Request
+        from unisono.replicated._server.admin.live import REQUESTS, AdminRequest
         from unisono.replicated._server.audit import describe_call
         from unisono.replicated._server.clients import EMBEDDED_NAME
 
         def start(member: Any) -> Any:
-            if REQUESTS.get(method, Request()).is_restricted:
+            if REQUESTS.get(method, AdminRequest()).is_restricted:
                 member.audit.record(EMBEDDED_NAME, describe_call(method, arguments))
             return work(member.admin)
 

@@ -27,7 +27,7 @@ from unisono._base.values import (
     BatchEvent,
     Event,
     Gap,
-    Member,
+    GroupMember,
     Message,
     Ring,
     TransitionalMessage,
@@ -120,7 +120,7 @@ class Group:
         self._is_replica = False
         self._connection: Connection | None = None
         self._add: Callable[[Buffer, bool], AddResult] = _raise_not_joined
-        self._me: Member | None = None
+        self._me: GroupMember | None = None
         self._unread: deque[Iterator[Message]] = deque()
         """Iterators over partly consumed batches. There can be one per concurrent reader."""
         self._reconnect_lock = Lock()
@@ -207,14 +207,14 @@ class Group:
         return self._name
 
     @property
-    def me(self) -> Member:
+    def me(self) -> GroupMember:
         """This process's identity in the group. Raises `UsageError` before the first join."""
         if self._me is None:
             raise UsageError("the member identity is not known until the group has been joined")
         return self._me
 
     @property
-    def members(self) -> tuple[Member, ...]:
+    def members(self) -> tuple[GroupMember, ...]:
         """The members in the last view that you have received, or initially in the join view.
 
         The tuple is empty if the group is not joined.

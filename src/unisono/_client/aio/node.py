@@ -13,7 +13,7 @@ from weakref import WeakSet
 from unisono._base.errors import ConnectionLost, CsError, UsageError, WireError, error_from_code
 from unisono._base.ids import NodeId
 from unisono._base.inline_calls import run_inline
-from unisono._base.values import Member
+from unisono._base.values import GroupMember
 from unisono._client.aio.backend import Connection, now
 from unisono._client.aio.backend import Lock as Mutex
 from unisono._client.aio.group import Group
@@ -194,7 +194,7 @@ class Node:
 
     # -- queries -----------------------------------------------------------------------------------
 
-    async def members(self, group: str | bytes) -> tuple[Member, ...]:
+    async def members(self, group: str | bytes) -> tuple[GroupMember, ...]:
         """Return the current members of a group, as known to the local daemon.
 
         Args:

@@ -12,7 +12,7 @@ from weakref import WeakSet
 
 from unisono._base.errors import ConnectionLost, CsError, UsageError, WireError, error_from_code
 from unisono._base.ids import NodeId
-from unisono._base.values import Member
+from unisono._base.values import GroupMember
 from unisono._client.core import Core, Response, cs_error
 from unisono._client.discovery import parse_protocol
 from unisono._client.sync.backend import Connection, now
@@ -144,7 +144,7 @@ class Node:
 
     # -- queries -----------------------------------------------------------------------------------
 
-    def members(self, group: str | bytes) -> tuple[Member, ...]:
+    def members(self, group: str | bytes) -> tuple[GroupMember, ...]:
         """Return the current members of a group, as known to the local daemon.
 
         Args:

@@ -27,7 +27,7 @@ from unisono._os import forks, native
 from unisono._os.loop_thread import LoopThread
 from unisono._os.watched_socket import RawSocket
 from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
-from unisono.replicated._client.remote.dial import Job, PlainStream, Steps
+from unisono.replicated._client.remote.dial import BackgroundCall, PlainStream, Steps
 from unisono.replicated._client.sync import driver
 from unisono.replicated._client.sync.dial import Dialer
 from unisono.replicated._server.clients import ServeOptions
@@ -152,7 +152,7 @@ class _PairDialer(Dialer):
             with theirs:
                 self._accept(theirs)
 
-        yield from Job(hand_over).wait()
+        yield from BackgroundCall(hand_over).wait()
         return PlainStream(ours)
 
 

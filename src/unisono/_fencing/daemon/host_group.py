@@ -53,7 +53,7 @@ from unisono._fencing.limits import FENCING_HOST_MACHINES_MAX
 from unisono._fencing.wire.protocol import OFF, ON, REBOOT
 from unisono.replicated._log import (
     BufferedReceiver,
-    Entry,
+    LogEntry,
     ReplicaDriver,
     Synced,
     ViewRecord,
@@ -402,7 +402,7 @@ class HostGroup:
 
     # -- Replicated state --------------------------------------------------------------------------
 
-    def apply(self, entry: Entry) -> None:
+    def apply(self, entry: LogEntry) -> None:
         """Apply an operation and start the jobs that it creates."""
         self._last_message_at = asyncio.get_running_loop().time()
         node = entry.sender[0]

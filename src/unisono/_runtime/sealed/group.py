@@ -9,7 +9,7 @@ from typing import Any, Final, Self
 
 from unisono._base.errors import ClusterError, UsageError, WireError
 from unisono._base.ids import NodeId, Pid
-from unisono._base.values import Batch, BatchEvent, Gap, Member, Reason, Ring, View
+from unisono._base.values import Batch, BatchEvent, Gap, GroupMember, Reason, Ring, View
 from unisono._client.aio.group import Group
 from unisono._client.aio.node import Node
 from unisono._client.aio.stream import DatagramReceiver
@@ -57,7 +57,7 @@ class SealedGroup(ABC):
         self._on_lost: Callable[[], object] = lambda: None
         group._on_lost = lambda: self._on_lost()  # noqa: PLW0108  # the replica replaces it
         self._members: SealedMembers
-        self._visible: tuple[Member, ...] = ()
+        self._visible: tuple[GroupMember, ...] = ()
         """The members of the last view that `batches` has produced."""
         self._unsealed: dict[bytes, bool] = {}
         """The messages to send in the clear, and whether each needs safe delivery."""
@@ -104,7 +104,7 @@ class SealedGroup(ABC):
         await self._group.__aexit__(kind, error, trace)
 
     @property
-    def me(self) -> Member:
+    def me(self) -> GroupMember:
         """This process's identity in the group."""
         return self._group.me
 
@@ -202,10 +202,10 @@ class SealedGroup(ABC):
     def _receive(self, payload: bytes, batch: Batch) -> bytes | ProvenView | None:
         return self._members.receive(payload, batch.sender)
 
-    def _as_view(self, view: ProvenView, reasons: Mapping[Member, Reason]) -> View:
+    def _as_view(self, view: ProvenView, reasons: Mapping[GroupMember, Reason]) -> View:
         if self.me not in view.members:
             view = ProvenView(frozenset(), False)
-        members = tuple(Member(NodeId(node), Pid(pid)) for node, pid in sorted(view.members))
+        members = tuple(GroupMember(NodeId(node), Pid(pid)) for node, pid in sorted(view.members))
         previous, self._visible = self._visible, members
         joined = {each: Reason.JOIN for each in members if each not in previous}
         # A member that has only failed to authenticate must not look as if it had exited.

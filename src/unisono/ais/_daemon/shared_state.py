@@ -71,7 +71,7 @@ from unisono.ais._wire.versions import (
     check_level,
 )
 from unisono.replicated._log import (
-    Entry,
+    LogEntry,
     Position,
     ReplicaDriver,
     SnapshotReceiver,
@@ -448,7 +448,7 @@ class SharedState:
 
     # -- State machine interface -------------------------------------------------------------------
 
-    def apply(self, entry: Entry) -> None:
+    def apply(self, entry: LogEntry) -> None:
         """Apply a committed batch of operations and deliver its outputs."""
         state = self.state
         outputs: list[Output] = []

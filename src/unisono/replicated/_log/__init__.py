@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from unisono.replicated._log.events import Synced, Waiting
     from unisono.replicated._log.protocol.configuration import ProcessId
     from unisono.replicated._log.protocol.executor import SnapshotReceiver, StateMachine
-    from unisono.replicated._log.protocol.log import Entry, Position, ViewRecord
+    from unisono.replicated._log.protocol.log import LogEntry, Position, ViewRecord
     from unisono.replicated._log.replica import BufferedReceiver, create_driver
     from unisono.replicated._log.status import describe_cluster
     from unisono.replicated._log.store import open_store
@@ -26,7 +26,7 @@ else:  # remote clients import parts of this package, and must not load the stor
             "unisono.replicated._log.events": ("Synced", "Waiting"),
             "unisono.replicated._log.protocol.configuration": ("ProcessId",),
             "unisono.replicated._log.protocol.executor": ("SnapshotReceiver", "StateMachine"),
-            "unisono.replicated._log.protocol.log": ("Entry", "Position", "ViewRecord"),
+            "unisono.replicated._log.protocol.log": ("LogEntry", "Position", "ViewRecord"),
             "unisono.replicated._log.replica": ("BufferedReceiver", "create_driver"),
             "unisono.replicated._log.status": ("describe_cluster",),
             "unisono.replicated._log.store": ("open_store",),
@@ -35,7 +35,7 @@ else:  # remote clients import parts of this package, and must not load the stor
 
 __all__ = [
     "BufferedReceiver",
-    "Entry",
+    "LogEntry",
     "Position",
     "ProcessId",
     "ReplicaDriver",

@@ -158,7 +158,7 @@ class ReplicaDriver:
 
     @property
     def client_id(self) -> bytes:
-        """The `Entry.client` of the operations that this replica submits."""
+        """The `LogEntry.client` of the operations that this replica submits."""
         return self.core.client.id
 
     @property

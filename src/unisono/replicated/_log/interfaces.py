@@ -9,7 +9,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
 
 from unisono._base.errors import StorageError
-from unisono._base.values import BatchEvent, Member
+from unisono._base.values import BatchEvent, GroupMember
 from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._log.protocol.configuration import ProcessId
 from unisono.replicated._log.protocol.pair import Pair
@@ -26,7 +26,7 @@ class OrderedGroup(Protocol):
     """Called when the connection to the daemon is lost, before the group reconnects."""
 
     @property
-    def me(self) -> Member:
+    def me(self) -> GroupMember:
         """This process's identity in the group."""
         ...
 

@@ -12,12 +12,12 @@ from typing import Protocol, TypeAlias
 from unisono._base.errors import UsageError
 from unisono._base.ids import NodeId, Pid
 from unisono._base.limits import REPLICA_GROUP_PREFIX
-from unisono._base.values import Member
+from unisono._base.values import GroupMember
 from unisono.replicated._log.driver import ReplicaDriver
 from unisono.replicated._log.events import Waiting, Watch
 from unisono.replicated._log.interfaces import GroupProvider, RingUser, Store
 from unisono.replicated._log.protocol.executor import StateMachine
-from unisono.replicated._log.protocol.log import Entry, ViewRecord
+from unisono.replicated._log.protocol.log import LogEntry, ViewRecord
 from unisono.replicated._log.protocol.settings import ReplicaSettings
 
 Merge: TypeAlias = Callable[[Iterator[bytes]], None]
@@ -154,10 +154,10 @@ class _Adapter:
     def __init__(self, state: State, merge: Merge | None) -> None:
         self._state = state
         self._merge = merge
-        self.entry: Entry | None = None
+        self.entry: LogEntry | None = None
         self.check_invariants = getattr(state, "check_invariants", None)
 
-    def apply(self, entry: Entry) -> None:
+    def apply(self, entry: LogEntry) -> None:
         self.entry = entry
         self._state.apply(entry.data)
 
@@ -233,10 +233,10 @@ class Replica:
         return self._driver.position.digest.hex()
 
     @property
-    def writer(self) -> Member | None:
+    def writer(self) -> GroupMember | None:
         """The authenticated sender of the operation being applied, for use within `apply`."""
         entry = self._machine.entry
-        return None if entry is None else Member(NodeId(entry.sender[0]), Pid(entry.sender[1]))
+        return None if entry is None else GroupMember(NodeId(entry.sender[0]), Pid(entry.sender[1]))
 
     @property
     def view_number(self) -> int:

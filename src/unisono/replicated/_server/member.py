@@ -34,7 +34,7 @@ from unisono.replicated._log.driver import LOG, ReplicaDriver
 from unisono.replicated._log.events import Synced
 from unisono.replicated._log.interfaces import MemberHost
 from unisono.replicated._log.protocol.client import CommitCallback
-from unisono.replicated._log.protocol.log import Entry, ViewRecord
+from unisono.replicated._log.protocol.log import LogEntry, ViewRecord
 from unisono.replicated._log.protocol.settings import ReplicaSettings
 from unisono.replicated._log.status import StoreWait, list_waits
 from unisono.replicated._log.store import open_store
@@ -51,7 +51,7 @@ from unisono.replicated._server.lease_expiry import LeaseExpiry
 from unisono.replicated._state import effects
 from unisono.replicated._state.catalog import Catalog, CatalogReceiver
 from unisono.replicated._state.lease_records import Outcome
-from unisono.replicated._state.operations import Renewal, Request, encode_operation
+from unisono.replicated._state.operations import ClientWrite, Renewal, encode_operation
 
 if TYPE_CHECKING:
     from unisono.replicated._server.gateway.server import Gateway
@@ -238,7 +238,7 @@ class Member:
         else:
             self.driver.submit((encode_operation(operation),), callback)
 
-    def write(self, request: Request, callback: Callable[[Execution], object]) -> None:
+    def write(self, request: ClientWrite, callback: Callable[[Execution], object]) -> None:
         """Log a request, and call back once that is over, whatever the outcome."""
         key = request.lease, request.attempt, request.number
         execution = self._executions[key] = Execution()
@@ -276,7 +276,7 @@ class Member:
 
     # -- the state machine that the log drives -----------------------------------------------------
 
-    def apply(self, entry: Entry) -> bool:
+    def apply(self, entry: LogEntry) -> bool:
         """Execute a committed operation. Return True if other work should run before the next."""
         started_at = self.stopwatch.start()
         applied = self.catalog.apply(entry)
@@ -307,7 +307,7 @@ class Member:
                     self.audit.on_abandoned(effect)
                 case effects.CommandDenied():
                     self.audit.on_denied(effect)
-                case effects.ViewStarted() | effects.StateReplaced():
+                case effects.ViewApplied() | effects.StateReplaced():
                     if type(effect) is effects.StateReplaced:
                         self.key_expiry.on_restored()
                     self.expiry.on_reset()

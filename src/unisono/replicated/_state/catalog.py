@@ -1,7 +1,7 @@
 """The catalog: the state machine that holds a cluster's objects, leases and locks.
 
 Every member executes the same committed entries here, so nothing may depend on a clock or on the
-member. A client's write arrives as a `Request`, and takes these steps:
+member. A client's write arrives as a `ClientWrite`, and takes these steps:
 
 1. Its session accepts it only once, in order, and from the client's latest connection.
 2. Its fencing tokens must be those of current grants.
@@ -34,7 +34,7 @@ from unisono._base.levels import Levels, describe_mismatch
 from unisono._base.permissions import WRITES_NOTHING, show_name
 from unisono.replicated import _limits as limits
 from unisono.replicated._levels import NO_LEVEL
-from unisono.replicated._log.protocol.log import Entry, ViewRecord
+from unisono.replicated._log.protocol.log import LogEntry, ViewRecord
 from unisono.replicated._state.commands import QUOTA_MESSAGE, CommandContext, decode_runs
 from unisono.replicated._state.dictionary import DictState
 from unisono.replicated._state.effects import (
@@ -43,7 +43,7 @@ from unisono.replicated._state.effects import (
     SessionAbandoned,
     StateReplaced,
     TimersChanged,
-    ViewStarted,
+    ViewApplied,
     Wake,
 )
 from unisono.replicated._state.lease_records import LeaseRecord, Outcome, decode_lease
@@ -57,13 +57,13 @@ from unisono.replicated._state.object_table import (
     ObjectTable,
 )
 from unisono.replicated._state.operations import (
+    ClientWrite,
     Connect,
     Delete,
     EndDelay,
     Evict,
     Expire,
     Renewal,
-    Request,
     SetQuota,
     Tick,
     decode_entry,
@@ -147,14 +147,14 @@ class Catalog:
 
     # -- entries of the log ------------------------------------------------------------------------
 
-    def apply(self, entry: Entry) -> Applied:
+    def apply(self, entry: LogEntry) -> Applied:
         """Execute an operation. One that is malformed is counted and ignored."""
         used_bytes, self.leases.index = self.used_bytes, entry.index
         request = outcome = None
         may_sweep = False  # a tiny operation can remove thousands of holdings or timers
         try:
             operation = decode_entry(entry.data)
-            if type(operation) is Request:
+            if type(operation) is ClientWrite:
                 request, outcome = operation, self._run_request(entry, operation)
                 may_sweep = operation.kind == "leases"
             else:
@@ -166,7 +166,7 @@ class Catalog:
         is_small = -limits.FREED_BYTES_PER_TURN <= growth <= limits.ADDED_BYTES_PER_TURN
         return Applied(self._take_effects(), request, outcome, may_sweep or not is_small)
 
-    def _maintain(self, entry: Entry, operation: object) -> None:
+    def _maintain(self, entry: LogEntry, operation: object) -> None:
         """Execute an operation that a member has composed."""
         match operation:
             case Connect():
@@ -200,7 +200,7 @@ class Catalog:
             self.objects.follow_token_base(self.objects[name])
         if view.is_forced:
             self._end_sessions()
-        return [*self._take_effects(), ViewStarted()]
+        return [*self._take_effects(), ViewApplied()]
 
     def _take_effects(self) -> list[Effect]:
         effects = self._effects.copy()
@@ -209,7 +209,7 @@ class Catalog:
 
     # -- clients' requests -------------------------------------------------------------------------
 
-    def _run_request(self, entry: Entry, request: Request) -> Outcome | None:
+    def _run_request(self, entry: LogEntry, request: ClientWrite) -> Outcome | None:
         """Execute a request if it is the next one of its session's latest connection."""
         # A request that the client has sent again would otherwise take effect twice, and one that
         # an earlier connection delivers late would take effect after the client had given it up.
@@ -224,7 +224,7 @@ class Catalog:
             self.leases.remember(session, request.received, outcome)
         return outcome
 
-    def _decide(self, entry: Entry, session: LeaseRecord, request: Request) -> Outcome:
+    def _decide(self, entry: LogEntry, session: LeaseRecord, request: ClientWrite) -> Outcome:
         if request.refusal:
             return False, request.refusal
         try:
@@ -245,7 +245,7 @@ class Catalog:
                 hint = "start a task that should outlive its lock inside `cluster.unfenced()`"
                 raise LeaseLost(f"the write was rejected: {text} ({hint})")
 
-    def _run(self, entry: Entry, session: LeaseRecord, request: Request) -> list[Any]:
+    def _run(self, entry: LogEntry, session: LeaseRecord, request: ClientWrite) -> list[Any]:
         if not (runs := decode_runs(request.runs)):
             raise WireError("malformed batch")
         if request.kind == "locks":
@@ -305,7 +305,7 @@ class Catalog:
     # -- objects -----------------------------------------------------------------------------------
 
     def _run_on_object(
-        self, entry: Entry, session: LeaseRecord, request: Request, runs: list[Run]
+        self, entry: LogEntry, session: LeaseRecord, request: ClientWrite, runs: list[Run]
     ) -> list[Any]:
         """Run commands on an object, which comes to exist only if they change it."""
         target = self._find_object(request.kind, request.name)
@@ -345,7 +345,7 @@ class Catalog:
             raise UsageError("the name of an object must not be empty")
         return CatalogObject(ObjectRow(name, kind), self.leases, self.floor)
 
-    def _tick(self, entry: Entry, tick: Tick) -> None:
+    def _tick(self, entry: LogEntry, tick: Tick) -> None:
         """Advance the clock of an object, if it has one."""
         target = self.objects.get(tick.name)
         if target is not None and target.state.timers is not None:
@@ -403,7 +403,7 @@ class Catalog:
 
     # -- sessions and leases -----------------------------------------------------------------------
 
-    def _connect(self, entry: Entry, operation: Connect) -> None:
+    def _connect(self, entry: LogEntry, operation: Connect) -> None:
         """Open a session, or move it to a connection that is later than its current one."""
         table = self.leases
         row = table.sessions.get(operation.client)

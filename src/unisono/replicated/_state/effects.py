@@ -10,7 +10,7 @@ from typing import TypeAlias
 from msgspec import Struct
 
 from unisono.replicated._state.lease_records import LeaseRecord, Outcome
-from unisono.replicated._state.operations import Request
+from unisono.replicated._state.operations import ClientWrite
 
 
 class _Effect(Struct, frozen=True, gc=False):
@@ -64,7 +64,7 @@ class CommandDenied(_Effect, frozen=True):
     problem: str
 
 
-class ViewStarted(_Effect, frozen=True):
+class ViewApplied(_Effect, frozen=True):
     """A view has begun, and perhaps a lock delay."""
 
 
@@ -80,7 +80,7 @@ Effect: TypeAlias = (
     | LeaseEnded
     | SessionAbandoned
     | CommandDenied
-    | ViewStarted
+    | ViewApplied
     | StateReplaced
 )
 
@@ -89,7 +89,7 @@ class Applied(Struct, gc=False):
     """The result of one operation."""
 
     effects: list[Effect]
-    request: Request | None
+    request: ClientWrite | None
     """The operation, if it is a client's request."""
     outcome: Outcome | None
     """The outcome of that request, or None if it was void."""

@@ -27,7 +27,7 @@ class SetQuota(_Record, frozen=True, tag=12):
     bytes_max: int
 
 
-class Request(_Record, frozen=True, tag=30):
+class ClientWrite(_Record, frozen=True, tag=30):
     """A client's `Write`. The member adds the session."""
 
     lease: int
@@ -86,13 +86,13 @@ class EndDelay(_Record, frozen=True, tag=35):
 
 
 class Delete(_Record, frozen=True, tag=52):
-    """Delete an object for an administrator who has no session. Clients send a `Request`."""
+    """Delete an object for an administrator who has no session. Clients send a `ClientWrite`."""
 
     name: bytes
 
 
 Operation: TypeAlias = (
-    Request | Connect | Renewal | Expire | Evict | EndDelay | Tick | SetQuota | Delete
+    ClientWrite | Connect | Renewal | Expire | Evict | EndDelay | Tick | SetQuota | Delete
 )
 
 encode_operation: Final = msgpack.Encoder().encode

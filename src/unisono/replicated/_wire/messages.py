@@ -38,14 +38,14 @@ Secret: TypeAlias = Annotated[bytes, Meta(min_length=SECRET_BYTES, max_length=SE
 Payload: TypeAlias = Annotated[bytes, Meta(max_length=OPERATION_BYTES_MAX)]
 
 
-class _Message(Struct, frozen=True, array_like=True, gc=False):
+class _Frame(Struct, frozen=True, array_like=True, gc=False):
     pass
 
 
 # -- from the client -------------------------------------------------------------------------------
 
 
-class Hello(_Message, frozen=True, tag=1):
+class Hello(_Frame, frozen=True, tag=1):
     """The first message. Later versions may only append fields to it."""
 
     version: int
@@ -60,7 +60,7 @@ class Hello(_Message, frozen=True, tag=1):
     release: Annotated[str, Meta(max_length=RELEASE_CHARS_MAX)]
 
 
-class Read(_Message, frozen=True, tag=2):
+class Read(_Frame, frozen=True, tag=2):
     """A query, which is answered after a read barrier. It needs no session.
 
     It sees the effects of the writes that precede it on the same connection.
@@ -74,13 +74,13 @@ class Read(_Message, frozen=True, tag=2):
     """`encode_plain` of a list."""
 
 
-class Cancel(_Message, frozen=True, tag=3):
+class Cancel(_Frame, frozen=True, tag=3):
     """Withdraws the `Read` of this ID. It has no reply, and the read may or may not get one."""
 
     id: Number
 
 
-class Write(_Message, frozen=True, tag=4):
+class Write(_Frame, frozen=True, tag=4):
     """Commands in this connection's session. The reply is for `decode_results`.
 
     `Failed` applies to all of the commands, and uses up the number too. A number that has already
@@ -99,13 +99,13 @@ class Write(_Message, frozen=True, tag=4):
     runs: Payload = b""
 
 
-class Ping(_Message, frozen=True, tag=5):
+class Ping(_Frame, frozen=True, tag=5):
     """Asks for a reply of None, which needs no majority."""
 
     id: Number
 
 
-class OpenSession(_Message, frozen=True, tag=6):
+class OpenSession(_Frame, frozen=True, tag=6):
     """Starts a session on this connection, as attempt 0. The reply is the ID of its lease."""
 
     id: Number
@@ -114,7 +114,7 @@ class OpenSession(_Message, frozen=True, tag=6):
     seconds: float
 
 
-class Resume(_Message, frozen=True, tag=7):
+class Resume(_Frame, frozen=True, tag=7):
     """Moves a session to this connection, and fences its earlier connections.
 
     The reply is the number of the last write that was executed, or None if the session has ended.
@@ -128,7 +128,7 @@ class Resume(_Message, frozen=True, tag=7):
     """Higher with each try."""
 
 
-class Renew(_Message, frozen=True, tag=8):
+class Renew(_Frame, frozen=True, tag=8):
     """Renews a lease, on any connection. One that carries nothing else never waits behind data.
 
     The reply is None if the lease has ended. Otherwise it lists `[kind, number]` for each holding
@@ -144,14 +144,14 @@ class Renew(_Message, frozen=True, tag=8):
 # -- from the member -------------------------------------------------------------------------------
 
 
-class Refusal(_Message, frozen=True, tag=11):
+class Refusal(_Frame, frozen=True, tag=11):
     """The reason why the member is closing the connection. Its layout is fixed for all versions."""
 
     code: CsError
     reason: str
 
 
-class Status(_Message, frozen=True, tag=12):
+class Status(_Frame, frozen=True, tag=12):
     """The member's health. It is also sent when that changes, and while requests are throttled."""
 
     node_id: int
@@ -174,7 +174,7 @@ class Status(_Message, frozen=True, tag=12):
     """Whether that data was a backup."""
 
 
-class Reply(_Message, frozen=True, tag=13):
+class Reply(_Frame, frozen=True, tag=13):
     """The outcome of a request."""
 
     id: int
@@ -184,7 +184,7 @@ class Reply(_Message, frozen=True, tag=13):
     """For `decode_results` after a `Write`, and otherwise for `decode_value`."""
 
 
-class Failed(_Message, frozen=True, tag=14):
+class Failed(_Frame, frozen=True, tag=14):
     """The failure of a request."""
 
     id: int

@@ -8,7 +8,7 @@ from unisono._base.levels import Levels
 from unisono.replicated._log.protocol.configuration import Configuration, ProcessId, Voter
 from unisono.replicated._log.protocol.local_state import LocalState
 from unisono.replicated._log.protocol.log import (
-    Entry,
+    LogEntry,
     Participant,
     Position,
     ViewRecord,
@@ -82,7 +82,7 @@ def report(
 class Operations(list[bytes]):
     """A state machine that lists its operations."""
 
-    def apply(self, entry: Entry) -> None:
+    def apply(self, entry: LogEntry) -> None:
         self.append(entry.data)
 
     def start_view(self, index: int, view: ViewRecord) -> None:

@@ -38,7 +38,7 @@ from unisono.replicated._log.protocol.log import (
 )
 from unisono.replicated._log.protocol.messages import GetState, NewState, Part, Request, StartView
 from unisono.replicated._log.protocol.settings import Tuning
-from unisono.replicated._log.protocol.snapshot import RecordAssembler, Session, cut_into_chunks
+from unisono.replicated._log.protocol.snapshot import ClientRow, RecordAssembler, cut_into_chunks
 from unisono.replicated._log.protocol.storage import Contents, InstallSnapshot
 from unisono.replicated._log.protocol.transfer import Donation, Fetch
 
@@ -269,34 +269,34 @@ def test_records_survive_any_chunk_size(records: list[bytes], size: int) -> None
 
 def test_client_resends_only_what_was_not_executed() -> None:
     sender, outcomes = Client(client("a")), list[CommitUnknown | None]()
-    sender.start_view(Session(0, 1))
+    sender.start_view(ClientRow(0, 1))
     for operation in (b"1", b"2"):
         sender.submit((operation,), outcomes.append)
     sender.take_request(b"old", 1_000)
-    sender.start_view(Session(1, 1))
+    sender.start_view(ClientRow(1, 1))
     assert outcomes == [None]
     assert sender.take_request(b"new", 1_000) == Request(b"new", 2, [b"2"])
 
 
 def test_forgotten_client_does_not_retry_what_it_has_sent() -> None:
     sender, outcomes = Client(client("a")), list[CommitUnknown | None]()
-    sender.start_view(Session(0, 1))
+    sender.start_view(ClientRow(0, 1))
     sender.submit((b"sent",), outcomes.append)
     sender.take_request(b"old", 1_000)
     sender.submit((b"unsent",), outcomes.append)
-    sender.start_view(Session(0, 900))
+    sender.start_view(ClientRow(0, 900))
     assert [type(each) for each in outcomes] == [CommitUnknown]
     assert sender.take_request(b"new", 1_000) == Request(b"new", 1, [b"unsent"])
 
 
 def test_client_that_was_evicted_and_has_returned_is_not_a_conflict() -> None:
     stale, current = Executor(Operations()), Executor(Operations())
-    stale.sessions = {b"returned": Session(50, 1)}
-    current.sessions = {b"%d" % number: Session(1, 2) for number in range(SESSIONS_MAX)}
-    current.sessions[b"returned"] = Session(3, 9_000)
+    stale.sessions = {b"returned": ClientRow(50, 1)}
+    current.sessions = {b"%d" % number: ClientRow(1, 2) for number in range(SESSIONS_MAX)}
+    current.sessions[b"returned"] = ClientRow(3, 9_000)
     assert stale.is_covered_by(current.snapshot()[0])
     assert not stale.is_covered_by(current.snapshot()[0], needs_proof=True)
-    current.sessions[b"returned"] = Session(3, 1)
+    current.sessions[b"returned"] = ClientRow(3, 1)
     assert not stale.is_covered_by(current.snapshot()[0])
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from unisono.replicated._log.protocol.configuration import Configuration, Voter
-from unisono.replicated._log.protocol.log import ORIGIN, Entry, Position, ViewRecord, make_entry
+from unisono.replicated._log.protocol.log import ORIGIN, LogEntry, Position, ViewRecord, make_entry
 from unisono.replicated._log.protocol.snapshot import SnapshotHeader
 from unisono.replicated._log.protocol.storage import (
     AppendEntries,
@@ -39,7 +39,7 @@ class Model:
         self.metadata: Metadata | None = None
         self.snapshot: SnapshotHeader | None = None
         self.chunks: list[bytes] = []
-        self.entries: list[Entry] = []
+        self.entries: list[LogEntry] = []
         self.staged: list[bytes] = []
         self._changes: list[Change] = []
 

@@ -29,7 +29,7 @@ from unisono.replicated._client.remote.driver import (
     T,
     Ts,
 )
-from unisono.replicated._client.remote.requests import Command, Condition, Query
+from unisono.replicated._client.remote.requests import ClientQuery, Command, Condition
 
 READ_BYTES: Final = 64 * KIB
 SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
@@ -45,7 +45,7 @@ class _ReadBuffer(threading.local):
 _read_buffer: Final = _ReadBuffer()
 
 
-class Link:
+class LoopStream:
     """A stream of bytes, with a queue for the output that the socket does not take.
 
     Only `close` calls the owner back directly, so a failed write never re-enters its caller.
@@ -70,7 +70,7 @@ class Link:
         self._queued: list[bytes] = []
         self._sending: bytes | memoryview = b""
         """TLS requires an interrupted write to be repeated with the same data."""
-        stream.watch_readable(partial(leaks.call, weakref.ref(self), Link._read))
+        stream.watch_readable(partial(leaks.call, weakref.ref(self), LoopStream._read))
         forks.watch(self)
 
     def __del__(self) -> None:
@@ -156,12 +156,12 @@ _FOREIGN: Final = object()
 """Stands in for the future of a call that another thread has made."""
 
 
-class _Connection:
+class _LoopTransport:
     """A `Transport`."""
 
     def __init__(self, driver: Driver, channel: Channel, dial: Any, context: Context) -> None:
         self._driver, self._channel = driver, channel
-        self._link: Link | None = None
+        self._link: LoopStream | None = None
         self._is_closed = False
         self.task = driver._loop.create_task(self._open(dial), context=context)
 
@@ -175,7 +175,7 @@ class _Connection:
         if self._is_closed:
             stream.close()
             return
-        self._link = Link(stream, self._on_input, self._on_closed, self._channel.on_progress)
+        self._link = LoopStream(stream, self._on_input, self._on_closed, self._channel.on_progress)
         self._report(self._channel.on_connected)
 
     def _report(self, event: Callable[[*Ts], None], *arguments: *Ts) -> None:
@@ -254,11 +254,11 @@ class Driver(BaseDriver):
             return CommandFuture(loop=self._loop)
         return _FOREIGN
 
-    def _call(self, request: Command | Query | Condition) -> Call[Any]:
+    def _call(self, request: Command | ClientQuery | Condition) -> Call[Any]:
         future: Any = request.waiter
         if future is _FOREIGN:
             return self._call_from_thread(request)
-        if type(request) is Query and request.waits:
+        if type(request) is ClientQuery and request.waits:
             future.add_done_callback(partial(self._withdraw, self.core, request))
         if self._is_flush_scheduled:
             self._core.submit(request)
@@ -266,13 +266,13 @@ class Driver(BaseDriver):
             self._submit(request)
         return future  # type: ignore[no-any-return]  # a coroutine by protocol, not by descent
 
-    def _withdraw(self, core: ClientCore, query: Query, _future: object) -> None:
+    def _withdraw(self, core: ClientCore, query: ClientQuery, _future: object) -> None:
         self.step(core.withdraw, query)
 
-    def _submit(self, request: Command | Query | Condition) -> None:
+    def _submit(self, request: Command | ClientQuery | Condition) -> None:
         """Accept a request without waiting for it, and leave time for others to join its batch."""
         core = self.core
-        others = core.backlog if isinstance(request, Query) else core.writer.queue
+        others = core.backlog if isinstance(request, ClientQuery) else core.writer.queue
         is_crowded = others or core.writer.sent or core.writer.expects_crowd
         may_defer = is_crowded and not (self._is_flush_scheduled or isinstance(request, Condition))
         if may_defer and self._thread == get_ident() and self._loop.is_running():
@@ -280,7 +280,7 @@ class Driver(BaseDriver):
             self._loop.call_soon(self._flush, context=self._context)
         self.step(core.submit, request)
 
-    def _call_from_thread(self, request: Command | Query | Condition) -> Call[Any]:
+    def _call_from_thread(self, request: Command | ClientQuery | Condition) -> Call[Any]:
         """Pass a call to the client's loop. Any loop can await the result."""
 
         async def submit() -> Any:
@@ -339,8 +339,8 @@ class Driver(BaseDriver):
         self._timer_due = inf
         self.step(lambda: None)
 
-    def _connect(self, channel: Channel) -> _Connection:
-        connection = _Connection(self, channel, self._dial, self._context.copy())
+    def _connect(self, channel: Channel) -> _LoopTransport:
+        connection = _LoopTransport(self, channel, self._dial, self._context.copy())
         self._dials.add(connection.task)
         connection.task.add_done_callback(self._dials.discard)
         return connection

@@ -16,14 +16,14 @@ from unisono.replicated._client import fences
 from unisono.replicated._client.aio.driver import Driver
 from unisono.replicated._client.aio.primitives import Call, Event
 from unisono.replicated._client.deadlines import current_deadline, current_scope, is_duration
-from unisono.replicated._client.remote.core import Timer
+from unisono.replicated._client.remote.core import ClientTimer
 from unisono.replicated._client.remote.requests import (
     CLOSED,
+    ClientQuery,
     Command,
     Condition,
     Convert,
     Destination,
-    Query,
     describe_backlog,
     describe_excess,
     encode_name,
@@ -142,7 +142,7 @@ class Session(Driver):
         if len(data) > messages.OPERATION_BYTES_MAX:
             raise describe_excess(data)
         waiter, deadline = self._create_waiter(), self._find_deadline(timeout, waits)
-        query = Query(waiter, deadline, convert, kind, name, method, data, waits)
+        query = ClientQuery(waiter, deadline, convert, kind, name, method, data, waits)
         if hold is not None:
             with self.mutex:
                 if loss := hold.poll():
@@ -157,7 +157,7 @@ class Session(Driver):
         if self.core.backlog >= COMMANDS_WAITING_MAX:
             raise describe_backlog(COMMANDS_WAITING_MAX)
         done, what = Completion(), (kind, encode_name(name), method, encode_plain([]))
-        self.step(self.core.submit_gate, Query(done, inf, None, *what, waits=False))
+        self.step(self.core.submit_gate, ClientQuery(done, inf, None, *what, waits=False))
         return done
 
     # -- commands ----------------------------------------------------------------------------------
@@ -250,9 +250,9 @@ class Session(Driver):
         deadline = self._find_deadline(timeout, waits)
         return self._call(Condition(self._create_waiter(), deadline, None, is_met, needs_session))
 
-    def call_later(self, seconds: float, callback: Callable[[], object]) -> Timer:
+    def call_later(self, seconds: float, callback: Callable[[], object]) -> ClientTimer:
         """Run a callback under the mutex, after a time on the lease clock."""
-        timer = Timer(self.now() + seconds, callback)
+        timer = ClientTimer(self.now() + seconds, callback)
         self.step(self.core.add_timer, timer)
         return timer
 

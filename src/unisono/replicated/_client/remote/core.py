@@ -18,8 +18,14 @@ from typing import Any, Final
 from unisono._base.errors import Unavailable, UsageError
 from unisono.replicated._client.keeper import Keeper
 from unisono.replicated._client.remote.channel import NO_STATUS, Channel, Roster
-from unisono.replicated._client.remote.requests import CLOSED, Command, Condition, Query, Request
-from unisono.replicated._client.remote.writer import Writer, describe_doubt
+from unisono.replicated._client.remote.requests import (
+    CLOSED,
+    ClientQuery,
+    Command,
+    Condition,
+    PendingCall,
+)
+from unisono.replicated._client.remote.writer import CommandWriter, describe_doubt
 from unisono.replicated._wire import messages
 from unisono.replicated._wire.payloads import decode_error, decode_value
 
@@ -32,7 +38,7 @@ _ADMIN: Final = "admin"
 """The kind of the queries that a member may answer without a majority, and may take long over."""
 
 
-class Timer:
+class ClientTimer:
     """A callback that runs once, unless it is cancelled."""
 
     def __init__(self, due: float, callback: Callable[[], object]) -> None:
@@ -60,7 +66,7 @@ class ClientCore:
         self._ids = count(1)
         self.channel = Channel(roster, self)
         self.keeper = Keeper(roster, self.channel, step)
-        self.writer = Writer(owner, self.channel, self.keeper, self._ids, lease)
+        self.writer = CommandWriter(owner, self.channel, self.keeper, self._ids, lease)
         roster.on_replaced, self.writer.on_refused = self._on_replaced, self.on_refused
         self.index = 0
         self.due = inf
@@ -70,10 +76,10 @@ class ClientCore:
         self.is_closed = False
         self.warnings: deque[str] = deque()
         """For the driver to log."""
-        self.timers: list[Timer] = []
-        self._unsent: deque[Query] = deque()
+        self.timers: list[ClientTimer] = []
+        self._unsent: deque[ClientQuery] = deque()
         self._clean_ups: deque[Command] = deque()
-        self._asked: dict[int, Query] = {}
+        self._asked: dict[int, ClientQuery] = {}
         self._conditions: list[Condition] = []
         self._has_news = self._needs_session = False
         self._sweep_due = self._warning_due = inf
@@ -104,7 +110,7 @@ class ClientCore:
 
     # -- calls -------------------------------------------------------------------------------------
 
-    def submit(self, request: Command | Query | Condition) -> None:
+    def submit(self, request: Command | ClientQuery | Condition) -> None:
         """Accept a call."""
         if self.is_closed:
             request.fail(UsageError(CLOSED))
@@ -116,7 +122,7 @@ class ClientCore:
             self.writer.queue.append(request)
             if request.is_clean_up:
                 self._clean_ups.append(request)
-        elif isinstance(request, Query):
+        elif isinstance(request, ClientQuery):
             request.order = next(self._ids)
             self._unsent.append(request)
         elif request.is_met():
@@ -125,17 +131,17 @@ class ClientCore:
             self._conditions.append(request)
             self._needs_session |= request.needs_session
 
-    def submit_gate(self, query: Query) -> None:
+    def submit_gate(self, query: ClientQuery) -> None:
         """Accept a read that must not see the effects of later commands."""
         self.submit(query)
         self.writer.gates.append(query)
 
-    def withdraw(self, query: Query) -> None:
+    def withdraw(self, query: ClientQuery) -> None:
         """Tell the member that a read is no longer wanted."""
         if self._asked.pop(query.order, None) is not None:
             self.channel.send(messages.Cancel(query.order))
 
-    def add_timer(self, timer: Timer) -> None:
+    def add_timer(self, timer: ClientTimer) -> None:
         """Schedule a callback."""
         self.timers.append(timer)
         self._sweep_by(min(timer.due, self.now() + 1))  # a sweep also drops cancelled timers
@@ -186,7 +192,7 @@ class ClientCore:
                 self._ask(unsent[0])
                 unsent.popleft()
 
-    def _ask(self, query: Query) -> None:
+    def _ask(self, query: ClientQuery) -> None:
         if not query.waiter.done():
             self._asked[query.order] = query
             self.channel.send(
@@ -219,7 +225,7 @@ class ClientCore:
             if now >= channel.due:
                 channel.on_timer()
 
-    def _list_calls(self) -> Iterator[tuple[Request, bool]]:
+    def _list_calls(self) -> Iterator[tuple[PendingCall, bool]]:
         """Yield each call that is waiting, and whether it may have taken effect."""
         for batch in self.writer.sent.values():
             yield from [(x, batch.is_in_doubt) for x in batch.commands if not x.waiter.done()]
@@ -292,14 +298,14 @@ class ClientCore:
             query.throw(decode_error(answer.error))
         del self._asked[answer.id]
 
-    def _is_premature(self, query: Query) -> bool:
+    def _is_premature(self, query: ClientQuery) -> bool:
         """Return True if a read has overtaken a write that is moving to a new session."""
         writer = self.writer
         if writer.has_session or query.kind == _ADMIN:
             return False
         return bool(writer.sent or (writer.queue and writer.queue[0].order < query.order))
 
-    def _repeat(self, queries: list[Query]) -> None:
+    def _repeat(self, queries: list[ClientQuery]) -> None:
         self._unsent = deque(sorted({*queries, *self._unsent}, key=lambda each: each.order))
 
     def on_disconnected(self) -> None:

@@ -59,7 +59,7 @@ class Wait(NamedTuple):
 Steps: TypeAlias = Generator[Wait, None, T]
 
 
-class Job:
+class BackgroundCall:
     """A blocking call in a thread of its own, since the application's pool may be full."""
 
     def __init__(self, work: Callable[[], Any]) -> None:
@@ -149,7 +149,7 @@ class BaseDialer:
         self._credentials = credentials
         self._member_uid = member_uid
         self._resolved: dict[str, Sequence[Any]] = {}
-        self._jobs: dict[str, Job] = {}
+        self._jobs: dict[str, BackgroundCall] = {}
         self._names: dict[str, TcpAddress] = {}
         self._offset = int.from_bytes(os.urandom(2))
 
@@ -192,7 +192,11 @@ class BaseDialer:
         if (file := self._file) is None:
             return (yield from connect(self._credentials))
         try:
-            loaded = file.load() if self._may_read_files else (yield from Job(file.load).wait())
+            loaded = (
+                file.load()
+                if self._may_read_files
+                else (yield from BackgroundCall(file.load).wait())
+            )
             stream = yield from connect(loaded[1])
         except (ConfigError, PermissionDenied, PermissionError) as error:
             if file.accepted is None or file.accepted[0] == file.version:
@@ -221,10 +225,10 @@ class BaseDialer:
             yield Wait(stream, is_writing)
         return secured
 
-    def _share_job(self, address: str, work: Callable[[], Any]) -> Job:
+    def _share_job(self, address: str, work: Callable[[], Any]) -> BackgroundCall:
         """Start a job, unless one is still running for this address."""
         if address not in self._jobs or not self._jobs[address].is_running:
-            self._jobs[address] = Job(work)
+            self._jobs[address] = BackgroundCall(work)
         return self._jobs[address]
 
     def _resolve(self, address: str, target: TcpAddress) -> Steps[Sequence[Any]]:

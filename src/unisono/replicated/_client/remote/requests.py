@@ -30,7 +30,7 @@ class Waiter(Protocol):
         """Return the error, which then counts as seen."""
 
 
-class Request(Struct, eq=False):
+class PendingCall(Struct, eq=False):
     """A call. Only its first outcome counts."""
 
     waiter: Waiter
@@ -77,7 +77,7 @@ class Destination(Struct, frozen=True):
     """If their results may be large, how many such commands may be in flight."""
 
 
-class Command(Request, eq=False):
+class Command(PendingCall, eq=False):
     """A call that changes something."""
 
     destination: Destination
@@ -89,7 +89,7 @@ class Command(Request, eq=False):
     is_clean_up: bool = False
 
 
-class Query(Request, eq=False):
+class ClientQuery(PendingCall, eq=False):
     """A read. It may be sent any number of times."""
 
     kind: str
@@ -101,7 +101,7 @@ class Query(Request, eq=False):
     """Its position among the client's commands and queries, and its ID on the wire."""
 
 
-class Condition(Request, eq=False):
+class Condition(PendingCall, eq=False):
     """A call that waits for a state of the client."""
 
     is_met: Callable[[], object]

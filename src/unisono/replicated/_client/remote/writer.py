@@ -30,7 +30,7 @@ from unisono._os.entropy import random_bytes
 from unisono.replicated._client import fences
 from unisono.replicated._client.keeper import Keeper
 from unisono.replicated._client.remote.channel import Channel
-from unisono.replicated._client.remote.requests import Command, Query, describe_excess
+from unisono.replicated._client.remote.requests import ClientQuery, Command, describe_excess
 from unisono.replicated._limits import BATCH_BYTES, CLIENT_ITEMS_PER_BATCH_MAX
 from unisono.replicated._wire import messages
 from unisono.replicated._wire.payloads import (
@@ -65,7 +65,7 @@ class Batch(Struct, eq=False):
     """Whether the current connection has answered that the session has ended."""
 
 
-class Writer:
+class CommandWriter:
     """The queue of commands, and the session."""
 
     def __init__(
@@ -75,7 +75,7 @@ class Writer:
         self.queue: deque[Command] = deque()
         self.sent: dict[int, Batch] = {}
         """By request ID, in the order of their numbers."""
-        self.gates: deque[Query] = deque()
+        self.gates: deque[ClientQuery] = deque()
         """The reads that have to be answered before any later command is sent."""
         self.session: LeaseState | None = None
         self.watched: LeaseState | None = None

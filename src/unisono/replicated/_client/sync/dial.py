@@ -7,8 +7,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeAlias
 
 from unisono.replicated._client.remote.dial import (
+    BackgroundCall,
     BaseDialer,
-    Job,
     PlainStream,
     Steps,
 )
@@ -30,6 +30,6 @@ def start_dial(
     """Return the steps of connecting, whether with a `Dialer` or with a function that blocks."""
     if isinstance(dial, Dialer):
         return (yield from dial.connect(address, turn, opened))
-    yield from Job(lambda: opened.append(dial(address))).wait()
+    yield from BackgroundCall(lambda: opened.append(dial(address))).wait()
     opened[-1].setblocking(False)
     return PlainStream(opened[-1])

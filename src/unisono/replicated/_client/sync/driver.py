@@ -29,7 +29,7 @@ from unisono.replicated._client.deadlines import timeout
 from unisono.replicated._client.remote.channel import TICK_SECONDS, Channel
 from unisono.replicated._client.remote.dial import Wait
 from unisono.replicated._client.remote.driver import BaseDriver, T, Ts
-from unisono.replicated._client.remote.requests import Command, Condition, Query
+from unisono.replicated._client.remote.requests import ClientQuery, Command, Condition
 from unisono.replicated._client.sync.dial import Dial, start_dial
 
 if TYPE_CHECKING:
@@ -47,7 +47,7 @@ _READ: Final = getattr(select, "POLLIN", 1)
 _READ_WRITE: Final = _READ | getattr(select, "POLLOUT", 4)
 
 
-class _Connection:
+class _PolledTransport:
     """A `Transport`. The driver closes its sockets once no thread is polling them."""
 
     def __init__(self, channel: Channel, dial: Dial, opened: list[socket.socket]) -> None:
@@ -115,7 +115,11 @@ class _Connection:
 
 def _list_waits(channel: Channel) -> list[Wait]:
     connection = channel.transport
-    return [connection.wait] if type(connection) is _Connection and not connection.is_closed else []
+    return (
+        [connection.wait]
+        if type(connection) is _PolledTransport and not connection.is_closed
+        else []
+    )
 
 
 def _check_origin(error: Exception) -> Exception:
@@ -223,7 +227,7 @@ class Driver(BaseDriver):
         super()._reset()
         self._mutex = native.new_rlock()
         self._buffer = memoryview(bytearray(READ_BYTES))
-        self._connections: tuple[_Connection, ...] = ()
+        self._connections: tuple[_PolledTransport, ...] = ()
         self._sockets: dict[int, list[socket.socket]] = {0: []}
         """Those of the pollers, and those of each connection by its `id`."""
         self._leader: _Caller | None = None
@@ -255,8 +259,8 @@ class Driver(BaseDriver):
         is_unattended = self._leader is None and self._keeper is None
         return is_unattended and self.core.now() - self._read_at > TICK_SECONDS
 
-    def _connect(self, channel: Channel) -> _Connection:
-        connection = _Connection(channel, self._dial, [])
+    def _connect(self, channel: Channel) -> _PolledTransport:
+        connection = _PolledTransport(channel, self._dial, [])
         self._sockets[id(connection)] = connection.opened
         self._connections += (connection,)
         return connection
@@ -311,7 +315,7 @@ class Driver(BaseDriver):
                 self._core.on_event(each.channel)
         self._read_at = self._core.now()
 
-    def _discard(self, connection: _Connection) -> None:
+    def _discard(self, connection: _PolledTransport) -> None:
         polled = [wait.stream for each in (self._front, self._back) if each for wait in each.waits]
         if not any(each in polled for each in connection.opened):
             for stream in connection.opened:
@@ -341,7 +345,7 @@ class Driver(BaseDriver):
         """Accept a request without waiting for it."""
         self.step(self.core.submit, request)
 
-    def _call(self, request: Command | Query | Condition) -> Any:
+    def _call(self, request: Command | ClientQuery | Condition) -> Any:
         if self.before_call is not None:
             self.before_call()
         caller, core = request.waiter, self._core
@@ -407,7 +411,7 @@ class Driver(BaseDriver):
         self._followers[caller] = None
         return partial(wakeup.wait, min(max(deadline - now, UNREAD_SECONDS_MAX), WAIT_SECONDS_MAX))
 
-    def _leave(self, caller: _Caller, request: Command | Query | Condition) -> None:
+    def _leave(self, caller: _Caller, request: Command | ClientQuery | Condition) -> None:
         if not forks.IS_CHECKED[0]:
             forks.check()
         with self._mutex:
@@ -419,7 +423,7 @@ class Driver(BaseDriver):
                     if not follower.is_done:
                         follower.wake()
                         break
-            if isinstance(request, Query) and request.waits:
+            if isinstance(request, ClientQuery) and request.waits:
                 self.step(self._core.withdraw, request)
             if self._core.is_closed:
                 self._release_sockets()

@@ -15,14 +15,14 @@ from unisono._base.holds import Hold, LeaseState
 from unisono._os import forks
 from unisono.replicated._client import fences
 from unisono.replicated._client.deadlines import current_deadline, current_scope, is_duration
-from unisono.replicated._client.remote.core import Timer
+from unisono.replicated._client.remote.core import ClientTimer
 from unisono.replicated._client.remote.requests import (
     CLOSED,
+    ClientQuery,
     Command,
     Condition,
     Convert,
     Destination,
-    Query,
     describe_backlog,
     describe_excess,
     encode_name,
@@ -143,7 +143,7 @@ class Session(Driver):
         if len(data) > messages.OPERATION_BYTES_MAX:
             raise describe_excess(data)
         waiter, deadline = self._create_waiter(), self._find_deadline(timeout, waits)
-        query = Query(waiter, deadline, convert, kind, name, method, data, waits)
+        query = ClientQuery(waiter, deadline, convert, kind, name, method, data, waits)
         if hold is not None:
             with self.mutex:
                 if loss := hold.poll():
@@ -241,9 +241,9 @@ class Session(Driver):
         deadline = self._find_deadline(timeout, waits)
         return self._call(Condition(self._create_waiter(), deadline, None, is_met, needs_session))
 
-    def call_later(self, seconds: float, callback: Callable[[], object]) -> Timer:
+    def call_later(self, seconds: float, callback: Callable[[], object]) -> ClientTimer:
         """Run a callback under the mutex, after a time on the lease clock."""
-        timer = Timer(self.now() + seconds, callback)
+        timer = ClientTimer(self.now() + seconds, callback)
         self.step(self.core.add_timer, timer)
         return timer
 

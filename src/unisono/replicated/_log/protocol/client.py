@@ -9,7 +9,7 @@ from unisono._base.limits import CPG_ATOMIC_BYTES_MAX
 from unisono.replicated._limits import OPERATIONS_BYTES_MAX
 from unisono.replicated._log.protocol.log import ENTRY_OVERHEAD_BYTES
 from unisono.replicated._log.protocol.messages import BATCH_BYTES, Request
-from unisono.replicated._log.protocol.snapshot import Session
+from unisono.replicated._log.protocol.snapshot import ClientRow
 
 REQUEST_OVERHEAD_BYTES: Final = 32
 OPERATION_BYTES_MAX: Final = CPG_ATOMIC_BYTES_MAX - REQUEST_OVERHEAD_BYTES
@@ -26,7 +26,7 @@ class Client:
         self._bytes_max = operation_bytes_max
         self.pending: deque[tuple[bytes, CommitCallback | None]] = deque()
         self._pending_bytes = 0
-        self._session = Session(0, 0)
+        self._session = ClientRow(0, 0)
         """This client's row in the client table. The first pending operation follows its number."""
         self.unsent: deque[bytes] = deque()
         """The last of the pending operations, which have not been sent in the current view."""
@@ -77,7 +77,7 @@ class Client:
         self._ever_sent = max(self._ever_sent, sent + len(operations))
         return Request(view_id, self._session.number + sent + 1, operations) if operations else None
 
-    def start_view(self, session: Session) -> None:
+    def start_view(self, session: ClientRow) -> None:
         """Prepare to resend whatever earlier views did not commit."""
         if session.registered != self._session.registered:
             # The cluster has forgotten this client, so a retry could take effect twice.
@@ -88,7 +88,7 @@ class Client:
         self.unsent = deque(operation for operation, _ in self.pending)
         self._sent_bytes = self.idle_ticks = 0
 
-    def acknowledge(self, session: Session) -> None:
+    def acknowledge(self, session: ClientRow) -> None:
         """Complete the operations that the client table shows as executed."""
         count = session.number - self._session.number
         self._session = session

@@ -7,12 +7,12 @@ from unisono.replicated._limits import SESSIONS_MAX
 from unisono.replicated._log.protocol.configuration import Configuration
 from unisono.replicated._log.protocol.log import (
     ORIGIN,
-    Entry,
+    LogEntry,
     Position,
     ViewRecord,
     decode_view_record,
 )
-from unisono.replicated._log.protocol.snapshot import Session, SnapshotHeader
+from unisono.replicated._log.protocol.snapshot import ClientRow, SnapshotHeader
 
 
 class SnapshotReceiver(Protocol):
@@ -28,7 +28,7 @@ class SnapshotReceiver(Protocol):
 class StateMachine(Protocol):
     """A deterministic state machine. It sees only committed entries, and each of them once."""
 
-    def apply(self, entry: Entry, /) -> bool | None:
+    def apply(self, entry: LogEntry, /) -> bool | None:
         """Execute an operation. Its data is not empty, but may be malformed.
 
         Return True if that was much more work than the size of the entry suggests.
@@ -56,7 +56,7 @@ class Executor:
         """The position of the last executed entry."""
         self.view = 0
         self.configuration: Configuration | None = None
-        self.sessions: dict[bytes, Session] = {}
+        self.sessions: dict[bytes, ClientRow] = {}
         """The client table, with the client that has been absent longest first."""
 
     @property
@@ -64,7 +64,7 @@ class Executor:
         """Whether the client table may have evicted a client."""
         return len(self.sessions) >= SESSIONS_MAX
 
-    def execute(self, entry: Entry) -> bool | None:
+    def execute(self, entry: LogEntry) -> bool | None:
         """Execute the next committed entry. Return True if it was expensive for its size."""
         self.position = Position(entry.index, entry.digest)
         if not entry.client:
@@ -73,7 +73,7 @@ class Executor:
         # A smaller number is a retry. A larger one follows a lost request; both will be sent again.
         session = self.sessions.get(entry.client)
         if session is not None and entry.number == session.number + 1:
-            self.sessions[entry.client] = Session(entry.number, session.registered)
+            self.sessions[entry.client] = ClientRow(entry.number, session.registered)
             if entry.data:
                 return self.machine.apply(entry)
         return False
@@ -82,7 +82,7 @@ class Executor:
         self.view, self.configuration = view.number, view.configuration
         sessions = self.sessions
         for participant in view.participants:
-            sessions[participant.client] = sessions.pop(participant.client, Session(0, index))
+            sessions[participant.client] = sessions.pop(participant.client, ClientRow(0, index))
         while len(sessions) > SESSIONS_MAX:
             del sessions[next(iter(sessions))]
         self.machine.start_view(index, view)

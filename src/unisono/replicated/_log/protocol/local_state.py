@@ -15,8 +15,8 @@ from unisono.replicated._log.protocol.executor import Executor, SnapshotReceiver
 from unisono.replicated._log.protocol.log import (
     DIGEST_BYTES,
     ENTRY_OVERHEAD_BYTES,
-    Entry,
     Log,
+    LogEntry,
     Position,
     ViewRecord,
     decode_view_record,
@@ -26,8 +26,8 @@ from unisono.replicated._log.protocol.messages import MEMBER_ID_BYTES
 from unisono.replicated._log.protocol.negotiation import check_level
 from unisono.replicated._log.protocol.settings import ReplicaSettings, Tuning
 from unisono.replicated._log.protocol.snapshot import (
+    ClientRow,
     RecordAssembler,
-    Session,
     SnapshotHeader,
     cut_into_chunks,
 )
@@ -64,7 +64,7 @@ class _Checked(NamedTuple):
     stored: Metadata | None
     committed: Position
     configuration: Configuration | None
-    sessions: dict[bytes, Session]
+    sessions: dict[bytes, ClientRow]
 
 
 class LocalState:
@@ -174,7 +174,7 @@ class LocalState:
                     configurations.append(record.configuration)
         return tuple(configurations)
 
-    def append(self, entry: Entry) -> None:
+    def append(self, entry: LogEntry) -> None:
         """Add an entry, replacing any uncommitted entries from its index onwards.
 
         Raises:
@@ -197,7 +197,7 @@ class LocalState:
         if configuration is not None:
             check_level(configuration.level, self._settings.levels, "a part of the log")
 
-    def adopt(self, entries: Iterable[Entry]) -> None:
+    def adopt(self, entries: Iterable[LogEntry]) -> None:
         """Add another replica's entries, and keep the rest of the log unless it conflicts.
 
         Truncating unconditionally could discard entries that were committed with this replica's
@@ -512,7 +512,7 @@ class WriteQueue:
         """Whether the next transaction includes part of a checkpoint, which is slow to encode."""
         return self._checkpoint is not None or self.needs_checkpoint
 
-    def append(self, entry: Entry) -> None:
+    def append(self, entry: LogEntry) -> None:
         """Queue an entry."""
         if not self._is_enabled:
             return

@@ -36,7 +36,7 @@ ORIGIN: Final = Position(0, bytes(DIGEST_BYTES))
 """The position of an empty log."""
 
 
-class Entry(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+class LogEntry(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
     """A client's operation, or the record that starts a view.
 
     The garbage collector does not track entries. A log can hold half a million, and visiting them
@@ -60,14 +60,14 @@ class Entry(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc
 
 def make_entry(
     previous: Position, client: bytes, number: int, sender: ProcessId, data: bytes
-) -> Entry:
+) -> LogEntry:
     """Create the entry that follows `previous`."""
     hashed = previous.digest + client + _HASHED_FIELDS.pack(number, *sender, crc32(data))
     digest = blake2b(hashed, digest_size=DIGEST_BYTES).digest()
-    return Entry(previous.index + 1, digest, client, number, sender, data)
+    return LogEntry(previous.index + 1, digest, client, number, sender, data)
 
 
-def follows(entry: Entry, previous: Position) -> bool:
+def follows(entry: LogEntry, previous: Position) -> bool:
     """Return True if `entry` is intact and directly follows `previous`."""
     try:
         return make_entry(previous, entry.client, entry.number, entry.sender, entry.data) == entry
@@ -108,7 +108,7 @@ class ViewRecord(Struct, frozen=True, array_like=True):
         voters = self.configuration.current_ids
         return tuple(each.process for each in self.participants if each.member in voters)
 
-    def to_entry(self, previous: Position) -> Entry:
+    def to_entry(self, previous: Position) -> LogEntry:
         """Return the log entry for this record."""
         return make_entry(previous, b"", self.number, (0, 0), msgpack.encode(self))
 
@@ -126,9 +126,9 @@ class Log:
         """The position of the last entry."""
         self.size = 0
         """The approximate memory used by the retained entries, in bytes."""
-        self._entries: list[Entry] = []
+        self._entries: list[LogEntry] = []
 
-    def __getitem__(self, index: int) -> Entry:
+    def __getitem__(self, index: int) -> LogEntry:
         assert index > self.base.index
         return self._entries[index - self.base.index - 1]
 
@@ -141,11 +141,11 @@ class Log:
         is_retained = self.base.index <= position.index <= self.head.index
         return is_retained and self.position(position.index) == position
 
-    def between(self, after: int, until: int) -> list[Entry]:
+    def between(self, after: int, until: int) -> list[LogEntry]:
         """Return the entries with `after < index <= until`."""
         return self._entries[after - self.base.index : until - self.base.index]
 
-    def append(self, entry: Entry) -> None:
+    def append(self, entry: LogEntry) -> None:
         """Add an entry, replacing any entries from its index onwards."""
         assert self.base.index < entry.index <= self.head.index + 1
         while self.head.index >= entry.index:

@@ -14,7 +14,7 @@ from unisono._base.errors import WireError
 from unisono._base.levels import Levels
 from unisono._base.limits import KIB, NODES_MAX
 from unisono.replicated._log.protocol.configuration import Authority, Configuration, ProcessId
-from unisono.replicated._log.protocol.log import Entry, Position, ViewRecord
+from unisono.replicated._log.protocol.log import LogEntry, Position, ViewRecord
 
 PROTOCOL_VERSION: Final = 3
 ID_BYTES: Final = 8
@@ -57,7 +57,7 @@ class Prepare(_Message, tag=_TAG + 8, frozen=True):
     """The primary's next entries and its progress. Without entries, it is the paper's COMMIT."""
 
     view_id: bytes
-    entries: list[Entry]
+    entries: list[LogEntry]
     stored: Number
     commit: Number
 

@@ -22,7 +22,7 @@ from typing import Final
 from unisono.replicated._log.protocol.client import OPERATION_BYTES_MAX
 from unisono.replicated._log.protocol.configuration import Configuration, ProcessId, is_quorum
 from unisono.replicated._log.protocol.local_state import LocalState
-from unisono.replicated._log.protocol.log import ENTRY_OVERHEAD_BYTES, Entry, follows, make_entry
+from unisono.replicated._log.protocol.log import ENTRY_OVERHEAD_BYTES, LogEntry, follows, make_entry
 from unisono.replicated._log.protocol.messages import (
     BATCH_BYTES,
     Addressed,
@@ -243,7 +243,7 @@ class Primary:
         if uninformed:
             self._prepare(tuple(uninformed), [], outbox)
 
-    def _order(self) -> list[Entry]:
+    def _order(self) -> list[LogEntry]:
         view, state, queue = self._view, self._state, self._queue
         start = self._sent_bytes
         end = start + BATCH_BYTES
@@ -266,7 +266,7 @@ class Primary:
         return entries
 
     def _prepare(
-        self, backups: tuple[ProcessId, ...], entries: list[Entry], outbox: list[Addressed]
+        self, backups: tuple[ProcessId, ...], entries: list[LogEntry], outbox: list[Addressed]
     ) -> None:
         view = self._view
         stored, commit = view.stored[view.primary], view.commit_index

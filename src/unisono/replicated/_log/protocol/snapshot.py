@@ -19,7 +19,7 @@ _LENGTH_BYTES: Final = 4
 _VIEWED_BYTES_MIN: Final = 16 * KIB
 
 
-class Session(NamedTuple):
+class ClientRow(NamedTuple):
     """A row of the client table, which makes retried requests take effect once."""
 
     number: int
@@ -35,7 +35,7 @@ class SnapshotHeader(Struct, frozen=True, array_like=True):
     view: int
     """The number of the last view record before `position`."""
     configuration: Configuration | None
-    sessions: dict[bytes, Session]
+    sessions: dict[bytes, ClientRow]
 
 
 class LastInChunk(bytes):

@@ -10,7 +10,7 @@ from typing import NamedTuple, TypeAlias
 from msgspec import Struct
 
 from unisono.replicated._levels import DEFAULT_LEVEL
-from unisono.replicated._log.protocol.log import Entry, Position
+from unisono.replicated._log.protocol.log import LogEntry, Position
 from unisono.replicated._log.protocol.snapshot import SnapshotHeader
 
 
@@ -41,7 +41,7 @@ class Metadata(Struct, frozen=True, array_like=True):
 class AppendEntries(NamedTuple):
     """Add consecutive entries, after deleting any from the first one's index onwards."""
 
-    entries: list[Entry]
+    entries: list[LogEntry]
 
 
 class StageChunk(NamedTuple):
@@ -85,7 +85,7 @@ class Contents(NamedTuple):
     """None if the store is new or its metadata is damaged."""
     snapshot: SnapshotHeader | None = None
     chunks: Iterable[bytes] = ()
-    entries: Iterable[Entry] = ()
+    entries: Iterable[LogEntry] = ()
     """The entries from the snapshot to `metadata.head`."""
     damage: str = ""
     """What failed verification, if anything. The snapshot and entries are then omitted."""

@@ -13,7 +13,7 @@ from unisono._base.errors import WireError
 from unisono.replicated._log.protocol.configuration import ProcessId
 from unisono.replicated._log.protocol.executor import SnapshotReceiver
 from unisono.replicated._log.protocol.local_state import LocalState
-from unisono.replicated._log.protocol.log import ENTRY_OVERHEAD_BYTES, Entry, Position, follows
+from unisono.replicated._log.protocol.log import ENTRY_OVERHEAD_BYTES, LogEntry, Position, follows
 from unisono.replicated._log.protocol.messages import GetState, MoreState, NewState, Part
 from unisono.replicated._log.protocol.settings import ReplicaSettings, Tuning
 from unisono.replicated._log.protocol.snapshot import (
@@ -35,7 +35,7 @@ class Trailer(NamedTuple):
 
 
 _decode_header: Final = msgpack.Decoder(SnapshotHeader).decode
-_decode_entry: Final = msgpack.Decoder(Entry).decode
+_decode_entry: Final = msgpack.Decoder(LogEntry).decode
 _decode_trailer: Final = msgpack.Decoder(Trailer).decode
 
 
@@ -135,7 +135,7 @@ class Donations:
                 del self.active[recipient]
 
 
-def _take_bytes(entries: list[Entry], limit: int) -> list[Entry]:
+def _take_bytes(entries: list[LogEntry], limit: int) -> list[LogEntry]:
     for count, entry in enumerate(entries, 1):
         limit -= len(entry.data) + ENTRY_OVERHEAD_BYTES
         if limit <= 0:
@@ -145,7 +145,7 @@ def _take_bytes(entries: list[Entry], limit: int) -> list[Entry]:
 
 def _stream(
     snapshot: tuple[SnapshotHeader, Iterator[bytes]] | None,
-    entries: list[Entry],
+    entries: list[LogEntry],
     trailer: Trailer,
     chunk_bytes: int,
 ) -> Iterator[tuple[Part, bytes]]:
@@ -174,7 +174,7 @@ class Fetch:
         self._header: SnapshotHeader | None = None
         self._receiver: SnapshotReceiver | None = None
         self._records_to_merge: list[bytes] = []
-        self._entries: list[Entry] = []
+        self._entries: list[LogEntry] = []
         self._received = self._reported = self._chunks = 0
 
     @property

@@ -14,7 +14,7 @@ from msgspec import msgpack
 from unisono._base.errors import StorageError
 from unisono._linux.atomic_file import sync_directory
 from unisono._linux.unknown_files import unknown_format
-from unisono.replicated._log.protocol.log import Entry
+from unisono.replicated._log.protocol.log import LogEntry
 from unisono.replicated._log.protocol.snapshot import SnapshotHeader
 from unisono.replicated._log.protocol.storage import Contents, Metadata
 from unisono.replicated._log.storage.database import SQLITE_MAGIC
@@ -97,7 +97,7 @@ def read_backup_file(path: Path, progress: Progress) -> NamedLog:
     """Return the log in a backup. Raises StorageError unless it is complete and intact."""
     log: NamedLog | None = None
     chunks: list[bytes] = []
-    entries: list[Entry] = []
+    entries: list[LogEntry] = []
     with path.open("rb") as file, known_encoding(path):
         _check_preamble(file, path)
         for kind, payload in _read_frames(file, path, progress):

@@ -16,7 +16,7 @@ from msgspec import DecodeError, msgpack
 
 from unisono._base.limits import KIB, MIB
 from unisono._linux.atomic_file import sync_directory
-from unisono.replicated._log.protocol.log import Entry, Position, follows
+from unisono.replicated._log.protocol.log import LogEntry, Position, follows
 from unisono.replicated._log.storage.records import STORE_ID_BYTES, Manifest, find_latest
 
 BLOCK_BYTES: Final = 4 * KIB
@@ -31,13 +31,13 @@ _HEADER: Final = Layout(f"<{STORE_ID_BYTES}sII")
 
 Clients cannot know the ID, so the remains of their values are never mistaken for a record.
 """
-_decode_body: Final = msgpack.Decoder(tuple[Position, list[Entry]]).decode
+_decode_body: Final = msgpack.Decoder(tuple[Position, list[LogEntry]]).decode
 
 
 class JournalWriter:
     """An open journal."""
 
-    def __init__(self, path: Path, store_id: bytes, entries: list[Entry]) -> None:
+    def __init__(self, path: Path, store_id: bytes, entries: list[LogEntry]) -> None:
         """Open or create the file. It counts as full until `restart` is called."""
         self.entries = entries
         """The entries that are in the journal but not in the database."""
@@ -49,7 +49,7 @@ class JournalWriter:
         sync_directory(path.parent)
         self._descriptor = os.open(path, _FLAGS | os.O_DSYNC)
 
-    def append(self, sealed: bytes, previous: Position, entries: list[Entry]) -> bool:
+    def append(self, sealed: bytes, previous: Position, entries: list[LogEntry]) -> bool:
         """Durably add a manifest and the entries after `previous`. Return False if they do not fit.
 
         After False or OSError, the next transaction must go to the database. It then has the same
@@ -105,7 +105,7 @@ class JournalImage:
         except FileNotFoundError:
             self._data = b""
 
-    def transactions(self, store_id: bytes) -> Iterator[tuple[Manifest, list[Entry]]]:
+    def transactions(self, store_id: bytes) -> Iterator[tuple[Manifest, list[LogEntry]]]:
         """Yield the intact, consecutive transactions at the start of the journal."""
         offset, sequence = 0, None
         while record := self._read_record(offset, store_id):
@@ -133,7 +133,7 @@ class JournalImage:
         return None if manifest is None else (manifest, data[body:end], end + -end % BLOCK_BYTES)
 
 
-def _verify(manifest: Manifest, body: bytes) -> list[Entry] | None:
+def _verify(manifest: Manifest, body: bytes) -> list[LogEntry] | None:
     """Return a record's entries if their hash chain ends at the manifest's position."""
     try:
         head, entries = _decode_body(body)

@@ -15,7 +15,7 @@ from unisono._base.limits import KIB, MIB
 from unisono._linux.memory import leak_reference
 from unisono._os import forks
 from unisono._os.entropy import random_bytes
-from unisono.replicated._log.protocol.log import Entry
+from unisono.replicated._log.protocol.log import LogEntry
 from unisono.replicated._log.protocol.storage import (
     AppendEntries,
     Contents,
@@ -304,7 +304,7 @@ class Writer:
             self._witness.update(sealed, is_last=True)
             self._journal.truncate()
 
-    def _find_plain_append(self, transaction: Transaction) -> list[Entry] | None:
+    def _find_plain_append(self, transaction: Transaction) -> list[LogEntry] | None:
         """Return the entries, if any, of a transaction that only extends the log, or else None."""
         stored, (metadata, changes) = self._manifest.metadata, transaction
         if self._has_garbage or stored is None:
@@ -316,7 +316,7 @@ class Writer:
             return entries if entries[0].index == stored.head.index + 1 else None
         return None
 
-    def _write_rows(self, transaction: Transaction, appended: list[Entry] | None) -> bytes:
+    def _write_rows(self, transaction: Transaction, appended: list[LogEntry] | None) -> bytes:
         """Commit the journal's entries and a transaction to the database, and return the manifest.
 
         `appended` is the result of `_find_plain_append`.
@@ -343,7 +343,7 @@ class Writer:
         return sealed
 
     def _begin(
-        self, transaction: Transaction, appended: list[Entry] | None
+        self, transaction: Transaction, appended: list[LogEntry] | None
     ) -> tuple[int | None, bytes | None]:
         """Make the changes that `COMMIT` cannot, and return the key and data that it should add."""
         rows = [*map(self._encode, cut_into_batches(self._journal.entries + (appended or [])))]
@@ -367,19 +367,19 @@ class Writer:
         if self._has_garbage:
             self._has_garbage = self._collect_garbage(GARBAGE_STEP_BYTES + 2 * self._data_bytes)
 
-    def _encode(self, batch: list[Entry]) -> tuple[int, bytes]:
+    def _encode(self, batch: list[LogEntry]) -> tuple[int, bytes]:
         data = msgpack.encode(batch)
         self._data_bytes += len(data)
         return self._manifest.key_offset + batch[-1].index, data
 
-    def _append(self, entries: list[Entry]) -> None:
+    def _append(self, entries: list[LogEntry]) -> None:
         execute = self._database.execute
         if entries:
             entries = self._truncate(entries[0].index) + entries
         for batch in cut_into_batches(entries):
             execute("INSERT INTO entries VALUES (?, ?)", self._encode(batch))
 
-    def _truncate(self, index: int) -> list[Entry]:
+    def _truncate(self, index: int) -> list[LogEntry]:
         """Delete the batches that reach `index`, and return their entries before it."""
         execute, key = self._database.execute, self._manifest.key_offset + index
         query = "SELECT CAST(data AS BLOB) FROM entries WHERE key >= ? ORDER BY key LIMIT 1"

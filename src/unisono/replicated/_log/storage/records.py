@@ -15,7 +15,7 @@ from unisono._base.levels import Levels, describe_mismatch
 from unisono._base.limits import MIB
 from unisono._linux.unknown_files import unknown_format
 from unisono.replicated._levels import LEVELS
-from unisono.replicated._log.protocol.log import ENTRY_OVERHEAD_BYTES, Entry
+from unisono.replicated._log.protocol.log import ENTRY_OVERHEAD_BYTES, LogEntry
 from unisono.replicated._log.protocol.negotiation import check_level
 from unisono.replicated._log.protocol.snapshot import SnapshotHeader
 from unisono.replicated._log.protocol.storage import Metadata
@@ -32,7 +32,7 @@ _ENVELOPE: Final = Layout("<II")
 Progress: TypeAlias = Callable[[int, int], object]
 """A callback that receives the amount of work done and the total amount."""
 
-decode_entries: Final = msgpack.Decoder(list[Entry]).decode
+decode_entries: Final = msgpack.Decoder(list[LogEntry]).decode
 decode_header: Final = msgpack.Decoder(SnapshotHeader).decode
 
 
@@ -146,7 +146,7 @@ def check_version(version: int, path: Path) -> None:
         )
 
 
-def cut_into_batches(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
+def cut_into_batches(entries: Iterable[LogEntry]) -> Iterator[list[LogEntry]]:
     """Group entries into non-empty lists of about `BATCH_BYTES`."""
     batch, size = [], 0
     for entry in entries:

@@ -15,7 +15,7 @@ from typing import Final
 from msgspec import DecodeError
 
 from unisono._linux.unknown_files import unknown_format
-from unisono.replicated._log.protocol.log import ORIGIN, Entry, Position, follows
+from unisono.replicated._log.protocol.log import ORIGIN, LogEntry, Position, follows
 from unisono.replicated._log.protocol.snapshot import SnapshotHeader
 from unisono.replicated._log.protocol.storage import Contents
 from unisono.replicated._log.storage.database import (
@@ -55,10 +55,10 @@ class StoredLog:
     manifest: Manifest | None = None
     snapshot: SnapshotHeader | None = None
     chunks: list[bytes] = field(default_factory=list)
-    entries: list[Entry] = field(default_factory=list)
+    entries: list[LogEntry] = field(default_factory=list)
     new_damage: str = ""
     """The first problem with the current files."""
-    journaled: list[Entry] = field(default_factory=list)
+    journaled: list[LogEntry] = field(default_factory=list)
     """The last entries, which only the journal holds."""
     _earlier_journal: JournalImage = field(init=False)
     _journal: JournalImage = field(init=False)
@@ -221,7 +221,7 @@ class StoredLog:
         if head != expected:
             raise _Damage(f"the log ends at entry {head.index}, expected entry {expected.index}")
 
-    def _extend(self, head: Position, entries: list[Entry]) -> Position:
+    def _extend(self, head: Position, entries: list[LogEntry]) -> Position:
         for entry in entries:
             if not follows(entry, head):
                 raise _Damage(f"entry {head.index + 1} fails its checksum")

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 TIMEOUT_SECONDS: Final = 30.0
 
 
-class Request(NamedTuple):
+class AdminRequest(NamedTuple):
     """The types of a request's arguments, and whether it is only for administrators."""
 
     arguments: object = tuple[()]
@@ -44,23 +44,23 @@ class Request(NamedTuple):
 
 
 REQUESTS: Final = {
-    "status": Request(is_restricted=False),
-    "objects": Request(tuple[bytes], is_restricted=False),
-    "delete_object": Request(tuple[str]),
-    "quota": Request(is_restricted=False),
-    "download": Request(tuple[bytes, int], is_restricted=False),  # it needs a ticket instead
-    "show": Request(tuple[str]),
-    "flush": Request(),
-    "begin_backup": Request(tuple[bool]),
-    "blackbox": Request(tuple[bool]),
-    "add_member": Request(tuple[str]),
-    "remove_member": Request(tuple[str]),
-    "replace_member": Request(tuple[str, str]),
-    "raise_level": Request(),
-    "end_lock_delay": Request(),
-    "keys": Request(),
-    "rotate_key": Request(tuple[str, bytes, bool]),
-    "set_quota": Request(tuple[int]),
+    "status": AdminRequest(is_restricted=False),
+    "objects": AdminRequest(tuple[bytes], is_restricted=False),
+    "delete_object": AdminRequest(tuple[str]),
+    "quota": AdminRequest(is_restricted=False),
+    "download": AdminRequest(tuple[bytes, int], is_restricted=False),  # it needs a ticket instead
+    "show": AdminRequest(tuple[str]),
+    "flush": AdminRequest(),
+    "begin_backup": AdminRequest(tuple[bool]),
+    "blackbox": AdminRequest(tuple[bool]),
+    "add_member": AdminRequest(tuple[str]),
+    "remove_member": AdminRequest(tuple[str]),
+    "replace_member": AdminRequest(tuple[str, str]),
+    "raise_level": AdminRequest(),
+    "end_lock_delay": AdminRequest(),
+    "keys": AdminRequest(),
+    "rotate_key": AdminRequest(tuple[str, bytes, bool]),
+    "set_quota": AdminRequest(tuple[int]),
 }
 """The methods of `StoreAdmin` that clients and the control socket may call."""
 

@@ -20,7 +20,7 @@ from unisono.replicated._server.gateway.write_permissions import DATA_KINDS, aut
 from unisono.replicated._server.member import Execution
 from unisono.replicated._state.lease_records import LeaseRecord, Outcome
 from unisono.replicated._state.leases import check_seconds, derive_verifier
-from unisono.replicated._state.operations import Connect, Request
+from unisono.replicated._state.operations import ClientWrite, Connect
 from unisono.replicated._wire import messages
 from unisono.replicated._wire.payloads import RESULT_LOST, encode_error, encode_value
 from unisono.replicated._wire.plain_values import check_client_batch, encode
@@ -148,7 +148,7 @@ class Writes:
         self._count_in_flight(1, len(write.runs))
         self._member.write(request, partial(self._on_executed, write, self.lease))
 
-    def _vet(self, write: messages.Write) -> Request:
+    def _vet(self, write: messages.Write) -> ClientWrite:
         head = self.lease, self._attempt, write.number, write.received
         if not self._peer.identity.is_privileged:
             check_client_batch(write.runs)
@@ -162,8 +162,8 @@ class Writes:
         except WireError:
             raise
         except UnisonoError as error:
-            return Request(*head, refusal=encode_error(error))
-        return Request(*head, write.fences, write.kind, write.name, write.runs)
+            return ClientWrite(*head, refusal=encode_error(error))
+        return ClientWrite(*head, write.fences, write.kind, write.name, write.runs)
 
     def _on_executed(self, write: messages.Write, lease: int, execution: Execution) -> None:
         seconds = execution.cpu_seconds
