@@ -41,7 +41,7 @@ from unisono.replicated._client.remote.dial import dialer
 from unisono.replicated._log.driver import core_factory
 from unisono.replicated._log.interfaces import Store
 from unisono.replicated._log.storage.layout import LogFiles
-from unisono.replicated._log.store import store_factory
+from unisono.replicated._log.store import UnsyncedStore, store_factory
 from unisono.replicated._server.gateway.listeners import listener
 from unisono.replicated._wire.addresses import UNIX
 from unisono.testing._simulator import cluster as simulated
@@ -56,7 +56,7 @@ from unisono.testing.ipc_server import SimulatedIpcServer
 from unisono.testing.labels import Labels
 from unisono.testing.loop import Deadlock, VirtualLoop, task_owner, waiting_location
 from unisono.testing.process import Process, ProcessState
-from unisono.testing.simulated_disk import SimulatedDisk, UnsyncedStore
+from unisono.testing.simulated_disk import SimulatedDisk
 from unisono.testing.simulated_host import SimulatedHost
 from unisono.testing.simulated_member import SimulatedMember, start_simulated
 from unisono.testing.simulated_socket import Direction

@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable
 from contextvars import Context
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 from weakref import WeakSet
 
 import unisono
@@ -20,8 +20,10 @@ from unisono._client.aio.stream import StreamConnection
 from unisono._linux.qb.endpoint import Endpoint
 from unisono.testing.ipc_server import SimulatedIpcServer
 from unisono.testing.local_socket import LocalSocket
-from unisono.testing.simulated_disk import VIRTUAL_ROOT
 from unisono.testing.simulated_socket import SimulatedSocket
+
+VIRTUAL_ROOT: Final = Path("/simulated")
+"""The parent of the paths that stand for simulated processes and their nodes' disks."""
 
 
 class Process:

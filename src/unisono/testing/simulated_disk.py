@@ -12,7 +12,7 @@ from collections.abc import Callable
 from itertools import chain
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from unisono._base.errors import StorageError
 from unisono.replicated._log.interfaces import Loader, Store
@@ -28,13 +28,9 @@ from unisono.replicated._log.protocol.storage import (
 )
 from unisono.replicated._log.storage.database import PAGE_BYTES
 from unisono.replicated._log.storage.layout import LogFiles
-from unisono.replicated._log.store import ThreadedStore
+from unisono.replicated._log.store import UnsyncedStore
+from unisono.testing.process import VIRTUAL_ROOT, ProcessState
 
-if TYPE_CHECKING:
-    from unisono.testing.process import ProcessState
-
-VIRTUAL_ROOT: Final = Path("/simulated")
-"""The parent of the paths that stand for simulated processes and their nodes' disks."""
 LATENCY_SECONDS: Final = (0.000_1, 0.001)
 """The range of the time until a write is durable, and again of the time until it returns."""
 POLL_SECONDS: Final = 0.02
@@ -86,14 +82,6 @@ def _overwrite_page(path: Path, random: Random) -> None:
     with path.open("r+b") as file:
         file.seek(random.randrange(0, max(path.stat().st_size, 1), PAGE_BYTES))
         file.write(random.randbytes(PAGE_BYTES))
-
-
-class UnsyncedStore(ThreadedStore):
-    """A store that does not wait for the disk, for data that need not outlive the kernel."""
-
-    async def _accept(self) -> None:
-        await super()._accept()
-        await self._call(self._log.disable_fsync)
 
 
 class SimulatedStore(UnsyncedStore):

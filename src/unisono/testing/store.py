@@ -13,9 +13,8 @@ from unisono import blocking
 from unisono._base.errors import UsageError
 from unisono._base.lease_timing import CLOCK_RATE_RATIO_MAX
 from unisono._client.url import format_url
-from unisono.replicated._log.store import store_factory
+from unisono.replicated._log.store import UnsyncedStore, store_factory
 from unisono.replicated._server.member import Member
-from unisono.testing.simulated_disk import UnsyncedStore
 
 START_SECONDS_MAX: Final = 60
 TTL_STRETCH: Final = 1.001

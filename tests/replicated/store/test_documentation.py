@@ -36,10 +36,13 @@ def run_async_code(code: str, names: dict[str, Any]) -> Any:
 
 
 @pytest.mark.long
-def test_carts_sample_shares_state_between_three_processes(tmp_path: Path) -> None:
+def test_carts_sample_shares_state_between_three_processes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
     script = tmp_path / "carts.py"
     code = code_with("all three:").replace("127.0.0.1", f"{free_network(1)}1")
-    script.write_text(code.replace("shop.key", str(tmp_path / "shop.key")))
+    script.write_text(code)
     with ExitStack() as stack:
         programs = [stack.enter_context(Program(str(script), str(each))) for each in (1, 2, 3)]
         for program in programs:
@@ -47,10 +50,13 @@ def test_carts_sample_shares_state_between_three_processes(tmp_path: Path) -> No
 
 
 @pytest.mark.long
-def test_blocking_sample_shares_one_counter(tmp_path: Path) -> None:
+def test_blocking_sample_shares_one_counter(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
     script, network = tmp_path / "visits.py", free_network(1)
     code = code_with("make_server").replace("127.0.0.1", f"{network}1")
-    script.write_text(code.replace("web.key", str(tmp_path / "web.key")))
+    script.write_text(code)
     with ExitStack() as stack:
         for each in (1, 2, 3):
             stack.enter_context(Program(str(script), str(each)))

@@ -143,6 +143,14 @@ class ThreadedStore:
             self._log.checkpoint_if_due()
 
 
+class UnsyncedStore(ThreadedStore):
+    """A store that does not wait for the disk, for tests whose data need not outlive the kernel."""
+
+    async def _accept(self) -> None:
+        await super()._accept()
+        await self._call(self._log.disable_fsync)
+
+
 class _StoreThread:
     """The thread that uses a `LogStore`.
 

@@ -9,16 +9,14 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from unisono._base.errors import PermissionDenied
 from unisono._base.permissions import show_name
+from unisono.replicated._log.driver import ReplicaDriver
 from unisono.replicated._server.clients import Principal
 from unisono.replicated._state.effects import CommandDenied, SessionAbandoned
 from unisono.replicated._state.lease_records import LeaseRecord
-
-if TYPE_CHECKING:
-    from unisono.replicated._server.member import Member
 
 LOG: Final = logging.getLogger("unisono.audit")
 WINDOW_SECONDS: Final = 60.0
@@ -32,11 +30,11 @@ _LEVELS: Final = {"refusals": logging.WARNING, "rejections": logging.WARNING}
 class Audit:
     """Writes to the logger `unisono.audit`. Only the member's event loop may use it."""
 
-    def __init__(self, member: Member) -> None:
+    def __init__(self, driver: ReplicaDriver) -> None:
         self.denied_requests = 0
         self._counts: Counter[tuple[str, str]] = Counter()
         self._timer: asyncio.TimerHandle | None = None
-        self._member, self._loop = member, asyncio.get_running_loop()
+        self._driver, self._loop = driver, asyncio.get_running_loop()
 
     def close(self) -> None:
         """Report how many events have not been logged."""
@@ -82,13 +80,13 @@ class Audit:
     def on_denied(self, denial: CommandDenied) -> None:
         """Log a command that the catalog has refused, if its client is one of this member's."""
         session = denial.session
-        if session.gateway == self._member.client:
+        if session.gateway == self._driver.core.client.id:
             self.refuse(session.identity, session.host, denial.problem)
 
     def on_abandoned(self, loss: SessionAbandoned) -> None:
         """Log the loss of a holder on every member, since its own may have gone with it."""
-        is_own = loss.session.gateway == self._member.client
-        if is_own or (loss.holdings and self._member.is_synced):
+        is_own = loss.session.gateway == self._driver.core.client.id
+        if is_own or (loss.holdings and self._driver.is_synced):
             fate = "has crashed or exited" if loss.has_exited else "has crashed or is unreachable"
             self.report_loss(loss.session, f"{fate}: ending its session", loss.holdings)
 

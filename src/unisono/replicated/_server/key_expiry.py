@@ -12,17 +12,16 @@ import asyncio
 from collections.abc import Callable
 from itertools import islice
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from unisono._os.lease_host import lease_host
 from unisono._os.wall_clock import wall_time
 from unisono.replicated._limits import CLOCK_CHECKPOINT_SECONDS
+from unisono.replicated._log.driver import ReplicaDriver
 from unisono.replicated._log.pacing import call_in_slices
-from unisono.replicated._state.operations import Tick
+from unisono.replicated._state.catalog import Catalog
+from unisono.replicated._state.operations import Tick, encode_operation
 from unisono.replicated._state.timers import Timers
-
-if TYPE_CHECKING:
-    from unisono.replicated._server.member import Member
 
 TICK_SECONDS_MIN: Final = 0.05
 """The minimum time between two ticks, unless the first has left work undone."""
@@ -39,8 +38,8 @@ FIRST_CHECKPOINT_SECONDS: Final = 5.0
 class KeyExpiry:
     """Keeps a `_Clock` for each object that has timers."""
 
-    def __init__(self, member: Member) -> None:
-        self._member = member
+    def __init__(self, driver: ReplicaDriver, catalog: Catalog) -> None:
+        self._driver, self._catalog = driver, catalog
         self._clocks: dict[bytes, _Clock] = {}
         self._is_closed = False
 
@@ -62,13 +61,15 @@ class KeyExpiry:
 
     def on_changed(self, name: bytes) -> None:
         """Start, follow or stop the clock of an object. One that has timers is never packed."""
-        target, clock = self._member.catalog.objects.running.get(name), self._clocks.get(name)
+        target, clock = self._catalog.objects.running.get(name), self._clocks.get(name)
         timers = None if target is None else target.state.timers
         if clock is not None and clock.timers is not timers:
             self._stop_clock(name)
             clock = None
         if clock is None and timers is not None and timers.by_key:
-            clock = self._clocks[name] = _Clock(self._member, name, timers, self._stop_clock)
+            clock = self._clocks[name] = _Clock(
+                self._driver, self._catalog, name, timers, self._stop_clock
+            )
         if clock is not None and not self._is_closed:
             clock.poll()
 
@@ -83,7 +84,7 @@ class KeyExpiry:
 
     def on_synced(self) -> None:
         """Handle the start of a view."""
-        call_in_slices(self._on_view, self._member.catalog.objects.running)
+        call_in_slices(self._on_view, self._catalog.objects.running)
 
     def _on_view(self, name: bytes) -> None:
         if clock := self._clocks.get(name):
@@ -95,10 +96,15 @@ class _Clock:
     """One member's continuation of one object's logical clock."""
 
     def __init__(
-        self, member: Member, name: bytes, timers: Timers, on_idle: Callable[[bytes], object]
+        self,
+        driver: ReplicaDriver,
+        catalog: Catalog,
+        name: bytes,
+        timers: Timers,
+        on_idle: Callable[[bytes], object],
     ) -> None:
         self._name, self.timers = name, timers
-        self._member = member
+        self._driver, self._catalog = driver, catalog
         self._on_idle, self._is_stopped = on_idle, False
         self._now = lease_host.get().now
         self._tick_id = self.timers.tick_id
@@ -108,7 +114,7 @@ class _Clock:
         self._sent: Tick | None = None
         self._serial_seen = 0
         """The last timer that was set before the last tick."""
-        self._is_new = not member.is_synced
+        self._is_new = not driver.is_synced
         """Whether the object has been loaded, and this member has not been in a view since."""
         self._not_before = 0.0
         self._checkpoint_seconds = CLOCK_CHECKPOINT_SECONDS
@@ -149,7 +155,7 @@ class _Clock:
         if self._timer is None and not self.timers.by_key:
             self._on_idle(self._name)  # it would keep a packed object's state alive
             return
-        if not self._member.is_synced:
+        if not self._driver.is_synced:
             return
         now = self._now()
         if self._is_new:
@@ -178,7 +184,7 @@ class _Clock:
             return
         self.cancel()
         self._ticked_at = now = self._now()
-        is_own = sent is not None and timers.ticked_by == self._member.client.hex()
+        is_own = sent is not None and timers.ticked_by == self._driver.core.client.id.hex()
         if not is_own:
             self._origin = now - timers.clock_ms / 1000
         self._serial_seen = sent.serial if sent is not None and is_own else 0
@@ -198,24 +204,23 @@ class _Clock:
 
     @property
     def _delay(self) -> float:
-        first = self._member.catalog.participants[:RANKS_MAX]
-        client = self._member.client
+        first = self._catalog.participants[:RANKS_MAX]
+        client = self._driver.core.client.id
         return RANK_SECONDS * (first.index(client) if client in first else RANKS_MAX)
 
     def _on_timer(self) -> None:
-        member = self._member
         is_due = self._find_due() <= self._now() + 0.001
         self._timer, self._timer_due = None, inf
-        if not is_due or not member.is_synced or member.is_stopping:
+        if not (is_due and self._driver.is_synced):
             self.poll()
             return
         timers = self.timers
         clock_ms = max(int(self.estimate_ms()), timers.clock_ms)
         self._sent = Tick(self._name, self._tick_id, clock_ms, timers.serial, wall_time())
-        member.submit(self._sent, self._on_done)
+        self._driver.submit((encode_operation(self._sent),), self._on_done)
 
     def _on_done(self, _unknown: object) -> None:
         self._follow_ticks()
         self._sent = None
-        if not self._member.is_stopping:
+        if not self._driver.stopped.is_set():
             self.poll()

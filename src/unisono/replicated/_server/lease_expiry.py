@@ -20,7 +20,7 @@ from collections.abc import Callable, Hashable, Sequence
 from functools import partial
 from heapq import heapify, heappop, heappush
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -30,13 +30,12 @@ from unisono._base.lease_timing import CLOCK_RATE_RATIO_MAX
 from unisono._linux.process_table import process_table
 from unisono._os.lease_host import ProcessIdentity, lease_host
 from unisono.replicated._limits import LEASES_PER_ENTRY_MAX
-from unisono.replicated._log.driver import LOG
+from unisono.replicated._log.driver import LOG, ReplicaDriver
+from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._log.status import StoreWait
+from unisono.replicated._state.catalog import Catalog
 from unisono.replicated._state.lease_records import LeaseRecord
-from unisono.replicated._state.operations import EndDelay, Evict, Expire
-
-if TYPE_CHECKING:
-    from unisono.replicated._server.member import Member
+from unisono.replicated._state.operations import EndDelay, Evict, Expire, encode_operation
 
 TICK_SECONDS: Final = 0.25
 STEP_SECONDS_MAX: Final = 0.4
@@ -72,12 +71,14 @@ class LeaseExpiry:
     A renewal leaves the heap alone: an entry that comes up too early is pushed again.
     """
 
-    def __init__(self, member: Member) -> None:
+    def __init__(self, driver: ReplicaDriver, catalog: Catalog, default_seconds: float) -> None:
+        """Prepare the countdowns. `default_seconds` is the length of a default session."""
         self.connected: dict[int, int] = {}
         """The attempt of each session whose client is connected to this member."""
-        self._member = member
-        self._catalog = member.catalog
-        self._table = member.catalog.leases
+        self._driver = driver
+        self._default_seconds = default_seconds
+        self._catalog = catalog
+        self._table = catalog.leases
         self._loop = asyncio.get_running_loop()
         self._now = lease_host.get().now
         self._scope = lease_host.get().identify().scope
@@ -105,8 +106,12 @@ class LeaseExpiry:
     def _set_timer(self, key: Hashable, seconds: float, callback: Callable[[], object]) -> None:
         if timer := self._timers.pop(key, None):
             timer.cancel()
-        if not (self._is_closed or self._member.is_stopping):
+        if not (self._is_closed or self._driver.stopped.is_set()):
             self._timers[key] = self._loop.call_later(max(seconds, TIMER_SECONDS_MIN), callback)
+
+    def _submit(self, operation: object, callback: CommitCallback = bool) -> None:
+        if not self._driver.stopped.is_set():
+            self._driver.submit((encode_operation(operation),), callback)
 
     # -- the clock ---------------------------------------------------------------------------------
 
@@ -118,14 +123,15 @@ class LeaseExpiry:
         self._read_at = now
         return self._clock
 
-    def on_synced(self) -> None:
-        """Handle the start of a view, which members on this host may have left."""
+    def on_synced(self, default_seconds: float) -> None:
+        """Handle the start of a view, which may need longer sessions or have lost a neighbour."""
+        self._default_seconds = default_seconds
         self._poll_neighbours()
 
     def on_status(self) -> None:
         """Stop the clock while there is no majority."""
         self._read_clock()
-        if not self._member.is_synced:
+        if not self._driver.is_synced:
             self._paused_at = self._read_at if self._paused_at is None else self._paused_at
         elif self._paused_at is not None:
             if self._read_at - self._paused_at > OUTAGE_SECONDS:
@@ -240,7 +246,7 @@ class LeaseExpiry:
         """Return True for a session that holds nothing, if its client may still be connected."""
         if lease.holdings:
             return False
-        if lease.gateway == self._member.client:
+        if lease.gateway == self._driver.core.client.id:
             return lease.id in self.connected
         return lease.gateway in self._catalog.participants
 
@@ -254,8 +260,8 @@ class LeaseExpiry:
             expiry = Expire(self._catalog.view_index, leases)
             # A primary that is partitioned unawares would append this, and commit it after the
             # outage. A read only finishes in the next view then, where the expiry is void.
-            if not self._member.is_stopping:
-                self._member.driver.read(lambda _: self._member.submit(expiry, self._on_expired))
+            if not self._driver.stopped.is_set():
+                self._driver.read(lambda _: self._submit(expiry, self._on_expired))
 
     def _on_expired(self, _unknown: CommitUnknown | None) -> None:
         self._is_expiring = False
@@ -271,7 +277,7 @@ class LeaseExpiry:
         counters, (_, seen_at) = self._catalog.locks.counters, self._delay
         if not counters.delayed_at:
             return None
-        seconds = max(counters.seconds_max, self._member.session_seconds) * CLOCK_RATE_RATIO_MAX
+        seconds = max(counters.seconds_max, self._default_seconds) * CLOCK_RATE_RATIO_MAX
         remaining = seen_at + seconds - self._now()
         return StoreWait("lock-delay", LOCK_DELAY, max(remaining, 0.0))
 
@@ -282,7 +288,7 @@ class LeaseExpiry:
             if self._has_logged_delay:
                 LOG.info("The lock delay has ended")
             self._has_logged_delay = False
-        elif not self._member.is_synced:
+        elif not self._driver.is_synced:
             self._set_timer("delay", TICK_SECONDS, self._check_delay)
         elif delay.seconds_left:
             if not self._has_logged_delay:
@@ -292,7 +298,7 @@ class LeaseExpiry:
         else:
             counters = self._catalog.locks.counters
             end = EndDelay(counters.delayed_at, counters.seconds_max)
-            self._member.submit(end, self._check_delay_soon)
+            self._submit(end, self._check_delay_soon)
 
     # -- processes on this host --------------------------------------------------------------------
 
@@ -312,11 +318,11 @@ class LeaseExpiry:
                 continue
             if lease is None or lease.origin is None:
                 del self._neighbours[number]
-            elif not (was_seen_running or lease.process[0] == self._member.node_id):
+            elif not (was_seen_running or lease.process[0] == self._driver.me[0]):
                 continue
             elif self._processes.has_exited(lease.origin[1]):
                 del self._neighbours[number]
-                self._member.submit(Evict(number))
+                self._submit(Evict(number))
             else:
                 self._set_timer("neighbours", EXIT_POLL_SECONDS, self._poll_neighbours)
 
@@ -339,7 +345,7 @@ class LeaseExpiry:
         if session not in self._table.live:
             return
         if self._processes.has_exited(pid):
-            self._member.submit(Evict(session))
+            self._submit(Evict(session))
         elif pauses:
             poll = partial(self._poll_client, session, pid, pauses[1:])
             self._set_timer(session, pauses[0], poll)

@@ -11,11 +11,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, suppress
+from dataclasses import replace
 from functools import partial
 from hashlib import blake2b
 from math import ceil, inf
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from msgspec import Struct
 
@@ -36,7 +37,7 @@ from unisono.replicated._log.interfaces import MemberHost
 from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._log.protocol.log import LogEntry, ViewRecord
 from unisono.replicated._log.protocol.settings import ReplicaSettings
-from unisono.replicated._log.status import StoreWait, list_waits
+from unisono.replicated._log.status import StoreStatus, list_waits
 from unisono.replicated._log.store import open_store
 from unisono.replicated._server.admin.control_socket import serve_admin
 from unisono.replicated._server.admin.live import StoreAdmin
@@ -52,9 +53,6 @@ from unisono.replicated._state import effects
 from unisono.replicated._state.catalog import Catalog, CatalogReceiver
 from unisono.replicated._state.lease_records import Outcome
 from unisono.replicated._state.operations import ClientWrite, Renewal, encode_operation
-
-if TYPE_CHECKING:
-    from unisono.replicated._server.gateway.server import Gateway
 
 STALL_WARNING_SECONDS: Final = 5.0
 """How long a member waits for a view before it logs the reason."""
@@ -112,6 +110,21 @@ class Execution(Struct, gc=False):
     cpu_seconds: float = 0.0
 
 
+class Frontend(Protocol):
+    """A gateway, as its member sees it."""
+
+    is_public: bool
+
+    def on_status(self) -> None:
+        """Handle a possible change of the member's status."""
+
+    def count_clients(self) -> dict[str, int]:
+        """Return the number of connections, and counters of what has happened to clients."""
+
+    def list_clients(self) -> list[ClientInfo]:
+        """Return the connected clients, sorted by name and host."""
+
+
 class Member:
     """Runs the replica of one namespace in a background task, between `start` and `close`."""
 
@@ -145,7 +158,7 @@ class Member:
         self.stopwatch = Stopwatch()
         self.connection_demand, self.identity_demand = Demand(), Demand()
         self._loop = asyncio.get_running_loop()
-        self._gateways: dict[Gateway, None] = {}
+        self._gateways: dict[Frontend, None] = {}
         self._executions: dict[tuple[int, int, int], Execution] = {}
         """The requests in flight, by lease, attempt and number."""
         self._renewals: list[tuple[int, CommitCallback]] = []
@@ -157,10 +170,17 @@ class Member:
         """Until this time, a member that has never had a view may still find the others."""
         self._warning_timer: asyncio.TimerHandle | None = None
         self._last_warning = ""
-        self.audit = Audit(self)
-        self.expiry = LeaseExpiry(self)
-        self.key_expiry = KeyExpiry(self)
-        self.admin = StoreAdmin(self, read_blackbox)
+        self.audit = Audit(self.driver)
+        self.expiry = LeaseExpiry(self.driver, self.catalog, self.lease_seconds * _SESSION_SHARE)
+        self.key_expiry = KeyExpiry(self.driver, self.catalog)
+        self.admin = StoreAdmin(
+            self.driver,
+            self.log_name,
+            self.catalog,
+            keyring,
+            complete_status=self.complete_status,
+            read_blackbox=read_blackbox,
+        )
 
     def _create_driver(self) -> ReplicaDriver:
         name, voters = self.settings.name, self.settings.voters
@@ -228,7 +248,7 @@ class Member:
 
     # -- writes, reads and renewals ----------------------------------------------------------------
 
-    def submit(self, operation: object, callback: CommitCallback = bool) -> None:
+    def submit(self, operation: object, callback: CommitCallback) -> None:
         """Log an operation, and call back right after it has been executed here.
 
         If the member has stopped, the callback gets CommitUnknown.
@@ -366,11 +386,6 @@ class Member:
         return self.driver.me[0]
 
     @property
-    def session_seconds(self) -> float:
-        """The length of the session of a client with the default `lease`."""
-        return self.lease_seconds * _SESSION_SHARE
-
-    @property
     def _label(self) -> str:
         return self.log_name.decode(errors="backslashreplace")
 
@@ -378,9 +393,10 @@ class Member:
         """Return why the member cannot commit operations, or an empty string if it can."""
         return self.driver.explain_unavailability() or str(self.error or "")
 
-    def list_waits(self) -> tuple[StoreWait, ...]:
-        """Return everything that requests to this member have to wait for."""
-        return *list_waits(self.driver), *filter(None, [self.expiry.describe_delay()])
+    def complete_status(self, status: StoreStatus) -> StoreStatus:
+        """Add this member's clients, and everything that their requests wait for, to a status."""
+        waits = *list_waits(self.driver), *filter(None, [self.expiry.describe_delay()])
+        return replace(status, clients=self.count_clients(), waits=waits)
 
     def _on_event(self, event: object) -> None:
         self._update_gateways()
@@ -390,7 +406,7 @@ class Member:
             if configuration and configuration.authority:  # holders must outlast its decision
                 needed = float(ceil(PAIR_DECISION_SECONDS / _HOLDER_SHARE))
                 self.lease_seconds = max(self.lease_seconds, needed)
-            self.expiry.on_synced()
+            self.expiry.on_synced(self.lease_seconds * _SESSION_SHARE)
             self.key_expiry.on_synced()
         self._schedule_warning()
 
@@ -418,11 +434,11 @@ class Member:
 
     # -- gateways ----------------------------------------------------------------------------------
 
-    def attach(self, gateway: Gateway) -> None:
+    def attach(self, gateway: Frontend) -> None:
         """Keep a gateway informed of the member's status, and count its clients."""
         self._gateways[gateway] = None
 
-    def detach(self, gateway: Gateway) -> None:
+    def detach(self, gateway: Frontend) -> None:
         """Undo `attach`. This is idempotent."""
         self._gateways.pop(gateway, None)
 

@@ -6,7 +6,7 @@ import asyncio
 import os
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec import DecodeError, Struct, msgpack
 
@@ -14,10 +14,8 @@ from unisono._base.errors import Unavailable, UsageError
 from unisono._base.limits import KEYRING_SECONDS_MAX
 from unisono._base.wire.stream_protocol import Verb
 from unisono._linux.cluster_key import KEY_BYTES
-from unisono.replicated._server.keyring import KeyReport
-
-if TYPE_CHECKING:
-    from unisono.replicated._server.member import Member
+from unisono.replicated._log.driver import ReplicaDriver
+from unisono.replicated._server.keyring import KeyReport, Keyring
 
 SURVEY_SECONDS: Final = 5.0
 SETTLE_SECONDS: Final = 6.0
@@ -78,31 +76,31 @@ class KeyCensus(Struct, frozen=True):
             yield f"it is the active key of {', '.join(names)}. Check their key files and logs"
 
 
-async def take_census(member: Member) -> KeyCensus:
+async def take_census(driver: ReplicaDriver, keyring: Keyring) -> KeyCensus:
     """Ask all members about their keys."""
     reports, silent = [], []
-    for (node, pid), data in (await member.driver.survey.ask(SURVEY_SECONDS)).items():
+    for (node, pid), data in (await driver.survey.ask(SURVEY_SECONDS)).items():
         try:
             reports.append(msgpack.decode(data, type=KeyReport))
         except (DecodeError, UnicodeError, RecursionError):
             silent.append(f"process {pid} on node {node}")
     if not reports:
         raise Unavailable("no member has reported its keys, because the ring is not running")
-    configurations = member.driver.core.state.configurations
+    configurations = driver.core.state.configurations
     voters = {voter.name for each in configurations for voter in each.voters}
     absent = sorted(voters - {each.name for each in reports}) or silent
-    if not voters and len(reports) < member.driver.core.settings.size:
+    if not voters and len(reports) < driver.core.settings.size:
         absent = absent or ["those that have yet to join"]
     reports.sort(key=lambda each: each.name)
-    return KeyCensus(member.keyring.fingerprints, reports, absent)
+    return KeyCensus(keyring.fingerprints, reports, absent)
 
 
-async def _check_removal(member: Member, key: str, seconds: float) -> str:
+async def _check_removal(driver: ReplicaDriver, keyring: Keyring, key: str, seconds: float) -> str:
     """Return why a key, by default the previous one, should not be removed yet, or ""."""
     now = asyncio.get_running_loop().time
     deadline = now() + min(seconds / 2, SETTLE_SECONDS)
-    key = key or (await take_census(member)).previous
-    while reasons := [*(await take_census(member)).explain_removal(key)]:
+    key = key or (await take_census(driver, keyring)).previous
+    while reasons := [*(await take_census(driver, keyring)).explain_removal(key)]:
         if now() >= deadline:
             return "\n- ".join([f"key {key} is still needed (--force overrides):", *reasons])
         await asyncio.sleep(RETRY_SECONDS)
@@ -110,33 +108,39 @@ async def _check_removal(member: Member, key: str, seconds: float) -> str:
 
 
 async def rotate(
-    member: Member, step: str, argument: bytes, *, force: bool, seconds: float | None
+    driver: ReplicaDriver,
+    keyring: Keyring,
+    step: str,
+    argument: bytes,
+    *,
+    force: bool,
+    seconds: float | None,
 ) -> dict[str, Any]:
     """Run a step, and return a response in which `text` explains a failure.
 
     Besides the ring's steps, there are "generate", which installs a key that the caller never
     sees, and "check", which only makes the checks of "remove".
     """
-    keyring, now = member.keyring, asyncio.get_running_loop().time
+    now = asyncio.get_running_loop().time
     seconds = min(KEYRING_SECONDS_MAX, seconds or KEYRING_SECONDS_MAX)
     deadline = now() + seconds * _ANSWER_SHARE
     if step not in {"check", "generate", *_VERBS}:
         raise UsageError(f"invalid step {step!r}: expected check, generate, {', '.join(_VERBS)}")
     if step == "check":
-        return {"text": await _check_removal(member, argument.hex(), seconds)}
+        return {"text": await _check_removal(driver, keyring, argument.hex(), seconds)}
     if keyring.rotate is None:
         return {"text": _ON_DAEMON if keyring.keys else "this member has no key: use --key-file"}
-    if (strangers := member.driver.mismatches) and not force:
+    if (strangers := driver.mismatches) and not force:
         text = "this would also change the keys of members that are left out (--force overrides):"
         return {"text": "\n- ".join([text, *strangers])}
     if step == "generate":
         step, argument = "install", os.urandom(KEY_BYTES)
     is_checked = step == "remove" and not force and argument.hex() != keyring.fingerprints["active"]
-    if is_checked and (problem := await _check_removal(member, argument.hex(), seconds)):
+    if is_checked and (problem := await _check_removal(driver, keyring, argument.hex(), seconds)):
         return {"text": problem}
     seconds = max(deadline - now(), RETRY_SECONDS)
     response = await keyring.rotate(_VERBS[step], argument, force=force, seconds=seconds)
     if step != "install" and "text" not in response:
         with suppress(Unavailable):
-            response["outdated"] = (await take_census(member)).find_outdated()
+            response["outdated"] = (await take_census(driver, keyring)).find_outdated()
     return response

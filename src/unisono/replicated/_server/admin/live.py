@@ -11,7 +11,7 @@ from heapq import merge
 from itertools import groupby, islice, takewhile
 from operator import methodcaller
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from msgspec import ValidationError, convert
 
@@ -27,11 +27,9 @@ from unisono.replicated._server.admin.key_rotation import KeyCensus, rotate, tak
 from unisono.replicated._server.admin.overview import MemoryQuota
 from unisono.replicated._server.admin.reconfiguration import change_voters, raise_level
 from unisono.replicated._server.admin.waiting import observe, time_limit, wait_until
+from unisono.replicated._server.keyring import Keyring
 from unisono.replicated._state.catalog import Catalog, ObjectPage
 from unisono.replicated._state.operations import Delete, EndDelay, SetQuota, encode_operation
-
-if TYPE_CHECKING:
-    from unisono.replicated._server.member import Member
 
 TIMEOUT_SECONDS: Final = 30.0
 
@@ -148,15 +146,26 @@ class LogAdmin:
 class StoreAdmin(LogAdmin):
     """The member's side of `Cluster.admin`, whose methods document these."""
 
-    def __init__(self, member: Member, read_blackbox: Callable[[bool], bytes] | None) -> None:
-        super().__init__(member.driver, member.log_name)
-        self._member = member
+    def __init__(
+        self,
+        driver: ReplicaDriver,
+        log_name: bytes,
+        catalog: Catalog,
+        keyring: Keyring,
+        *,
+        complete_status: Callable[[StoreStatus], StoreStatus],
+        read_blackbox: Callable[[bool], bytes] | None,
+    ) -> None:
+        """Prepare to administer a member, whose `complete_status` adds what its log cannot know."""
+        super().__init__(driver, log_name)
+        self._catalog = catalog
+        self._keyring = keyring
+        self._complete_status = complete_status
         self._read_blackbox = read_blackbox
 
     async def status(self) -> StoreStatus:
         """Return the status of the log, with this member's clients and any lock delay."""
-        status, member = await super().status(), self._member
-        return replace(status, clients=member.count_clients(), waits=member.list_waits())
+        return self._complete_status(await super().status())
 
     async def end_lock_delay(self, *, timeout: float | None = TIMEOUT_SECONDS) -> bool:
         """Grant locks again, and return True if they were being delayed."""
@@ -172,7 +181,7 @@ class StoreAdmin(LogAdmin):
     async def raise_level(self, *, timeout: float | None = TIMEOUT_SECONDS) -> StoreStatus:
         """Complete an upgrade: use the highest format level of this release."""
         async with time_limit(self._driver, timeout, "raise the format level"):
-            await raise_level(self._driver, self._member.catalog)
+            await raise_level(self._driver, self._catalog)
         return await self.status()
 
     async def objects(
@@ -210,12 +219,14 @@ class StoreAdmin(LogAdmin):
     async def keys(self, *, timeout: float | None) -> KeyCensus:
         """Return the key fingerprints of all members, and of their clients."""
         async with time_limit(self._driver, timeout, "list the keys"):
-            return await take_census(self._member)
+            return await take_census(self._driver, self._keyring)
 
     async def rotate_key(self, *request: Any, timeout: float | None) -> dict[str, Any]:
         """Run one step of a key rotation."""
         step, argument, force = request
-        return await rotate(self._member, step, argument, force=force, seconds=timeout)
+        return await rotate(
+            self._driver, self._keyring, step, argument, force=force, seconds=timeout
+        )
 
     async def show(self, name: str, *, timeout: float | None) -> bytes:
         """Return a ticket for the contents of an object, as JSON."""
@@ -234,7 +245,7 @@ class StoreAdmin(LogAdmin):
             # An abandoned read stays queued, so start none while there is no majority.
             await wait_until(self._driver, lambda: self._driver.is_synced)
             await self._driver.commit()
-        return self._member.catalog
+        return self._catalog
 
 
 def _read_page(catalog: Catalog, start: bytes, prefixes: tuple[bytes, ...]) -> ObjectPage:

@@ -70,8 +70,8 @@ def summarize_member(member: Member, status: StoreStatus, query: Query | None = 
     """Add the member's measurements to `status`, and the names that the query may read."""
     driver, catalog = member.driver, member.catalog
     now = asyncio.get_running_loop().time()
+    status = member.complete_status(status)
     inherited = {each.name: getattr(status, each.name) for each in fields(status)}
-    inherited |= {"clients": member.count_clients(), "waits": member.list_waits()}
     assert driver.disk_latency is not None
     return Overview(
         **inherited,
