@@ -48,7 +48,7 @@ class StoreReport:
     problems: tuple[str, ...]
     """The damage that was found, if any."""
     service: Service = "store"
-    """Whose data this is: the store's, `unisono-aisd`'s, or that of an application that uses
+    """Whether the data belongs to the store, to `unisono-aisd`, or to an application that uses
     `replicate`. Only the store's objects are listed."""
 
 
