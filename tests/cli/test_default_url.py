@@ -1,5 +1,6 @@
 """The shell and Python reach the same store, and say the same when its member is missing."""
 
+import ast
 import asyncio
 import socket
 from collections.abc import Iterator
@@ -15,6 +16,8 @@ from tests.cli.member_process import SECONDS_MAX, command, member
 from unisono import Counter, Dict, Queue, blocking, testing
 from unisono._cli import client_command
 from unisono._cli.lock.command import parser as lock_parser
+from unisono._cli.member import command as member_command
+from unisono._cli.member import service
 from unisono._cli.status import parser as status_parser
 from unisono._cli.target import Target
 from unisono._client import url as urls
@@ -80,6 +83,25 @@ def test_only_the_environment_selects_the_store(
             found = {address for each in clients for address in each._session.addresses}
             found.update(Target(status_parser().parse_args([])).url.addresses)
         assert found == {f"unix:{run / SOCKETS[expected]}"}, present
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [
+        ("--daemon --instance={}/instance", None),
+        ("--daemon --instance={}/instance --namespace=a&b", None),
+        ("--serve=unix:{}/member.sock --namespace=shop", {"namespace": "shop"}),
+    ],
+)
+def test_member_listens_where_its_clients_look(
+    run: Path, monkeypatch: pytest.MonkeyPatch, words: str, expected: dict | None
+) -> None:
+    """The clients use the call that the member prints, or else only name its namespace."""
+    monkeypatch.setattr(service, "SYSTEM_MEMBER_SOCKET", urls.SYSTEM_MEMBER_SOCKET)
+    options = member_command.parse(words.format(run).split(), {})
+    addresses, call = service._choose_addresses(options)
+    url = None if expected else ast.literal_eval(call.removeprefix("unisono.connect"))
+    assert urls.resolve_url(url, expected or {}).addresses[0] in addresses
 
 
 def test_argument_overrides_the_environment(run: Path, monkeypatch: pytest.MonkeyPatch) -> None:

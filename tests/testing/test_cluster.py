@@ -422,7 +422,7 @@ def test_hung_test_raises_deadlock_with_source_location(cluster: MakeCluster) ->
     c = cluster(2)
 
     async def main() -> None:
-        async with c.connect(1) as node:
+        async with c.member(1) as node:
             await node.ready()  # Hangs: the other node runs no replica.
 
     with pytest.raises(Deadlock, match="36 virtual seconds") as caught:

@@ -14,7 +14,14 @@ from unisono._base.errors import StorageError, UnisonoError, UsageError
 from unisono._cli.http_server import Server as HttpServer
 from unisono._cli.member.health import Health, preload_metrics
 from unisono._cli.member.output import announce, start_logging
-from unisono._client.url import DAEMON, find_instance, format_url, member_socket, private_socket
+from unisono._client.url import (
+    DAEMON,
+    SYSTEM_MEMBER_SOCKET,
+    find_instance,
+    format_url,
+    member_socket,
+    private_socket,
+)
 from unisono._engine.embedded.server import Server
 from unisono._linux.atomic_file import create_directory
 from unisono._linux.listen_socket import UNIX, Listener
@@ -195,7 +202,15 @@ def _choose_addresses(options: argparse.Namespace) -> tuple[list[str], str]:
         path = member_socket(instance, options.namespace)
         if instance is None:
             make_instance_directory(path.parent)
-        return [*dict.fromkeys([f"{UNIX}{path}", *addresses])], "unisono.connect()"
+        url = DAEMON + quote(str(instance.absolute()) if instance else "")
+        if options.namespace != DEFAULT_NAMESPACE:
+            url += f"?namespace={quote(options.namespace)}"
+        call = "unisono.connect()" if url == DAEMON else f"unisono.connect({url!r})"
+        return [*dict.fromkeys([f"{UNIX}{path}", *addresses])], call
+    if f"{UNIX}{SYSTEM_MEMBER_SOCKET}" in addresses:
+        # A client that names the namespace but no URL looks there, whatever the member's ring.
+        path = member_socket(None, options.namespace)
+        addresses = [*dict.fromkeys([*addresses, f"{UNIX}{path}"])]
     if addresses:
         credentials = "" if _is_local(addresses[0]) else ", credentials=FILE"
         return addresses, f"unisono.connect({format_url(addresses[:1])!r}{credentials})"
