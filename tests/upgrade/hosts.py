@@ -103,6 +103,12 @@ class Hosts:
     def reload(self, name: str) -> None:
         self._processes[name].send_signal(signal.SIGHUP)
 
+    def wait_for_exit(self, name: str) -> int:
+        """Wait until a process has exited by itself, and return its status."""
+        status = self._processes[name].wait(SECONDS_MAX)
+        self._forget(name)
+        return status
+
     def has_exited(self, name: str) -> bool:
         """Return True if a process has exited, and accept that exit."""
         if name in self._processes and self._processes[name].poll() is not None:

@@ -1,6 +1,7 @@
 """The store and AIS refuse the pinned release, and it refuses them. Nothing is changed."""
 
 import json
+import re
 import shutil
 from collections.abc import Callable
 
@@ -37,9 +38,10 @@ def check_directory_and_peer(deployment: Deployment, other: Release, directory: 
         before = read_tree(path)
         deployment.start(3, other)
         name = deployment.process(3)
-        with hosts.expendable(name):
-            hosts.wait("a refusal of the data", lambda: "uses storage format" in hosts.log(name))
-        assert hosts.log(name).count("version mismatch") == 1, hosts.log(name)
+        assert hosts.wait_for_exit(name)
+        # A daemon in the foreground has it both in its log and on its standard error.
+        (refusal,) = {*re.findall("version mismatch.*", hosts.log(name))}
+        assert "uses storage format" in refusal
         assert read_tree(path) == before
 
         kept = path.rename(path.with_name("kept"))
