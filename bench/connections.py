@@ -112,8 +112,9 @@ def measure(counts: Sequence[int] = COUNTS) -> Iterator[int]:
         directory = Path(stack.enter_context(TemporaryDirectory()))
         pid, doors = stack.enter_context(_run_member(directory))
         pool = stack.enter_context(ThreadPoolExecutor(THREADS))
-        url = f"unix:{doors.path}"
-        cluster = stack.enter_context(blocking.connect(url, timeout=TIMEOUT_SECONDS))
+        url = "tls://{}:{}".format(*doors.address)  # the member opens this address last
+        client = blocking.connect(url, credentials=directory / "web.pem", timeout=TIMEOUT_SECONDS)
+        cluster = stack.enter_context(client)
         cluster.ready(TIMEOUT_SECONDS)
         for start, end in zip([0, *counts], counts, strict=False):
             [*pool.map(partial(visit, doors), range(start, end))]

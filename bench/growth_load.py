@@ -32,6 +32,7 @@ catalogs, operations = _load("_core" if IS_BASELINE else "_state", "catalog", "o
 configurations, logs, snapshots, settings = _load(
     "_protocol" if IS_BASELINE else "_log.protocol", "configuration", "log", "snapshot", "settings"
 )
+LogEntry = logs.Entry if IS_BASELINE else logs.LogEntry
 if IS_BASELINE:
     programs, builtin_types = _load("_core", "program", "builtin_types")
     LEVEL, PROGRAM = 1, programs.describe_program(builtin_types.BUILTIN_TYPES["Dict"])
@@ -51,13 +52,14 @@ class Replica:
 
     def _apply(self, operation: object) -> None:
         data = operations.encode_operation(operation)
-        self.catalog.apply(logs.Entry(next(self._indexes), b"", b"member", 0, (1, 1), data))
+        self.catalog.apply(LogEntry(next(self._indexes), b"", b"member", 0, (1, 1), data))
 
     def use(self, name: bytes, values: list[bytes]) -> int:
         """Write to a new `Dict`, and clear and close it. Return what it is then charged."""
-        before, command = self.catalog.used_bytes, "_set" if IS_BASELINE else "_put"
-        calls = [[command, 2, ["key", each]] for each in values]
-        runs = msgpack.encode([*calls, ["_clear", 0, [None]]])
+        before = self.catalog.used_bytes
+        put, clear = ("_set", "_clear") if IS_BASELINE else ("put", "clear")
+        calls = [[put, 2, ["key", each]] for each in values]
+        runs = msgpack.encode([*calls, [clear, 0, [None]]])
         if IS_BASELINE:
             self._apply(operations.Open(name, PROGRAM, True, ()))
             self._apply(operations.Batch(name, 2, 1, 0, 0, 0, runs))
@@ -65,7 +67,7 @@ class Replica:
         else:
             row = self.catalog.leases.sessions[CLIENT]
             head = row.id, row.attempt, row.number + 1, row.number
-            self._apply(operations.Request(*head, kind="Dict", name=name, runs=runs))
+            self._apply(operations.ClientWrite(*head, kind="Dict", name=name, runs=runs))
         return int(self.catalog.used_bytes - before)
 
     def change_view(self) -> Iterator[None]:
