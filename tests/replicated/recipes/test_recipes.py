@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.replicated.recipes import page, processes, simulated
+from unisono.replicated._state.catalog import Catalog
 from unisono.replicated._state.job_queue import QueueState
 
 
@@ -56,5 +57,6 @@ async def test_recipes_survive_frozen_and_killed_processes(tmp_path: Path) -> No
 @pytest.mark.timeout(600)
 def test_check_finds_reservations_that_outlive_their_lease(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(QueueState, "has_lease", lambda *_: False)
+    monkeypatch.setattr(Catalog, "check_invariants", lambda _: None)  # they would notice first
     with pytest.raises(AssertionError, match="a job was lost"):
         all(simulated.run(seed, ["crash"] * 6) for seed in range(20))
