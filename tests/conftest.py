@@ -23,6 +23,8 @@ from typing import Any
 import pytest
 from blockbuster import BlockBuster
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
+from hypothesis.internal.constants_ast import Constants
 
 from tests.support import process_group, requirements, selection
 from tests.support.cases import EXAMPLES
@@ -40,6 +42,10 @@ settings.register_profile(
 )
 settings.register_profile("thorough", deadline=None, max_examples=5_000)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "ci" if os.environ.get("CI") else "dev"))
+if settings.get_current_profile_name() != "thorough":
+    # Hypothesis would parse every loaded module for literals to try. That takes each worker several
+    # seconds, and makes a test's examples depend on which other tests have been collected.
+    pytest.MonkeyPatch().setattr(providers, "_get_local_constants", cache(Constants))
 
 TESTS = Path(__file__).parent
 LONG_SECONDS_MAX = 600
@@ -145,12 +151,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         directory = _directory_of(item.path)
         if directory == "interop":
             item.add_marker(pytest.mark.interop)
-        if any(map(item.get_closest_marker, ("control", "soak"))):
+        marks = {mark.name for mark in item.iter_markers()}
+        if marks & {"control", "soak"}:
             item.add_marker(pytest.mark.slow)
-        if not item.get_closest_marker("timeout"):
-            is_long = any(map(item.get_closest_marker, ("long", "slow")))
-            if is_long or directory in DAEMON_DIRECTORIES:
-                item.add_marker(pytest.mark.timeout(LONG_SECONDS_MAX))
+        is_long = marks & {"long", "slow", "control", "soak"} or directory in DAEMON_DIRECTORIES
+        if is_long and "timeout" not in marks:
+            item.add_marker(pytest.mark.timeout(LONG_SECONDS_MAX))
         if reason := selection.skip_reason(item, directory):
             item.add_marker(pytest.mark.skip(reason=reason))
         if isinstance(item, pytest.Function) and inspect.iscoroutinefunction(item.obj):
@@ -287,8 +293,8 @@ def no_leaked_resources() -> Iterator[None]:
         pytest.fail(f"threads left running: {[thread.name for thread in left]}")
     if _new_descriptors(descriptors):
         gc.collect()  # a descriptor that only a reference cycle keeps open is not a leak
-    if leaked := _new_descriptors(descriptors):
-        pytest.fail(f"descriptors left open: {leaked}")
+        if leaked := _new_descriptors(descriptors):
+            pytest.fail(f"descriptors left open: {leaked}")
     if mapped := _shared_memory() - segments:
         pytest.fail(f"shared memory left behind: {sorted(mapped)}")
 
