@@ -82,6 +82,7 @@ def test_hung_run_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     assert main(["--minutes=0"], [PASSING._replace(run=lambda _: threading.Event().wait())]) == 1
 
 
+@pytest.mark.long
 def test_printed_command_repeats_only_the_failing_seed(capsys: Capture) -> None:
     campaigns = [Campaign("tens", "ring", 1, lambda seed: 1 / (seed % 10)), PASSING]
     assert main(["ring", "--seed=1", "--minutes=inf", "--jobs=1"], campaigns) == 1

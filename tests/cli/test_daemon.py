@@ -25,6 +25,7 @@ def _run(instance: Path, *command: str | Path) -> "subprocess.CompletedProcess[s
     return forked.run(*command, env={**os.environ, "UNISONO_INSTANCE": str(instance)})
 
 
+@pytest.mark.long
 def test_status_shows_members_groups_and_rates(
     instance: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -52,6 +53,7 @@ def test_rates_omit_unchanged_counters() -> None:
     assert rates(before, after, 2.0) == {"messages cpg": 10.0}
 
 
+@pytest.mark.long
 def test_tutorial_prints_documented_output(instance: Path, tmp_path: Path) -> None:
     blocks = CODE_BLOCK.findall(TUTORIAL.read_text())
     ((code, expected),) = (

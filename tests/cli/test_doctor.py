@@ -80,6 +80,7 @@ def test_causes_are_listed_before_consequences() -> None:
     assert "cancel_wait_for_all" in findings[-1].remedy
 
 
+@pytest.mark.long
 def test_config_error_is_reported_with_line_number(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

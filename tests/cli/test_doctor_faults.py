@@ -81,6 +81,7 @@ def test_leading_finding_names_node_and_cause(fault: str, transport: str, is_joi
     assert nodes == ALL or "node3 (node 3)" in after.text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("transport", ["ust", "knet"])
 def test_staggered_start_is_no_fault(transport: str) -> None:
     cluster = formed(transport, (1, 2), nodes=3)
@@ -90,6 +91,7 @@ def test_staggered_start_is_no_fault(transport: str) -> None:
     assert cluster.doctor() == ("healthy", [], [])
 
 
+@pytest.mark.long
 def test_admission_wait_of_starting_knet_nodes_is_no_fault() -> None:
     """The two newcomers form a ring of their own while they wait."""
     cluster = formed("knet", (3, 4, 5))
@@ -110,6 +112,7 @@ def test_admission_wait_of_starting_knet_nodes_is_no_fault() -> None:
         assert "excluded" not in {item["kind"] for item in status["diagnosis"]["incidents"]}
 
 
+@pytest.mark.long
 def test_clean_stop_is_reported_until_it_is_old() -> None:
     cluster = formed("knet", nodes=3)
     cluster.gray.degrade("stop 3")
@@ -137,6 +140,7 @@ def test_unexplained_removal_is_reported_as_unknown() -> None:
     assert "not known" in finding.text
 
 
+@pytest.mark.long
 def test_faults_that_a_peer_reports_about_itself_are_named() -> None:
     cluster = formed("ust", nodes=3)
     cluster.nodes[2].log(Log(LogEvent.DISK_WRITE_PENDING, 2, 4_000, "ringid_2"))

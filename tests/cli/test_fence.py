@@ -152,6 +152,7 @@ def test_cluster_responses_may_come_from_different_hosts(
     assert (status, output) == (0, "vm (host 127.0.0.3) was on and is now off\n")
 
 
+@pytest.mark.long
 def test_ambiguous_vm_name_is_rejected(
     ask: Callable[..., tuple[int, str, str]],
 ) -> None:

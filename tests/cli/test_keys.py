@@ -53,6 +53,7 @@ def test_documented_session(run: Run) -> None:
         assert run(line) == (0, output)
 
 
+@pytest.mark.long
 def test_revisions_make_writes_conditional(run: Run) -> None:
     revision = json.loads(run("set cas a 1 --revision 0 --json")[1])["revision"]
     assert run("set cas a 2 --revision 0") == (1, "")
@@ -115,6 +116,7 @@ def test_watch_finishes_the_last_revision(run: Run) -> None:
     assert [line.split()[2] for line in lines] == ["host", "port"]
 
 
+@pytest.mark.long
 def test_timeout_tells_whether_the_change_was_sent(
     run: Run, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

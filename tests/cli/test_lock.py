@@ -103,12 +103,14 @@ def test_invalid_arguments_are_explained(
     assert message in capsys.readouterr().err
 
 
+@pytest.mark.long
 def test_missing_command_or_member_has_its_own_status(start: Start, tmp_path: Path) -> None:
     assert main(["lock", "job", "--", "/no/such/program"]) == 127
     assert main(["lock", "job", "--", "/dev/null"]) == 126
     assert finish(start("--instance", tmp_path, "--timeout=0.1", "--", "true")) == 69
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("url")
 def test_command_gets_stdin_arguments_and_token(start: Start) -> None:
     script = 'read line; echo "$line $1 $UNISONO_LOCK_NAME $UNISONO_LOCK_TOKEN"; exit 7'
@@ -307,6 +309,7 @@ def test_holder_with_frozen_daemon_stops_before_the_lock_moves(
     assert not tree.overlaps()
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("url")
 def test_default_lease_lets_a_killed_holders_lock_move_in_ten_seconds(
     monkeypatch: pytest.MonkeyPatch,

@@ -89,6 +89,7 @@ def test_documented_variables_are_valid(page: str) -> None:
 # -- a single member -------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_development_member_is_found_without_an_address(tmp_path: Path) -> None:
     directory = tmp_path / "unisono-member"
     with member() as running:
@@ -105,6 +106,7 @@ def test_development_member_is_found_without_an_address(tmp_path: Path) -> None:
     assert not [*directory.iterdir()]
 
 
+@pytest.mark.long
 def test_development_member_keeps_its_data_when_it_is_killed(tmp_path: Path) -> None:
     environment = os.environ | {"HOME": str(tmp_path), "XDG_STATE_HOME": "relative"}
     for expected in (1, 2):
@@ -139,6 +141,7 @@ def test_socket_directory_that_others_can_write_is_refused(tmp_path: Path) -> No
     assert "writable by other users" in result.stderr
 
 
+@pytest.mark.long
 def test_development_member_of_another_user_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     with member():
         monkeypatch.setattr(os, "geteuid", lambda: 54_321)
@@ -146,6 +149,7 @@ def test_development_member_of_another_user_is_refused(monkeypatch: pytest.Monke
             blocking.connect("unix:").__enter__()
 
 
+@pytest.mark.long
 def test_service_manager_is_notified(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "notify"))
@@ -163,6 +167,7 @@ def test_service_manager_is_notified(tmp_path: Path) -> None:
             assert running.wait()[0] == 0
 
 
+@pytest.mark.long
 def test_member_exits_with_an_error_if_its_replica_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -184,6 +189,7 @@ def test_member_exits_with_an_error_if_its_replica_fails(
     assert "the replica has failed" in command("blackbox", running.info["store"]).stdout
 
 
+@pytest.mark.long
 def test_data_of_another_release_is_a_permanent_failure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

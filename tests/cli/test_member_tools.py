@@ -27,6 +27,7 @@ def _private_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
         monkeypatch.delenv(name, raising=False)
 
 
+@pytest.mark.long
 def test_log_is_for_operators_and_never_blocks_the_member(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

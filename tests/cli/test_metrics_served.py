@@ -223,6 +223,7 @@ def test_non_loopback_address_is_rejected(listen: str, words: str) -> None:
     assert words in result.stderr
 
 
+@pytest.mark.long
 def test_stale_socket_is_replaced_but_live_socket_is_not(
     tmp_path: Path,
 ) -> None:

@@ -64,6 +64,7 @@ def _script(path: Path, code: str) -> Path:
     return path
 
 
+@pytest.mark.long
 def test_unprivileged_user_can_run_commands_and_clients(instance: Path, tmp_path: Path) -> None:
     command = _script(tmp_path / "command.py", COMMAND)
     for arguments in (["status", "--seconds", "0"], ["reload"]):

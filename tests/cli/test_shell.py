@@ -51,6 +51,7 @@ def _expect(process: "subprocess.Popen[str]", expected: str) -> str:
     raise AssertionError(f"output never contained {expected!r}: {process.communicate()}")
 
 
+@pytest.mark.long
 def test_listen_prints_messages_in_order(instance: Path) -> None:
     with _command("group", "listen", "chat", "--instance", instance, "--count", "4") as listener:
         _expect(listener, "* members: ")
@@ -69,6 +70,7 @@ def test_listen_prints_messages_in_order(instance: Path) -> None:
         assert (listener.returncode, errors) == (0, "")
 
 
+@pytest.mark.long
 def test_listen_prints_one_json_object_per_event(instance: Path) -> None:
     group = "chat\udcff"  # a Latin-1 argument, as Python decodes it
     with _command("group", "listen", group, "--instance", instance, "--json") as listener:
@@ -81,6 +83,7 @@ def test_listen_prints_one_json_object_per_event(instance: Path) -> None:
             assert message == {"event": "message", "sender": f"1:{sender.pid}", **content}
 
 
+@pytest.mark.long
 @in_one_test("name", ["listen", "send"])
 def test_interrupted_command_exits_quietly(name: str, instance: Path) -> None:
     with _command("group", "listen", "chat", "--instance", instance) as listener:

@@ -73,6 +73,7 @@ def test_quota_is_shown_and_changed(store: Store, node: blocking.Cluster, data_d
     assert "no member is running" in store("quota", data_dir.parent).err
 
 
+@pytest.mark.long
 def test_objects_are_listed_in_pages_and_deleted(
     store: Store, node: blocking.Cluster, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -87,6 +88,7 @@ def test_objects_are_listed_in_pages_and_deleted(
     assert (node.delete("visits"), node.admin.objects()) == (True, ())
 
 
+@pytest.mark.long
 def test_live_and_offline_inspection_agree(
     store: Store, node: blocking.Cluster, data_dir: Path, tmp_path: Path
 ) -> None:
@@ -112,6 +114,7 @@ def test_live_and_offline_inspection_agree(
     assert read_files(data_dir) == files
 
 
+@pytest.mark.long
 def test_errors_are_one_line(
     store: Store, node: blocking.Cluster, data_dir: Path, tmp_path: Path
 ) -> None:
@@ -183,6 +186,7 @@ def test_progress_is_shown_only_on_a_terminal(
     assert "Verifying" in terminal.getvalue()
 
 
+@pytest.mark.long
 def test_level_is_shown_and_raised_after_confirmation(
     store: Store, node: blocking.Cluster, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

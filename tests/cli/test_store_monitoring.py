@@ -49,6 +49,7 @@ def follow(*arguments: str | Path) -> Iterator[Iterator[str]]:
             process.kill()
 
 
+@pytest.mark.long
 def test_wrong_locations_are_errors(tmp_path: Path) -> None:
     missing = f"--url=unix:{tmp_path}/missing"
     status, doctor, metrics = (command(each, missing) for each in ("status", "doctor", "metrics"))

@@ -56,6 +56,7 @@ def causes(store: Overview) -> list[Cause]:
     return [each.cause for each in examine_member(Reading(store), 0).findings]
 
 
+@pytest.mark.long
 def test_absent_voter_and_lost_majority_are_reported() -> None:
     cluster = Cluster(3)
 
@@ -76,6 +77,7 @@ def test_absent_voter_and_lost_majority_are_reported() -> None:
     simulate(cluster, work)
 
 
+@pytest.mark.long
 def test_hung_disks_are_noticed_in_an_idle_cluster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -95,6 +97,7 @@ def test_hung_disks_are_noticed_in_an_idle_cluster(
     simulate(Cluster(3), work, tmp_path)
 
 
+@pytest.mark.long
 def test_scrapes_share_their_work_which_does_not_grow_with_the_objects() -> None:
     async def count_calls(node: unisono.Cluster) -> int:
         status = await node.admin.store_status()

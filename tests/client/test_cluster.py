@@ -116,6 +116,7 @@ def test_groups_need_no_member_and_objects_wait_for_one() -> None:
     (sim := testing.Cluster(1)).run(main())
 
 
+@pytest.mark.long
 def test_simulated_members_restart_with_their_data(tmp_path: Path) -> None:
     async def main() -> None:
         members = sim.start_members(data_dir=tmp_path)
@@ -178,6 +179,7 @@ with blocking.connect(sys.argv[1], timeout=60) as cluster, cluster.lock("report"
 """
 
 
+@pytest.mark.long
 def test_blocking_client_loads_nothing_of_a_member() -> None:
     with testing.Store() as store:
         output = subprocess.check_output([sys.executable, "-c", WORKER, store.url], text=True)

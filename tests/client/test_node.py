@@ -186,6 +186,7 @@ async def test_unopened_node_raises_usage_error(tmp_path: Path) -> None:
         await node.status()
 
 
+@pytest.mark.long
 def test_import_is_lazy_and_never_loads_engine() -> None:
     code = (
         "import sys, unisono\n"

@@ -100,6 +100,7 @@ def wait_for_gaps(pairs: list[Pair], gaps: int) -> None:
                 )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("protocol", ["stream", "qb"])
 @pytest.mark.parametrize(
     "gaps",

@@ -35,6 +35,7 @@ def test_location_is_a_url_or_addresses() -> None:
         assert to_url(url) == url
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_compacted", [False, True])
 def test_snapshot_is_not_torn_between_pages(entries: Any, is_compacted: bool) -> None:
     entries.update({"p/a": 0, "p/gone": 0, "p/large": bytes(300_000), "p/z": 0})

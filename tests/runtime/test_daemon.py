@@ -40,6 +40,7 @@ def command(tmp_path: Path) -> list[str]:
     return [sys.executable, str(program), str(tmp_path / "instance")]
 
 
+@pytest.mark.long
 def test_daemon_detaches_locks_pid_file_and_cleans_up(command: list[str], tmp_path: Path) -> None:
     starter = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS_MAX)
     assert (starter.returncode, starter.stderr) == (0, "")
@@ -59,6 +60,7 @@ def test_daemon_detaches_locks_pid_file_and_cleans_up(command: list[str], tmp_pa
     assert not pid_file.exists()
 
 
+@pytest.mark.long
 def test_uncaught_exception_is_logged_and_exits_with_15(command: list[str], tmp_path: Path) -> None:
     fault = "asyncio.get_running_loop().call_soon(lambda: 1 / 0)"
     program = Path(command[1])

@@ -38,6 +38,7 @@ def test_orderly_exit_leaves_no_dump(ending: str, status: int, tmp_path: Path) -
     assert not any((tmp_path / "test.blackbox").iterdir())  # the daemon has reaped its dumper
 
 
+@pytest.mark.long
 def test_internal_error_leaves_a_dump_with_debug_messages(tmp_path: Path) -> None:
     assert run_daemon(tmp_path, "raise KeyError('bug')") == 15
     while not any(tmp_path.glob("test.blackbox/fdata")):  # the dumper writes this link last

@@ -29,6 +29,7 @@ def test_orphans_are_warned_before_they_are_killed(tmp_path: Path) -> None:
     assert lines(tmp_path / "log") == ["warned"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("victim", ["pid", "inner_guardian", "outer_guardian"])
 def test_tree_ends_before_restart_if_a_process_is_killed(tmp_path: Path, victim: str) -> None:
     tree = Tree(tmp_path)

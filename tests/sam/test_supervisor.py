@@ -32,6 +32,7 @@ def short_restart_delay(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("unisono.sam.machine.SAM_RESTART_DELAY_NS_MIN", 1)
 
 
+@pytest.mark.long
 def test_failed_function_restarts_with_stored_data() -> None:
     supervisor = Supervisor(programs.count, data=b"1")
     assert supervisor.run() == Outcome(Reason.EXITED, 0, 2)
@@ -135,6 +136,7 @@ def daemon(tmp_path: Path) -> Iterator[Daemon]:
             process.terminate()
 
 
+@pytest.mark.long
 def test_program_runs_only_while_quorate(daemon: Daemon, tmp_path: Path) -> None:
     """Each state is published in CMAP, and losing the daemon counts as losing quorum."""
     pids = tmp_path / "pids"
@@ -197,6 +199,7 @@ def test_frozen_daemon_counts_as_lost_quorum(daemon: Daemon, tmp_path: Path) -> 
     assert not tree.overlaps()
 
 
+@pytest.mark.long
 def test_frozen_supervisor_cannot_keep_its_program_running(daemon: Daemon, tmp_path: Path) -> None:
     tree = Tree(tmp_path)
     arguments = f"quorum=True, quorum_timeout=0.5, grace=0, instance={str(daemon.instance)!r}"

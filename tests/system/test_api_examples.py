@@ -187,6 +187,7 @@ def test_standalone_examples() -> None:
     run_all("standalone", Docstring.run_blocking)
 
 
+@pytest.mark.long
 def test_asyncio_examples() -> None:
     def run(docstring: Docstring) -> None:
         used = docstring.variables
@@ -213,6 +214,7 @@ def test_embedded_examples() -> None:
     run_all("embedded", lambda docstring: asyncio.run(docstring.run()))
 
 
+@pytest.mark.long
 def test_blocking_examples(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def run(docstring: Docstring) -> None:
         with ExitStack() as stack:

@@ -45,6 +45,7 @@ async def read(instance: Process) -> int:
         return int(await table["value"])
 
 
+@pytest.mark.long
 def test_committed_increments_survive_partitions_and_crashes(
     cluster: MakeCluster,
 ) -> None:
@@ -79,6 +80,7 @@ def test_committed_increments_survive_partitions_and_crashes(
     assert committed <= value <= attempted
 
 
+@pytest.mark.long
 def test_section_expiry_ignores_wall_clock_jumps(cluster: MakeCluster) -> None:
     c = cluster(3, ais=True)
 
@@ -103,6 +105,7 @@ def test_section_expiry_ignores_wall_clock_jumps(cluster: MakeCluster) -> None:
     assert [round(each) for each in c.run(main())] == [10, 10]
 
 
+@pytest.mark.long
 def test_clients_recover_after_ais_daemon_restart(
     cluster: MakeCluster,
 ) -> None:
@@ -145,6 +148,7 @@ def test_other_user_is_denied_access(cluster: MakeCluster) -> None:
     assert c.run(main()) is CsError.ACCESS
 
 
+@pytest.mark.long
 def test_run_with_ais_daemons_is_deterministic(cluster: MakeCluster) -> None:
     def digest() -> str:
         c = cluster(3, ais=True)

@@ -335,6 +335,7 @@ def run_workload(seed: int) -> tuple[str, list[list[Any]]]:
     return c.digest, seen
 
 
+@pytest.mark.long
 def test_run_is_determined_by_its_seed() -> None:
     first, second, other = run_workload(1), run_workload(1), run_workload(2)
     assert first == second
@@ -474,6 +475,7 @@ def test_misuse_errors_show_the_correct_call(cluster: MakeCluster) -> None:
         c.run(main())
 
 
+@pytest.mark.long
 def test_engine_bug_raises_property_broken(
     cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -63,6 +63,7 @@ def test_power_off_loses_only_the_unsynced_write(tmp_path: Path) -> None:
     members.run(test)
 
 
+@pytest.mark.long
 def test_run_with_data_directories_is_deterministic(tmp_path: Path) -> None:
     def run(directory: Path) -> str:
         members = Members(2, directory)
@@ -114,6 +115,7 @@ def test_member_without_a_directory_uses_the_disk_of_its_node() -> None:
     cluster.run(main(), hours=0.1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_files", [False, True])
 def test_damaged_disk_is_repaired(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, has_files: bool
@@ -129,6 +131,7 @@ def test_damaged_disk_is_repaired(
     assert "is damaged" in caplog.text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_files", [False, True])
 def test_member_that_took_a_lock_recovers_from_a_full_disk(tmp_path: Path, has_files: bool) -> None:
     members = Members(3, tmp_path if has_files else None)

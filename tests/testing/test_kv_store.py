@@ -66,6 +66,7 @@ async def inject_faults(c: Cluster, random: Random) -> None:
         c.resume(each)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [114])
 def test_replicas_converge_on_all_committed_writes_after_faults(seed: int) -> None:
     """With seed 114, all daemons crash and the first replica to return has missed writes."""

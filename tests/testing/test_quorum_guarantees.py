@@ -43,6 +43,7 @@ def test_views_report_quorum_during_partition(cluster: MakeCluster) -> None:
     assert quorum(seen[2])[-3:] == [(3, True), (2, True), (3, True)]
 
 
+@pytest.mark.long
 def test_quorum_change_without_membership_change_yields_a_view(
     cluster: MakeCluster,
 ) -> None:
@@ -64,6 +65,7 @@ def test_quorum_change_without_membership_change_yields_a_view(
     assert not any(view.joined or view.left for view in seen[1:] if isinstance(view, View))
 
 
+@pytest.mark.long
 def test_commits_before_a_partition_reach_the_majority(
     cluster: MakeCluster,
 ) -> None:

@@ -108,6 +108,7 @@ class Fleet:
             each.process.kill()
 
 
+@pytest.mark.long
 @both_modes
 def test_commits_survive_a_stop_and_a_power_failure_of_all_nodes(
     tmp_path: Path, *, merges: bool
@@ -160,6 +161,7 @@ def test_restarted_majority_keeps_its_votes_and_a_minority_waits(tmp_path: Path)
     fleet.cluster.run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_copy", [False, True], ids=["emptied", "copied"])
 def test_replica_without_its_own_data_votes_only_once_it_is_repaired(
     tmp_path: Path, *, is_copy: bool
@@ -186,6 +188,7 @@ def test_replica_without_its_own_data_votes_only_once_it_is_repaired(
     fleet.cluster.run(main())
 
 
+@pytest.mark.long
 def test_replica_on_another_node_replaces_a_lost_one(tmp_path: Path) -> None:
     fleet = Fleet(tmp_path, 4)
 
@@ -198,6 +201,7 @@ def test_replica_on_another_node_replaces_a_lost_one(tmp_path: Path) -> None:
     fleet.cluster.run(main())
 
 
+@pytest.mark.long
 def test_last_directory_can_force_a_new_cluster(tmp_path: Path) -> None:
     fleet = Fleet(tmp_path)
 
@@ -219,6 +223,7 @@ def test_last_directory_can_force_a_new_cluster(tmp_path: Path) -> None:
     fleet.cluster.run(main())
 
 
+@pytest.mark.long
 @both_modes
 def test_backup_can_be_verified_and_restored(tmp_path: Path, *, merges: bool) -> None:
     fleet, backup = Fleet(tmp_path, merges=merges), tmp_path / "words.backup"
@@ -242,6 +247,7 @@ def test_backup_can_be_verified_and_restored(tmp_path: Path, *, merges: bool) ->
     fleet.cluster.run(main())
 
 
+@pytest.mark.long
 def test_partitions_merge_after_all_nodes_have_restarted(tmp_path: Path) -> None:
     """Each replica has run alone, which `merge` allows while the daemons have quorum."""
     fleet = Fleet(tmp_path, merges=True)
@@ -261,6 +267,7 @@ def test_partitions_merge_after_all_nodes_have_restarted(tmp_path: Path) -> None
     fleet.cluster.run(main())
 
 
+@pytest.mark.long
 @both_modes
 def test_directory_cannot_change_its_mode(tmp_path: Path, *, merges: bool) -> None:
     fleet = Fleet(tmp_path, merges=merges)
@@ -275,6 +282,7 @@ def test_directory_cannot_change_its_mode(tmp_path: Path, *, merges: bool) -> No
     fleet.cluster.run(main())
 
 
+@pytest.mark.long
 @both_modes
 def test_newcomer_in_the_other_mode_is_refused(tmp_path: Path, *, merges: bool) -> None:
     fleet = Fleet(tmp_path, merges=merges)
@@ -346,6 +354,7 @@ def test_merging_replica_in_memory_commits_to_the_disks_of_the_others(tmp_path: 
     fleet.cluster.run(main())
 
 
+@pytest.mark.long
 def test_replica_in_memory_follows_a_durable_cluster_without_a_vote(tmp_path: Path) -> None:
     fleet = Fleet(tmp_path)
 
@@ -374,6 +383,7 @@ def test_durable_replica_is_refused_by_a_cluster_in_memory(tmp_path: Path) -> No
     fleet.cluster.run(main())
 
 
+@pytest.mark.long
 @both_modes
 def test_full_disk_is_reported_and_delays_commits(tmp_path: Path, *, merges: bool) -> None:
     fleet = Fleet(tmp_path, merges=merges)

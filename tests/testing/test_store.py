@@ -13,6 +13,7 @@ from unisono.testing import Store
 DAY = 86_400
 
 
+@pytest.mark.long
 async def test_advance_ends_ttls_and_granted_leases_but_not_the_connection(
     unisono_store: Store,
 ) -> None:

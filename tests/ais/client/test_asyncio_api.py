@@ -333,6 +333,7 @@ async def test_nonblocking_lock_is_refused_with_status(cluster: AisCluster) -> N
         assert reason.status is ais.LockStatus.NOT_QUEUED
 
 
+@pytest.mark.long
 @simulated(nodes=2)
 async def test_pending_lock_does_not_prevent_acknowledgements(cluster: AisCluster) -> None:
     async with (
@@ -381,6 +382,7 @@ async def test_acquire_can_give_up_immediately_or_time_out(cluster: AisCluster) 
         assert await lock.acquire(wait=False)
 
 
+@pytest.mark.long
 @simulated(nodes=2)
 async def test_partition_cancels_the_holders_block(cluster: AisCluster) -> None:
     async def work(session: ais.Session) -> None:
@@ -492,6 +494,7 @@ async def test_requests_wait_for_quorum_but_membership_does_not(cluster: AisClus
         await writing
 
 
+@pytest.mark.long
 @simulated(nodes=2)
 async def test_lock_released_without_quorum_is_freed_when_quorum_returns(
     cluster: AisCluster,

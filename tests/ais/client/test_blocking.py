@@ -34,6 +34,7 @@ def alice(tmp_path: Path, threaded: ThreadedCluster) -> Iterator[ais.blocking.Se
         yield alice
 
 
+@pytest.mark.long
 def test_concurrent_writes_from_threads_are_all_stored(
     alice: ais.blocking.Session,
 ) -> None:

@@ -16,6 +16,7 @@ from unisono.ais._wire.ckpt import CreationFlag, SectionsChanged, SetActiveRepli
 PUBLIC = (ais.Entry(ais.ALL_RIGHTS, everybody=True),)
 
 
+@pytest.mark.long
 def test_standard_functions_refuse_a_squatted_name(tmp_path: Path) -> None:
     victim, squatter = tmp_path / "victim", tmp_path / "squatter"
     with (
@@ -34,6 +35,7 @@ def test_standard_functions_refuse_a_squatted_name(tmp_path: Path) -> None:
     assert codes == [CsError.ACCESS, CsError.OK]
 
 
+@pytest.mark.long
 @simulated(nodes=3)
 async def test_handles_fail_if_their_names_are_reused_while_disconnected(
     cluster: AisCluster,

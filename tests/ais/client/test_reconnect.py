@@ -37,6 +37,7 @@ def sections(cluster: AisCluster) -> list[bytes]:
     return [section.data for each in checkpoints for section in each.sections.values()]
 
 
+@pytest.mark.long
 @simulated(nodes=2)
 async def test_open_handles_survive_daemon_restart(cluster: AisCluster) -> None:
     async with (
@@ -90,6 +91,7 @@ async def test_request_in_flight_during_restart_is_executed_once(
         assert sections(cluster) == [b"once"]
 
 
+@pytest.mark.long
 @simulated(nodes=2)
 async def test_message_in_flight_during_restart_is_received_once(cluster: AisCluster) -> None:
     async with (
@@ -164,6 +166,7 @@ async def test_call_times_out_when_callers_daemon_restarts(cluster: AisCluster) 
             await message.reply(b"!")
 
 
+@pytest.mark.long
 @simulated(nodes=2)
 async def test_requests_fail_after_lock_is_lost(cluster: AisCluster) -> None:
     async with (
@@ -204,6 +207,7 @@ async def test_outcome_is_unknown_after_state_is_lost(cluster: AisCluster) -> No
             await table.keys()
 
 
+@pytest.mark.long
 @simulated(nodes=3)
 async def test_handle_taken_by_another_client_fails_with_reason(cluster: AisCluster) -> None:
     async with (
@@ -233,6 +237,7 @@ async def test_requests_time_out_while_daemon_is_down(cluster: AisCluster) -> No
         assert (await alice.view()).members == 2
 
 
+@pytest.mark.long
 def test_threaded_requests_are_executed_once_across_restarts(
     tmp_path: Path,
 ) -> None:
@@ -270,6 +275,7 @@ async def test_stale_handle_never_refers_to_another_object(cluster: AisCluster) 
             assert await new.keys() == ()
 
 
+@pytest.mark.long
 @simulated(nodes=3)
 async def test_client_without_locks_learns_of_hung_ring_daemon(cluster: AisCluster) -> None:
     async with ais.connect(cluster.user("alice")) as session:
@@ -277,6 +283,7 @@ async def test_client_without_locks_learns_of_hung_ring_daemon(cluster: AisClust
         assert "stalled" in str(await session.wait_lost(timeout=60))
 
 
+@pytest.mark.long
 @simulated(nodes=3)
 async def test_holder_learns_of_hung_ring_daemon(cluster: AisCluster) -> None:
     async with (

@@ -35,6 +35,7 @@ def run(name: str, world: World) -> None:
                 node.stop()
 
 
+@pytest.mark.long
 def test_scenarios_without_faults_pass_on_one_simulated_cluster() -> None:
     world = Simulated(Cluster(len(NODES), ais=QUOTAS))
     with world.running():

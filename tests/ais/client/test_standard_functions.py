@@ -92,6 +92,7 @@ def test_finalize_from_another_thread_ends_blocking_dispatch(instance: Path) -> 
     assert results in ([Error.OK], [Error.BAD_HANDLE])  # BAD_HANDLE if it had not started
 
 
+@pytest.mark.long
 def test_handles_and_callbacks_survive_daemon_restart(
     tmp_path: Path,
 ) -> None:
@@ -125,6 +126,7 @@ def test_handles_and_callbacks_survive_daemon_restart(
             assert sa.saCkptFinalize(service) == Error.OK
 
 
+@pytest.mark.long
 def test_lock_is_reported_lost_after_daemon_restart(tmp_path: Path) -> None:
     users = {tmp_path / "n1": (1, 1001), tmp_path / "n2": (2, 1001)}
     with in_thread(users) as cluster:
@@ -306,6 +308,7 @@ CODES: dict[str, list[tuple[str, tuple[Any, ...], Error]]] = {
 """
 
 
+@pytest.mark.long
 @in_one_test("service", CODES)
 def test_invalid_calls_return_standard_error_codes(instance: Path, service: str) -> None:
     handle = start(service, instance)

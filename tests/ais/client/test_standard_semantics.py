@@ -128,6 +128,7 @@ def test_unlock_releases_grant_that_overtook_it(lab: Lab) -> None:
     assert sa.saLckResourceLock(second, EXCLUSIVE)[2] == LockStatus.GRANTED
 
 
+@pytest.mark.long
 def test_lost_lock_is_not_reported_as_granted(lab: Lab) -> None:
     (client, resource), (closer, closed) = lab.resource(), lab.resource()
     released = ok(sa.saLckResourceLock(closed, EXCLUSIVE))
@@ -172,6 +173,7 @@ def test_asynchronous_calls_reject_invalid_arguments_immediately(lab: Lab) -> No
         assert client.dispatch() == []
 
 
+@pytest.mark.long
 def test_asynchronous_send_reports_every_outcome(lab: Lab) -> None:
     client = lab.start("Msg")
     queue = ok(sa.saMsgQueueOpen(client.handle, "q", QUEUE, 1, END))
@@ -290,6 +292,7 @@ def test_squatted_name_is_refused(lab: Lab) -> None:
     assert lab.clients[1].dispatch(1) == [("CheckpointOpen", 1, None, Error.ACCESS)]
 
 
+@pytest.mark.long
 def test_handle_never_moves_to_another_object(lab: Lab) -> None:
     """Unlinking frees the name for another queue while the first is still open."""
     msg = lab.start("Msg").handle

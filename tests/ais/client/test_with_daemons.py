@@ -20,6 +20,7 @@ async def daemons(tmp_path: Path) -> AsyncIterator[Services]:
         yield made
 
 
+@pytest.mark.long
 async def test_services_work_across_nodes_and_survive_node_loss(
     daemons: Services,
 ) -> None:

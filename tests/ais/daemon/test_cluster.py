@@ -42,6 +42,7 @@ async def test_lock_passes_to_waiter_when_holders_daemon_stops(cluster: Services
     await cluster.agree()
 
 
+@pytest.mark.long
 async def test_late_joiner_receives_checkpoint(cluster: Services) -> None:
     await cluster.start(1, 2, keys="admit: everybody\n nodes: 2")
     writer = await cluster.connect(1)
@@ -70,6 +71,7 @@ print(any(b"secret" in data for data in heard), len(heard))
 """
 
 
+@pytest.mark.long
 async def test_unauthenticated_group_member_is_excluded_and_logged(
     cluster: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -95,6 +97,7 @@ async def test_unauthenticated_group_member_is_excluded_and_logged(
     await cluster.agree()
 
 
+@pytest.mark.long
 async def test_at_39_operation_for_another_nodes_client_is_rejected(
     cluster: Services,
 ) -> None:
@@ -111,6 +114,7 @@ async def test_at_39_operation_for_another_nodes_client_is_rejected(
     assert not any(cluster.state(node).connections for node in (1, 2, 3))
 
 
+@pytest.mark.long
 async def test_dist_9_diverged_replica_is_logged_and_resynchronized(
     cluster: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -202,6 +206,7 @@ async def test_short_lived_clients_without_quorum_leave_no_backlog(
     assert not shared._queue
 
 
+@pytest.mark.long
 async def test_pipelined_requests_are_answered_in_order(cluster: Services) -> None:
     await cluster.start(1, 2, 3)
     client = await cluster.connect(2)

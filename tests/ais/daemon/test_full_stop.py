@@ -116,6 +116,7 @@ def test_outage_counts_towards_expiration_but_not_retention(
     cluster.run(main())
 
 
+@pytest.mark.long
 def test_one_wrong_clock_expires_nothing_after_a_full_stop() -> None:
     cluster = Cluster(2, ais=True)
 
@@ -164,7 +165,8 @@ def test_majority_serves_after_a_full_stop_and_a_minority_does_not_age_the_state
     cluster.run(main())
 
 
-@pytest.mark.parametrize("fault", ["wipe", pytest.param("damage", marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("fault", ["wipe", "damage"])
 def test_daemons_without_data_do_not_serve_an_empty_state(fault: str) -> None:
     """Node 3 has the only intact replica. It is absent at first."""
     cluster = Cluster(3, ais=True)

@@ -43,6 +43,7 @@ LARGE = CheckpointAttributes(1, 400_000, 0, 1, 400_000, 0)
 HELLO = encode_frame(FrameKind.HELLO, Hello())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", [3, pytest.param(1_600, marks=pytest.mark.slow)])
 async def test_at_50_every_random_request_gets_a_response(services: Services, count: int) -> None:
     """An admitted client sends every record type, with random mutations."""
@@ -142,6 +143,7 @@ async def test_flood_of_notifications_does_not_disconnect_a_slow_client(
     await client.until(lambda: SectionsChanged(1, ()) in client.notifications)
 
 
+@pytest.mark.long
 async def test_at_17_slow_subscribers_use_bounded_memory(
     services: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -115,6 +115,7 @@ def change_view(daemon: Daemon) -> None:
     daemon.shared.driver.poll()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("outputs_max", [0, 100])
 def test_evicted_daemon_keeps_its_clients_and_their_locks(
     monkeypatch: pytest.MonkeyPatch, outputs_max: int
@@ -139,6 +140,7 @@ def test_evicted_daemon_keeps_its_clients_and_their_locks(
     cluster.run(main())
 
 
+@pytest.mark.long
 def test_replayed_grant_does_not_reach_a_client_that_lost_its_lock(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -107,6 +107,7 @@ def value_of(counter: Counter) -> int:
     return int(found.sections[b""].data)
 
 
+@pytest.mark.long
 def test_committed_increments_survive_partition() -> None:
     run(1, 15)
 
@@ -233,6 +234,7 @@ def test_attacker_with_reused_pid_cannot_replay_authentication() -> None:
     cluster.run(main())
 
 
+@pytest.mark.long
 def test_rejoining_attackers_do_not_block_new_daemons() -> None:
     """At any time an attacker is in the group, but none stays for long."""
     cluster = Cluster(3, seed=1)

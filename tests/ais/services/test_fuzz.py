@@ -6,6 +6,8 @@ No exception may escape, the replicas must agree, and no client may exceed its q
 from random import Random
 from typing import Any
 
+import pytest
+
 from tests.ais.services.cluster import Client, Cluster
 from tests.ais.services.samples import mutated
 from tests.ais.services.test_random import (
@@ -58,6 +60,7 @@ def attack(kind: Any, seed: str, count: int) -> None:
     check_locks(cluster.states[0])
 
 
+@pytest.mark.long
 @in_one_test("kind", KINDS)
 def test_at_50_mutated_requests_keep_replicas_equal_and_within_quota(kind: Any) -> None:
     attack(kind, kind.__name__, 20)

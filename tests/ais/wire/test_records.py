@@ -23,6 +23,7 @@ from unisono.ais._wire.objects import AccessDecision, Close, Done
 from unisono.ais._wire.records import decode, encode
 
 
+@pytest.mark.long
 @in_one_test("kind", MESSAGES.values())
 def test_messages_round_trip_and_malformed_ones_are_rejected(
     kind: type[Any],

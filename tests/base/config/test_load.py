@@ -171,6 +171,7 @@ def test_long_key_list_in_warning_is_truncated() -> None:
     assert warning.endswith(", 10 more")
 
 
+@pytest.mark.long
 def test_pathological_files_load_in_bounded_time() -> None:
     start = time.process_time()
     subsystems = "logging {\nlogger_subsys {\n}\n}\n#%d\n"

@@ -5,6 +5,8 @@ import gc
 import os
 import socket
 
+import pytest
+
 from unisono._base.ids import MS
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Delivered, Multicast
@@ -56,6 +58,7 @@ async def test_quorum_device_is_served_while_clients_are_paused(ring):
     assert not any(server.paused for server in servers._servers.values())
 
 
+@pytest.mark.long
 async def test_large_backlog_of_tiny_multicasts_is_delivered(ring):
     """Such a backlog arises when a Corosync member joins and batches must be split up."""
     ring.start(1)

@@ -17,7 +17,6 @@ import unisono.blocking
 from tests.engine.daemon.conftest import Host, children
 from tests.engine.daemon.other_user import NOBODY, as_nobody
 from tests.support import forked
-from tests.support.cases import one_in
 from unisono._base.config.settings import LoggingSettings
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
@@ -98,7 +97,8 @@ def blackbox(host, *options, **popen_options):
     return forked.run(*command, timeout=SECONDS_MAX, **popen_options)
 
 
-@pytest.mark.parametrize("name", one_in(3, FATAL_SIGNALS))
+@pytest.mark.long
+@pytest.mark.parametrize("name", FATAL_SIGNALS)
 def test_bb7_bb8_fatal_signal_leaves_a_readable_dump(host, start, name):
     process = start(host)
     process.send_signal(getattr(signal, name))
@@ -114,6 +114,7 @@ def test_bb7_bb8_fatal_signal_leaves_a_readable_dump(host, start, name):
         assert "most recent call first" in result.stdout
 
 
+@pytest.mark.long
 def test_bb8_dump_of_background_daemon_ends_with_the_fatal_record(host):
     assert host.run().returncode == 0
     pid = int((host.instance / "unisonod.pid").read_text())
@@ -128,6 +129,7 @@ def test_bb8_dump_of_background_daemon_ends_with_the_fatal_record(host):
     assert result.stdout.splitlines()[-1].startswith("crit ")
 
 
+@pytest.mark.long
 def test_clean_exit_leaves_no_dump_or_dumper(host, start):
     process = start(host)
     dumpers = children(process.pid)
@@ -140,6 +142,7 @@ def test_clean_exit_leaves_no_dump_or_dumper(host, start):
     assert os.listdir(host.instance) == ["ringid_1"]
 
 
+@pytest.mark.long
 def test_disabled_blackbox_starts_no_dumper(host, start):
     text = host.config.read_text()
     host.config.write_text(text + "logging {\n    to_stderr: yes\n    blackbox: off\n}\n")
@@ -152,6 +155,7 @@ def test_disabled_blackbox_starts_no_dumper(host, start):
     assert process.wait(SECONDS_MAX) == 0
 
 
+@pytest.mark.long
 def test_requested_dump_leaves_the_daemon_running(host, start):
     process = start(host)
     result = blackbox(host, "--request")
@@ -178,6 +182,7 @@ def test_bb12_other_users_cannot_request_or_read_dumps(shared_host, start, capsy
     assert "Permission denied" in capsys.readouterr().err
 
 
+@pytest.mark.long
 def test_bb20_dump_contains_no_message_payloads(host, start):
     process = start(host)
     secret = b"the-marker-that-must-not-be-seen"
@@ -272,6 +277,7 @@ def test_frozen_daemon_and_its_peer_both_save_their_last_minute(host, start, tmp
     assert "stopped responding" in theirs["events"][-1]["text"]
 
 
+@pytest.mark.long
 def test_doctor_shows_the_last_minute_of_a_crash(host, start):
     process = start(host)
     dumpers = [pidfd_open(child) for child in children(process.pid)]

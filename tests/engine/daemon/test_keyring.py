@@ -119,6 +119,7 @@ async def test_rotation_under_load_keeps_all_messages_and_the_view(ring):
         assert not key_file(ring, number, ".previous").exists()
 
 
+@pytest.mark.long
 async def test_restarted_node_catches_up_with_a_rotated_key(ring):
     ring.start(1, 2, 3)
     await ring.until_agreed(1, 2, 3)

@@ -3,6 +3,8 @@
 from dataclasses import replace
 from typing import Any
 
+import pytest
+
 from tests.engine.daemon.conftest import LONG_TIMEOUTS, PORT, Ring
 from tests.support.loopback import LOOP
 from unisono._base.config.settings import (
@@ -45,6 +47,7 @@ async def reload(ring: Ring) -> None:
     assert node.texts(LogEvent.RELOAD_ENDED)[-1] == "done"
 
 
+@pytest.mark.long
 async def test_reload_changes_keys_without_reforming_the_ring(
     ring: Ring,
 ) -> None:
@@ -69,6 +72,7 @@ async def test_reload_changes_keys_without_reforming_the_ring(
     )
 
 
+@pytest.mark.long
 async def test_reload_reverts_a_key_that_was_adopted_from_peers(ring: Ring) -> None:
     """Node 3 has missed the reload that enabled encryption, so disabling it changes no setting."""
     plaintext = {"cipher": "none", "hash": "none", "secret": b""}

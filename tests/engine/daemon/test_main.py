@@ -47,6 +47,7 @@ def test_version_option_has_no_side_effects(host):
     assert not host.instance.exists()
 
 
+@pytest.mark.long
 def test_daemon_does_not_import_unneeded_heavy_modules():
     """`cryptography` bundles its own OpenSSL, and shutil loads three compression libraries."""
     load = "import sys; from unisono._engine.daemon.__main__ import run; sys.argv[1:] = ['-v']"
@@ -87,6 +88,7 @@ def test_unknown_option_exits_1(host):
     assert "--no-such-option" in result.stderr
 
 
+@pytest.mark.long
 def test_deleted_working_directory_exits_1(host, tmp_path):
     script = 'mkdir "$0" && cd "$0" && rmdir "$0" && exec "$@"'
     command = ["sh", "-c", script, str(tmp_path / "deleted"), *host.command("-f")]
@@ -191,6 +193,7 @@ def test_tracking_tool_on_datagram_ipc_exits_with_the_daemon(host, tool, waits):
             process.kill()
 
 
+@pytest.mark.long
 def test_second_daemon_of_an_instance_exits_18(host):
     process, _ = start(host)
     result = host.run("-f")
@@ -200,6 +203,7 @@ def test_second_daemon_of_an_instance_exits_18(host):
     assert finish(process)[0] == 0
 
 
+@pytest.mark.long
 def test_stale_pid_file_does_not_prevent_startup(host):
     process, _ = start(host)
     process.kill()
@@ -250,6 +254,7 @@ def test_background_daemon_detaches_and_parent_exits_0(host):
     assert not (host.instance / "unisonod.pid").exists()
 
 
+@pytest.mark.long
 def test_closed_standard_streams_are_reopened_on_dev_null(host):
     command = ["sh", "-c", 'exec "$@" <&- >&- 2>&-', "sh", *host.command()]
     assert subprocess.run(command, timeout=SECONDS_MAX).returncode == 0
@@ -266,6 +271,7 @@ def test_background_startup_error_reaches_the_parent(host):
     assert f"cannot bind to {LOOP}.1.1:26415" in result.stderr
 
 
+@pytest.mark.long
 def test_module_and_script_print_the_same_version(host):
     command = Path(sys.executable).with_name("unisonod")
     script = subprocess.run([command, "-v"], capture_output=True, text=True, timeout=SECONDS_MAX)

@@ -100,6 +100,7 @@ def test_init_script_ignores_a_stale_pid_file(script):
         bystander.kill()
 
 
+@pytest.mark.long
 def test_init_script_reports_startup_errors(script):
     script.host.config.write_text("totem {\n    version: 3\n}\n")
     status, output = script.run("start")

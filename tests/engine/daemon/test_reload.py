@@ -16,7 +16,6 @@ from tests.base.config.texts import HOST, RESOLVER, conf
 from tests.engine.daemon.conftest import LONG_TIMEOUTS, SECONDS_MAX, SHORT, Ring, run_cli
 from tests.engine.daemon.test_node_secure import SecureRing
 from tests.support import forked
-from tests.support.cases import one_in
 from unisono._base.config.diagnostics import ConfigErrors
 from unisono._base.config.load import LoadedConfig, load
 from unisono._base.config.reload_interface import ConfigurationRead, ReadConfiguration
@@ -126,6 +125,7 @@ async def test_reload_logs_configuration_warnings(ring):
     assert ring.nodes[1].texts(LogEvent.CONFIG_WARNING) == ["f:9: quorum.two_node: is off"]
 
 
+@pytest.mark.long
 async def test_reload_command_reports_each_node(ring):
     ring.start(1, 2)
     await ring.until_agreed(1, 2)
@@ -227,7 +227,8 @@ def renamed(settings: Settings) -> Settings:
     return replace(settings, node_id=NodeId(settings.node_id + 70), nodes=nodes)
 
 
-@pytest.mark.parametrize("ring_class", one_in(2, [SecureRing, Ring]))
+@pytest.mark.long
+@pytest.mark.parametrize("ring_class", [SecureRing, Ring])
 async def test_renumbering_running_nodes_is_refused(ring_class, tmp_path):
     async with two_node_ring(ring_class, tmp_path) as ring:
         ring.files = {1: renamed, 2: renamed}
@@ -255,6 +256,7 @@ def with_one_link(settings: Settings) -> Settings:
     return replace(settings, nodes=nodes, transport=replace(settings.transport, secure=secure))
 
 
+@pytest.mark.long
 async def test_removing_and_adding_a_link_keeps_the_ring(tmp_path):
     async with two_node_ring(SecureRing, tmp_path) as ring:
         before = ring.nodes[1].status_report()["ring"]

@@ -245,6 +245,7 @@ WORKFLOWS: Final = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("transport", ["ust", "knet"])
 @pytest.mark.parametrize("name", WORKFLOWS)
 def test_ordinary_workflow_is_applied(node: LiveNode, name: str, transport: str) -> None:

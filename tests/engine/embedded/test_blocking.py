@@ -47,6 +47,7 @@ def node(tmp_path: Path) -> Iterator[blocking.Cluster]:
         yield node
 
 
+@pytest.mark.long
 def test_members_share_objects_locks_and_groups(tmp_path: Path) -> None:
     inside: list[int] = []
 
@@ -102,6 +103,7 @@ def test_timeout_interrupts_a_blocked_call(node: blocking.Cluster) -> None:
         assert take(queue) == "job"
 
 
+@pytest.mark.long
 def test_partitioned_lock_holder_fails_its_next_check(tmp_path: Path) -> None:
     with cluster(tmp_path, 2, lease=3) as (one, two):
         lock = one.lock("report")
@@ -163,6 +165,7 @@ def test_loop_lock_is_reentrant_for_signal_handlers() -> None:
         lock.release()
 
 
+@pytest.mark.long
 def test_objects_and_locks_also_work_through_a_daemon(tmp_path: Path) -> None:
     (daemon,) = make_daemons(tmp_path, 1)
     try:
@@ -178,6 +181,7 @@ def test_objects_and_locks_also_work_through_a_daemon(tmp_path: Path) -> None:
         daemon.stop()
 
 
+@pytest.mark.long
 def test_unopened_node_raises_usage_error() -> None:
     node = blocking.embedded("test", listen="127.0.0.1:1026")
     with pytest.raises(UsageError, match="the embedded member is not running"):

@@ -27,6 +27,7 @@ def confirmed_reads(node: unisono.Cluster) -> int:
     return int(node._member.driver.core.counters["confirmed_reads"])
 
 
+@pytest.mark.long
 async def test_read_follows_a_write_elsewhere(tmp_path: Path) -> None:
     async with members(tmp_path, has_store=True) as nodes, asyncio.timeout(SECONDS_MAX):
         counters = await open_counters(nodes)
@@ -43,6 +44,7 @@ async def wait_for_direct_paths(nodes: Sequence[unisono.Cluster]) -> None:
         await asyncio.sleep(0.005)
 
 
+@pytest.mark.long
 async def test_lost_datagrams_fall_back_to_the_group(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -54,6 +56,7 @@ async def test_lost_datagrams_fall_back_to_the_group(
         assert nodes[1]._member.driver.core.counters["link_fallbacks"]
 
 
+@pytest.mark.long
 async def test_read_waits_for_a_write_that_has_arrived_only_elsewhere(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

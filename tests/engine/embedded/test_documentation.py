@@ -48,6 +48,7 @@ def test_blocking_example_prints_members_and_message(tmp_path: Path, network: st
     assert (answer.stderr, answer.stdout) == ("", "members: 1\nreceived: b'one coffee'\n")
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("fast_failover")
 def test_tutorial_cluster_loses_majority_when_two_members_exit(
     tmp_path: Path, network: str

@@ -68,6 +68,7 @@ asyncio.run(exit_in_child(main(*sys.argv[1:])))
 """
 
 
+@pytest.mark.long
 async def test_all_members_see_the_same_message_order(tmp_path: Path) -> None:
     async with members(tmp_path) as nodes:
         groups = [node.group("orders") for node in nodes]
@@ -118,6 +119,7 @@ async def test_stopped_member_is_seen_leaving(tmp_path: Path) -> None:
             await last.send(b"too late")
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("fast_failover")
 async def test_killed_member_is_seen_as_node_down(tmp_path: Path) -> None:
     peers = unique_addresses(2)
@@ -203,6 +205,7 @@ async def test_objects_fail_instead_of_hanging_after_member_stops(tmp_path: Path
                 await carts.set("ann", 1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("component", "method"),
     [(Observer, "expire"), (PeerTable, "expire"), (NodeCore, "submit")],
@@ -275,6 +278,7 @@ async def test_peer_is_found_after_its_name_moves(
             await until(one, lambda status: status["members"] == [one.admin.node_id])
 
 
+@pytest.mark.long
 async def test_dynamic_members_discover_each_other_through_one_seed(tmp_path: Path) -> None:
     seed, *others, late = unique_addresses(4)
     nodes = [

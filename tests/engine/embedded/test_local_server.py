@@ -36,6 +36,7 @@ async def receive(group: unisono.Group, count: int) -> list[bytes]:
     return payloads
 
 
+@pytest.mark.long
 async def test_members_exchange_no_frames_with_their_rings(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -112,6 +112,7 @@ async def daemon(tmp_path: Path) -> AsyncIterator[Daemon]:
     assert daemon.processes.descriptor_count == 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS)
 async def test_killed_client_is_served_and_dropped_despite_forked_child(
     daemon: Daemon, tmp_path: Path, kind: str

@@ -321,6 +321,7 @@ def test_disconnect_after_handshake_leaks_nothing(server_process: ServerProcess)
     server_process.await_descriptors(before)
 
 
+@pytest.mark.long
 def test_disconnect_during_a_request_leaks_nothing(shm: ServerProcess) -> None:
     """The chunk is truncated at every byte, with and without its wake-up byte."""
     before = shm.descriptors()

@@ -172,6 +172,7 @@ def test_no_split_brain_in_any_state_of_small_cluster(
         check_every_state(nodes, config)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("waits", [False, True])
 def test_no_split_brain_in_any_state_of_three_nodes(
     waits: bool,

@@ -130,11 +130,13 @@ def check_reloads(first: str, *files: str) -> None:
         assert behaviour(bus, text) == fresh_behaviour(text), f"differs from a start with {text}"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("options", OPTIONS)
 def test_cluster_grows_and_shrinks_as_if_restarted(options: str) -> None:
     check_reloads(*(file(votes, options) for votes in (*VOTES, "111", "11")))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", [20, pytest.param(600, marks=pytest.mark.slow)])
 def test_any_change_of_quorum_settings_acts_like_a_restart(count: int) -> None:
     files = [file(*each) for each in product(VOTES, OPTIONS)]
@@ -259,6 +261,7 @@ def test_node_that_refuses_what_corosync_applies_needs_both_quorums() -> None:
 # -- partitions ------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("before", "after", "left", "right"),
     [
@@ -288,6 +291,7 @@ def test_partition_at_any_step_leaves_at_most_one_quorum(
         assert set(split(bus, running)) >= set(listed(after)), (leader, steps, tail)
 
 
+@pytest.mark.long
 @pytest.mark.mutant
 def test_missing_joint_quorum_is_caught() -> None:
     with NO_JOINT_QUORUM.applied(), pytest.raises(AssertionError, match="two quorums"):

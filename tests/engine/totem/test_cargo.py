@@ -78,6 +78,7 @@ def test_corosync_and_large_messages_need_multicasts(all_unisono: bool, size: in
     ring.finish()
 
 
+@pytest.mark.long
 def test_full_token_is_unloaded_without_gaps() -> None:
     ring = TalkingRing(8)
     ring.talk(5)
@@ -105,6 +106,7 @@ def test_cargo_does_not_wait_in_a_token_held_for_acknowledgements() -> None:
     assert ring.count(srp.Ack) == 4
 
 
+@pytest.mark.long
 def test_ring_without_multicasts_announces_itself() -> None:
     ring = TalkingRing()
     end = ring.now + 40 * MS

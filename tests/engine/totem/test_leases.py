@@ -57,18 +57,21 @@ def test_excluded_node_steps_down_first(deployment: Deployment, fault: str) -> N
     assert_survivors(cluster, 1, 2)
 
 
+@pytest.mark.long
 def test_minority_cannot_renew_its_own_leases() -> None:
     cluster = watched(5)
     play(cluster, "cut 4,5 peers=1,2,3", 0.8)
     assert_survivors(cluster, 1, 2, 3)
 
 
+@pytest.mark.long
 def test_lease_that_was_renewed_without_the_token_is_honoured() -> None:
     cluster = watched()
     play(cluster, "cut 3 peers=1", 0.45, "cut 3", 1.5)
     assert_survivors(cluster, 1, 2)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("deployment", [FAST, TOLERANT])
 def test_false_report_of_an_exit_is_no_shortcut(deployment: Deployment) -> None:
     """Nor is a delayed acknowledgement from before the node joined."""
@@ -139,6 +142,7 @@ def test_frozen_node_gives_up_quorum_before_it_serves_a_request(deployment: Depl
     assert not frozen.services.quorate
 
 
+@pytest.mark.long
 def test_restarted_node_keeps_the_promises_that_it_has_forgotten() -> None:
     cluster = watched(3, Deployment("ust", failover_ms=1_000))
     play(cluster, "stop 3", 2, "cut 1", "crash 2", "-crash 2", "-stop 3", 2)
@@ -163,6 +167,7 @@ def test_member_without_leases_selects_corosync_timers(
     assert host(cluster, 2).services.status()["failover_timeout_ms"] == 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("before_ms", "after_ms", "delay", "members"),
     [(400, 0, 1, (1, 2, 3)), (0, 400, 0, (1, 2, 3)), (0, 400, 3, (1, 2))],
@@ -178,8 +183,9 @@ def test_change_of_mode_applies_once_all_have_agreed(
     assert_survivors(cluster, *members)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("deployment", [FAST, TOLERANT])
-@pytest.mark.parametrize("failure", ["stop 1", pytest.param("cut 1", marks=pytest.mark.long)])
+@pytest.mark.parametrize("failure", ["stop 1", "cut 1"])
 def test_partly_reachable_node_replaces_the_member_that_it_cannot_reach(
     deployment: Deployment, failure: str
 ) -> None:

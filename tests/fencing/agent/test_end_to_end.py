@@ -56,6 +56,7 @@ def test_concurrent_agents_get_their_own_responses(daemon: Daemon) -> None:
     assert main(name, arguments) == 2
 
 
+@pytest.mark.long
 def test_replayed_request_is_not_served(daemon: Daemon) -> None:
     request = fv.Request(fv.STATUS, "vm1", hash_type=2, random=os.urandom(6))
     data = fv.encode_request(request, KEY)

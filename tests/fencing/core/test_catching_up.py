@@ -31,6 +31,7 @@ def test_restarted_daemon_does_not_repeat_an_old_power_command() -> None:
     simulation.cluster.run(main())
 
 
+@pytest.mark.long
 def test_hung_daemon_that_never_announced_itself_blocks_off(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -59,6 +60,7 @@ def test_hung_daemon_that_never_announced_itself_blocks_off(
     simulation.cluster.run(main())
 
 
+@pytest.mark.long
 def test_hung_daemon_blocks_only_the_start_of_its_own_vms(monkeypatch: pytest.MonkeyPatch) -> None:
     simulation, hung = Simulation(1, hosts=3, machines=2), HungNodes(monkeypatch)
     for number, machine in enumerate(simulation.world.machines, 1):
@@ -106,6 +108,7 @@ def test_responses_are_correct_while_daemons_hang(
     assert run.answers
 
 
+@pytest.mark.long
 def test_lone_daemon_neither_answers_nor_admits_while_its_ring_hangs() -> None:
     """Its log commits without any message, while the other hosts go on without it."""
     simulation = Simulation(1, hosts=3, machines=1)

@@ -196,11 +196,12 @@ class History:
         return decision.step is Step.RESPOND and decision.outcome is Outcome.IS_OFF
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "length",
     [
         4,
-        pytest.param(5, marks=pytest.mark.long),
+        5,
         pytest.param(6, marks=pytest.mark.slow),
         pytest.param(7, marks=pytest.mark.soak),
     ],

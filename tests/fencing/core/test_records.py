@@ -89,6 +89,7 @@ def state(records: Records) -> list[bytes]:
     return list(records.snapshot())
 
 
+@pytest.mark.long
 @in_one_test("seed", range(20))
 def test_replicas_restored_from_snapshots_stay_identical(seed: int) -> None:
     random, records = Random(seed), Records()

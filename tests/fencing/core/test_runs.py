@@ -2,12 +2,15 @@
 
 import asyncio
 
+import pytest
+
 from tests.fencing.core.runs import run
 from tests.fencing.core.simulation import Simulation
 from unisono._fencing.core.backend import Outcome
 from unisono._fencing.wire.protocol import OFF, REBOOT
 
 
+@pytest.mark.long
 def test_responses_are_correct_under_random_faults() -> None:
     """Seed 43 has two hosts, which is cheap to run."""
     assert run(43).answers

@@ -56,6 +56,7 @@ def test_hosts_upgrade_and_roll_back_one_at_a_time() -> None:
     simulation.cluster.run(main())
 
 
+@pytest.mark.long
 def test_incompatible_host_may_run_any_vm() -> None:
     """The host had an active hook and no VMs, which would otherwise count as evidence."""
     simulation = Simulation(1, hosts=3, machines=1)

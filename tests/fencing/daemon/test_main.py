@@ -50,6 +50,7 @@ def test_missing_config_suggests_creating_one(
     assert "run `unisono-fenced -c` to create it" in capsys.readouterr().err
 
 
+@pytest.mark.long
 def test_daemon_detaches_and_stops_on_sigterm(tmp_path: Path, port: int) -> None:
     (tmp_path / "key").write_bytes(b"x" * 4096)
     (tmp_path / "key").chmod(0o600)

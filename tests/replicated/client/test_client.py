@@ -23,6 +23,7 @@ async def test_clients_and_members_share_objects(tmp_path: Path) -> None:
         assert await stock.get("pears") == 1
 
 
+@pytest.mark.long
 async def test_commands_take_effect_once_across_reconnections(tmp_path: Path) -> None:
     async with members(tmp_path) as cluster, unisono.connect(cluster.url) as client:
         visits = await client.open("visits", Counter)

@@ -41,6 +41,7 @@ async def test_blocking_client(tmp_path: Path, program: str) -> None:
         assert not cluster.gateways[0].member.catalog.leases.sessions
 
 
+@pytest.mark.long
 async def test_idle_blocking_client_notices_a_restart_before_it_writes(tmp_path: Path) -> None:
     async with members(tmp_path) as cluster:
         client = blocking.connect(cluster.url)
@@ -62,6 +63,7 @@ async def test_client_moves_to_the_next_event_loop(tmp_path: Path) -> None:
         await client.close()
 
 
+@pytest.mark.long
 async def test_dialling_needs_neither_the_executor_nor_the_resolver_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -230,6 +230,7 @@ def test_threads_are_fenced_by_their_context_or_explicitly() -> None:
         assert is_accepted(), "a release in another thread must not leave this one fenced"
 
 
+@pytest.mark.long
 def test_threads_of_one_connection_exclude_each_other() -> None:
     def take_number(_: int) -> int:
         with cluster.lock("invoice"):

@@ -3,6 +3,8 @@
 import signal
 from pathlib import Path
 
+import pytest
+
 from tests.engine.embedded.cluster import unique_addresses
 from tests.support import forked
 
@@ -47,6 +49,7 @@ asyncio.run(exit_in_child(main(*sys.argv[1:])))
 """
 
 
+@pytest.mark.long
 def test_forked_child_does_not_destroy_the_log(
     tmp_path: Path,
 ) -> None:

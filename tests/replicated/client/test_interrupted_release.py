@@ -31,6 +31,7 @@ def release_with_interrupt(lock: blocking.Lock, position: int) -> bool:
     return False
 
 
+@pytest.mark.long
 def test_interrupted_release_frees_the_lock_and_lifts_the_fence(tmp_path: Path) -> None:
     with blocking.embedded("interrupted", data_dir=tmp_path) as cluster:
         position = 0

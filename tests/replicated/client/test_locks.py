@@ -80,6 +80,7 @@ async def work(lock: Lock, exclusion: Exclusion, seconds: float, clean_up_second
 # -- mutual exclusion ------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_lock_is_exclusive_and_tokens_increase() -> None:
     cluster, exclusion = Cluster(3), Exclusion()
 
@@ -119,6 +120,7 @@ def check_fault(holder: int, inject: Callable[[Cluster], object], **options: Any
     return reason
 
 
+@pytest.mark.long
 def test_partitioned_holder_gets_its_grace_before_the_next_grant() -> None:
     assert "partitioned" in check_fault(1, lambda cluster: cluster.partition([1], [2, 3]))
 
@@ -144,6 +146,7 @@ def test_one_way_link_failure_never_gives_two_holders(source: int, target: int) 
     check_fault(1, lambda cluster: cluster.cut(source, target))
 
 
+@pytest.mark.long
 def test_healthy_holder_keeps_lock_when_another_member_fails() -> None:
     assert not check_fault(1, lambda cluster: cluster.pause(3))
 
@@ -207,6 +210,7 @@ def test_holders_never_overlap_under_random_faults(seed: int, tmp_path: Path) ->
 # -- fail-over -------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_lock_of_exited_process_passes_on_promptly() -> None:
     cluster = Cluster(3)
 
@@ -259,6 +263,7 @@ def test_storage_failure_ends_locks_until_the_disk_recovers(
     cluster.run(main(), hours=0.05)
 
 
+@pytest.mark.long
 def test_closing_a_node_releases_its_locks_after_their_blocks_have_stopped() -> None:
     cluster, exclusion = Cluster(3), Exclusion()
 
@@ -375,6 +380,7 @@ def test_lock_is_free_everywhere_once_its_block_has_ended() -> None:
     cluster.run(main(), hours=0.05)
 
 
+@pytest.mark.long
 def test_calls_are_bounded_without_a_majority() -> None:
     cluster = Cluster(3)
 
@@ -508,6 +514,7 @@ def test_invalid_timing_is_rejected(options: dict[str, Any]) -> None:
 # -- leader election -------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_partitioned_leader_steps_down_first_and_then_sees_its_successor() -> None:
     cluster = Cluster(3)
 
@@ -531,6 +538,7 @@ def test_partitioned_leader_steps_down_first_and_then_sees_its_successor() -> No
 # -- barriers --------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_barrier_releases_all_parties_together() -> None:
     cluster = Cluster(3)
     passed: list[int] = []
@@ -566,6 +574,7 @@ def test_cancelled_waiter_does_not_count_at_barrier() -> None:
     cluster.run(main(), hours=0.05)
 
 
+@pytest.mark.long
 def test_barrier_waiter_rejoins_after_partition() -> None:
     cluster = Cluster(3)
 

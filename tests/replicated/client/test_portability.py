@@ -5,6 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.replicated.server.gateway.test_authentication import Site
 
 PROGRAM = """
@@ -37,6 +39,7 @@ with blocking.connect(sys.argv[1], credentials=sys.argv[2]) as client, client.lo
 """
 
 
+@pytest.mark.long
 async def test_client_works_without_linux_interfaces(tmp_path: Path) -> None:
     site = await asyncio.to_thread(Site, tmp_path)
     async with site.serve():

@@ -121,6 +121,7 @@ async def test_blocking_handles_wait_and_return_typed_values(cluster: Members) -
     await asyncio.to_thread(work)
 
 
+@pytest.mark.long
 async def test_how_to_samples_run(cluster: Members, tmp_path: Path) -> None:
     *samples, threaded = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
     names: dict[str, Any] = {"cluster": cluster.nodes[0], "__name__": __name__}

@@ -84,6 +84,7 @@ def test_members_roll_back_until_the_level_is_raised(
     simulate(3, scenario, data_dir=lambda n: tmp_path / str(n) if is_durable else None, pause=PAUSE)
 
 
+@pytest.mark.long
 def test_level_waits_for_old_and_absent_voters(install: Install) -> None:
     async def scenario(_: Cluster, fleet: Fleet) -> None:
         await fleet.start(1, 2, 3)
@@ -103,6 +104,7 @@ def test_level_waits_for_old_and_absent_voters(install: Install) -> None:
     simulate(3, scenario, pause=PAUSE)
 
 
+@pytest.mark.long
 def test_old_release_is_refused_while_the_others_keep_writing(
     install: Install, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -131,6 +133,7 @@ def test_old_release_is_refused_while_the_others_keep_writing(
     simulate(3, scenario, data_dir=lambda number: tmp_path / str(number), pause=PAUSE)
 
 
+@pytest.mark.long
 def test_release_cannot_be_skipped(install: Install, tmp_path: Path) -> None:
     async def scenario(cluster: Cluster, fleet: Fleet) -> None:
         await fleet.start(1, 2, 3)
@@ -152,6 +155,7 @@ def test_release_cannot_be_skipped(install: Install, tmp_path: Path) -> None:
     simulate(3, scenario, data_dir=lambda number: tmp_path / str(number), pause=PAUSE)
 
 
+@pytest.mark.long
 def test_clients_of_both_releases_work_until_the_level_is_raised(install: Install) -> None:
     cluster = Cluster(3)
     members = Members(cluster)

@@ -15,6 +15,7 @@ MUTANTS = {each.name: each for each in REPLICATION}
 SEEDS = range(1, 40)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("mutant", "failure"),
     [

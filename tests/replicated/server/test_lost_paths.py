@@ -77,6 +77,7 @@ async def test_member_stops_if_its_socket_cannot_be_restored(tmp_path: Path) -> 
         assert isinstance(gateway.member.error, ConfigError)
 
 
+@pytest.mark.long
 async def test_client_fails_over_while_names_do_not_resolve(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

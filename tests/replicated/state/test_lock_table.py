@@ -157,6 +157,7 @@ def take_random_step(random: Random, table: Table) -> object:
     return table.run(lease, *command, name=random.choice((b"a", b"b")))
 
 
+@pytest.mark.long
 def test_restored_table_behaves_like_the_original() -> None:
     """The commands include senseless ones, such as a shared request for a semaphore."""
     original, copy = Table(), Table()

@@ -18,6 +18,7 @@ FAULTS: dict[str, Callable[[Cluster], None]] = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", ["paused", "partitioned"])
 def test_excluded_holder_stops_a_grace_period_before_the_next_starts(fault: str) -> None:
     cluster = Cluster(3, failover_timeout=FAILOVER_SECONDS)

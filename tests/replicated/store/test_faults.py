@@ -71,6 +71,7 @@ def test_write_survives_if_the_others_lose_quorum_before_it_is_delivered() -> No
     cluster.run(main(), hours=0.1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_direct", [True, False])
 @pytest.mark.parametrize("is_read", [True, False])
 def test_hung_primary_is_replaced(
@@ -96,6 +97,7 @@ def test_hung_primary_is_replaced(
     cluster.run(main(), hours=0.1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_direct", [True, False])
 def test_hung_replica_is_evicted_and_rejoins(
     monkeypatch: pytest.MonkeyPatch, is_direct: bool
@@ -146,6 +148,7 @@ def test_backlog_of_a_hung_replica_does_not_hold_up_the_majority(
     cluster.run(main(), hours=0.1)
 
 
+@pytest.mark.long
 def test_process_that_echoes_and_garbles_messages_is_ignored() -> None:
     cluster, random = Cluster(3), Random(1)
 
@@ -171,6 +174,7 @@ def test_process_that_echoes_and_garbles_messages_is_ignored() -> None:
     cluster.run(main(), hours=0.1)
 
 
+@pytest.mark.long
 def test_member_with_a_hung_disk_stays_out_and_can_be_closed(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

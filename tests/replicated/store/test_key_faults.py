@@ -200,6 +200,7 @@ def test_watch_reports_that_the_cluster_has_lost_its_data() -> None:
     simulate(work, size=1)
 
 
+@pytest.mark.long
 def test_leased_keys_survive_an_outage_but_not_their_holder(tmp_path: Path) -> None:
     async def work(members: Members) -> None:
         async with members.connect(lease=4) as cluster, await cluster.grant_lease(3) as lease:

@@ -44,6 +44,7 @@ def check_transactions(seed: int) -> set[bool]:
     return {call.result for call in history.calls if call.name == "transact"}
 
 
+@pytest.mark.long
 def test_dict_is_linearizable_under_faults() -> None:
     assert check_dict(0, pause_seconds=3) > 50
 
@@ -78,6 +79,7 @@ def test_persistent_counter_is_linearizable(tmp_path: Path) -> None:
     assert check_counter(0, tmp_path) > 50
 
 
+@pytest.mark.long
 def test_checker_detects_local_read_in_partition() -> None:
     """A partitioned mirror serves a stale value, whereas an ordinary read raises."""
     cluster, history, replicas = Cluster(3), History(), dict[int, Dict]()

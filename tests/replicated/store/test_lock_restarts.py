@@ -8,6 +8,7 @@ import unisono
 from tests.replicated.support.real_members import members
 
 
+@pytest.mark.long
 async def test_holder_keeps_its_lock_while_all_members_restart(tmp_path: Path) -> None:
     """The holder cannot reconnect, so only the data directory knows of it."""
     link = tmp_path / "link"

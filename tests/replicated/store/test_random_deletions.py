@@ -159,5 +159,6 @@ def test_replicas_agree_whatever_they_pack() -> None:
     fuzz(0)
 
 
+@pytest.mark.long
 def test_each_deletion_takes_effect_once_under_faults(tmp_path: Path) -> None:
     assert delete_under_faults(0, tmp_path, 1)

@@ -24,6 +24,7 @@ with blocking.connect(sys.argv[1], lease=250) as client, client.lock("job"):
 """
 
 
+@pytest.mark.long
 async def test_lock_calls_survive_a_cut_at_each_stage(tmp_path: Path) -> None:
     async with members(tmp_path) as cluster, unisono.connect(cluster.url) as client:
         node = cluster.nodes[0]
@@ -107,6 +108,7 @@ async def test_waiter_holds_back_after_the_cluster_has_lost_its_data(
     assert any("may already hold the lock" in each for each in caplog.messages)
 
 
+@pytest.mark.long
 def test_client_keeps_its_lock_when_its_member_loses_power() -> None:
     cluster = Cluster(3)
     servers = Members(cluster)
@@ -171,6 +173,7 @@ def test_readers_and_writers_never_conflict_under_random_faults(seed: int) -> No
     assert not resource.violations
 
 
+@pytest.mark.long
 async def test_blocking_client_has_the_same_calls(tmp_path: Path) -> None:
     def use(address: str) -> None:
         with blocking.connect(address, lease=4) as client:

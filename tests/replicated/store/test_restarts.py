@@ -137,6 +137,7 @@ async def full_disk(directory: Path) -> AsyncGenerator[None, None]:
         yield
 
 
+@pytest.mark.long
 def test_calls_raise_while_the_disk_is_full_and_recover(durable: Members, tmp_path: Path) -> None:
     async def scenario() -> None:
         one, _, three = await durable.open()
@@ -155,6 +156,7 @@ def test_calls_raise_while_the_disk_is_full_and_recover(durable: Members, tmp_pa
     durable.run(scenario)
 
 
+@pytest.mark.long
 def test_clock_that_is_ahead_does_not_make_an_old_log_win(durable: Members) -> None:
     """Only member 1 keeps the view that it started under the wrong clock as its latest."""
 
@@ -175,6 +177,7 @@ def test_clock_that_is_ahead_does_not_make_an_old_log_win(durable: Members) -> N
     durable.run(scenario)
 
 
+@pytest.mark.long
 def test_no_read_shows_a_write_before_a_majority_has_stored_it(
     durable: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -102,5 +102,6 @@ def test_committed_writes_survive_minority_crashes() -> None:
     assert kill_minorities(0, rounds=1) > 10
 
 
+@pytest.mark.long
 def test_committed_writes_survive_total_power_failure(tmp_path: Path) -> None:
     assert kill_all(0, 1, tmp_path) > 10

@@ -107,6 +107,7 @@ def test_declared_types_round_trip() -> None:
         assert (decoded, type(decoded)) == (value, type(value))
 
 
+@pytest.mark.long
 def test_pydantic_models_round_trip() -> None:
     import pydantic
 

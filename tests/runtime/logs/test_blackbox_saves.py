@@ -95,6 +95,7 @@ def test_one_save_is_in_flight_and_a_failed_one_is_retried():
         assert schedule.start_if_due(now + 2 * SECOND)
 
 
+@pytest.mark.long
 def test_newest_records_are_found_at_every_write_position():
     recorder, generator = Blackbox(1, cells=64), random.Random(1)
     assert recorder.open()

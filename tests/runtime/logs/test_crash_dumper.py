@@ -278,6 +278,7 @@ def test_finish_kills_running_conversion(recorder: Blackbox, dumper: CrashDumper
         os.close(renderer)
 
 
+@pytest.mark.long
 def test_bb11_dump_under_load_has_no_torn_records_or_gaps(
     recorder: Blackbox, dumper: CrashDumper
 ) -> None:

@@ -9,6 +9,7 @@ from tests.system.examples.program import SECONDS_MAX, Program
 from unisono import ais
 
 
+@pytest.mark.long
 def test_session_table_is_readable_only_by_the_shop_user(
     tmp_path: Path,
 ) -> None:
@@ -35,6 +36,7 @@ def test_session_table_is_readable_only_by_the_shop_user(
         writer.finish()
 
 
+@pytest.mark.long
 def test_alarms_can_be_received_by_anyone_but_sent_only_by_root(tmp_path: Path) -> None:
     root, user = tmp_path / "root", tmp_path / "user"
     with in_thread({root: (1, 0), user: (2, 1001)}):
@@ -49,6 +51,7 @@ def test_alarms_can_be_received_by_anyone_but_sent_only_by_root(tmp_path: Path) 
             assert b"no entry of the policy grants SEND" in forger.process.communicate()[1]
 
 
+@pytest.mark.long
 def test_one_at_a_time_fails_over_when_its_node_stops(tmp_path: Path) -> None:
     one, two, three = (tmp_path / name for name in ("one", "two", "three"))
     with (
@@ -70,6 +73,7 @@ ARGUMENTS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ARGUMENTS)
 def test_example_exits_quietly_on_sigint(name: str, tmp_path: Path) -> None:
     is_blocking = name == "session_table.py"

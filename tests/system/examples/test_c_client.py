@@ -13,6 +13,7 @@ from unisono import ais
 COMPILER = shutil.which("cc")
 
 
+@pytest.mark.long
 @pytest.mark.skipif(COMPILER is None, reason="needs a C compiler: apt install gcc libc6-dev")
 def test_c_client_writes_checkpoint_that_python_can_read(tmp_path: Path) -> None:
     program = tmp_path / "ais_client"

@@ -18,6 +18,7 @@ def instance(tmp_path: Path) -> Iterator[str]:
         yield str(tmp_path)
 
 
+@pytest.mark.long
 def test_kv_store_write_is_visible_to_other_replica(instance: str) -> None:
     with Program("kv_store.py", instance) as one:
         one.send("set colour blue", "get colour", "get shape")
@@ -58,6 +59,7 @@ def test_kv_store_replicas_joining_under_load_converge(instance: str) -> None:
             assert len(everything[0]) == 4_001
 
 
+@pytest.mark.long
 def test_kv_store_survives_death_of_first_replica(instance: str) -> None:
     with Program("kv_store.py", instance) as one:
         one.send("set colour blue", "get colour")
@@ -71,6 +73,7 @@ def test_kv_store_survives_death_of_first_replica(instance: str) -> None:
                 three.expect("colour = blue")
 
 
+@pytest.mark.long
 def test_kv_store_resumes_after_daemon_restart(tmp_path: Path) -> None:
     with daemon_in_thread(tmp_path) as daemon, Program("kv_store.py", str(tmp_path)) as one:
         one.expect("ready, 0 keys")
@@ -94,6 +97,7 @@ def test_kv_store_prints_usage_for_unknown_command(instance: str) -> None:
         one.finish()
 
 
+@pytest.mark.long
 def test_chat_participants_see_the_same_messages(instance: str) -> None:
     with Program("chat.py", "ann", instance) as ann:
         ann.expect("* ann is here")
@@ -112,6 +116,7 @@ def test_chat_participants_see_the_same_messages(instance: str) -> None:
         ann.finish()
 
 
+@pytest.mark.long
 def test_leader_election_announces_leader_to_new_candidate(instance: str) -> None:
     with Program("leader_election.py", instance) as first:
         first.expect(f"1:{first.pid} leads (that is me)")
@@ -119,6 +124,7 @@ def test_leader_election_announces_leader_to_new_candidate(instance: str) -> Non
             second.expect(f"1:{first.pid} leads")
 
 
+@pytest.mark.long
 def test_leader_election_promotes_next_candidate_when_leader_dies(instance: str) -> None:
     with Program("leader_election.py", instance) as first:
         first.expect(f"1:{first.pid} leads (that is me)")
@@ -143,6 +149,7 @@ SAM_EXAMPLES = {"supervised_worker.py"}
 GROUP_EXAMPLES = [name for name in NAMES if name not in AIS_EXAMPLES | EMBEDDED | SAM_EXAMPLES]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", NAMES)
 def test_example_prints_help(name: str) -> None:
     result = forked.run(EXAMPLES / name, "--help", timeout=SECONDS_MAX)
@@ -150,6 +157,7 @@ def test_example_prints_help(name: str) -> None:
     assert result.stdout.startswith(f"usage: {name} ")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", GROUP_EXAMPLES)
 def test_example_exits_quietly_on_sigint(name: str, instance: str) -> None:
     is_blocking = name == "chat.py"

@@ -92,6 +92,7 @@ def test_overlapping_faults_add_up_and_are_repaired_separately() -> None:
     assert [transit_ms(cluster, ONE, 0, 100) for _ in range(4)] == [None, None, 0, None]
 
 
+@pytest.mark.long
 def test_meter_reports_the_gap_and_the_lost_quorum() -> None:
     cluster = gray_cluster(3, Deployment(failover_ms=0, token_ms=300), checkers=[Liveness()])
     cluster.form()

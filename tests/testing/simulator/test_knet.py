@@ -69,15 +69,18 @@ def run_seeds(seeds: Iterable[int], profile: str = "") -> None:
     assert not failed, "\n".join(failed)
 
 
+@pytest.mark.long
 def test_knet_fault_profile_violates_no_property() -> None:
     run_seeds([3], "knet")
 
 
+@pytest.mark.long
 def test_switch_from_plaintext_to_hmac_loses_no_message() -> None:
     """With this seed, the others switch before node 5 has applied the reload."""
     run_seeds([335])
 
 
+@pytest.mark.long
 def test_key_change_causes_no_view_change_or_duplicate(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -94,6 +97,7 @@ def test_key_change_causes_no_view_change_or_duplicate(
     assert done[True] > 2
 
 
+@pytest.mark.long
 def test_knet_plans_are_opt_in_and_cover_all_settings() -> None:
     assert KNET not in {draw_plan(Request(seed)).stack for seed in range(40)}
     plans = [draw_plan(Request(seed, stack=KNET)) for seed in range(60)]

@@ -16,6 +16,7 @@ each_authority = pytest.mark.parametrize(
 )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda each: each.__name__)
 def test_scenario(scenario: Callable[[], None]) -> None:
     scenario()
@@ -75,6 +76,7 @@ def test_fault_at_any_moment_loses_no_write(
         run.recover()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "seeds", [range(5), pytest.param(range(5, 500), marks=pytest.mark.slow)], ids=["few", "many"]
 )

@@ -109,6 +109,7 @@ def test_missing_nodeid_error_gives_source_location() -> None:
         QuorumCommands("nodelist {\nnode {\nring0_addr: a\n}\n}\n", "f")
 
 
+@pytest.mark.long
 def test_vqsim_executes_piped_commands(tmp_path: Path) -> None:
     file = tmp_path / "corosync.conf"
     file.write_text(configuration(1, 1, 1))

@@ -1,11 +1,14 @@
 """Randomised runs under all fault profiles that check only quorum decisions."""
 
+import pytest
+
 from tests.simulation.plan import SERVICES, draw_plan
 from tests.simulation.run import Request
 from tests.testing.simulator.quorum_runs import run_votes, voting_plan
 from unisono.testing._simulator.quorum_options import is_exclusive
 
 
+@pytest.mark.long
 def test_leave_immediately_after_a_sync_is_not_a_miscount() -> None:
     outcome = run_votes(voting_plan(10_802))
     assert outcome.ok, outcome.text

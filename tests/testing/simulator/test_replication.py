@@ -17,6 +17,7 @@ from unisono.replicated._log.protocol.settings import Tuning
 from unisono.testing._simulator.checkers.checker import Violation
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [2, 3])
 def test_seed_passes(seed: int) -> None:
     run_seed(seed)
@@ -148,6 +149,7 @@ def test_merge_history_rejects_a_dropped_write() -> None:
         history.conclude({1: [], 2: []})
 
 
+@pytest.mark.long
 def test_command_prints_json(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--profile", "replication", "--seeds", "2", "--jobs", "1", "--json"]) == 0
     summary = json.loads(capsys.readouterr().out)

@@ -75,10 +75,12 @@ def test_transport_fast_path_does_not_affect_trace(
     assert min(taken["sent"], taken["received"]) > 100
 
 
+@pytest.mark.long
 def test_different_seeds_produce_different_traces() -> None:
     assert run_seed(Request(5, 1, "ring")).digest != run_seed(Request(6, 1, "ring")).digest
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("stack", ["ring", "services", "secure"])
 def test_small_cluster_violates_no_property_on_each_stack(stack: str) -> None:
     outcome = run_seed(Request(58, 3, stack, "crashes"))
@@ -120,6 +122,7 @@ def test_unwritable_html_file_gives_one_line_error(
     )
 
 
+@pytest.mark.long
 def test_passing_seed_prints_one_line_and_exits_with_status_0(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
@@ -163,6 +166,7 @@ def test_shrink_option_writes_scenario(
     assert failed[1] in scenario.read_text()
 
 
+@pytest.mark.long
 def test_failing_seed_prints_reproduction_command(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

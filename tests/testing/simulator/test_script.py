@@ -38,6 +38,7 @@ def test_until_stops_in_requested_state(script: Script) -> None:
     assert "2" in script.run(["state"]).split(": recovery")[0]
 
 
+@pytest.mark.long
 def test_until_fails_if_state_is_never_reached(script: Script) -> None:
     with pytest.raises(ScriptError, match="node 1 did not reach state recovery"):
         script.run(["until 1 recovery"])

@@ -142,6 +142,7 @@ def test_node_with_wrong_key_is_isolated_until_rekeyed() -> None:
     cluster.conclude()
 
 
+@pytest.mark.long
 def test_key_rotation_causes_no_view_change() -> None:
     cluster = formed_cluster()
     before = views(cluster)

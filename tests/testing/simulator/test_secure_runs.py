@@ -145,6 +145,7 @@ def test_every_fourth_seed_uses_secure_stack() -> None:
     assert clear == {"ring", "services"}
 
 
+@pytest.mark.long
 def test_secure_profiles_require_secure_stack() -> None:
     assert draw_plan(Request(1, profile="secure_attacks")).stack == SECURE
     with pytest.raises(FaultProfileError, match="secure_attacks requires stack secure, got ring"):
@@ -209,6 +210,7 @@ def views_of(plan: Plan) -> dict[trace.Process, list[tuple[NodeId, ...]]]:
     return output
 
 
+@pytest.mark.long
 def test_recorder_sees_ring_datagrams_on_secure_stack() -> None:
     recorder = Recorder()
     outcome = run_seed(Request(58, 2, SECURE, "crashes"), recorder)

@@ -101,6 +101,7 @@ def test_shrunk_plan_is_smaller_and_reproduces_the_failure() -> None:
     assert run_plan(read_plan(lines)).digest == rerun.digest
 
 
+@pytest.mark.long
 def test_generated_scenario_passes_once_the_bug_is_fixed() -> None:
     sides = ((ONE, TWO), (THREE,))
     plan = small_plan(

@@ -39,7 +39,8 @@ def health(cluster: GrayCluster, peer: int) -> tuple[str, str]:
     return entry["state"], entry["cause"]
 
 
-@pytest.mark.parametrize("deployment", [FAST, pytest.param(FAST_KNET, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("deployment", [FAST, FAST_KNET])
 @pytest.mark.parametrize(
     ("fault", "cause"),
     [("cut 3", "silent"), ("cut 3 in", "one_way"), ("cut 1 peers=3", "partition")],
@@ -59,6 +60,7 @@ def test_majority_fails_over_quickly(deployment: Deployment, fault: str, cause: 
     assert health(cluster, 3) == ("healthy", "")
 
 
+@pytest.mark.long
 def test_observers_that_were_paused_themselves_are_more_patient() -> None:
     cluster = formed()
     for fault in ("pause 1,2 390", "pause 3 650"):
@@ -99,6 +101,7 @@ def test_tolerable_fault_excludes_no_node(deployment: Deployment, fault: str) ->
         assert not any(peer["exclusions"] for peer in status(cluster, node)["health"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", ["flap all 650 5000", "delay all 300"])
 def test_silence_of_all_nodes_suspends_quorum_but_keeps_the_ring(fault: str) -> None:
     """No node can tell this from being cut off until the answers arrive."""
@@ -237,6 +240,7 @@ def test_one_short_outage_excludes_no_one(token_ms: int) -> None:
         assert [peer["exclusions"] for peer in status(cluster, 1)["health"]] == [0, 0], outage_ms
 
 
+@pytest.mark.long
 def test_reboot_of_a_corosync_node_clears_its_record() -> None:
     """The only sign of the reboot is a ping with sequence number 0, which may also be a replay."""
     cluster = formed(3, TOLERANT)
@@ -262,6 +266,7 @@ def test_reboot_of_a_corosync_node_clears_its_record() -> None:
     assert waits_ms == [0, 625], "it must wait like any other daemon that starts"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("failure", ["stop 2", "crash 2", "cut 2"])
 def test_quarantined_node_returns_when_its_vote_is_needed(failure: str) -> None:
     cluster = formed()
@@ -288,6 +293,7 @@ def test_short_pauses_delay_admission_unless_all_nodes_have_them(
     assert seen(cluster).members == members
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", ["stutter 3 1500 1800", "flap 3 1200 1500"])
 def test_node_that_stutters_from_its_start_is_kept_out(fault: str) -> None:
     cluster = gray_cluster(3, TOLERANT, checkers=[Liveness()])
@@ -304,6 +310,7 @@ def test_node_that_stutters_from_its_start_is_kept_out(fault: str) -> None:
     assert seen(cluster).members == (1, 2, 3)
 
 
+@pytest.mark.long
 def test_late_first_pong_does_not_quarantine_a_member() -> None:
     cluster = gray_cluster(3, Deployment("knet", token_ms=5_000), checkers=[Liveness()])
     for node in (1, 2, 3):
@@ -318,6 +325,7 @@ def test_late_first_pong_does_not_quarantine_a_member() -> None:
     assert (seen(cluster).members, seen(cluster).ring_changes) == ((1, 2, 3), 0)
 
 
+@pytest.mark.long
 def test_partly_reachable_newcomer_does_not_disturb_the_ring() -> None:
     cluster = gray_cluster(3, FAST, checkers=[Liveness()])
     cluster.form([2, 3])

@@ -366,6 +366,7 @@ def test_unknown_peer_crypto_requests_reload() -> None:
     assert network.statistics(1, 2)["connected"] == network.statistics(2, 1)["connected"] == 1
 
 
+@pytest.mark.long
 def test_reload_requests_back_off_under_forged_packets() -> None:
     network = Network(2)
     network.form()

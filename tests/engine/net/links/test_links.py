@@ -185,6 +185,7 @@ def test_late_link_is_not_used_if_it_is_too_narrow() -> None:
     assert not world.links.any_up and world.links.chosen() == (1,)
 
 
+@pytest.mark.long
 @in_one_test("seconds", [0.3, 5])
 def test_late_pongs_after_pause_of_peer_leave_links_healthy(seconds: float) -> None:
     world = two_links().adopt()

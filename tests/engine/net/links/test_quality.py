@@ -3,6 +3,8 @@
 from dataclasses import replace
 from random import Random
 
+import pytest
+
 from tests.engine.net.links.paths import Path, World, plan
 from tests.support.cases import in_one_test
 from unisono._base.ids import MS, SECOND, NodeId
@@ -72,6 +74,7 @@ def test_hold_down_time_doubles_after_each_relapse() -> None:
     assert 5 < waits[0] < 10 < waits[1] < 20 < waits[2] < 40
 
 
+@pytest.mark.long
 @in_one_test("mode", MODES)
 def test_lossy_link_is_avoided_until_it_heals(mode: str) -> None:
     world = two_links(mode)

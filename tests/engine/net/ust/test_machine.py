@@ -153,6 +153,7 @@ def test_new_daemon_connects_without_waiting_for_hello_retry(
     assert network.is_formed()
 
 
+@pytest.mark.long
 def test_handshakes_complete_under_heavy_loss() -> None:
     network = Network(3)
     random = Random(7)
@@ -308,6 +309,7 @@ def test_link_failover_causes_no_duplicates(mode: str) -> None:
     assert used == ({0} if mode == "passive" else {0, 1})
 
 
+@pytest.mark.long
 @in_one_test("mode", ["passive", "rr"])
 def test_unicast_frames_follow_link_failover(mode: str) -> None:
     network = Network(2, links=2, mode=mode)

@@ -43,6 +43,7 @@ class Members:
         return sum(core.counters[name] for core in self.cores.values())
 
 
+@pytest.mark.long
 def test_bulk_writes_on_a_slow_network_leave_the_ring_intact() -> None:
     members = Members()
 
@@ -55,6 +56,7 @@ def test_bulk_writes_on_a_slow_network_leave_the_ring_intact() -> None:
     members.run(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_idle_token_does_not_prolong_the_lease_of_a_failed_primary(seed: int) -> None:
     members = Members(seed)
@@ -72,6 +74,7 @@ def test_idle_token_does_not_prolong_the_lease_of_a_failed_primary(seed: int) ->
     members.run(main)
 
 
+@pytest.mark.long
 def test_loss_in_the_simulator_applies_and_is_reproducible() -> None:
     def run() -> tuple[float, int]:
         members = Members()

@@ -125,6 +125,7 @@ BUGS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", BUGS)
 def test_search_finds_seeded_bug(name: str) -> None:
     with Mutant(name, name, *BUGS[name]).applied(), pytest.raises(AssertionError):

@@ -68,6 +68,7 @@ def directory() -> Iterator[Path]:
         yield path
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("stride", [36_007, pytest.param(1_601, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("prepare", [create, create_crashed])
 def test_damage_is_never_silent(directory: Path, prepare: Create, stride: int) -> None:

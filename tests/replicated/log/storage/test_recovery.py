@@ -96,13 +96,8 @@ FAULTS: dict[str, Callable[[Path], object]] = {
 }
 
 
-@pytest.mark.parametrize(
-    "fault",
-    [
-        pytest.param(name, marks=() if name == "flipped bit" else pytest.mark.long)
-        for name in FAULTS
-    ],
-)
+@pytest.mark.long
+@pytest.mark.parametrize("fault", FAULTS)
 def test_damaged_member_is_repaired_and_votes_again(
     members: Members, fault: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -120,6 +115,7 @@ def test_damaged_member_is_repaired_and_votes_again(
     assert "it will be repaired from the other members" in caplog.text
 
 
+@pytest.mark.long
 def test_damaged_member_cannot_help_a_stale_one_to_a_majority(members: Members) -> None:
     async def main() -> None:
         await members.populate(b"old")
@@ -135,6 +131,7 @@ def test_damaged_member_cannot_help_a_stale_one_to_a_majority(members: Members) 
     members.run(main)
 
 
+@pytest.mark.long
 def test_stale_member_cannot_run_alone(members: Members) -> None:
     async def main() -> None:
         await members.populate(b"first")
@@ -165,6 +162,7 @@ def test_sole_member_accepts_only_a_complete_copy(members: Members) -> None:
     members.run(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("source", "restored"), [("files", (3,)), ("snapshot", (1, 2, 3))])
 def test_restore_starts_a_new_cluster(
     members: Members, source: str, restored: tuple[int, ...]
@@ -195,6 +193,7 @@ def test_restore_starts_a_new_cluster(
     members.run(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1, 3])
 def test_forced_cluster_continues_from_the_survivor(members: Members, size: int) -> None:
     async def main() -> None:

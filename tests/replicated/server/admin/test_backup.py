@@ -16,6 +16,7 @@ from unisono.testing import Cluster
 LISTEN = f"{LOOP}.72.1:17472"
 
 
+@pytest.mark.long
 def test_live_backup_restores_every_acknowledged_write(tmp_path: Path) -> None:
     file, is_restored = tmp_path / "backup", False
 
@@ -57,6 +58,7 @@ def test_only_a_stale_backup_works_without_a_majority(tmp_path: Path) -> None:
     simulate(3, scenario)
 
 
+@pytest.mark.long
 async def test_writes_during_a_backup_are_excluded(tmp_path: Path) -> None:
     file = tmp_path / "backup"
     async with unisono.embedded("shop", data_dir=tmp_path / "data") as node:
@@ -73,6 +75,7 @@ async def test_writes_during_a_backup_are_excluded(tmp_path: Path) -> None:
     assert file.stat().st_mode & 0o777 == 0o600
 
 
+@pytest.mark.long
 async def test_cancelled_backup_leaves_no_file(tmp_path: Path) -> None:
     async with unisono.embedded("shop", data_dir=tmp_path / "data") as node:
         items = await node.open("items", Dict)

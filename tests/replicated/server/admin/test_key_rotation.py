@@ -74,6 +74,7 @@ async def working(client: unisono.Cluster) -> AsyncIterator[None]:
         await lock.check()
 
 
+@pytest.mark.long
 async def test_client_keeps_its_lock_through_a_rotation(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -106,6 +107,7 @@ async def test_client_keeps_its_lock_through_a_rotation(
                     await asyncio.sleep(0.05)
 
 
+@pytest.mark.long
 async def test_forced_removal_closes_connections(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -125,6 +127,7 @@ async def test_forced_removal_closes_connections(
             await visit(client)
 
 
+@pytest.mark.long
 async def test_remote_administrator_cannot_choose_the_key(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -148,6 +151,7 @@ async def test_separate_key_file_is_followed(tmp_path: Path) -> None:
         await assert_refused(site.client(), "removed key")
 
 
+@pytest.mark.long
 async def test_wrong_replacement_and_revoked_predecessor_cost_no_lock(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

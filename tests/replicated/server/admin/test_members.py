@@ -18,7 +18,8 @@ async def roles(admin: Admin) -> list[str]:
     return [f"{each.name} {each.role} {each.state}" for each in await admin.members()]
 
 
-@pytest.mark.parametrize("has_files", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("has_files", [False, True])
 def test_three_to_five_to_three_loses_no_write(tmp_path: Path, has_files: bool) -> None:
     simulate(
         5,
@@ -54,6 +55,7 @@ def test_status_explains_why_there_is_no_majority() -> None:
     simulate(3, scenario)
 
 
+@pytest.mark.long
 def test_member_with_a_full_disk_is_reported_as_lagging(tmp_path: Path) -> None:
     async def scenario(cluster: Cluster, fleet: Fleet) -> None:
         third = asyncio.get_running_loop().create_future()
@@ -100,6 +102,7 @@ def test_removal_survives_an_immediate_power_cut(tmp_path: Path) -> None:
     cluster.run(scenario())
 
 
+@pytest.mark.long
 def test_removed_member_is_promoted_only_on_request() -> None:
     async def scenario(_: Cluster, fleet: Fleet) -> None:
         await fleet.start(1, 2, 3)
@@ -147,6 +150,7 @@ def test_replacement_that_happened_automatically_succeeds() -> None:
     simulate(4, scenario)
 
 
+@pytest.mark.long
 def test_invalid_changes_are_refused() -> None:
     async def scenario(_: Cluster, fleet: Fleet) -> None:
         await fleet.start(1, 2, 3)
@@ -199,6 +203,7 @@ def test_cancelled_change_is_not_proposed_again() -> None:
     simulate(3, scenario)
 
 
+@pytest.mark.long
 def test_new_machine_and_stale_member_wait_for_the_committed_write(tmp_path: Path) -> None:
     """Member 3 misses writes and member 1 dies, so only member 2 has them."""
 

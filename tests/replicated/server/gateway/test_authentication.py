@@ -85,6 +85,7 @@ async def assert_refused(client: unisono.Cluster, text: str) -> None:
         await client.__aenter__()
 
 
+@pytest.mark.long
 async def test_large_values_cross_tls(site: Site) -> None:
     value = os.urandom(500_000)
     async with site.serve(), site.client() as client:
@@ -95,6 +96,7 @@ async def test_large_values_cross_tls(site: Site) -> None:
             assert (await site.node.admin.store_status()).clients["connected"] == 2
 
 
+@pytest.mark.long
 async def test_credentials_must_be_current_and_of_this_cluster(site: Site) -> None:
     ours, theirs = Authority(KEY), Authority(KEY[::-1])
     cases = [
@@ -121,6 +123,7 @@ async def test_client_cannot_pose_as_a_member(site: Site) -> None:
         await assert_refused(site.client(), "cannot verify the member")
 
 
+@pytest.mark.long
 async def test_own_context_checks_the_host_name(site: Site) -> None:
     context = tls.load_credentials(site.pem)
     async with site.serve(tls=access.create_member_context(KEY)):
@@ -133,6 +136,7 @@ async def test_own_context_checks_the_host_name(site: Site) -> None:
             pass
 
 
+@pytest.mark.long
 async def test_revocation_disconnects_and_refuses(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -147,6 +151,7 @@ async def test_revocation_disconnects_and_refuses(
         assert not gateway.connections
 
 
+@pytest.mark.long
 async def test_revocation_list_is_still_followed_after_a_lack_of_threads(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -159,6 +164,7 @@ async def test_revocation_list_is_still_followed_after_a_lack_of_threads(
         await until(lambda: not client._session.is_synced)
 
 
+@pytest.mark.long
 async def test_expiry_ends_a_connection_and_renewal_resumes_it(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -215,6 +221,7 @@ async def test_strangers_do_not_lock_out_a_client(
             await until(lambda: gateway.counters["expired_handshakes"])
 
 
+@pytest.mark.long
 async def test_name_is_resolved_for_each_attempt(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:

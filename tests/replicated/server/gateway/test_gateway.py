@@ -91,6 +91,7 @@ async def test_silent_holder_expires_on_time_and_is_told_so(members: Members) ->
         await client.ask(messages.Write, 1, 0)
 
 
+@pytest.mark.long
 @on_members(3)
 async def test_outage_restarts_the_countdown(members: Members) -> None:
     client = await hold_lock()
@@ -254,6 +255,7 @@ async def test_watch_does_not_depend_on_the_client_that_watched_first(members: M
     assert isinstance(second.answers.get(watch), messages.Reply)
 
 
+@pytest.mark.long
 @on_members(3)
 async def test_stopping_member_says_so_and_finishes_its_requests(members: Members) -> None:
     client, gateway = await RawClient.connect(), members.gateways[1]

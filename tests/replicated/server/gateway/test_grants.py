@@ -118,6 +118,7 @@ def test_grant_that_would_not_apply_is_refused(users: Any) -> None:
         UnixAccounts(users, ())
 
 
+@pytest.mark.long
 async def test_closed_connections_leave_nothing_behind(site: Site) -> None:
     """They are freed without the garbage collector, which does not know their true size."""
     kinds = {connection.Connection, reads.Reads, writes.Writes, connection.Stream, tls.TlsStream}

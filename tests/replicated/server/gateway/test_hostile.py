@@ -230,6 +230,7 @@ async def test_batch_with_too_many_items_does_not_reach_the_log(scene: Scene) ->
     assert not rogue.answers
 
 
+@pytest.mark.long
 @beside_a_good_client
 async def test_largest_dict_commands_fit_into_a_batch(scene: Scene) -> None:
     keys = await scene.client.open("keys", Dict)
