@@ -102,7 +102,7 @@ def test_page_shows_the_store_and_its_failure(tmp_path: Path) -> None:
         open_page(next(output).strip(), tmp_path) as tab,
     ):
         with blocking.connect("unix:", timeout=SECONDS_MAX, lease=60) as client, client.lock(name):
-            tab.await_text("#store", "healthy", "1 of 1 present", "only in memory", name, "unix:")
+            tab.await_text("#store", "healthy", "1 of 1 present", name, "unix:")
         assert tab.evaluate("document.images.length") == 0
         running.stop()
         assert "present" not in tab.await_text("#store", "unknown", "Cannot query the member")

@@ -1,4 +1,4 @@
-"""A program that uses the blocking API under gevent: `greenlets.py WHEN-TO-PATCH ADDRESS`."""
+"""A program that uses the blocking API under gevent: `greenlets.py WHEN-TO-PATCH URL|DIR`."""
 
 import sys
 
@@ -15,8 +15,10 @@ import os  # noqa: E402  # as above
 from unisono import blocking  # noqa: E402  # as above
 from unisono.blocking import Counter  # noqa: E402  # as above
 
-create = blocking.embedded if address == "embedded" else blocking.connect
-node = create(address, timeout=50)
+if address.startswith("unix:"):
+    node = blocking.connect(address, timeout=50)
+else:
+    node = blocking.embedded("shop", data_dir=address, timeout=50)
 if when == "after-import":
     monkey.patch_all()
 node.__enter__()

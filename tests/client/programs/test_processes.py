@@ -51,9 +51,9 @@ def test_forked_children_get_their_own_sessions_and_all_say_goodbye() -> None:
         pytest.param("after-open", False, marks=pytest.mark.slow),
     ],
 )
-def test_calls_cooperate_with_gevent(when: str, is_embedded: bool) -> None:
+def test_calls_cooperate_with_gevent(when: str, is_embedded: bool, tmp_path: Path) -> None:
     with Store() as store:
-        address = "embedded" if is_embedded else store.url
+        address = str(tmp_path) if is_embedded else store.url
         assert run_program("greenlets.py", when, address) == "20\n"
 
 

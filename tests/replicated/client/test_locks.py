@@ -1,6 +1,7 @@
 """Tests of locks, leader election and barriers on a simulated cluster."""
 
 import asyncio
+import shutil
 import time
 from collections.abc import AsyncGenerator, Callable
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
@@ -14,7 +15,7 @@ import pytest
 
 import unisono
 from tests.replicated.support.lease_model import Exclusion, SkewedHost
-from unisono import LeaseLost, Lock
+from unisono import LeaseLost, Lock, admin
 from unisono._base.config.settings import RingSettings
 from unisono._base.errors import StorageError
 from unisono._base.ids import SECOND
@@ -311,13 +312,18 @@ def test_majority_locks_and_elects_after_a_power_cut(tmp_path: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("first_returns", [True, False])
-def test_tokens_increase_after_amnesia(first_returns: bool) -> None:
-    """Member 3 misses several grants, and is then left with members that have lost their state."""
+def test_tokens_increase_after_amnesia(first_returns: bool, tmp_path: Path) -> None:
+    """Member 3 misses several grants, and is then left with members that have lost their disks."""
     cluster = Cluster(3)
 
+    async def replace_disk(number: int, process: Process) -> None:
+        process.kill()
+        shutil.rmtree(tmp_path / str(number))
+        await spawn_member(cluster, number, tmp_path)
+
     async def main() -> None:
-        (first, one), (second, _), (_, three) = [
-            await spawn_member(cluster, n) for n in cluster.nodes
+        (first, one), (second, _), (third, three) = [
+            await spawn_member(cluster, n, tmp_path) for n in cluster.nodes
         ]
         lock = await acquired(one.lock("job"))
         waiting = asyncio.create_task(acquired(three.lock("job")))
@@ -329,24 +335,31 @@ def test_tokens_increase_after_amnesia(first_returns: bool) -> None:
         token = lock.token
         cluster.heal()
         cluster.partition([1], [2, 3])
-        second.kill()
         for number in cluster.nodes:
             cluster.set_clock(number, -3_600)
-        await spawn_member(cluster, 2)
+        await replace_disk(2, second)
         await asyncio.sleep(30)
         assert not waiting.done()
         if first_returns:
             lock.release()
+            cluster.heal()
         else:
-            first.kill()
-            await spawn_member(cluster, 1)
-        cluster.heal()
+            await replace_disk(1, first)
+            cluster.heal()
+            await asyncio.sleep(30)
+            assert not waiting.done(), "only an operator may continue from the stale member"
+            waiting.cancel()
+            third.kill()
+            admin.force_new_cluster(tmp_path / "3")
+            _, three = await spawn_member(cluster, 3, tmp_path)
+            await three.ready()
+            waiting = asyncio.create_task(acquired(three.lock("job")))
         assert (await waiting).token > token
 
     cluster.run(main(), hours=0.1)
 
 
-def test_tokens_increase_after_all_clients_restart() -> None:
+def test_tokens_increase_after_all_data_is_lost() -> None:
     cluster = Cluster(1)
     tokens: list[int] = []
 
@@ -354,6 +367,8 @@ def test_tokens_increase_after_all_clients_restart() -> None:
         for _ in range(2):
             async with cluster.member(1) as node, node.lock("report") as lock:
                 tokens.append(lock.token)
+            cluster.wipe_disk(1)
+            cluster.start(1)
 
     cluster.run(main(), hours=0.05)
     assert tokens[0] < tokens[1]

@@ -1,6 +1,7 @@
 """Runs replication plans through the public API, the real ring and real SQLite files.
 
-The store never merges, so a mergeable plan runs on the log alone, as fencing does.
+The store never merges, so a mergeable plan runs on the log alone, as fencing does. Nor does the
+store run in memory, so every other plan gets disks.
 """
 
 import asyncio
@@ -46,6 +47,7 @@ FAST_RING = RingSettings(
 
 def run_on_full_stack(plan: Plan, directory: Path, log: Any = lambda text: None) -> Counter[str]:
     """Run a plan and return its event counts. Raises Violation or PropertyBroken if it fails."""
+    plan = plan._replace(is_durable=plan.is_durable or not plan.is_mergeable)
     cluster = Cluster(len(HOSTS), seed=plan.seed, settings=FAST_RING, daemons=False)
     director = Director(
         plan, lambda: int(cluster.now * SECOND), lambda text: log(f"{cluster.now:9.4f} {text}")
