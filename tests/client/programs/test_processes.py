@@ -57,6 +57,19 @@ def test_calls_cooperate_with_gevent(when: str, is_embedded: bool, tmp_path: Pat
         assert run_program("greenlets.py", when, address) == "20\n"
 
 
+def test_member_that_is_left_open_stops_cleanly_at_exit(tmp_path: Path) -> None:
+    program = f"""
+from unisono import blocking
+cluster = blocking.embedded("shop", data_dir="{tmp_path}/data", serve=["unix:{tmp_path}/s"])
+cluster.__enter__().open("visits", blocking.Counter).add()
+"""
+    result = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True
+    )
+    assert not result.stderr
+    assert not [path for path in tmp_path.rglob("*") if path.is_socket()]
+
+
 def test_client_connects_on_first_use_and_again_in_a_new_block() -> None:
     with Store() as store:
         client = store.connect_blocking()

@@ -57,4 +57,7 @@ async def serve_admin(
     finally:
         server.stop()
         if not process.is_ancestor():  # a child has no worker threads, and must leave the socket
-            await asyncio.to_thread(server.close)
+            try:
+                await asyncio.to_thread(server.close)
+            except RuntimeError:  # the interpreter is exiting, and starts no more threads
+                server.close()
