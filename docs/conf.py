@@ -59,6 +59,7 @@ _FULL_NAMES = {
     "AbstractContextManager": "contextlib.AbstractContextManager",
     "Cluster": "unisono._client.{api}.cluster.Cluster",
     "DictMirror": "unisono.replicated._client.{api}.key_mirror.DictMirror",
+    "GroupMember": "unisono.GroupMember",  # not the member of an AIS queue group
     "SSLContext": "ssl.SSLContext",
     "type": "type",  # the builtin, not the attribute of AIS messages
 }
