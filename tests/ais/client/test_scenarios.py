@@ -137,19 +137,20 @@ def test_clm_3_4_trackers_receive_each_view_once(one: Node, world: World) -> Non
     ]
     world.kill(3)
     one.wait("Clm", clm)
-    world.start(2, 3)
+    # Together they could form a majority before they meet node 1, whose clients then reconnect.
+    world.start(2)
+    world.start(3)
 
     expected = [(2, Change.LEFT), (3, Change.LEFT), (2, Change.JOINED), (3, Change.JOINED)]
     changes: list[tuple[int, Change]] = []
     numbers = []
-    # Nodes that start together may still join in successive views, and a boot time that arrives
-    # late is reported separately as RECONFIGURED.
+    # A boot time that arrives late is reported separately as RECONFIGURED.
     while len(changes) < len(expected):
         for _, view, _, _ in one.wait("Clm", other):
             if moved := [node for node in view.nodes if node.change != Change.RECONFIGURED]:
                 changes += [(node.node.node, node.change) for node in moved]
                 numbers.append(view.number)
-    assert changes[:2] + sorted(changes[2:]) == expected
+    assert changes == expected
     assert numbers == sorted(set(numbers))
 
 
