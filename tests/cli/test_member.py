@@ -296,6 +296,25 @@ def test_programs_become_clients_of_the_member_on_their_daemon(instance: Path) -
 
 
 @pytest.mark.long
+def test_single_voter_stops_serving_when_its_cluster_grows(instance: Path, tmp_path: Path) -> None:
+    arguments = "--daemon", "--instance", instance, "--data-dir", tmp_path / "data"
+    lock = "lock", "job", "--instance", instance, "--timeout"
+    with member(*arguments) as running:
+        assert command(*lock, "60", "--", "true").returncode == 0
+        text = (tmp_path / "one.conf").read_text()
+        first = re.search(r"node \{.*?\}", text, re.DOTALL)
+        assert first is not None
+        second = re.sub(r"(?m)1$", "2", first[0]).replace("here", "there")
+        (tmp_path / "one.conf").write_text(text.replace(first[0], f"{first[0]}\n{second}"))
+        assert command("admin", "reload", "--instance", instance).returncode == 0
+        status, log = running.wait()
+    assert status == 1 and "grown from one node to 2" in log
+    with member(*arguments):
+        refused = command(*lock, "2", "--", "true")
+    assert refused.returncode == 69 and "the store has one voter" in refused.stderr
+
+
+@pytest.mark.long
 def test_client_waits_for_a_stopped_member(instance: Path, tmp_path: Path) -> None:
     arguments = "--daemon", "--instance", instance, "--data-dir", tmp_path / "data"
     with member(*arguments) as running:

@@ -36,6 +36,7 @@ from unisono.replicated._server.clients import ServeOptions
 from unisono.replicated._server.member import Member
 
 POLL_SECONDS: Final = 0.25
+NODE_LIST_POLL_SECONDS: Final = 2.0
 
 
 def serve(options: argparse.Namespace) -> int:
@@ -172,6 +173,8 @@ class _Service:
             if probe is not None:
                 stack.callback(HttpServer(probe.socket, health.respond, tasks).close)
             stack.callback(tasks.create_task(self._supervise(member, health)).cancel)
+            if member.settings.follows_node_list and member.settings.voters == 1:
+                stack.callback(tasks.create_task(_stop_when_no_longer_alone(member)).cancel)
             await asyncio.Event().wait()
 
     async def _supervise(self, member: Member, health: Health) -> None:
@@ -188,6 +191,16 @@ class _Service:
                 readiness.update(status := current)
             await asyncio.sleep(POLL_SECONDS)
         raise UnisonoError(f"the replica has failed: {member.error}")
+
+
+async def _stop_when_no_longer_alone(member: Member) -> None:
+    """Raise once the daemon lists other nodes, whose own stores could grant the same locks."""
+    count = 1
+    while count <= 1:
+        await asyncio.sleep(NODE_LIST_POLL_SECONDS)
+        with suppress(UnisonoError, OSError, RuntimeError):  # no daemon, or no thread to ask it
+            count = await member.host._count_nodes()
+    raise UnisonoError(f"the cluster has grown from one node to {count}: restart the member")
 
 
 def _is_local(address: str) -> bool:

@@ -123,6 +123,7 @@ class Server:
             cluster_name=await self.node._cluster_name(),
             failure_detection_seconds=await self.node._failure_detection_seconds(),
             lease_seconds=await choose_lease(host),
+            follows_node_list=not (self.options.voters or isinstance(self.node, EmbeddedNode)),
         )
         member = Member(host, settings, self._keyring, self._read_blackbox)
         try:

@@ -37,7 +37,7 @@ from unisono.replicated._log.interfaces import MemberHost
 from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._log.protocol.log import LogEntry, ViewRecord
 from unisono.replicated._log.protocol.settings import ReplicaSettings
-from unisono.replicated._log.status import StoreStatus, list_waits
+from unisono.replicated._log.status import StoreStatus, StoreWait, list_waits
 from unisono.replicated._log.store import open_store
 from unisono.replicated._server.admin.control_socket import serve_admin
 from unisono.replicated._server.admin.live import StoreAdmin
@@ -98,6 +98,8 @@ class MemberSettings(NamedTuple):
     failure_detection_seconds: float
     lease_seconds: float
     """The result of `choose_lease`."""
+    follows_node_list: bool = False
+    """Whether `voters` is the number of a daemon's nodes, rather than an operator's choice."""
 
 
 class Execution(Struct, gc=False):
@@ -358,12 +360,25 @@ class Member:
     @property
     def is_synced(self) -> bool:
         """Whether operations can be committed."""
-        return self.driver.is_synced and self.error is None
+        return self.driver.is_synced and self.error is None and not self._is_lone_voter
 
     @property
     def lacks_majority(self) -> bool:
         """Whether no view can start. A new member first gets some time to find the others."""
-        return self._loop.time() >= self._searches_until and self.driver.core.blocked is not None
+        is_blocked = self.driver.core.blocked is not None or self._is_lone_voter
+        return self._loop.time() >= self._searches_until and is_blocked
+
+    @property
+    def _is_lone_voter(self) -> bool:
+        """Whether the store dates from a time when this node was a cluster by itself.
+
+        Other nodes may have such a store too, and each would grant the same locks. So it serves no
+        clients until a second member has joined it, which only one with an empty directory can.
+        """
+        if not self.settings.follows_node_list or self.settings.voters == 1:
+            return False
+        configuration = self.driver.core.state.executor.configuration
+        return configuration is not None and len(configuration.voters) == 1
 
     @property
     def is_stopping(self) -> bool:
@@ -391,11 +406,21 @@ class Member:
 
     def explain_unavailability(self) -> str:
         """Return why the member cannot commit operations, or an empty string if it can."""
-        return self.driver.explain_unavailability() or str(self.error or "")
+        reason = self.driver.explain_unavailability() or str(self.error or "")
+        if not reason and self._is_lone_voter:
+            return (
+                f"the store has one voter, but the cluster has {self.settings.voters} nodes: keep "
+                "the data directory of one node and start the other members with empty ones, or "
+                "pass --size 1 if no other node has a store"
+            )
+        return reason
 
     def complete_status(self, status: StoreStatus) -> StoreStatus:
         """Add this member's clients, and everything that their requests wait for, to a status."""
-        waits = *list_waits(self.driver), *filter(None, [self.expiry.describe_delay()])
+        waits = list_waits(self.driver)
+        if not waits and self._is_lone_voter:
+            waits = (StoreWait("majority", self.explain_unavailability()),)
+        waits += tuple(filter(None, [self.expiry.describe_delay()]))
         return replace(status, clients=self.count_clients(), waits=waits)
 
     def _on_event(self, event: object) -> None:
@@ -428,7 +453,7 @@ class Member:
 
     def _warn(self) -> None:
         self._warning_timer = None
-        if (reason := self.driver.explain_unavailability()) != self._last_warning:
+        if (reason := self.explain_unavailability()) != self._last_warning:
             self._last_warning = reason
             LOG.warning("Waiting for the replicas of %s: %s", self._label, reason)
 
