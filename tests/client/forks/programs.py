@@ -35,7 +35,7 @@ if IS_FORKED_BY_C:
     os.register_at_fork = partial(_register_unless_ours, os.register_at_fork)
 
 import unisono
-from unisono import ais, blocking, sam
+from unisono import ais, blocking, replicated, sam
 from unisono._base.errors import CsError
 from unisono._linux.syscalls import pidfd_open
 from unisono._os import forks
@@ -156,6 +156,31 @@ def store_holds(url: str) -> None:
                 assert config.get("theme") == "dark" and cluster.lease.id == session
 
 
+def store_lease(url: str) -> None:
+    """A child may take over a lease only if its parent had no block open at the fork."""
+
+    def act() -> None:
+        assert not held.revoke()
+        refused(held.renew)
+        refused(held.__enter__)
+        assert "parent" in held.lost()
+
+    def act_after_the_block() -> None:
+        held.__exit__(None, None, None)
+        act()
+        os._exit(CHILD_STATUS)
+
+    with blocking.connect(url, timeout=SECONDS_MAX) as cluster:
+        keys, loose = cluster.open("keys", blocking.Dict), cluster.grant_lease(600)
+        with cluster.grant_lease(600) as held:
+            keys.set("held", 1, lease=held)
+            keys.set("loose", 1, lease=loose)
+            in_child(act)
+            in_child(act_after_the_block)
+            in_child(lambda: (loose.renew(), loose.revoke()))
+            assert dict(keys.items()) == {"held": 1}
+
+
 def store_at_exit(url: str) -> None:
     """The child never uses the client, so only the exit handler and finalizers can notice."""
     cluster = blocking.connect(url, timeout=SECONDS_MAX)
@@ -206,6 +231,43 @@ def tooz_coordinator(url: str) -> None:
     assert lock.is_still_owner()
     assert coordinator.get_members(b"g").get() == {b"parent"}
     coordinator.stop()
+
+
+class Operations(list[bytes]):
+    def apply(self, operation: bytes) -> None:
+        self.append(operation)
+
+    def snapshot(self) -> list[bytes]:
+        return list(self)
+
+    def restore(self, records: Iterator[bytes]) -> None:
+        self[:] = records
+
+
+async def replica(directory: str = "") -> None:
+    def act() -> None:
+        assert not log.is_synced
+        refused(partial(log.commit(b"child").send, None))
+        refused(partial(log.commit().send, None))
+        refused(lambda: log.write(b"child"))
+        refused(log.discard_state)
+
+    state = Operations()
+    async with unisono.embedded("shop") as cluster:
+        async with replicated.replicate(cluster, "log", state, data_dir=directory or None) as log:
+            await log.commit(b"before")
+            in_child()
+            in_child(act)
+            pending = log.write(b"pending")
+            in_child()
+            await pending
+            await log.commit(b"after")
+        assert state == [b"before", b"pending", b"after"]
+        if directory:
+            stored = Operations()
+            async with replicated.replicate(cluster, "log", stored, data_dir=directory) as log:
+                await log.commit()
+            assert stored == state
 
 
 # -- groups ----------------------------------------------------------------------------------------

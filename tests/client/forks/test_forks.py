@@ -34,7 +34,7 @@ def run(program: str, forker: str, *arguments: object) -> None:
 
 
 @pytest.mark.parametrize(
-    "program", ["store_workers", "store_holds", "store_at_exit", "store_asyncio"]
+    "program", ["store_workers", "store_holds", "store_lease", "store_at_exit", "store_asyncio"]
 )
 async def test_store(tmp_path: Path, program: str, forker: str) -> None:
     async with members(tmp_path) as cluster:
@@ -43,6 +43,11 @@ async def test_store(tmp_path: Path, program: str, forker: str) -> None:
 
 def test_embedded_member(tmp_path: Path, forker: str) -> None:
     run("embedded_member", forker, tmp_path)
+
+
+@pytest.mark.parametrize("is_durable", [False, True])
+def test_replica(tmp_path: Path, is_durable: bool, forker: str) -> None:
+    run("replica", forker, tmp_path if is_durable else "")
 
 
 @pytest.mark.parametrize("program", GROUPS)

@@ -182,8 +182,9 @@ class Blackbox:
     def catch_fatal_signals(self) -> None:
         """Make fatal signals such as SIGSEGV write their name and a traceback after the cells.
 
-        This redirects the process-wide fault handler until `close`. Forked children are not
-        affected.
+        This redirects the process-wide fault handler until `close`, or in a forked child until
+        `disown`. A child of C code that crashes before its first `forks.check` still writes here:
+        the handler runs no Python code, and Linux cannot close a descriptor on fork.
         """
         forks.check()
         if self._memory is None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from contextvars import ContextVar
 from functools import partial
 from typing import Final
@@ -13,6 +13,7 @@ from typing import Final
 from unisono._base.errors import ClusterError, CommitUnknown, CsError, StorageError, UsageError
 from unisono._base.limits import MIB
 from unisono._base.values import Batch, BatchEvent, Gap, Reason, Ring, View
+from unisono._os import forks
 from unisono._os.entropy import random_bytes
 from unisono._os.wall_clock import wall_time
 from unisono.replicated._limits import READS_MAX
@@ -125,11 +126,30 @@ class ReplicaDriver:
         self._is_running = False
         self._is_flush_due = False
         self._timer: asyncio.TimerHandle | None = None
+        self._is_disowned = False
+        forks.watch(self)
+
+    def disown(self) -> None:
+        """Stop in a forked child, which must not send or store anything as this replica."""
+        self._is_disowned, self._is_running = True, False
+
+    @property
+    def _is_inherited(self) -> bool:
+        if not forks.IS_CHECKED[0]:
+            forks.check()
+        return self._is_disowned
+
+    def _check_usable(self, action: str) -> None:
+        if self._is_inherited:
+            raise UsageError(f"cannot {action}: the replica belongs to the parent process")
+        if self.stopped.is_set():
+            raise UsageError(f"cannot {action}: the replica has stopped")
 
     @property
     def is_synced(self) -> bool:
         """Whether the replica takes part in an established view."""
-        return self.core.is_synced and not (self._is_in_doubt or self.stopped.is_set())
+        is_out = self._is_in_doubt or self.stopped.is_set() or self._is_inherited
+        return self.core.is_synced and not is_out
 
     @property
     def storage_error(self) -> StorageError | None:
@@ -205,10 +225,9 @@ class ReplicaDriver:
 
         Raises:
             ClusterError: With code TOO_BIG, if an operation exceeds the message size limit.
-            UsageError: If the replica has stopped.
+            UsageError: If the replica has stopped, or belongs to the parent process.
         """
-        if self.stopped.is_set():
-            raise UsageError("cannot submit operations: the replica has stopped")
+        self._check_usable("submit operations")
         self.core.client.submit(operations, callback)
         if self._should_time and self.commit_latency.started_at is None:
             self._should_time, self.commit_latency.started_at = False, self._loop.time()
@@ -229,15 +248,13 @@ class ReplicaDriver:
 
         It gets CommitUnknown if the replica stops first. Raises UsageError if it has stopped.
         """
-        if self.stopped.is_set():
-            raise UsageError("cannot read: the replica has stopped")
+        self._check_usable("read")
         self.core.reads.submit(callback)
         self.poll()
 
     def barrier(self, callback: CommitCallback) -> None:
         """Like `read`, but also wait for the operations that have been submitted here."""
-        if self.stopped.is_set():
-            raise UsageError("cannot read: the replica has stopped")
+        self._check_usable("read")
 
         def read(_unknown: CommitUnknown | None) -> None:
             self.core.reads.submit(callback)
@@ -246,8 +263,8 @@ class ReplicaDriver:
         self.core.client.after_pending(read)
 
     async def wait_for_space(self) -> None:
-        """Wait until `is_full` is False, or the replica has stopped."""
-        while self.is_full:
+        """Wait until `is_full` is False, or the replica has stopped in this process."""
+        while self.is_full and not self._is_inherited:
             self._has_space = self._has_space or asyncio.Event()
             await self._has_space.wait()
 
@@ -266,6 +283,8 @@ class ReplicaDriver:
 
     def discard_state(self) -> None:
         """Start replacing the local state with another replica's, because it is wrong."""
+        if self._is_inherited:
+            raise UsageError("cannot discard the state: the replica belongs to the parent process")
         self.core.discard_state()
         self._report_status()
         self.poll()
@@ -433,7 +452,8 @@ class ReplicaDriver:
         try:
             if self._store is not None:
                 await self._store.open(partial(self._load, self._store, defers_replay))
-            async with asyncio.TaskGroup() as tasks:
+            async with AsyncExitStack() as stack:
+                tasks = await stack.enter_async_context(asyncio.TaskGroup())
                 writer = self._disk and tasks.create_task(self._disk.run())
                 async with _replica_group(node, name) as group:
                     self.me = group.me
@@ -453,6 +473,10 @@ class ReplicaDriver:
                             self._is_running = False
                             for task in running:
                                 task.cancel()
+                            if self._is_inherited:
+                                stack.pop_all()  # waiting for the tasks would run the parent's loop
+                if self._is_inherited:
+                    return
                 if self._failure is not None:
                     raise self._failure  # a checkpoint could preserve a half-applied operation
                 if self._disk and writer:
@@ -464,7 +488,7 @@ class ReplicaDriver:
             raise errors.exceptions[0] from None
         finally:
             self._stop()
-            if self._store is not None:
+            if self._store is not None and not self._is_inherited:
                 await self._close(self._store, deadline or self._loop.time() + CLOSE_SECONDS_MAX)
 
     async def _close(self, store: Store, deadline: float) -> None:

@@ -194,7 +194,7 @@ class BufferedReceiver:
 class Replica:
     """The local replica of a state machine, created by `replicate`.
 
-    It is not thread-safe, but any number of tasks may use it concurrently.
+    It is not thread-safe, but any number of tasks may use it concurrently. A forked child cannot.
 
     Example:
         >>> class Log(list):
@@ -264,7 +264,7 @@ class Replica:
 
         Raises:
             ClusterError: With code TOO_BIG, if an operation exceeds the message size limit.
-            UsageError: If the replica has stopped.
+            UsageError: If the replica has stopped, or belongs to the parent of this process.
         """
         return self._driver.commit(*operations)
 
@@ -285,7 +285,7 @@ class Replica:
         Raises:
             ClusterError: With code TOO_BIG, if an operation exceeds the message size limit.
             CommitUnknown: If the replica stops before the outcome is known.
-            UsageError: If the replica has already stopped.
+            UsageError: If the replica has already stopped, or belongs to the parent process.
         """
         if self.is_full:
             await self._driver.wait_for_space()
@@ -295,5 +295,8 @@ class Replica:
         """Replace the local state with another replica's, because it is known to be wrong.
 
         The call does not wait. `is_synced` is False until the replacement has arrived.
+
+        Raises:
+            UsageError: If the replica belongs to the parent of this process.
         """
         self._driver.discard_state()

@@ -8,6 +8,7 @@ from typing import Final, Self
 
 from unisono._base.errors import LeaseLost, Unavailable, UsageError
 from unisono._base.holds import (
+    INHERITED,
     LEASE_ENDED,
     LEASE_EXPIRED,
     RENEWALS_PER_LEASE,
@@ -32,6 +33,8 @@ class Lease:
     `async with`, which renews it in the background and revokes it at the end of the block. The
     block is not interrupted if the lease ends early, but then raises `LeaseLost` at its end.
 
+    A child that is forked inside that block can neither renew nor revoke the lease.
+
     Example:
         >>> workers = await cluster.open("workers", unisono.Dict[str, str])
         >>> async with await cluster.grant_lease(10) as lease:
@@ -45,6 +48,13 @@ class Lease:
         self._granted = LeaseState(lease, 0.0, -inf) if lease else None
         self._blocks: list[Hold] = []
         self._keeper = session.core.keeper
+        self._has_left_parents_block = False
+
+    @property
+    def _is_inherited(self) -> bool:
+        """Whether this process was forked inside a block of a granted lease."""
+        is_in_parents_block = any(hold.is_inherited for hold in self._blocks)
+        return not self.is_session and (is_in_parents_block or self._has_left_parents_block)
 
     @property
     def is_session(self) -> bool:
@@ -61,8 +71,8 @@ class Lease:
         """Restart the countdown, and wait until the cluster has confirmed that.
 
         Raises:
-            LeaseLost: If the lease has ended. For a connection, only the end of a lease that had
-                ephemeral keys is reported, and only once.
+            LeaseLost: If the lease has ended, or the parent process holds it. For a connection,
+                only the end of a lease that had ephemeral keys is reported, and only once.
             Unavailable: If no majority confirms the renewal in time.
         """
         (await self._hold()).release()
@@ -71,14 +81,14 @@ class Lease:
         """End the lease now, together with everything that is attached to it.
 
         Returns:
-            False if it had already ended.
+            False if it had already ended, or if the parent process holds it and so keeps it.
 
         Raises:
             Unavailable: If the request could not be sent in time.
             CommitUnknown: If it was sent, but not answered in time.
         """
         session = self._session
-        if (state := self._granted or session.core.writer.session) is None:
+        if (state := self._granted or session.core.writer.session) is None or self._is_inherited:
             return False
         if self.is_session:  # its holders must not learn of this after their successors
             session.step(session.core.keeper.lose_holds, state, _REVOKED)
@@ -103,6 +113,8 @@ class Lease:
         Raises:
             Unavailable: If an enclosing `timeout` block expires.
         """
+        if self._is_inherited and not confirmed:
+            return INHERITED
         writer = self._session.core.writer
         state = self._granted or writer.watched
         if state is not None and (self._granted or state.is_pinned or state.end_reason):
@@ -139,6 +151,8 @@ class Lease:
 
     async def _hold(self, *, waits: bool = False) -> Hold:
         """Return a confirmed hold. A session that has lapsed with nothing to lose is replaced."""
+        if self._is_inherited:
+            raise LeaseLost(f"cannot renew lease {self.id}: {INHERITED}")
         session, writer = self._session, self._session.core.writer
         while True:
             state = await self._find_granted() or writer.watched
@@ -180,6 +194,7 @@ class Lease:
     ) -> None:
         hold, session = self._blocks.pop(), self._session
         hold.release()
+        self._has_left_parents_block |= hold.is_inherited
         if hold.is_inherited or hold.state.end_reason == _REVOKED:
             return
         loss = hold.loss
