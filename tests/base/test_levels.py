@@ -21,7 +21,8 @@ def test_mismatch_names_both_releases_and_both_ranges() -> None:
     )
     assert text == (
         "version mismatch: node 3 (release 0.9?) uses group protocol level 3 to 4, but this "
-        "process (release 0.2.0) supports level 1 to 2. Upgrade this process, one release at a time"
+        "process (release 0.2.0) supports level 1 to 2. Upgrade this process as "
+        "docs/how-to/upgrade.md describes"
     )
 
 

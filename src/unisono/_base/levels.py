@@ -11,6 +11,7 @@ from unisono._base.version import VERSION
 
 RELEASE_CHARS_MAX: Final = 32
 """Longer than any release number. It limits what a peer can write to the log."""
+UPGRADE_GUIDE: Final = "docs/how-to/upgrade.md"
 
 
 class Levels(NamedTuple):
@@ -65,7 +66,7 @@ def describe_mismatch(
     release = f"release {clean_release(their_release)}" if their_release else "unknown release"
     if not remedy:
         older = peer if theirs.high < ours.high else "this process"
-        remedy = f"Upgrade {older}, one release at a time"
+        remedy = f"Upgrade {older} as {UPGRADE_GUIDE} describes"
     return (
         f"version mismatch: {peer} ({release}) uses {what} level {theirs}, but this process "
         f"(release {our_release}) supports level {ours}. {remedy}"

@@ -63,7 +63,7 @@ class Route:
             if not (is_absent and url and url.may_lack_daemon):
                 raise
             if reason := self.session.try_members():
-                error.args = (f"{error}; no member answered either ({reason})",)
+                error.args = (f"No member answered ({reason}), and no daemon either: {error}",)
                 raise
             return False
         return True

@@ -16,6 +16,7 @@ from unisono._base.errors import (
     PermissionDenied,
     WireError,
 )
+from unisono._base.levels import UPGRADE_GUIDE
 from unisono._base.version import VERSION
 from unisono._base.wire.framing import FrameDecoder
 from unisono._os.entropy import random_bytes
@@ -436,7 +437,10 @@ class Channel:
         if refusal.code in {CsError.ACCESS, CsError.SECURITY}:
             self.on_failure(messages.Rejected(refusal.reason))
         elif refusal.code is CsError.VERSION:
-            self.on_failure(ClusterError(refusal.code, refusal.reason))
+            reason = refusal.reason
+            if UPGRADE_GUIDE not in reason:  # an older member cannot know what its upgrade takes
+                reason += f". Read {UPGRADE_GUIDE} first: its data may have to be exported"
+            self.on_failure(ClusterError(refusal.code, reason))
         else:
             self.on_failure(_Refused(refusal.reason))
 
