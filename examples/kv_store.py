@@ -43,8 +43,12 @@ class Store:
 
 async def read_commands(store: Store, replica: replicated.Replica) -> None:
     reader = asyncio.StreamReader()
-    protocol = asyncio.StreamReaderProtocol(reader)
-    await asyncio.get_running_loop().connect_read_pipe(lambda: protocol, sys.stdin)
+    if sys.stdin.seekable():  # the event loop cannot wait for a file
+        reader.feed_data(sys.stdin.buffer.read())
+        reader.feed_eof()
+    else:
+        protocol = asyncio.StreamReaderProtocol(reader)
+        await asyncio.get_running_loop().connect_read_pipe(lambda: protocol, sys.stdin)
     async for line in reader:
         match line.decode().strip().split(maxsplit=2):
             case ["get", key]:

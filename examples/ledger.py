@@ -73,8 +73,12 @@ def watch(event: object) -> None:
 
 async def main(arguments: argparse.Namespace) -> None:
     ledger, lines = Ledger(), asyncio.StreamReader()
-    protocol = asyncio.StreamReaderProtocol(lines)
-    await asyncio.get_running_loop().connect_read_pipe(lambda: protocol, sys.stdin)
+    if sys.stdin.seekable():  # the event loop cannot wait for a file
+        lines.feed_data(sys.stdin.buffer.read())
+        lines.feed_eof()
+    else:
+        protocol = asyncio.StreamReaderProtocol(lines)
+        await asyncio.get_running_loop().connect_read_pipe(lambda: protocol, sys.stdin)
     async with (
         unisono.embedded(
             "ledger",

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.examples.program import Program
+from tests.support import forked
+from tests.system.examples.program import EXAMPLES, SECONDS_MAX, Program
 from unisono._cli.local_cluster import free_network
 
 PAYMENTS = 500
@@ -46,3 +47,16 @@ def test_confirmed_payments_survive_a_kill_of_all_replicas(tmp_path: Path) -> No
         (one,) = start(stack, 0)
         one.send("balances")
         assert json.loads(one.expect("{")) == {"ann": confirmed + 5, "bank": -confirmed - 5}
+
+
+@pytest.mark.long
+def test_commands_can_come_from_a_file(tmp_path: Path) -> None:
+    address, commands = f"{free_network(1)}1:7001", tmp_path / "commands"
+    commands.write_text("pay t1 bank ann 5\nbalances\n")
+    arguments = ("--listen", address, "--peers", address, "--data-dir", "data")
+    with commands.open() as stdin:
+        done = forked.run(
+            EXAMPLES / "ledger.py", *arguments, stdin=stdin, cwd=tmp_path, timeout=SECONDS_MAX
+        )
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.endswith('t1: paid\n{"ann": 5, "bank": -5}\n')
