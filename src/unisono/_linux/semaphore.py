@@ -19,10 +19,9 @@ class _Timespec(ctypes.Structure):
     _fields_ = (("seconds", ctypes.c_long), ("nanoseconds", ctypes.c_long))
 
 
-for _name in ("sem_init", "sem_post", "sem_trywait", "sem_timedwait", "sem_getvalue"):
+for _name in ("sem_init", "sem_trywait", "sem_timedwait", "sem_getvalue"):
     getattr(_libc, _name).restype = ctypes.c_int
 _libc.sem_init.argtypes = [ctypes.c_void_p, ctypes.c_int, ctypes.c_uint]
-_libc.sem_post.argtypes = [ctypes.c_void_p]
 _libc.sem_trywait.argtypes = [ctypes.c_void_p]
 _libc.sem_timedwait.argtypes = [ctypes.c_void_p, ctypes.POINTER(_Timespec)]
 _libc.sem_getvalue.argtypes = [ctypes.c_void_p, ctypes.POINTER(ctypes.c_int)]
@@ -43,11 +42,6 @@ class Semaphore:
 
     def __init__(self, address: int) -> None:
         self._address = address
-
-    def post(self) -> None:
-        """Increment the semaphore and wake one waiter. Raise OSError on overflow."""
-        if _libc.sem_post(self._address) != 0:
-            _raise()
 
     def try_wait(self) -> bool:
         """Decrement the semaphore without blocking. Return False if it is zero."""

@@ -89,7 +89,7 @@ def test_glibc_semaphore_counts_futex_additions(words: SharedWords) -> None:
     assert words.add(64, -2)
     assert not semaphore.try_wait()
     assert not semaphore.timed_wait(0.01)
-    semaphore.post()
+    assert words.add(64, 1)
     assert semaphore.timed_wait(0.01)
     words.close()
 

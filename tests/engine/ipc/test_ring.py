@@ -1,5 +1,6 @@
 """Tests of the shared-memory ring: ordering, wrap-around and corruption by the peer."""
 
+import ctypes
 import json
 import os
 import re
@@ -154,14 +155,15 @@ def test_messages_of_any_size_round_trip(
 
 
 def test_semaphore_interoperates_with_glibc(pair: Pair) -> None:
-    theirs = Semaphore(pair.theirs.words.address + SEMAPHORE_OFFSET)
+    address = pair.theirs.words.address + SEMAPHORE_OFFSET
+    theirs = Semaphore(address)
     pair.put(b"1" * 16, b"2" * 16)
     assert theirs.value == 2
     assert theirs.try_wait()
     assert bytes(pair.consumer.take(1, counted=False)[0]) == b"1" * 16
     pair.take(1)
     assert not theirs.try_wait()
-    theirs.post()
+    assert ctypes.CDLL(None).sem_post(ctypes.c_void_p(address)) == 0
     assert word(pair.ours, SEMAPHORE_OFFSET) == 1
 
 
