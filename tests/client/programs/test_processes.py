@@ -47,7 +47,7 @@ def test_forked_children_get_their_own_sessions_and_all_say_goodbye() -> None:
         pytest.param("after-fork", False, marks=pytest.mark.long),
         pytest.param("before-import", False, marks=pytest.mark.slow),
         pytest.param("after-import", False, marks=pytest.mark.slow),
-        pytest.param("after-import", True, marks=pytest.mark.slow),
+        pytest.param("after-import", True, marks=pytest.mark.long),
         pytest.param("after-open", False, marks=pytest.mark.slow),
     ],
 )

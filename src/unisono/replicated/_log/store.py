@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import threading
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -14,7 +13,7 @@ from typing import Final, TypeAlias, TypeVar
 
 from unisono._base.errors import StorageError
 from unisono._base.inline_calls import run_inline
-from unisono._os import forks
+from unisono._os import forks, native
 from unisono.replicated._log.interfaces import FilesLost, Loader, Store
 from unisono.replicated._log.protocol.storage import Contents, Transaction
 from unisono.replicated._log.storage.layout import LogFiles
@@ -158,7 +157,8 @@ class _StoreThread:
     """
 
     def __init__(self, log: LogStore) -> None:
-        self.jobs: SimpleQueue[Transaction | Callable[[], None] | None] = SimpleQueue()
+        self.jobs: SimpleQueue[Transaction | Callable[[], None] | None]
+        self.jobs = native.original("queue", "SimpleQueue")()
         """Callers wait for each job, so the queue stays short."""
         self.on_written: _Done = lambda error: None
         self.signal = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
@@ -166,10 +166,9 @@ class _StoreThread:
         self._error: Exception | None = None
         self._loop = asyncio.get_running_loop()
         self._loop.add_reader(self.signal, self._on_signal)
-        # Use a daemon thread, so that a hung disk does not keep the process from exiting.
-        threading.Thread(
-            None, copy_context().run, "unisono-store", [self._serve], daemon=True
-        ).start()
+        # Use a daemon thread, so that a hung disk does not keep the process from exiting. Under
+        # gevent it must be a real one too, or waiting for a job or the disk would stop the loop.
+        native.start_thread(partial(copy_context().run, self._serve), "unisono-store")
 
     def call(self, function: Callable[[], _T]) -> asyncio.Future[_T]:
         future: asyncio.Future[_T] = self._loop.create_future()
