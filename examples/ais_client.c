@@ -92,7 +92,7 @@ int main(int argc, char **argv) {
     if (getsockopt(stream, SOL_SOCKET, SO_PEERCRED, &daemon, &size)) fail("getsockopt failed");
     if (daemon.uid && daemon.uid != user && daemon.uid != geteuid()) fail("untrusted daemon");
 
-    begin(HELLO, 0), put(0, 4), put(3, 8), put(3, 8); /* no release; lowest and highest level */
+    begin(HELLO, 0), put(0, 4), put(4, 8), put(4, 8); /* no release; lowest and highest level */
     exchange(WELCOME);
     begin(REQUEST, 1), put(OPEN_CHECKPOINT, 2);
     put(strlen(argv[2]), 4), put(READ_WRITE_CREATE, 8), put(NEVER, 8); /* name, flags, timeout */

@@ -67,7 +67,7 @@ def _script(path: Path, code: str) -> Path:
 @pytest.mark.long
 def test_unprivileged_user_can_run_commands_and_clients(instance: Path, tmp_path: Path) -> None:
     command = _script(tmp_path / "command.py", COMMAND)
-    for arguments in (["status", "--seconds", "0"], ["reload"]):
+    for arguments in (["status", "--seconds", "0"], ["admin", "reload"]):
         result = forked.run(command, *arguments, "--instance", instance)
         assert (result.returncode, result.stderr) == (0, "")
     result = forked.run(_script(tmp_path / "client.py", PROGRAM), instance)
