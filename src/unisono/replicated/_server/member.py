@@ -365,8 +365,9 @@ class Member:
     @property
     def lacks_majority(self) -> bool:
         """Whether no view can start. A new member first gets some time to find the others."""
-        is_blocked = self.driver.core.blocked is not None or self._is_lone_voter
-        return self._loop.time() >= self._searches_until and is_blocked
+        if self._loop.time() < self._searches_until:
+            return False
+        return self.driver.core.blocked is not None or self._is_lone_voter
 
     @property
     def _is_lone_voter(self) -> bool:
