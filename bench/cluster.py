@@ -20,10 +20,13 @@ from tests.interop.cpg_client import build
 from tests.interop.lab import CONF_PATH
 from tests.interop.netns import Network, run
 from tests.interop.secure_lab import encrypted_corosync, secure
+from unisono._base.config.failover import recommended_timeout_ns
+from unisono._base.ids import MS
 
 COROSYNC: Final = "corosync"
 UNISONO_KNET: Final = "unisono-knet"
 UNISONO_UST: Final = "unisono-ust"
+"""The secure transport with fast failover. The other engines use Corosync's timers."""
 ENGINES: Final = (COROSYNC, UNISONO_KNET, UNISONO_UST)
 START_SECONDS_MAX: Final = 120.0
 LIFETIME_SECONDS: Final = 900.0
@@ -256,7 +259,10 @@ class Daemons(Cluster):
     def __init__(self, engine: str, count: int, links: int = 1) -> None:
         factory = secure if engine == UNISONO_UST else encrypted_corosync
         kinds = ("c" if engine == COROSYNC else "u") * count
-        self.lab = factory(kinds, totem={**DEFAULT_TIMERS, "config_version": 2})
+        totem = {**DEFAULT_TIMERS, "config_version": 2}
+        if engine == UNISONO_UST:
+            totem["failover_timeout"] = recommended_timeout_ns(count) // MS
+        self.lab = factory(kinds, totem=totem)
         super().__init__(self.lab.network, self.lab.daemons)
         self._stack.enter_context(self.lab)
         self._links = links

@@ -2,7 +2,7 @@
 
 Usage: python -m bench.failover_scaling [NODES...]
 
-The daemons use the secure transport with default settings, once with fast failover and once with
+The daemons use the secure transport, once with the recommended failover timeout and once with
 Corosync's timers. Time is virtual, so the results do not depend on the machine, and they exclude
 processing time. The rows of the given cluster sizes are replaced in failover_scaling.json, from
 which tools/generate_failover_plot.py draws the figure in the manual.
@@ -17,6 +17,7 @@ from typing import Final, TypedDict
 
 from tests.simulation.gray.cluster import GrayCluster, gray_cluster
 from tests.simulation.gray.deployment import Deployment
+from unisono._base.config.failover import recommended_timeout_ns
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono._engine.net.ust.wire.header import PacketType
 from unisono.testing._simulator.checkers import Liveness
@@ -24,8 +25,7 @@ from unisono.testing._simulator.fabric import packet_type
 
 RESULTS: Final = Path(__file__).with_suffix(".json")
 SIZES: Final = (3, 5, 8, 16, 32, 64)
-MODES: Final = {"fast": None, "corosync": 0}
-"""The value of `totem.failover_timeout` in each mode; None leaves it at the default."""
+MODES: Final = ("fast", "corosync")
 REPEATS: Final = 3
 REPEATED_NODES_MAX: Final = 8
 """Larger clusters are slow to simulate and are measured once."""
@@ -71,7 +71,9 @@ def _heartbeat_rate(cluster: GrayCluster, packets: _Packets, seconds: float) -> 
 
 def _run(nodes: int, mode: str, seed: int) -> tuple[float, ...]:
     """Return the figures of one run, in the order of the fields of `Row`."""
-    deployment = Deployment(failover_ms=MODES[mode])
+    deployment = Deployment(
+        failover_ms=recommended_timeout_ns(nodes) // MS if mode == "fast" else 0
+    )
     cluster = gray_cluster(nodes, deployment, seed=seed, checkers=[Liveness()])
     writer, cluster.probes = cluster.probes[WRITER], {}
     packets = _Packets(cluster)

@@ -6,6 +6,7 @@ from typing import Any
 
 from tests.simulation.gray.cluster import GrayCluster, gray_cluster
 from tests.simulation.gray.deployment import Deployment
+from unisono._base.config.failover import recommended_timeout_ns
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
@@ -115,7 +116,9 @@ class ObservedCluster:
     """A `GrayCluster` on which `unisono doctor` can be run. Its daemons are not running yet."""
 
     def __init__(self, transport: str, *, nodes: int = 5, links: int = 1, seed: int = 1) -> None:
-        deployment = Deployment(transport, links=links)
+        """Create the cluster: with fast failover on `ust`, and Corosync's timers on `knet`."""
+        failover_ms = recommended_timeout_ns(nodes) // MS if transport == "ust" else 0
+        deployment = Deployment(transport, failover_ms, links)
         self.gray = gray_cluster(nodes, deployment, seed=seed, checkers=[Liveness()])
         self.nodes = {int(node): ObservedNode(self.gray, node) for node in self.gray.nodes}
         self.gray.trace.listen(trace.Booted, lambda record: self.nodes[record.process.node].boot())

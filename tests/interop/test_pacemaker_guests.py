@@ -35,7 +35,7 @@ def test_resource_fails_over_only_after_guest_is_dead(
     guests.do(1, "pcs", "resource", "create", "writer", "ocf:test:Writer")
     guests.wait_for(lambda: len(guests.writers()) == 1, "the resource runs")
     status = guests.do(1, str(Path(sys.executable).with_name("unisono")), "status")
-    assert "Pacemaker depends on the token timeout" in status
+    assert "totem.failover_timeout is not set" in status
 
     first = int(guests.writers()[0][-1])
     guests.do(first, "sh", "-c", "kill -STOP $(cat /run/ring.pid)")  # the resource keeps writing

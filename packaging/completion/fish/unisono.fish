@@ -437,7 +437,7 @@ complete -c unisono -n '_shtab_unisono_using dev demo' -l plain -d 'disable the 
 complete -c unisono -n '_shtab_unisono_using dev demo; and test $_shtab_unisono_npos -eq 0' -ka "fence ais sam blackbox" -d 'fence: power off a hung VM, and refuse to vouch for one that is out of reach; ais: keep a checkpoint through a node failure and a crash of the whole cluster; sam: restart a program that crashes or hangs, and stop it when quorum is in doubt; blackbox: crash a daemon and print its last records'
 complete -c unisono -n '_shtab_unisono_using dev; and test $_shtab_unisono_npos -eq 0' -a run -d 'Start a cluster on this host, for experiments and tests. Each node runs'
 complete -c unisono -n '_shtab_unisono_using dev run' -s h -l help -d 'show this help message and exit'
-complete -c unisono -n '_shtab_unisono_using dev run' -l tolerant -d 'exclude a silent node only after the token and consensus timeouts instead of the default failover timeout, for example on an overloaded host'
+complete -c unisono -n '_shtab_unisono_using dev run' -l tolerant -d 'exclude a silent node only after the token and consensus timeouts instead of using fast failover, for example on an overloaded host'
 complete -c unisono -n '_shtab_unisono_using; and test $_shtab_unisono_npos -eq 0' -a corosync -d 'run cmapctl, cfgtool, quorumtool, cpgtool or notifyd'
 complete -c unisono -n '_shtab_unisono_using corosync' -s h -l help -d 'show this help message and exit'
 complete -c unisono -n '_shtab_unisono_using corosync; and test $_shtab_unisono_npos -eq 0' -a cmapctl -d 'Read, write and track the CMAP keys of unisonod or corosync. Options, output'

@@ -11,7 +11,7 @@ from contextlib import ExitStack, redirect_stdout
 from pathlib import Path
 from typing import Final
 
-from unisono._base.config.failover import default_timeout_ns
+from unisono._base.config.failover import recommended_timeout_ns
 from unisono._base.errors import UnisonoError
 from unisono._base.ids import MS
 from unisono._cli.child_process import ChildProcess, private_directory, stop_all
@@ -55,8 +55,8 @@ def parser() -> CommandParser:
     parser.add_argument(
         "--tolerant",
         action="store_true",
-        help="exclude a silent node only after the token and consensus timeouts instead of the "
-        "default failover timeout, for example on an overloaded host",
+        help="exclude a silent node only after the token and consensus timeouts instead of "
+        "using fast failover, for example on an overloaded host",
     )
     parser.add_argument(
         "nodes",
@@ -86,7 +86,7 @@ def run(arguments: Sequence[str]) -> int:
             if options.command:  # reserve standard output for the command
                 stack.enter_context(redirect_stdout(sys.stderr))
             print(f"starting {options.nodes} nodes in {directory}", flush=True)
-            failover_ms = 0 if options.tolerant else default_timeout_ns(options.nodes) // MS
+            failover_ms = 0 if options.tolerant else recommended_timeout_ns(options.nodes) // MS
             daemons = make_daemons(directory, options.nodes, failover_ms)
             ais_daemons = make_ais_daemons(directory, daemons)
             stack.callback(stop_all, daemons)

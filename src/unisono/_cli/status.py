@@ -115,7 +115,8 @@ def _describe(status: Status) -> Iterator[str]:
         yield line("qdevice", device)
     if reason := status.get("failover_reason"):
         timeout_ms = status["failover_timeout_ms"] or status["failure_detection_ms"]
-        yield line("failover", f"after {timeout_ms} ms of silence ({reason})")
+        mode = "fast" if status["failover_timeout_ms"] else "Corosync's timers"
+        yield line("failover", f"{mode}, after {timeout_ms} ms of silence ({reason})")
     yield line("sync", status["sync"]["state"] if "sync" in status else None)
     if held := status.get("groups_held"):
         nodes = ", ".join(map(names.full, status.get("lagging_nodes", ())))

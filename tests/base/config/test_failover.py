@@ -1,8 +1,7 @@
 """The failover timeout: its defaults, its bounds and its reload."""
 
-from tests.base.config.texts import HOST, RESOLVER, conf, errors_of, node, read
+from tests.base.config.texts import conf, errors_of, node, read
 from tests.support.cases import in_one_test
-from unisono._base.config import load
 from unisono._base.config.changes import compare, fingerprint
 from unisono._base.config.settings import Settings
 from unisono._base.ids import MS
@@ -10,27 +9,26 @@ from unisono._engine.net.links.link_config import make_link_config
 
 NAME = "cluster_name: test\n"
 DEVICE = "quorum {\nprovider: corosync_votequorum\ndevice {\nmodel: net\nvotes: 1\n}\n}"
+TWO_NODE = "quorum {\nprovider: corosync_votequorum\ntwo_node: 1\n}"
+
+
+def nodelist(count: int) -> str:
+    return "".join(node(f"192.0.2.{n}", n, f"name: n{n}") for n in range(1, count + 1))
 
 
 def settings(totem: str = "", transport: str = "ust", count: int = 2, more: str = "") -> Settings:
-    nodes = "".join(node(f"192.0.2.{n}", n, f"name: n{n}") for n in range(1, count + 1))
-    return read(conf(NAME + totem, nodes, more, transport)).settings
+    return read(conf(NAME + totem, nodelist(count), more, transport)).settings
 
 
 @in_one_test(
     ("options", "expected_ms"),
     [
-        ({}, 400),
-        ({"count": 5}, 400),
-        ({"count": 16}, 1170),
-        ({"totem": "token: 3000"}, 0),
-        ({"totem": "failover_timeout: 0"}, 0),
+        ({}, 0),
+        ({"count": 16}, 0),
         ({"transport": "knet"}, 0),
-        ({"more": DEVICE}, 0),
-        *(
-            ({"more": f"quorum {{\nprovider: corosync_votequorum\n{option}: 1\n}}"}, 0)
-            for option in ("two_node", "auto_tie_breaker", "last_man_standing", "allow_downscale")
-        ),
+        ({"totem": "failover_timeout: 0"}, 0),
+        ({"totem": "failover_timeout: 400"}, 400),
+        ({"totem": "failover_timeout: 400", "more": TWO_NODE}, 400),
         ({"totem": "token: 5000\nfailover_timeout: 4000"}, 4000),
         ({"transport": "knet", "totem": "failover_timeout: 200"}, 200),
     ],
@@ -45,16 +43,37 @@ def test_quorum_device_overrides_an_explicit_timeout() -> None:
     assert any("failover_timeout: ignored" in warning for warning in loaded.warnings)
 
 
+def test_quorum_device_that_a_reload_adds_ends_fast_failover() -> None:
+    key, quorum = "failover_timeout: 400", "quorum {\nprovider: corosync_votequorum\n}"
+    changes = compare(settings(key, more=quorum), settings(key, more=DEVICE))
+    assert (changes.settings.quorum.device_model, changes.settings.failover.timeout_ns) == (
+        "net",
+        0,
+    )
+
+
 def test_reload_adapts_the_intervals_to_the_nodelist() -> None:
     grown = compare(settings(count=5), settings(count=16)).settings
     (link,) = next(iter(make_link_config(grown).links.values()))
     assert (link.ping_interval_ns, link.idle_interval_ns) == (839 * MS, 3_356 * MS)
-    assert (grown.failover.timeout_ns, grown.ring.forming_retransmit_ns) == (1_170 * MS, 419 * MS)
+    assert grown.ring.forming_retransmit_ns == 419 * MS
 
 
-def test_daemon_started_as_corosync_is_tolerant_on_ust() -> None:
-    loaded = load(conf(NAME, transport="ust"), "f", (), RESOLVER, HOST, as_corosync=True)
-    assert loaded.settings.failover.timeout_ns == 0
+@in_one_test(
+    ("count", "totem", "advice"),
+    [
+        (5, "failover_timeout: 200", []),
+        (16, "failover_timeout: 0", []),
+        (16, "failover_timeout: 400", ["set it to at least 1170"]),
+        (16, "failover_timeout: 1170", []),
+        (16, "failover_timeout: 1000\ntoken: 1000\ntoken_coefficient: 0", []),
+    ],
+)
+def test_large_cluster_is_told_which_timeout_to_use(
+    count: int, totem: str, advice: list[str]
+) -> None:
+    warnings = read(conf(NAME + totem, nodelist(count), transport="ust")).warnings
+    assert [warning.rpartition("; ")[2] for warning in warnings] == advice
 
 
 @in_one_test(
@@ -73,8 +92,6 @@ def test_unusable_timeout_is_rejected(transport: str, value: int, words: str) ->
 def test_reload_changes_the_timeout_and_the_fingerprint() -> None:
     running, reloaded = settings(), settings("failover_timeout: 900")
     changes = compare(running, reloaded)
-    assert [each.summary for each in changes.applied] == [
-        "totem.failover_timeout: 400 ms -> 900 ms"
-    ]
+    assert [each.summary for each in changes.applied] == ["totem.failover_timeout: 0 ms -> 900 ms"]
     assert changes.settings.failover == reloaded.failover
     assert fingerprint(running) != fingerprint(reloaded)

@@ -30,7 +30,7 @@ def ring_timing(monkeypatch: pytest.MonkeyPatch) -> None:
         return replace(settings, ring=ring)
 
     monkeypatch.setattr(running_member, "make_settings", make_test_settings)
-    monkeypatch.setattr(embedded_settings, "default_timeout_ns", lambda _count: 0)
+    monkeypatch.setattr(embedded_settings, "recommended_timeout_ns", lambda _count: 0)
     monkeypatch.setattr(membership, "INCOMPLETE_REFRESH_SECONDS", 0.02)
     monkeypatch.setattr(membership, "COMPLETE_REFRESH_SECONDS", 0.02)
     monkeypatch.setattr(peer, "HELLO_RETRY_NS_MIN", 10 * MS)
@@ -40,4 +40,4 @@ def ring_timing(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def fast_failover(ring_timing: None, monkeypatch: pytest.MonkeyPatch) -> None:
     """Exclude a killed member soon, but still tolerate a busy host."""
-    monkeypatch.setattr(embedded_settings, "default_timeout_ns", lambda _count: SECOND)
+    monkeypatch.setattr(embedded_settings, "recommended_timeout_ns", lambda _count: SECOND)

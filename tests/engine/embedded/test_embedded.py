@@ -170,11 +170,10 @@ def test_failover_timeout_out_of_range_is_rejected(seconds: float) -> None:
         unisono.embedded("test", listen="127.0.0.1:1", failover_timeout=seconds)
 
 
-async def test_failover_timeout_holds_whatever_the_groups_are_called() -> None:
+async def test_failover_timeout_is_reported() -> None:
     (address,) = unique_addresses(1)
     async with unisono.embedded("test", listen=address, failover_timeout=0.75) as node:
-        async with node.group("crmd"):
-            assert (await node.admin.status())["failover_timeout_ms"] == 750
+        assert (await node.admin.status())["failover_timeout_ms"] == 750
 
 
 async def test_closed_node_can_be_reopened() -> None:

@@ -6,7 +6,7 @@ from typing import cast
 import pytest
 
 from tests.engine.embedded.test_peer_table import OTHERS, SEED, make_members
-from unisono._base.config.failover import default_timeout_ns
+from unisono._base.config.failover import recommended_timeout_ns
 from unisono._base.ids import MS, NodeId
 from unisono._engine.embedded import membership
 from unisono._engine.embedded.member import Member
@@ -62,4 +62,4 @@ def test_timers_grow_with_the_number_of_members() -> None:
     settings = make_settings("test", "", members, {SEED: (SEED.host,)})
     assert settings.transport.linked is not None
     assert settings.transport.linked.links[0].ping_interval_ns == 8_489 * MS
-    assert settings.ring.token_timeout_ns > 4 * default_timeout_ns(64)
+    assert settings.ring.token_timeout_ns > 4 * recommended_timeout_ns(64)

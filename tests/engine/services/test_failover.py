@@ -1,84 +1,48 @@
-"""Suspension of the default failover timeout under cluster managers that fence."""
-
-from dataclasses import replace
+"""Which failover mode a daemon uses, and how its status explains that."""
 
 import pytest
 
-from tests.engine.services.bus import Bus, Node, settings
-from tests.engine.services.libvotequorum import VotequorumClient
-from unisono._base.config.reload_interface import FailoverSuspended
-from unisono._base.config.settings import Failover
-from unisono._base.ids import MS
-from unisono._base.log_events import LogEvent
-from unisono._base.wire.ipc import votequorum
+from tests.simulation.gray.cluster import gray_cluster
+from tests.simulation.gray.deployment import Deployment
+from unisono._base.ids import Nanos, NodeId
+from unisono._base.ring_interface import LeasesRefused
 from unisono._engine.services import ServiceManager
-from unisono._engine.services.failover import FailoverPolicy
+from unisono.testing._simulator.checkers import Liveness
 
-DEFAULT = Failover(400 * MS, "the default")
-EXPLICIT = replace(DEFAULT, is_explicit=True)
-
-
-def cluster(*ring: int, failover: Failover = DEFAULT) -> Bus:
-    bus = Bus(
-        Node(node, ServiceManager(replace(settings(node, 3), failover=failover)))
-        for node in (1, 2, 3)
-    )
-    bus.form(ring or bus.nodes)
-    bus.settle()
-    return bus
+NODES = NodeId(1), NodeId(2), NodeId(3)
 
 
-def timeouts(bus: Bus) -> list[int]:
-    bus.settle()
-    return [node.engine.status()["failover_timeout_ms"] for node in bus.nodes.values()]
-
-
-@pytest.mark.parametrize("group", [b"crmd\0", b"sbd:cluster\0", b"dlm:controld\0", b"pve_dcdb_v1"])
-def test_manager_on_one_node_suspends_failover_on_all(group: bytes) -> None:
-    bus = cluster()
-    first, second = bus.libcpg(1), bus.libcpg(1)
-    first.join(group)
-    second.join(b"stonith-ng\0")
-    assert timeouts(bus) == [0, 0, 0]
-    second.die()
-    assert timeouts(bus) == [0, 0, 0]
-    first.die()
-    assert timeouts(bus) == [400, 400, 400]
-    for node in bus.nodes.values():
-        switches = [each for each in node.effects if isinstance(each, FailoverSuspended)]
-        assert switches == [FailoverSuspended(True), FailoverSuspended(False)]
-        assert len(node.logged(LogEvent.FAILOVER_SUSPENDED)) == 1
-
-
-def test_late_joiner_learns_of_the_manager() -> None:
-    bus = cluster(1, 2)
-    bus.libcpg(1).join(b"crmd\0")
-    assert timeouts(bus) == [0, 0, 400]
-    bus.form(bus.nodes)
-    assert timeouts(bus) == [0, 0, 0]
-
-
-@pytest.mark.parametrize(("failover", "group"), [(DEFAULT, b"orders"), (EXPLICIT, b"crmd\0")])
-def test_plain_clients_and_explicit_timeouts_keep_failover(
-    failover: Failover, group: bytes
+@pytest.mark.parametrize(
+    ("failover_ms", "is_refused", "timeout_ms", "reason"),
+    [
+        (None, False, 0, "totem.failover_timeout is not set"),
+        (0, False, 0, "totem.failover_timeout is 0"),
+        (400, False, 400, "totem.failover_timeout is set"),
+        (400, True, 0, "another member runs Corosync, or has fast failover off"),
+    ],
+)
+def test_status_explains_the_mode(
+    failover_ms: int | None, is_refused: bool, timeout_ms: int, reason: str
 ) -> None:
-    bus = cluster(failover=failover)
-    bus.libcpg(1).join(group)
-    assert timeouts(bus) == [400, 400, 400]
+    services = ServiceManager(Deployment(failover_ms=failover_ms).settings(NODES))
+    services.submit(LeasesRefused(is_refused), Nanos(0))
+    status = services.status()
+    assert (status["failover_timeout_ms"], status["failover_reason"]) == (timeout_ms, reason)
 
 
-def test_registered_quorum_device_suspends_failover() -> None:
-    bus = cluster()
-    request = votequorum.encode_device_name(votequorum.Request.QDEVICE_REGISTER, b"device")
-    VotequorumClient(bus, 2).ask(request)
-    assert timeouts(bus) == [0, 0, 0]
-
-
-def test_reload_can_opt_in_and_out_under_a_manager() -> None:
-    switches: list[FailoverSuspended] = []
-    policy = FailoverPolicy(DEFAULT, switches.append, lambda *_: None)
-    policy.on_group(b"crmd\0", exists=True)
-    policy.reconfigure(EXPLICIT)
-    assert policy.effective == EXPLICIT
-    policy.reconfigure(DEFAULT)
-    assert [each.is_suspended for each in switches] == [True, False, True]
+@pytest.mark.parametrize("transport", ["ust", "knet"])
+def test_outage_shorter_than_the_token_timeout_costs_no_quorum_by_default(transport: str) -> None:
+    """With `wait_for_all` and a node under repair, a ring that broke would never regain quorum."""
+    deployment = Deployment(transport, quorum=("wait_for_all: 1",))
+    cluster = gray_cluster(3, deployment, checkers=[Liveness()])
+    cluster.form()
+    cluster.stop_probes()
+    cluster.degrade("stop 3")
+    cluster.wait(3)
+    cluster.degrade("cut all")
+    cluster.wait(2)
+    cluster.restore("cut all")
+    cluster.wait(5)
+    for node in NODES[:2]:
+        report = cluster.meter.report(node)
+        assert (report.members, report.quorum_losses) == ((1, 2), 0)

@@ -22,7 +22,7 @@ class Deployment:
     transport: str = UST
     """Either `ust` or `knet`. Runs of splits also use `udpu`."""
     failover_ms: int | None = None
-    """`totem.failover_timeout`: 0 selects Corosync's timers, and None the transport's default."""
+    """`totem.failover_timeout`: None omits the key, which selects Corosync's timers like 0."""
     links: int = 1
     link_mode: str = "passive"
     token_ms: int = 0

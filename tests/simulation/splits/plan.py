@@ -45,10 +45,7 @@ class File(NamedTuple):
     def keeps_corosync_timers(self) -> bool:
         """Whether the manual promises Corosync's timers for this file."""
         chosen = self.deployment
-        if chosen.failover_ms is not None and DEVICE not in chosen.quorum:
-            return not chosen.failover_ms
-        fences = self.is_two_node or DEVICE in chosen.quorum
-        return chosen.transport != "ust" or bool(chosen.token_ms) or fences
+        return not chosen.failover_ms or DEVICE in chosen.quorum
 
 
 class Step(NamedTuple):

@@ -1,10 +1,11 @@
-"""The load on each node of a large cluster, counted in packets, with default settings."""
+"""The load on each node of a large cluster, counted in packets."""
 
 import pytest
 
 from tests.simulation.gray.cluster import GrayCluster, gray_cluster
 from tests.simulation.gray.deployment import Deployment
-from unisono._base.config.settings import KNET, UST
+from unisono._base.config.failover import recommended_timeout_ns
+from unisono._base.config.settings import KNET
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono.testing._simulator.checkers import Liveness
 
@@ -13,6 +14,10 @@ pytestmark = pytest.mark.long
 
 def slow(*values: object) -> object:
     return pytest.param(*values, marks=pytest.mark.slow)
+
+
+def fast(nodes: int) -> Deployment:
+    return Deployment(failover_ms=recommended_timeout_ns(nodes) // MS)
 
 
 def idle_cluster(nodes: int, deployment: Deployment) -> GrayCluster:
@@ -30,11 +35,17 @@ def packet_rate(cluster: GrayCluster, seconds: float) -> float:
 
 
 @pytest.mark.parametrize(
-    ("nodes", "transport", "rate_max"),
-    [(3, UST, 33), (12, UST, 17), slow(32, UST, 13), slow(16, KNET, 13)],
+    ("nodes", "deployment", "rate_max"),
+    [
+        (3, fast(3), 33),
+        (12, fast(12), 17),
+        (12, Deployment(), 17),
+        slow(32, fast(32), 13),
+        slow(16, Deployment(KNET), 13),
+    ],
 )
-def test_idle_load_does_not_grow(nodes: int, transport: str, rate_max: int) -> None:
-    cluster = idle_cluster(nodes, Deployment(transport))
+def test_idle_load_does_not_grow(nodes: int, deployment: Deployment, rate_max: int) -> None:
+    cluster = idle_cluster(nodes, deployment)
     cluster.form()
     cluster.wait(2 + nodes * 3 / 4)  # the reports about the new ring are repeated a few times
     assert packet_rate(cluster, 6) <= rate_max
@@ -42,7 +53,7 @@ def test_idle_load_does_not_grow(nodes: int, transport: str, rate_max: int) -> N
 
 @pytest.mark.parametrize(
     ("nodes", "deployment"),
-    [(10, Deployment()), slow(16, Deployment(failover_ms=0)), slow(16, Deployment(KNET))],
+    [(10, fast(10)), slow(16, Deployment()), slow(16, Deployment(KNET))],
 )
 def test_slow_processors_form_a_ring_and_calm_down(nodes: int, deployment: Deployment) -> None:
     """Each node needs 6 ms for each packet, and retries must not keep it overloaded."""
@@ -58,7 +69,7 @@ def test_slow_processors_form_a_ring_and_calm_down(nodes: int, deployment: Deplo
 
 
 def test_waiting_for_consensus_causes_no_storm_of_joins() -> None:
-    cluster = idle_cluster(12, Deployment(failover_ms=0))
+    cluster = idle_cluster(12, Deployment())
     cluster.form()
     cluster.degrade("cut 12")
     cluster.wait(cluster.nodes[NodeId(1)].settings.token_timeout_ns / SECOND + 1)
@@ -66,7 +77,7 @@ def test_waiting_for_consensus_causes_no_storm_of_joins() -> None:
 
 
 def test_failover_is_fast_once_the_first_ring_has_synchronised() -> None:
-    cluster = idle_cluster(7, Deployment())
+    cluster = idle_cluster(7, fast(7))
     cluster.form()
     cluster.degrade("cut 7")
     cluster.wait(1.5)

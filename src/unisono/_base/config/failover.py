@@ -1,27 +1,21 @@
-"""Derivation of the failover timeout, after which a silent member is excluded.
+"""The failover timeout, after which a silent member is excluded.
 
-Fast failover is the default only where exclusion is cheap. Where the daemon stands in for Corosync,
-exclusion means fencing, and the timeouts of sbd and qdevice are derived from the token timeout.
+The daemon keeps Corosync's timers unless the administrator sets one. A cluster manager fences an
+excluded node, and the timeouts of sbd and qdevice are derived from the token timeout.
 """
 
 from typing import Final
 
 from unisono._base.config.key_map import KeyMap
-from unisono._base.config.settings import LINKED, UST, Failover, QuorumSettings
+from unisono._base.config.settings import LINKED, Failover, QuorumSettings
 from unisono._base.ids import MS
 from unisono._base.scaling import extra_nodes, stretch
 
-DEFAULT_NS: Final = 400 * MS
+RECOMMENDED_NS: Final = 400 * MS
 PER_NODE_NS: Final = 70 * MS
-"""What each node beyond five adds to the default, which keeps a node's ping rate constant."""
+"""What each node beyond five adds, which keeps a node's ping rate constant."""
 TIMEOUT_NS_MIN: Final = 200 * MS
 """Two heartbeat intervals. With less, one lost heartbeat could exclude a healthy node."""
-_FRAGILE_OPTIONS: Final = ("two_node", "auto_tie_breaker", "last_man_standing", "allow_downscale")
-"""The options with which a brief split does lasting harm.
-
-It makes both sides quorate with the first. The others give quorum to half of the nodes or fewer,
-which do not get it back once they have lost it.
-"""
 _KEY: Final = "failover_timeout"
 _IGNORED_WITH_DEVICE: Final = (
     "ignored, because a quorum device grants no leases, so even the side that it votes for would "
@@ -29,42 +23,38 @@ _IGNORED_WITH_DEVICE: Final = (
 )
 
 
-def default_timeout_ns(node_count: int) -> int:
-    """Return the default failover timeout for a cluster of `node_count` nodes."""
-    heartbeat_ns = stretch(DEFAULT_NS // MS // 4, node_count) * MS  # longer from 28 nodes
-    return max(DEFAULT_NS + extra_nodes(node_count) * PER_NODE_NS, heartbeat_ns)
+def recommended_timeout_ns(node_count: int) -> int:
+    """Return the failover timeout that suits `node_count` nodes. It is the store's default."""
+    heartbeat_ns = stretch(RECOMMENDED_NS // MS // 4, node_count) * MS  # longer from 28 nodes
+    return max(RECOMMENDED_NS + extra_nodes(node_count) * PER_NODE_NS, heartbeat_ns)
 
 
 def failover_settings(
-    keys: KeyMap, kind: str, *, token_ns: int, quorum: QuorumSettings, as_corosync: bool
+    keys: KeyMap, kind: str, *, token_ns: int, quorum: QuorumSettings
 ) -> Failover:
     """Return the failover timeout and the reason for it, and report an unusable value."""
     totem = keys.section("totem")
-    if _KEY in totem.explicit:
-        timeout_ns = totem.number(_KEY) * MS
-        if problem := _problem_with(timeout_ns, kind, token_ns):
-            totem.error(_KEY, problem)
-        if not (timeout_ns and quorum.device_model):
-            return Failover(timeout_ns, f"totem.{_KEY} is set", is_explicit=True)
+    timeout_ns = totem.number(_KEY) * MS
+    if not timeout_ns:
+        return Failover(0, f"totem.{_KEY} is {'0' if _KEY in totem.explicit else 'not set'}")
+    count = len(keys.nodes)
+    recommended_ns = min(recommended_timeout_ns(count), token_ns)
+    if problem := _problem_with(timeout_ns, kind, token_ns):
+        totem.error(_KEY, problem)
+    elif quorum.device_model:
         totem.warning(_KEY, _IGNORED_WITH_DEVICE)
-    if quorum.device_model:
         return Failover(0, "a quorum device is configured")
-    if kind != UST:
-        return Failover(0, f"transport {kind} keeps Corosync's timers")
-    if "token" in totem.explicit:
-        return Failover(0, "totem.token is set")
-    for option in _FRAGILE_OPTIONS:
-        if getattr(quorum, option):
-            return Failover(0, f"quorum.{option} is set")
-    if as_corosync:
-        return Failover(0, "the daemon was started as corosync")
-    return Failover(min(default_timeout_ns(len(keys.nodes)), token_ns), "the default")
+    elif extra_nodes(count) and timeout_ns < recommended_ns:
+        totem.warning(
+            _KEY,
+            f"{timeout_ns // MS} ms may exclude healthy nodes from a cluster of {count}; "
+            f"set it to at least {recommended_ns // MS}",
+        )
+    return Failover(timeout_ns, f"totem.{_KEY} is set")
 
 
 def _problem_with(timeout_ns: int, kind: str, token_ns: int) -> str:
     found = f"found {timeout_ns // MS} ms"
-    if not timeout_ns:
-        return ""
     if kind not in LINKED:
         return f"{found}, but transport {kind} has no heartbeats; remove it, or use ust or knet"
     if timeout_ns < TIMEOUT_NS_MIN:

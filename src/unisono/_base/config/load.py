@@ -138,13 +138,7 @@ def _build_settings(
     quorum = quorum_settings(keys, node_list)
     device_ns = quorum.device_sync_timeout_ns if quorum.device_model else 0
     ring = replace(ring, device_sync_timeout_ns=device_ns)
-    failover = failover_settings(
-        keys,
-        kind,
-        token_ns=ring.token_timeout_ns,
-        quorum=quorum,
-        as_corosync=as_corosync,
-    )
+    failover = failover_settings(keys, kind, token_ns=ring.token_timeout_ns, quorum=quorum)
     if node_list is None:
         return None
     is_socket = keys.section("system").text("qb_ipc_type") == "socket"

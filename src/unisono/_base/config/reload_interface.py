@@ -62,13 +62,6 @@ class SettingsChanged:
 
 
 @event
-class FailoverSuspended:
-    """An effect that makes the transport ignore the failover timeout, or apply it again."""
-
-    is_suspended: bool
-
-
-@event
 class CryptoProposed:
     """An effect that announces the knet settings in the file before this node votes for a reload.
 

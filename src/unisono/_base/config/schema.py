@@ -140,17 +140,13 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
             "Drop datagrams from addresses that are not in the node list (udpu).",
             if_invalid="unlisted addresses stay blocked", reload=True),
         timer("token", 3000, "Time without receiving the token after which it is considered lost."),
-        number("failover_timeout", None,
-            "Time after which a silent node is excluded (ust, knet): from 200 ms up to the token "
-            "timeout, or 0 to wait for token plus consensus as Corosync does. The default is 400 "
-            "ms plus at least 70 ms "
-            "for each node beyond five. It is 0 with any transport but ust, if token "
-            "is set, with a quorum device, two_node, auto_tie_breaker, last_man_standing or "
-            "allow_downscale, if the daemon was started as corosync, and while "
-            "Pacemaker, sbd, dlm_controld or pmxcfs uses the cluster. An explicit value applies "
-            "in those cases too, so that a pause of this length gets a node fenced, but is ignored "
-            "with a quorum device.",
-            unit="ms", derived_default="400 or 0", reload=True),
+        number("failover_timeout", 0,
+            "Turns on fast failover (ust, knet): the time after which a silent node is excluded, "
+            "from 200 ms up to the token timeout. With 0, the others wait for token plus consensus "
+            "as Corosync does. 400 suits up to five nodes; for more, a warning names the value to "
+            "use. Under a cluster manager, a pause of this length gets a node fenced. It is "
+            "ignored if a quorum device is configured.",
+            unit="ms", reload=True),
         number("token_coefficient", 650, "Extra token timeout for each node beyond the first two.",
             unit="ms", reload=True),
         number("token_warning", 75,

@@ -88,8 +88,6 @@ class Failover:
     """The silence after which a member is excluded, or 0 to leave that to Totem's timers."""
     reason: str = ""
     """A human-readable explanation of why the timeout has this value."""
-    is_explicit: bool = False
-    """Whether the administrator chose the timeout, so that it also applies under Pacemaker."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from unisono._base.config.reload_interface import FailoverSuspended, ReadConfiguration
+from unisono._base.config.reload_interface import ReadConfiguration
 from unisono._base.config.settings import NodeSettings, Settings
 from unisono._base.ids import NodeId
 from unisono._base.log_events import LogEvent
@@ -126,7 +126,6 @@ def build_node(
         loop=loop,
     )
     driver.register_handler(reloader.read, ReadConfiguration)
-    driver.register_handler(network.on_failover_suspended, FailoverSuspended)
     return NodeComponents(totem, services, core, driver, network, reloader)
 
 

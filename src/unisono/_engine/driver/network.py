@@ -8,10 +8,10 @@ totemconfig.c.
 import asyncio
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
 from unisono._base.config.load import LoadedConfig
-from unisono._base.config.reload_interface import FailoverSuspended, ReadConfiguration
+from unisono._base.config.reload_interface import ReadConfiguration
 from unisono._base.config.settings import KnetSettings, Settings
 from unisono._base.link_state import LinkStates
 from unisono._base.quorum import Electorate
@@ -180,13 +180,6 @@ class Network:
             self._knet.reconfigure(settings)
         self.transport.reconfigure(settings)
         self._restart_resolver(settings, self.transport)
-
-    def on_failover_suspended(self, effect: FailoverSuspended) -> None:
-        """Make the transport ignore the failover timeout, or apply it again."""
-        if self._secure is not None:  # only ust has a failover timeout by default
-            cast("LinkedTransport", self.transport).suspend_failover(
-                is_suspended=effect.is_suspended
-            )
 
     def announce_shutdown(self) -> None:
         """Tell the peers at transport level that this node is shutting down."""

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from unisono._base.config.failover import TIMEOUT_NS_MIN, default_timeout_ns
+from unisono._base.config.failover import TIMEOUT_NS_MIN, recommended_timeout_ns
 from unisono._base.config.load import load
 from unisono._base.config.settings import Failover, RingSettings, Settings
 from unisono._base.errors import UsageError
@@ -68,18 +68,15 @@ def _load_defaults(member_count: int) -> Settings:
 
 
 def parse_failover(seconds: float | None, member_count: int) -> Failover:
-    """Convert the `failover_timeout` argument. Raises UsageError if it is out of range.
-
-    Even the default counts as explicit, because no cluster manager can use an embedded member.
-    """
+    """Convert the `failover_timeout` argument. Raises UsageError if it is out of range."""
     if seconds is None:
-        return Failover(default_timeout_ns(member_count), "the default", is_explicit=True)
+        return Failover(recommended_timeout_ns(member_count), "the default")
     low, high = TIMEOUT_NS_MIN / SECOND, _token_ns(member_count) / SECOND
     if seconds != 0 and not low <= seconds <= high:
         raise UsageError(
             f"failover_timeout must be 0, or between {low:g} and {high:g} seconds, got {seconds}"
         )
-    return Failover(round(seconds * 1_000) * MS, "failover_timeout is set", is_explicit=True)
+    return Failover(round(seconds * 1_000) * MS, "failover_timeout is set")
 
 
 def make_settings(name: str, key_file: str, members: PeerTable, addresses: Addresses) -> Settings:

@@ -133,7 +133,7 @@ class ServiceManager:
             DumpReport: self._on_dumped,
             KeysChanged: lambda report: context.keys_changed(report.prefix),
             Leave: self._leave,
-            LeasesRefused: context.failover.on_refusal,
+            LeasesRefused: context.on_leases_refused,
         }
         for service in instances:
             self._messages.update(service.messages)
@@ -343,7 +343,7 @@ class ServiceManager:
     def status(self) -> "Status":
         """Return the services' part of `unisono status`, as JSON-compatible values."""
         context = self._context
-        ring, failover = context.settings.ring, context.failover.effective
+        ring, failover = context.settings.ring, context.failover
         status: Status = {
             "node_id": context.node_id,
             "ring": {"rep": context.ring.rep, "seq": context.ring.seq},

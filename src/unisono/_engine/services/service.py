@@ -16,11 +16,10 @@ from unisono._base.config.reload_interface import (
     CryptoProposed,
     CryptoReloaded,
     CryptoStepDue,
-    FailoverSuspended,
     ReadConfiguration,
     SettingsChanged,
 )
-from unisono._base.config.settings import Settings
+from unisono._base.config.settings import Failover, Settings
 from unisono._base.errors import CsError
 from unisono._base.ids import NO_RING, ClientId, Nanos, NodeId, RingId
 from unisono._base.ipc_interface import (
@@ -45,6 +44,7 @@ from unisono._base.ring_interface import (
     Buffer,
     Delivered,
     Guarantee,
+    LeasesRefused,
     Leave,
     Log,
     Multicast,
@@ -57,7 +57,6 @@ from unisono._base.wire.service.extension import Hello, SettingsFingerprints
 from unisono._base.wire.service.header import GROUP_SERVICES
 from unisono._engine.agreement import Agreement
 from unisono._engine.services.access import Role, is_allowed
-from unisono._engine.services.failover import FailoverPolicy
 
 if TYPE_CHECKING:
     from unisono._base.status import Diagnosis, PauseCounts, Status
@@ -85,7 +84,6 @@ Effect: TypeAlias = (
     | StoreExpectedVotes
     | ReadConfiguration
     | SettingsChanged
-    | FailoverSuspended
     | CryptoProposed
     | CryptoReloaded
     | CryptoStepDue
@@ -116,6 +114,7 @@ class ServiceContext:
     """The state shared by all services on a node."""
 
     __slots__ = (
+        "_are_leases_refused",
         "access",
         "all_unisono",
         "all_unisono_ring",
@@ -125,7 +124,6 @@ class ServiceContext:
         "pauses",
         "effects",
         "end_phase",
-        "failover",
         "has_keyring",
         "hellos",
         "highest_expected",
@@ -204,9 +202,20 @@ class ServiceContext:
         self.counters: dict[LogEvent, int] = {}
         self.relayed: dict[str, int] | None = None
         """The datagram counters of the relay, or None if this node has none."""
-        self.failover = FailoverPolicy(settings.failover, self._emit, self.on_log)
+        self._are_leases_refused = False
         self.has_keyring = settings.transport.secure is not None
         """Whether the transport uses authkeys, so that the daemon handles keyring effects."""
+
+    @property
+    def failover(self) -> Failover:
+        """The failover timeout that is in force, and the reason for it."""
+        if self._are_leases_refused and self.settings.failover.timeout_ns:
+            return Failover(0, "another member runs Corosync, or has fast failover off")
+        return self.settings.failover
+
+    def on_leases_refused(self, report: LeasesRefused) -> None:
+        """Record whether a member holds no lease, which rules out fast failover for its ring."""
+        self._are_leases_refused = report.is_refused
 
     def find(self, service_class: type[S]) -> S:
         """Return the service of the given class.
@@ -214,9 +223,6 @@ class ServiceContext:
         During construction, only services that precede the caller in `SERVICES` are available.
         """
         return next(service for service in self.services if isinstance(service, service_class))
-
-    def _emit(self, effect: Effect) -> None:
-        self.effects.append(effect)
 
     def on_log(self, event: LogEvent, a: int = 0, b: int = 0, text: str = "") -> None:
         """Count and emit a log event."""

@@ -217,13 +217,6 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
         _ERROR, "CFG", "Unable to reload the configuration: {text}", per_subject=True
     ),
     LogEvent.SETTING_CHANGED: LogMessage(_NOTICE, "CFG", "{text}", per_subject=True),
-    LogEvent.FAILOVER_SUSPENDED: LogMessage(
-        _NOTICE,
-        "CFG",
-        "Fast failover is off, because {text} depends on the token timeout; to override this, "
-        "set totem.failover_timeout",
-    ),
-    LogEvent.FAILOVER_RESUMED: LogMessage(_NOTICE, "CFG", "Fast failover is on again"),
     LogEvent.LOGS_REOPENED: LogMessage(_NOTICE, "MAIN", "Reopened log files"),
     LogEvent.RELOAD_ENDED: LogMessage(_NOTICE, "CFG", "Config reload: {text}"),
     LogEvent.STATE_RECORDED: LogMessage(Level.DEBUG, "MAIN", "State: {text}"),

@@ -13,7 +13,7 @@ from unisono._engine.net.knet.wire.packets import Ping, encode_clock, encode_pac
 from unisono._engine.services import ServiceManager
 from unisono.testing._simulator.checkers import Liveness
 
-FAST = Deployment("ust")
+FAST = Deployment("ust", failover_ms=400)
 FAST_KNET = Deployment("knet", failover_ms=400)
 TOLERANT = Deployment("knet", token_ms=1_000)
 

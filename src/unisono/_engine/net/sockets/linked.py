@@ -9,7 +9,6 @@ import asyncio
 import errno
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
@@ -93,10 +92,10 @@ class LinkedTransport:
     """The `Transport` for `transport: ust` and `transport: knet`."""
 
     __slots__ = (
-        "_armed_ns", "_checks_ports", "_clock", "_closed", "_deferred", "_handlers",
-        "_is_failover_suspended", "_link_config", "_links", "_loop", "_machine", "_me", "_nodes",
-        "_on_failure", "_on_log", "_on_peer_exit", "_open_errors", "_pause_ns", "_poll_timer",
-        "_receive", "_retry_timer", "_routes", "_timer", "_wanted", "counters",
+        "_armed_ns", "_checks_ports", "_clock", "_closed", "_deferred", "_handlers", "_links",
+        "_loop", "_machine", "_me", "_nodes", "_on_failure", "_on_log", "_on_peer_exit",
+        "_open_errors", "_pause_ns", "_poll_timer", "_receive", "_retry_timer", "_routes", "_timer",
+        "_wanted", "counters",
     )  # fmt: skip
 
     def __init__(
@@ -128,8 +127,6 @@ class LinkedTransport:
         self._nodes = {node.node_id: node for node in settings.nodes}
         self._me = settings.node_id
         self._pause_ns = settings.ring.token_timeout_ns // 2
-        self._link_config = make_link_config(settings)
-        self._is_failover_suspended = False
         self._closed = False
         self._timer: asyncio.Handle | None = None
         self._armed_ns = _NEVER
@@ -231,8 +228,7 @@ class LinkedTransport:
                 if node_id != self._me and not is_same:
                     link.readdress(node_id, *_endpoint(node_settings, number))
         self._routes.clear()
-        self._link_config = make_link_config(settings)
-        self._reconfigure_machine()  # BYE must still reach removed nodes
+        self._send(Reconfigure(make_link_config(settings)))  # BYE must still reach removed nodes
         self._wanted = self._select_links(settings)
         for number in self._links.keys() - {config.number for config in self._wanted}:
             self._links.pop(number).close()
@@ -241,17 +237,6 @@ class LinkedTransport:
                 link.forget(node)
         self._routes.clear()
         self._open_missing_links()
-
-    def suspend_failover(self, *, is_suspended: bool) -> None:
-        """Ignore the configured failover timeout from now on, or apply it again."""
-        self._is_failover_suspended = is_suspended
-        self._reconfigure_machine()
-
-    def _reconfigure_machine(self) -> None:
-        config = self._link_config
-        if self._is_failover_suspended:
-            config = replace(config, failover_ns=0)
-        self._send(Reconfigure(config))
 
     def submit(self, request: Any) -> None:
         """Submit a request that is specific to the machine."""

@@ -505,7 +505,6 @@ class Reload:
             for service in self._context.services:
                 service.discard_overrides()
         self._update_fingerprints()
-        self._context.failover.reconfigure(changes.settings.failover)
         for service in self._context.services:
             service.reconfigure()
         self._context.effects.append(SettingsChanged(changes))

@@ -141,7 +141,7 @@ class ComputedKeys:
                 unit = row.to_setting(1)  # the internal value of one unit in the file
                 yield prefix + path, U32, getattr(settings.ring, field.name) // unit
         if settings.transport.linked is not None:
-            timeout_ns = self._context.failover.effective.timeout_ns
+            timeout_ns = self._context.failover.timeout_ns
             yield prefix + "totem.failover_timeout", U32, timeout_ns // MS
         if settings.transport.knet is not None:
             yield from _knet_constants(settings.transport.knet)

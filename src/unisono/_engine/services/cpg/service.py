@@ -389,7 +389,6 @@ class Cpg(Service):
     def _announce(
         self, group: Group, left: Iterable[Member] = (), joined: Iterable[Member] = ()
     ) -> None:
-        self.context.failover.on_group(group.name, exists=bool(group.members))
         change = GroupChange(group, tuple(left), tuple(joined))
         for client in (*group.libcpg, *group.stream):
             self.members[client].group_changed(change)

@@ -482,8 +482,6 @@ class Votequorum(Service):
             self._published_quorate = state.verdict.quorate
             context.find(Quorum).set_quorate(state.verdict.quorate)
         self._log_shortage()
-        voters = (state.voters[node] for node in context.members if node in state.voters)
-        context.failover.on_device(is_registered=any(each.flags & REGISTERED for each in voters))
         context.keys_changed(PREFIX)
 
     def _on_stored(self, report: ExpectedVotesStored) -> None:
