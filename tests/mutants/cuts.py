@@ -5,16 +5,16 @@ from typing import Final
 from tests.mutants.mutant import Mutant
 from unisono._engine.net.health.cliques import _CliqueSearch
 from unisono._engine.net.health.gossip import Gossip
-from unisono._engine.totem.ring import Ring
+from unisono._engine.totem.leases import Leases
 
 CUTS: Final = (
     Mutant(
         "quorate-without-a-ring",
         "A node that has long been without a ring still reports quorum.",
-        Ring,
-        "report_ring_lost",
-        "self._effects.append(RingLost())",
-        "pass",
+        Leases,
+        "_schedule",
+        "max(self._ring_due, self._valid_until)",
+        "NEVER",
     ),
     Mutant(
         "one-way-is-a-way",

@@ -63,7 +63,7 @@ CASES = [
             "any-grant-suffices",
             "A minority renews its own leases.",
             Leases,
-            "_on_grant",
+            "_vouched_until",
             "self._suffice(grantors)",
             "True",
         ),

@@ -258,7 +258,9 @@ def _draw_secure_options(
     frame = random.choice((1_400, 1_400, 1_400, 3_000, 9_000, SECURE_FRAME_BYTES_MAX))
     # Same formula as in the configuration loader.
     repeat = min(settings.join_ns, settings.token_retransmit_ns)
-    return secure_options, replace(settings, net_mtu_bytes=frame, forming_retransmit_ns=repeat)
+    return secure_options, replace(
+        settings, net_mtu_bytes=frame, forming_retransmit_ns=repeat, has_leases=True
+    )
 
 
 def _draw_knet_options(

@@ -144,18 +144,11 @@ class ConfigurationChanged:
 
 
 @event
-class RingLost:
-    """Notification that this node has been without a ring for longer than forming one takes.
-
-    The other nodes may have formed a ring without it.
-    """
-
-
-@event
 class LeaseChanged:
     """Notification that this node has lost or regained the lease that it needs to report quorum."""
 
-    is_held: bool
+    is_held: bool | None
+    """None while a daemon that has resumed after a long pause is asking its peers."""
 
 
 @event

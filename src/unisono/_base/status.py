@@ -437,7 +437,8 @@ class Status(TypedDict, total=False):
     """The datagrams between replicas: "sent", "received", "dropped" and "malformed"."""
     stream_levels: list[int]
     """The lowest and the highest level of the stream protocol, which also covers this document."""
-    quorate: bool
+    quorate: bool | None
+    """None while a daemon that has resumed after a long pause is asking its peers."""
     clients: int
     log_events: dict[str, int]
     votes: VoteCounts

@@ -106,9 +106,8 @@ def _describe(status: Status) -> Iterator[str]:
         yield line("releases", f"{releases}; {describe_level(status)}")
     yield from (line(state, text) for state, text in _describe_absences(status, names))
     shortage = status.get("quorum_shortage")
-    yield line(
-        "quorum", "yes" if status.get("quorate") else f"NO: {shortage}" if shortage else "NO"
-    )
+    verdict = {True: "yes", False: "NO", None: "unknown"}[status.get("quorate", False)]
+    yield line("quorum", f"{verdict}: {shortage}" if shortage and verdict != "yes" else verdict)
     if votes := status.get("votes"):
         yield line("votes", f"{votes['total']} of {votes['expected']}, quorum {votes['quorum']}")
     if device := status.get("quorum_device"):

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from unisono._base.ids import SECOND
 from unisono._base.wire.ipc import votequorum
 from unisono._client.cmap_client import CmapClient
-from unisono._client.service import Service
+from unisono._client.service import Service, await_verdict
 from unisono._linux.atomic_file import write_atomically
 from unisono._linux.fencing_sources import Source
 from unisono._os.trusted_path import Role, check_path
@@ -101,7 +101,8 @@ def list_connections(port: int) -> frozenset[int]:
 def is_device_voting(instance: Path | None) -> bool:
     """Return True if the device casts its vote for this node. The call blocks."""
     with Service("votequorum", None if instance is None else str(instance)) as service:
-        info = service.query(votequorum.encode_getinfo(0), votequorum.decode_getinfo_reply)
+        request = votequorum.encode_getinfo(0)
+        info = await_verdict(lambda: service.query(request, votequorum.decode_getinfo_reply))
     return info is not None and bool(info.flags & votequorum.InfoFlag.QDEVICE_CAST_VOTE)
 
 

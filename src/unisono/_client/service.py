@@ -78,6 +78,11 @@ def retry_try_again(operation: Callable[[], _T], attempts: int) -> _T:
     )
 
 
+def await_verdict(question: Callable[[], _T]) -> _T:
+    """Repeat a question about quorum while a daemon that has been paused is asking its peers."""
+    return retry(question, is_try_again, time.monotonic() + CALL_SECONDS_MAX)
+
+
 class Service:
     """A connection to one libqb service: cmap, cfg, cpg, quorum or votequorum."""
 

@@ -19,7 +19,7 @@ def test_write_that_was_committed_meanwhile_survives(
     lapsed: set[int] = set()
     original = Totem.has_lease
 
-    def has_lease(totem: Totem, now: Nanos, *, had_lease: bool) -> bool:
+    def has_lease(totem: Totem, now: Nanos, *, had_lease: bool | None) -> bool | None:
         return totem._context.me not in lapsed and original(totem, now, had_lease=had_lease)
 
     monkeypatch.setattr(Totem, "has_lease", has_lease)

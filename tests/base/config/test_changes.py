@@ -47,7 +47,8 @@ def with_node(number: int, **overrides: object) -> Settings:
 
 
 FIELDS_WITHOUT_DIRECTIVE = {
-    "start_delay_ns", "forming_retransmit_ns", "links", "nodes", "transport", "secure", "knet",
+    "start_delay_ns", "forming_retransmit_ns", "has_leases",
+    "links", "nodes", "transport", "secure", "knet",
     "reason", "keys", "texts", "subsystem", "port", "accepts_unlisted", "bind", "secret",
 }  # fmt: skip
 """Fields without a directive: nested settings, derived values and options of embedded members."""

@@ -261,6 +261,7 @@ def test_ust_uses_large_frames_and_small_window() -> None:
         net_mtu_bytes=SECURE_FRAME_BYTES_MAX,
         start_delay_ns=100 * MS,
         forming_retransmit_ns=50 * MS,
+        has_leases=True,
     )
 
 

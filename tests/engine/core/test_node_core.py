@@ -65,7 +65,7 @@ class Ring:
         self.taken.append(request)
         return SubmitResult.ACCEPTED
 
-    def has_lease(self, now: Nanos, *, had_lease: bool) -> bool:
+    def has_lease(self, now: Nanos, *, had_lease: bool | None) -> bool | None:
         return True
 
     def try_submit_all(self, group: bytes, payloads: Any, now: Nanos) -> bool:

@@ -51,7 +51,6 @@ from unisono._base.ring_interface import (
     Log,
     Multicast,
     ReformRing,
-    RingLost,
     SubmitResult,
     SyncFinished,
 )
@@ -66,7 +65,7 @@ from unisono._engine.services import ServiceManager
 from unisono._engine.services.manager import Request
 from unisono._engine.services.service import Effect, Service
 
-RingEvent: TypeAlias = Delivered | ConfigurationChanged | RingLost
+RingEvent: TypeAlias = Delivered | ConfigurationChanged
 NOW = Nanos(0)
 ROUNDS_MAX = 20_000
 
@@ -151,6 +150,7 @@ class Node:
         self.shut_down: ShutDown | None = None
         self.held: set[ClientId] = set()
         self.has_left = False
+        self.lease: bool | None = True
         self.is_forced_to_gather = False
         self.highest_expected = 0
         """The value that the daemon would have stored on disk."""
@@ -169,6 +169,12 @@ class Node:
         if isinstance(event, ConfigurationChanged):
             self.is_syncing = True
         self.core.receive(event, None, self.now)  # type: ignore[arg-type]  # events stand in for datagrams
+        self.flush()
+
+    def set_lease(self, lease: bool | None) -> None:
+        """Change the answer of `has_lease`, and run the effects."""
+        self.lease = lease
+        self.core.expire(self.now)
         self.flush()
 
     def flush(self) -> None:
@@ -240,8 +246,8 @@ class Node:
             (self.urgent if self.is_syncing else self.queue).append(kept)
         return SubmitResult.ACCEPTED
 
-    def has_lease(self, now: Nanos, *, had_lease: bool) -> bool:
-        return True
+    def has_lease(self, now: Nanos, *, had_lease: bool | None) -> bool | None:
+        return self.lease
 
     def try_submit_all(self, group: bytes, payloads: Any, now: Nanos) -> bool:
         return all(

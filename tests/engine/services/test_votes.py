@@ -12,8 +12,9 @@ from unisono._base.errors import CsError
 from unisono._base.ids import NO_RING, NodeId, Seq
 from unisono._base.ipc_interface import Service
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Delivered, LeaseChanged, Log, Multicast, RingLost
+from unisono._base.ring_interface import Delivered, Log, Multicast
 from unisono._base.wire.ipc import quorum as ipc
+from unisono._base.wire.ipc import votequorum
 from unisono._base.wire.ipc.qb import decode_status, encode_request, message_id
 from unisono._base.wire.service import votequorum as wire
 from unisono._base.wire.service.header import GROUP_SERVICES
@@ -442,8 +443,7 @@ def test_lost_ring_revokes_quorum_until_next_sync() -> None:
     bus = cluster(3)
     node = bus.nodes[NodeId(1)]
     client = QuorumClient(bus, 1)
-    for _ in range(2):
-        node.take(RingLost())
+    node.set_lease(False)
     assert [
         notifications.quorate
         for notifications in client.notifications
@@ -456,6 +456,7 @@ def test_lost_ring_revokes_quorum_until_next_sync() -> None:
     shortages = [str(item.engine.status()["quorum_shortage"]) for item in bus.nodes.values()]
     assert [shortage[:17] for shortage in shortages] == ["the ring was lost", "", ""]
     bus.form([1, 2, 3])
+    node.set_lease(True)
     assert quorate(bus) == [False, True, True]
     bus.settle()
     assert quorate(bus) == [True, True, True]
@@ -472,27 +473,48 @@ def test_stream_views_report_quorum_loss_on_lost_ring() -> None:
         client.join(b"g")
         bus.settle()
         client.quorum_states.clear()
-    for _ in range(2):
-        bus.nodes[NodeId(1)].take(RingLost())
+    bus.nodes[NodeId(1)].set_lease(False)
     assert [client.quorum_states for client in clients] == [[True, False], []]
     bus.form([1, 2, 3])
+    bus.nodes[NodeId(1)].set_lease(True)
     bus.settle()
     assert [client.quorum_states for client in clients] == [[True, False, True], []]
 
 
-@pytest.mark.parametrize("loss", [RingLost(), LeaseChanged(is_held=False)])
-def test_quorum_loss_does_not_wait_for_a_stalled_sync(loss: RingLost | LeaseChanged) -> None:
+@pytest.mark.parametrize("verdict", [True, False])
+def test_resumed_daemon_answers_try_again_until_it_knows(verdict: bool) -> None:
+    bus = cluster(3)
+    node, tracker = bus.nodes[NodeId(1)], QuorumClient(bus, 1)
+    late, votes = QuorumClient(bus, 1, track=False), VotequorumClient(bus, 1)
+    questions = [
+        (late, ipc.encode_getquorate()),
+        (late, ipc.encode_trackstart(ipc.TRACK_CURRENT)),
+        (votes, votequorum.encode_getinfo(0)),
+        (votes, votequorum.encode_trackstart(0, ipc.TRACK_CURRENT)),
+    ]
+
+    def answers() -> set[int]:
+        return {decode_status(memoryview(each.ask(text) or b"")) for each, text in questions}
+
+    node.lease = None  # no timer has fired yet
+    assert answers() == {CsError.TRY_AGAIN}
+    assert (node.engine.status()["quorate"], late.notifications) == (None, [])
+    node.set_lease(verdict)
+    assert answers() == {CsError.OK}
+    assert node.engine.status()["quorate"] is verdict
+    assert len(tracker.notifications) == (0 if verdict else 1)
+
+
+def test_quorum_loss_does_not_wait_for_a_stalled_sync() -> None:
     bus = cluster(3)
     client = bus.stream_client(1)
     client.join(b"g")
     bus.settle()
     bus.form([1, 2, 3])
     node = bus.nodes[NodeId(1)]
-    node.core._notify_services(loss, node.now)
-    node.flush()
+    node.set_lease(False)
     assert client.quorum_states[-2:] == [True, False]
-    node.core._notify_services(LeaseChanged(is_held=True), node.now)
-    node.flush()
+    node.set_lease(True)
     assert not client.quorum_states[-1]
     bus.settle()
     assert client.quorum_states[-1]
@@ -518,12 +540,6 @@ def test_device_refusal_does_not_wait_for_a_stalled_sync(
     assert device.poll() == CsError.OK
     assert quorate(bus)[0] == keeps_quorum
     assert len(client.notifications) == (0 if keeps_quorum else 1)
-
-
-def test_lost_ring_has_no_effect_without_provider() -> None:
-    bus = cluster(2, quorum=NO_PROVIDER)
-    bus.nodes[NodeId(1)].take(RingLost())
-    assert quorate(bus) == [True, True]
 
 
 def test_forged_leave_with_own_node_id_is_ignored() -> None:

@@ -15,6 +15,7 @@ from tests.support.cases import examples, in_one_test, one_in
 from tests.support.harness import HOP_NS
 from unisono._base.ids import MS, SEQ_MASK, Nanos, NodeId, RingId, RingSeq
 from unisono._base.log_events import LogEvent
+from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import (
     ConfigurationChanged,
     ConfigurationKind,
@@ -25,7 +26,6 @@ from unisono._base.ring_interface import (
     Multicast,
     NodeDown,
     ReformRing,
-    RingLost,
     SendAll,
     SendTo,
     SubmitResult,
@@ -40,8 +40,8 @@ from unisono._engine.limits import (
 from unisono._engine.totem import TABLE, Input, Reconfigure, Start, State, Totem
 from unisono._engine.totem.acknowledgements import ACK_MEMBERS_MAX, ACK_TIMEOUT_NS
 from unisono._engine.totem.batching import BATCH_BYTES_MIN
+from unisono._engine.totem.leases import DELAYS_PER_TOKEN
 from unisono._engine.totem.recovery import Recovery
-from unisono._engine.totem.ring import DELAYS_PER_TOKEN
 from unisono._engine.totem.token_visit import REQUEST_AFTER_NS
 from unisono._engine.totem.wire import srp
 from unisono._engine.totem.wire.srp import (
@@ -1328,35 +1328,48 @@ def test_leave_during_sync_completes_sync_first() -> None:
     assert texts == [b"part of the synchronisation", b"accepted before the change"]
 
 
-def lost(ring: Ring, number: int) -> int:
-    """Return how often node `number` has reported `RingLost`."""
-    return sum(isinstance(effect, RingLost) for effect in ring.effects[number])
-
-
-def test_ring_loss_is_reported_once_before_timeouts_expire() -> None:
-    """The other nodes may have formed their ring up to one network delay earlier."""
-    ring = Ring(3)
+def with_votes(count: int) -> Ring:
+    """Form a ring whose nodes have one vote each."""
+    ring = Ring(count, settings=replace(SETTINGS, has_leases=True))
+    for machine in ring.machines.values():
+        machine.submit(Electorate({NodeId(n): 1 for n in ring.machines}, count), ring.now)
     ring.form()
+    return ring
+
+
+def lost(ring: Ring, number: int) -> bool:
+    """Return True if node `number` must not report quorum."""
+    return not ring.machines[number].has_lease(ring.now, had_lease=True)
+
+
+def test_lease_ends_before_timeouts_expire() -> None:
+    """The other nodes may have formed their ring up to one network delay earlier."""
+    ring = with_votes(3)
     ring.lose = lambda source, target, _message: (source, target) == (1, 2)
     ring.run_until(lambda: ring.machines[1].state is not State.OPERATIONAL)
     allowed = SETTINGS.token_timeout_ns + SETTINGS.consensus_ns
     ring.run((allowed - SETTINGS.token_timeout_ns // DELAYS_PER_TOKEN) // MS - 1)
     assert not lost(ring, 1)
     ring.run(2)
-    assert lost(ring, 1) == 1
+    assert lost(ring, 1)
     ring.run(7_000)
-    assert [lost(ring, number) for number in (2, 3)] == [0, 0]
+    assert not any(lost(ring, number) for number in (2, 3))
     assert ring.views[2][-1].members == (2, 3)
 
 
-def test_slow_sync_is_not_reported_as_ring_loss() -> None:
-    ring = Ring(4)
+def test_lease_never_ends_without_a_quorum_provider() -> None:
+    ring = Ring(2)
     ring.form()
+    assert ring.machines[1].has_lease(Nanos(ring.now + 60_000 * MS), had_lease=True)
+
+
+def test_slow_sync_does_not_end_the_lease() -> None:
+    ring = with_votes(4)
     ring.auto_sync = False
     ring.kill(4)
     ring.run_until(ring.is_formed)
     ring.run(4_300)
-    assert [lost(ring, number) for number in (1, 2, 3)] == [0, 0, 0]
+    assert not any(lost(ring, number) for number in (1, 2, 3))
 
 
 @in_one_test("device_ms", [0, 5_000])

@@ -84,6 +84,7 @@ def ring_settings(keys: KeyMap, kind: str, *, is_ipv6: bool) -> RingSettings:
         start_delay_ns=_SESSION_SETUP_NS if has_frames else START_DELAY_NS,
         # Corosync has no such timeout, but it can never be a member of a ust ring.
         forming_retransmit_ns=forming_retransmit * MS if kind == UST else 0,
+        has_leases=kind in LINKED,
     )
 
 

@@ -22,7 +22,7 @@ from unisono._cli.corosync.cmapctl import format_value
 from unisono._cli.corosync.options import add_common_options, fail, print_json, tool_parser
 from unisono._client.cmap_client import CmapClient, Value
 from unisono._client.nodelist import node_name
-from unisono._client.service import Service, error_name
+from unisono._client.service import Service, await_verdict, error_name
 from unisono._linux.notify import Notifier
 from unisono._runtime.cli_arguments import CommandParser
 
@@ -100,7 +100,7 @@ class EventMonitor:
         for key in list(self._statistics.keys("stats.knet.")):
             if LINK.fullmatch(key):
                 self._track_link(key)
-        self._quorum.execute(quorum.encode_trackstart(quorum.TRACK_CHANGES))
+        await_verdict(lambda: self._quorum.execute(quorum.encode_trackstart(quorum.TRACK_CHANGES)))
 
     def _track_link(self, key: str) -> None:
         if key not in self._link_trackers:

@@ -8,6 +8,7 @@ are lib/quorum.c, lib/votequorum.c and lib/cfg.c.
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from math import inf
 from typing import Final
 
@@ -17,7 +18,7 @@ from unisono._base.ids import RingId
 from unisono._base.wire.ipc import cfg, qb, quorum, votequorum
 from unisono._client.cmap_client import CmapClient
 from unisono._client.nodelist import node_addresses, node_name
-from unisono._client.service import CALL_SECONDS_MAX, Service, report_errors_as
+from unisono._client.service import CALL_SECONDS_MAX, Service, await_verdict, report_errors_as
 
 VOTES_PROVIDER: Final = "corosync_votequorum"
 _MODEL: Final = 1
@@ -79,7 +80,7 @@ class QuorumServices:
         """Yield the current view and, if `follow` is set, a new one after every change."""
         self._quorum.query(quorum.encode_model_gettype(_MODEL), quorum.decode_gettype_reply)
         flags = quorum.TRACK_CHANGES if follow else quorum.TRACK_CURRENT
-        self._quorum.execute(quorum.encode_trackstart(flags))
+        await_verdict(partial(self._quorum.execute, quorum.encode_trackstart(flags)))
         while True:
             message = self._quorum.wait_for_event(inf if follow else CALL_SECONDS_MAX)
             if qb.message_id(message) != quorum.Response.V1_QUORUM:
@@ -99,9 +100,10 @@ class QuorumServices:
         """Return the vote information of a node, or None without votequorum."""
         if self.votes is None:
             return None
+        request = votequorum.encode_getinfo(node)
         with report_errors_as(f"Unable to get node {node} info: "):
-            return self.votes.query(
-                votequorum.encode_getinfo(node), votequorum.decode_getinfo_reply
+            return await_verdict(
+                partial(self.votes.query, request, votequorum.decode_getinfo_reply)
             )
 
     def _name(self, node: int, addresses: "AddressFormat") -> str:

@@ -29,7 +29,7 @@ from unisono._cli.corosync.quorum_view import (
     QuorumServices,
     QuorumView,
 )
-from unisono._client.service import Service, report_errors_as
+from unisono._client.service import Service, await_verdict, report_errors_as
 from unisono._runtime.cli_arguments import CommandParser
 
 EXIT_NOT_QUORATE: Final = 2
@@ -257,7 +257,8 @@ def _set_votes(options: argparse.Namespace, votes: Service, local: int) -> None:
 
 def _unregister(_: argparse.Namespace, votes: Service, local: int) -> None:
     with report_errors_as("Unable to get quorum device info: "):
-        info = votes.query(votequorum.encode_getinfo(local), votequorum.decode_getinfo_reply)
+        request = votequorum.encode_getinfo(local)
+        info = await_verdict(lambda: votes.query(request, votequorum.decode_getinfo_reply))
     if info is not None and _has_device(info):
         kind = votequorum.Request.QDEVICE_UNREGISTER
         with report_errors_as("Unable to unregister quorum device: "):

@@ -47,7 +47,6 @@ from unisono._base.ring_interface import (
     Multicast,
     ReformRing,
     RingInstalled,
-    RingLost,
     SendAll,
     SubmitResult,
     SyncFinished,
@@ -96,8 +95,8 @@ class Ring(Protocol):
     def queue_level(self) -> float:
         """The fill level of the send queue, from 0 to 1."""
 
-    def has_lease(self, now: Nanos, *, had_lease: bool) -> bool:
-        """Return True if this node may report quorum."""
+    def has_lease(self, now: Nanos, *, had_lease: bool | None) -> bool | None:
+        """Return whether this node may report quorum, or None while it finds out after a pause."""
 
     def has_room(self, payload_bytes: int) -> bool:
         """Return True if a `Multicast` of this size would be accepted now."""
@@ -237,7 +236,7 @@ class NodeCore:
         self._has_pending_request = False
         """Whether a request was submitted to the services since they were last drained."""
         self._has_more_work = False
-        self._has_lease = True
+        self._has_lease: bool | None = True
         self._poll_at: Nanos | None = None
         """When to poll the clients' output queues next."""
         self._polled_at = -SLOW_CLIENT_POLL_NS
@@ -271,7 +270,8 @@ class NodeCore:
         """Process a request, and return False if effects must be drained before the next one."""
         event_type = type(request)
         if event_type in _SERVICE_REQUESTS:
-            if self._has_lease:  # after a freeze, a request can be read before any timer fires
+            # After a freeze, a request can be read before any timer fires.
+            if self._has_lease is not False:
                 self._check_lease(now)
             if (
                 self._has_pending_request
@@ -377,7 +377,7 @@ class NodeCore:
     def _exchange_effects(self, now: Nanos) -> None:
         ring = self._ring
         self._has_more_work = True
-        if self._has_lease:
+        if self._has_lease is not False:
             self._check_lease(now)
         for _ in range(ROUNDS_PER_ITERATION_MAX):
             if self._has_service_work:
@@ -415,11 +415,12 @@ class NodeCore:
         self._has_ring_work = True
 
     def _check_lease(self, now: Nanos) -> None:
-        if self._ring.has_lease(now, had_lease=self._has_lease) != self._has_lease:
-            self._has_lease = not self._has_lease
-            self._notify_services(LeaseChanged(self._has_lease), now)
+        has_lease = self._ring.has_lease(now, had_lease=self._has_lease)
+        if has_lease is not self._has_lease:
+            self._has_lease = has_lease
+            self._notify_services(LeaseChanged(has_lease), now)
 
-    def _notify_services(self, event: RingLost | LeaseChanged | LeasesRefused, now: Nanos) -> None:
+    def _notify_services(self, event: LeaseChanged | LeasesRefused, now: Nanos) -> None:
         self._emit_if_observed(event)
         self._services.submit(event, now)
         self._has_service_work = True
@@ -443,8 +444,6 @@ class NodeCore:
                 pending.append(effect)
             elif event_type is ConfigurationChanged:
                 self._install(effect, now)
-            elif event_type is RingLost:
-                self._notify_services(effect, now)
             elif event_type is LeasesRefused:
                 self._notify_services(effect, now)
                 pending.append(effect)

@@ -39,7 +39,6 @@ from unisono._base.ring_interface import (
     LeaseChanged,
     LeasesRefused,
     Leave,
-    RingLost,
     SubmitResult,
 )
 from unisono._base.wire.service import extension, header
@@ -74,7 +73,6 @@ Request: TypeAlias = (
     | ConfigurationRead
     | NamesResolvable
     | ReloadRequested
-    | RingLost
     | LeaseChanged
     | LeasesRefused
     | Leave
@@ -299,8 +297,8 @@ class ServiceManager:
 
     @property
     def quorate(self) -> bool:
-        """Whether this partition is quorate. Always True without a quorum provider."""
-        return self._context.is_quorate
+        """Whether this partition is known to be quorate. Always True without a quorum provider."""
+        return self._context.is_quorate and not self._context.find(Quorum).is_in_doubt
 
     @property
     def is_quorum_withheld(self) -> bool:
@@ -356,7 +354,7 @@ class ServiceManager:
             "all_unisono": context.all_unisono,
             "ring_level": context.level,
             "releases": self._sync.releases,
-            "quorate": context.is_quorate,
+            "quorate": None if context.find(Quorum).is_in_doubt else context.is_quorate,
             "clients": len(self._connections),
             "log_events": {
                 event.name: number for event, number in sorted(context.counters.items())

@@ -5,12 +5,15 @@ Any other quorate ring would need one of them, and that one's `Gate` is closed. 
 the term from before the promise was made, so the clocks need only run at about the same rate.
 
 A token that returns has visited every member since it left, and so renews the lease for free. A
-node sends requests only while the token is late. On a ring without fast failover, the promise is
-Corosync's token plus consensus timeout, after which Totem itself has made a node give up quorum. If
-the next ring takes longer than that, a node needs a lease there too: this is called overtime.
+node sends requests only while the token is late.
+
+With Corosync's timers, a node may report quorum for the token plus consensus timeout after its ring
+has broken. Beyond that it is in overtime, and needs grants as above. Where they cannot be asked
+for, a join stands in for its sender's grant. Corosync keeps quorum until the next ring has formed,
+so that is never the longer overlap.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -38,8 +41,8 @@ ROUND_TRIP_TICKS_MAX: Final = 32
 """The longest round trip for which a node requests a longer term."""
 OVERTIME_TERMS_PER_TOKEN: Final = 2
 """Terms are short in overtime, since the node that prevents a ring may obtain one too."""
-OVERTIME_TIMERS: Final = 2
-"""The limit on overtime, in token plus consensus timeouts. Longer stalls must not look healthy."""
+DELAYS_PER_TOKEN: Final = 20
+"""The ratio of the token timeout to the longest network delay that we design for."""
 MARGIN_DIVISOR: Final = 16
 """The holder gives up this part of each term, to allow for clock drift and a late timer."""
 
@@ -58,7 +61,7 @@ class Leases:
         "_is_refused", "_latest", "_members", "_offered_ms", "_renew_at", "_renews",
         "_resigned_at", "_resigned_seq", "_round_trip_ns", "_started_at", "_tick_ns",
         "_token_tick_ns", "_valid_until", "_visited_at", "expires_at", "gate", "offer_ms",
-        "_overtime_until", "_was_quorate",
+        "_was_quorate", "_ring_due", "_grace_ns", "_joins", "_trusts_joins", "_doubt_until",
     )  # fmt: skip
 
     def __init__(self, context: Context, ring_seq: int, *, is_dynamic: bool) -> None:
@@ -89,8 +92,15 @@ class Leases:
         """The installed ring if clients know that it has no quorum, or 0; and since when."""
         self._grants: dict[NodeId, int] = {}
         self._valid_until = self._renew_at = self._round_trip_ns = 0
-        self._overtime_until = 0
-        """When overtime ends, if a ring without fast failover has broken since the last sync."""
+        # with Corosync's timers
+        self._ring_due = NEVER
+        """When overtime begins."""
+        self._grace_ns = NEVER
+        """What was left of the lease when a ring was installed that may turn out inquorate."""
+        self._trusts_joins = False
+        self._joins: dict[NodeId, int] = {}
+        """Until when each node's last join or token stands in for a grant."""
+        self._doubt_until = 0
 
     # -- votes -------------------------------------------------------------------------------------
 
@@ -123,10 +133,17 @@ class Leases:
             return True
         return self._votes(grantors).is_quorate(grantors)
 
+    def _vouched_until(self, promises: Mapping[NodeId, int]) -> int:
+        """Return until when enough of `promises` last to make a lease, or 0."""
+        grantors = {self._context.me}
+        for grantor, until in sorted(promises.items(), key=lambda item: -item[1]):
+            grantors.add(grantor)
+            if self._suffice(grantors):
+                return until
+        return 0
+
     def _update_need(self) -> None:
         self._is_needed = self._electorate is not None and not self._suffice({self._context.me})
-        if not self._is_needed:
-            self.expires_at = NEVER
         self._schedule()
 
     # -- the life of a ring ------------------------------------------------------------------------
@@ -146,11 +163,6 @@ class Leases:
         return self._tick_ns or token_ns // (OVERTIME_TERMS_PER_TOKEN * TERM_TICKS)
 
     @property
-    def overtime_granted_until(self) -> int:
-        """Until when this node may keep its quorum although the next ring is overdue."""
-        return min(self._valid_until, self._overtime_until)
-
-    @property
     def is_outdated(self) -> bool:
         """Whether the failover timeout has changed enough to be worth a new ring."""
         has_peers = len(self._installed[1]) > 1
@@ -159,6 +171,12 @@ class Leases:
     def is_secure(self, now: Nanos) -> bool:
         """Return True if the lease will last long enough to be worth reporting quorum again."""
         return now + HOLD_TICKS * self._tick_ns < self.expires_at
+
+    def doubt_until(self, resumed_at: int) -> int:
+        """Return when a lease that has ended must be reported as lost, despite a recent pause."""
+        if self._doubt_until <= self.expires_at:  # or a node that stutters would never step down
+            self._doubt_until = resumed_at + self._context.settings.token_timeout_ns // 2
+        return 0 if self._tick_ns else self._doubt_until
 
     def start(self, now: Nanos) -> None:
         """Record when this incarnation began."""
@@ -178,13 +196,14 @@ class Leases:
         self._members, self._visited_at = commit.addr, now
         tick_ns = self._token_tick_ns = (commit.failover_ms or 0) * MS // TICKS_PER_TIMEOUT
         self._renews = self.may_be_quorate(commit.addr)
+        self._trusts_joins = commit.failover_ms is None or not self._context.settings.has_leases
         is_limited = tick_ns and len(commit.addr) > 1
         self._context.hold_ns_max = HOLD_TICKS * tick_ns if is_limited else NEVER
         self.gate.prune(now)
         for node in commit.addr:
             self.gate.promise(node, commit.ring.seq, now + self._term_ns)
 
-    def on_token(self, forwarded_at: int, now: Nanos) -> None:
+    def on_token(self, forwarded_at: int, now: Nanos, *, is_installed: bool) -> None:
         """Renew the promises, and the lease from when this node last forwarded the token."""
         self._visited_at = now
         if (tick_ns := self._token_tick_ns) and self._renews:
@@ -193,15 +212,31 @@ class Leases:
                 self._valid_until, self._round_trip_ns = until, 0
                 self._renew_at = forwarded_at + RENEW_TICKS * tick_ns
                 self._schedule()
-        if self._is_needed and not self._tick_ns:
-            self.expires_at = now + self._timers_ns  # only a frozen process gets that far
+        if not is_installed:
+            self.on_heard(self._members, now)
+        elif not self._tick_ns:
+            self._restart_timers(now)
 
-    def on_installed(self, ring_seq: int) -> None:
+    def _restart_timers(self, now: Nanos) -> None:
+        if self._grace_ns > 0:
+            self._ring_due = now + self._timers_ns
+        self._schedule()
+
+    def on_heard(self, nodes: Collection[NodeId], now: Nanos) -> None:
+        """Record that `nodes` are forming a ring with this node."""
+        if self._trusts_joins:
+            self._joins |= dict.fromkeys(nodes, now + self._timers_ns)
+
+    def on_installed(self, ring_seq: int, now: Nanos) -> None:
         """Adopt the terms of the ring that has completed recovery."""
         self._installed, self._resigned_seq = (ring_seq, self._members), 0
         self._tick_ns = self._token_tick_ns
         self._grants = {node: self._grants[node] for node in self._members if node in self._grants}
-        self.expires_at = NEVER
+        self._joins.clear()
+        # A half whose rings never synchronise must not outlast the one that the device has chosen.
+        is_certain = self._renews and self._votes(self._members).is_quorate(self._members)
+        self._grace_ns = NEVER if is_certain else min(self._grace_ns, self.expires_at - now)
+        self._restart_timers(now)
         self._update_need()
         if self._is_refused != bool(self._offered_ms and not self._tick_ns):
             self._is_refused = not self._is_refused
@@ -209,8 +244,8 @@ class Leases:
 
     def on_synced(self, now: Nanos) -> None:
         """Release the other nodes if clients have just learnt that the ring has no quorum."""
-        self._was_quorate, self._overtime_until = self._renews, 0
-        self._schedule()
+        self._was_quorate, self._grace_ns = self._renews, NEVER
+        self._restart_timers(now)
         if self._renews and not self._tick_ns:  # Totem's timers apply, which a reload may shorten
             self.gate.shorten(self._members, now)
         if self._electorate is None or self._renews:
@@ -228,22 +263,30 @@ class Leases:
         if not self._resigned_seq or self._renews:
             self.gate.extend(self._members, max(self._visited_at, forwarded_at) + self._term_ns)
 
-    def prepare_overtime(self, ring_due: int) -> None:
-        """Ask for a lease in time, in case no ring has synchronised by `ring_due`."""
-        if self._was_quorate and not (self._tick_ns or self._overtime_until):
-            self._overtime_until = ring_due + OVERTIME_TIMERS * self._timers_ns
-            self._renew_at = ring_due - TICKS_PER_TIMEOUT * self._request_tick_ns
+    def on_interrupted(self, now: Nanos, *, was_paused: bool) -> None:
+        """Allow time for the next ring, unless a pause has put the others' timers ahead of ours."""
+        if not was_paused:
+            self.postpone(NEVER, now)
+        self.limit_wait(now)
+
+    def limit_wait(self, now: Nanos) -> None:
+        """Begin overtime no later than the others expect, also after a reload."""
+        # The others may have formed their new ring up to one network delay before ours ended.
+        limit_ns = self._timers_ns - self._context.settings.token_timeout_ns // DELAYS_PER_TOKEN
+        self._ring_due = min(self._ring_due, now + min(self._grace_ns, limit_ns))
+        self._schedule()
+
+    def postpone(self, ring_due: int, now: Nanos) -> None:
+        """Delay overtime. Once the lease has ended, only other nodes can restore it."""
+        if now < self.expires_at:
+            self._ring_due = max(self._ring_due, ring_due)
             self._schedule()
 
-    def on_shortcut(self, node: NodeId, interrupted_at: int) -> None:
-        """Allow for a node without a lease whose timers may have started only with our gather."""
+    def on_shortcut(self, node: NodeId, interrupted_at: int, now: Nanos) -> None:
+        """Allow for a node without a lease whose timers our gather or our joins have restarted."""
         if self._renews and not self._token_tick_ns and node in self._members:
-            self.gate.extend([node], interrupted_at + self._timers_ns)
-
-    def trust_timers(self, now: Nanos) -> None:
-        """Leave quorum to Totem's timers, if the ring has no leases and they are not behind."""
-        if not self._tick_ns and now < self.expires_at:
-            self.expires_at = NEVER
+            started_at = now if self._trusts_joins else interrupted_at
+            self.gate.extend([node], started_at + self._timers_ns)
 
     # -- the gate ----------------------------------------------------------------------------------
 
@@ -301,13 +344,8 @@ class Leases:
         if until <= max(self._valid_until, self._grants.get(node, 0)):
             return
         self._grants[node] = until
-        grantors = {self._context.me}
-        for grantor, until in sorted(self._grants.items(), key=lambda item: -item[1]):
-            if until <= self._valid_until:
-                return
-            grantors.add(grantor)
-            if self._suffice(grantors):
-                self._renew(until, now - grant.requested_at)
+        if (until := self._vouched_until(self._grants)) > self._valid_until:
+            self._renew(until, now - grant.requested_at)
 
     def _renew(self, until: int, round_trip_ns: int) -> None:
         tick_ns = self._request_tick_ns
@@ -321,21 +359,24 @@ class Leases:
         """Ask all nodes for a lease, and wake up again no later than the current one ends."""
         term_ns = TERM_TICKS * self._request_tick_ns + self._round_trip_ns
         self._send(NO_NODE, Lease(Kind.REQUEST, self._installed[0], now, term_ns))
+        self._ring_due = max(self._ring_due, self._vouched_until(self._joins))
         ticks = min(stretch(1, len(self._installed[1])), RETRY_TICKS_MAX)
         self._renew_at = now + ticks * self._request_tick_ns
-        if now < self._valid_until:
-            self._renew_at = min(self._renew_at, self._valid_until)
+        for end in (self.expires_at, self._doubt_until):
+            if now < end:
+                self._renew_at = min(self._renew_at, end)
         self._schedule()
 
     def _schedule(self) -> None:
-        due = NEVER
+        due = self.expires_at = NEVER
         if self._is_needed and self._tick_ns:
             self.expires_at = self._valid_until
             # Requests would slow a large ring's first synchronisation, with no quorum to keep.
             is_starting = not self._was_quorate and extra_nodes(len(self._installed[1]))
             due = NEVER if self._resigned_seq or is_starting else self._renew_at
-        elif self._is_needed and self._renew_at < self._overtime_until:
-            due = self._renew_at
+        elif self._was_quorate and (self._is_needed or self._grace_ns <= 0):
+            self.expires_at = max(self._ring_due, self._valid_until)
+            due = max(self._renew_at, self._ring_due - TICKS_PER_TIMEOUT * self._request_tick_ns)
         self._context.timers.deadlines[Timer.LEASE] = due
 
     def _send(self, node: NodeId, message: Lease) -> None:

@@ -145,7 +145,7 @@ class Totem:
         Malformed input is logged and dropped.
         """
         ring = self._ring
-        if ring.state is State.STARTING or ring.state is State.LEFT:
+        if ring.state is State.STARTING or ring.state is State.LEFT or ring.pause.is_flushing:
             return
         try:
             message = decode(datagram, ring.id)
@@ -192,7 +192,9 @@ class Totem:
             case Reconfigure():
                 self._context.settings = request.settings
                 self._ring.set_nodelist(None if request.known is None else frozenset(request.known))
-                self._ring.reconfigure(now)
+                if self._ring.state is not State.OPERATIONAL:
+                    self._ring.leases.limit_wait(now)
+                self._ring.pause.reconfigure(now)
                 self._visit.reconfigure(now)
         if self._context.to_self:
             self._run_to_self(now)
@@ -255,6 +257,7 @@ class Totem:
                 self._run_to_self(now)
         if not self._context.effects and not self._delivery.waiting:
             return []
+        self._ring.pause.is_flushing = False
         return self._delivery.take_effects()
 
     # -- status ------------------------------------------------------------------------------------
@@ -308,12 +311,17 @@ class Totem:
         """The time at which the last join back-off ends."""
         return self._ring.backoff.until
 
-    def has_lease(self, now: Nanos, *, had_lease: bool) -> bool:
-        """Return True if this node may report quorum. Only a working ring restores a lost lease."""
+    def has_lease(self, now: Nanos, *, had_lease: bool | None) -> bool | None:
+        """Return whether this node may report quorum, or None while it finds out after a pause.
+
+        Only a working ring restores a lease that has been reported as lost.
+        """
         ring = self._ring
-        if had_lease:
-            return now < ring.leases.expires_at
-        return ring.state is State.OPERATIONAL and ring.leases.is_secure(now)
+        if had_lease is False:
+            return ring.state is State.OPERATIONAL and ring.leases.is_secure(now)
+        if now < ring.leases.expires_at:
+            return True
+        return None if ring.is_in_doubt(now) else False
 
     def has_room(self, payload_bytes: int) -> bool:
         """Return True if a `Multicast` of this size would be accepted now."""
@@ -438,8 +446,6 @@ class Totem:
             case Timer.SYNC:
                 self._context.effects.append(Log(LogEvent.SYNC_OVERDUE, *ring.id))
                 ring.step(Input.SYNC_OVERDUE, now)
-            case Timer.NO_RING:
-                ring.report_ring_lost(now)
             case Timer.LEASE:
                 ring.leases.expire(now)
             case Timer.GATE:

@@ -19,13 +19,15 @@ TICKS_PER_TOKEN_TIMEOUT: Final = 5
 class PauseDetector:
     """Detects that the process was not running, by means of a periodic timer that fires late."""
 
-    __slots__ = ("_context", "_ticked_at", "resumed_at")
+    __slots__ = ("_context", "_ticked_at", "is_flushing", "resumed_at")
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self._ticked_at = 0
-        self.resumed_at = -1
+        self.resumed_at = -NEVER
         """When a pause was last noticed."""
+        self.is_flushing = False
+        """Whether the driver has yet to see `Discard`, so that input may be as old as the pause."""
 
     def tick(self, now: Nanos) -> None:
         """Record that the process is running and schedule the next tick."""
@@ -57,4 +59,5 @@ class PauseDetector:
         effects = self._context.effects
         effects.append(Log(LogEvent.PAUSE_DETECTED, (now - self._ticked_at) // MS))
         self._ticked_at = self.resumed_at = now
+        self.is_flushing = True
         effects.append(Discard())

@@ -19,7 +19,6 @@ from unisono._base.ring_interface import (
     Log,
     NodeDown,
     RingInstalled,
-    RingLost,
     SendAll,
     SendTo,
     StoreRingSeq,
@@ -56,8 +55,6 @@ LEAVE_TIMEOUT_NS: Final = 500 * MS
 """How long a graceful leave waits for all members to receive this node's last messages."""
 NEW_TERMS_DELAY_NS: Final = 500 * MS
 """How long a changed failover timeout waits for its ring, so that all members have changed too."""
-DELAYS_PER_TOKEN: Final = 20
-"""The ratio of the token timeout to the longest network delay that we design for."""
 JOINS_PER_CONSENSUS_MIN: Final = 8
 """How often a join is repeated within the consensus timeout, however large the ring is."""
 
@@ -69,7 +66,7 @@ class Ring:
         "_consensus", "_context", "_counters", "_deadlines", "_delivery", "_effects", "_exclude",
         "_failed", "_failed_to_recv", "_interrupted_at", "_jitter", "_logged_mismatches", "_me",
         "_new_members", "_next_join_at", "_ordering", "_parked", "_proc", "_regular", "_revocable",
-        "_ringless_ns", "_token_ring_seq", "_visit", "backoff", "id", "known", "leases", "members",
+        "_token_ring_seq", "_visit", "backoff", "id", "known", "leases", "members",
         "pause", "sequence", "state", "_is_proposal_new", "_needed",
     )  # fmt: skip
 
@@ -118,8 +115,6 @@ class Ring:
         self.backoff = JoinBackoff()
         self._logged_mismatches: set[NodeId] = set()
         """Nodes already logged as being in another node's nodelist but not in ours."""
-        self._ringless_ns = 0
-        """The remaining time without a ring before `RingLost` is reported; 0 once it has been."""
         self._interrupted_at = 0
         """When this node last left the operational state."""
         self._is_proposal_new = False
@@ -147,58 +142,26 @@ class Ring:
                 f"{state.value}: {trigger.value}",
             )
             if state is State.GATHER and self.state in (State.OPERATIONAL, State.RECOVERY):
-                self._on_token_stopped(now)
+                self.leases.on_token_stopped(self._visit.sender.forwarded_at)
             if self.state is State.OPERATIONAL:
                 self._interrupted_at = now
-                self._deadlines[Timer.NO_RING] = now + self._ringless_ns
-                self.leases.prepare_overtime(now + self._ringless_ns)
-            elif state is State.OPERATIONAL:
-                self._suspend_ring_loss_timer(now)
+                is_late = self.pause.resumed_at > self._visit.sender.forwarded_at
+                self.leases.on_interrupted(now, was_paused=is_late)
         self.state = state
         action(self, now, subject)
 
-    def _on_token_stopped(self, now: Nanos) -> None:
-        self.leases.on_token_stopped(self._visit.sender.forwarded_at)
-        if self.pause.resumed_at != now:  # or else the others' timers are ahead of ours
-            self.leases.trust_timers(now)
-
-    def _suspend_ring_loss_timer(self, now: Nanos) -> None:
-        """Suspend the ring loss timer; it is reset only once sync completes on the new ring."""
-        due = self._deadlines[Timer.NO_RING]
-        self._ringless_ns = max(0, due - now) if due != NEVER else self._ringless_ns
-        self._deadlines[Timer.NO_RING] = NEVER
-
     def sync_finished(self, now: Nanos) -> None:
-        """Cancel the sync timeout and reset the time allowed without a ring."""
+        """Cancel the sync timeout, and tell the leases that clients know the ring."""
         self.leases.on_synced(now)
         if extra_nodes(self._audience):
             self._effects.append(RingInstalled(self.id, self.members, is_synced=True))
         self._schedule_new_terms(now)
         self._deadlines[Timer.SYNC] = NEVER
-        self._ringless_ns = self._ringless_ns_max()
 
-    def reconfigure(self, now: Nanos) -> None:
-        """Apply new timeouts, so that this node gives up quorum when the others expect it to."""
-        limit, deadlines = self._ringless_ns_max(), self._deadlines
-        is_synced = self.state is State.OPERATIONAL and deadlines[Timer.SYNC] == NEVER
-        self._ringless_ns = limit if is_synced else min(self._ringless_ns, limit)
-        if deadlines[Timer.NO_RING] != NEVER:
-            deadlines[Timer.NO_RING] = min(deadlines[Timer.NO_RING], now + limit)
-        self.pause.reconfigure(now)
-
-    def _ringless_ns_max(self) -> int:
-        settings = self._context.settings
-        allowed = settings.token_timeout_ns + settings.consensus_ns
-        # The others may have formed their new ring up to one network delay before ours ended.
-        return allowed - settings.token_timeout_ns // DELAYS_PER_TOKEN
-
-    def report_ring_lost(self, now: Nanos) -> None:
-        """Report that no ring has formed within the time that forming one should take."""
-        if now < self.leases.overtime_granted_until:
-            self._deadlines[Timer.NO_RING] = self.leases.overtime_granted_until
-            return
-        self._ringless_ns = 0
-        self._effects.append(RingLost())
+    def is_in_doubt(self, now: Nanos) -> bool:
+        """Return True if the lease has ended in a pause, and the peers may yet vouch for us."""
+        resumed_at = now if self.pause.was_paused(now) else self.pause.resumed_at
+        return now >= self.leases.expires_at and now < self.leases.doubt_until(resumed_at)
 
     def _log(self, event: LogEvent, a: int = 0, b: int = 0, text: str = "") -> None:
         self._effects.append(Log(event, a, b, text))
@@ -215,7 +178,8 @@ class Ring:
             self._visit.on_duplicate_token(token, now)
         elif not self._visit.try_delay(token, now):
             self._schedule_merge_detect(token, now)
-            self.leases.on_token(self._visit.sender.forwarded_at, now)
+            is_installed = self.state is State.OPERATIONAL
+            self.leases.on_token(self._visit.sender.forwarded_at, now, is_installed=is_installed)
             outcome = self._visit.on_token(token, now)
             if outcome is not None:
                 self.step(outcome, now)
@@ -320,6 +284,8 @@ class Ring:
             self._refuse(join, unknown, now)
             return
         self._raise_ring_seq(join)
+        if self._me in join.proc and self._me not in join.failed and not join.leave:
+            self.leases.on_heard([join.system_from], now)
         if join.system_from not in self.members:
             self.backoff.on_proposal(join.system_from, join.proc)
         if self._is_backed_off(join.system_from, join.proc, now):
@@ -328,8 +294,6 @@ class Ring:
             self._log(LogEvent.JOIN_HEARD, join.system_from, join.ring_seq)
             if join.leave:
                 self._log(LogEvent.NODE_LEAVING, join.system_from)
-            elif self._me not in join.failed:
-                self.leases.trust_timers(now)
             self.backoff.proposers.add(join.system_from)
             if join.system_from in self.members:
                 self.backoff.end_delay(join.proc, now)
@@ -532,7 +496,7 @@ class Ring:
 
     def _try_commit(self, now: Nanos) -> bool:
         """Create the commit token if all candidates agree and this node has the lowest ID."""
-        self._postpone_ring_loss(now)
+        self._postpone_overtime(now)
         if not self._has_consensus():
             return False
         if self._failed_to_recv:
@@ -570,10 +534,10 @@ class Ring:
         elif self.state is State.GATHER:
             self._try_commit(now)
 
-    def _postpone_ring_loss(self, now: Nanos) -> None:
-        """Keep the quorum of a majority that has agreed to drop a member.
+    def _postpone_overtime(self, now: Nanos) -> None:
+        """Keep the quorum of nodes that agree to drop a member, since a device grants no lease.
 
-        It may have to wait for the gate, or for the consensus timeout to remove a second member.
+        They may have to wait for the gate, or for the consensus timeout to remove a second member.
         """
         candidates, settings = {*self._candidates()}, self._context.settings
         is_shrinking = not candidates.issuperset(self.members)
@@ -582,7 +546,7 @@ class Ring:
             if self._has_consensus():  # a half may yet lose the device's vote to the other half
                 opens_at = self.leases.opens_at(candidates, now)
                 due = min(due, opens_at + settings.token_timeout_ns // 2) if opens_at > now else now
-            self._deadlines[Timer.NO_RING] = max(self._deadlines[Timer.NO_RING], due)
+            self.leases.postpone(due, now)
 
     def on_lease(self, node: NodeId, message: Lease, now: Nanos) -> None:
         """Handle a lease message."""
@@ -602,9 +566,11 @@ class Ring:
 
     def _fail_early(self, nodes: list[NodeId], now: Nanos) -> None:
         """Declare nodes failed that Totem's own timers would not, or not yet."""
+        if self.is_in_doubt(now):
+            return  # the reason may be a message that is as old as the pause
         for node in nodes:
             if self._interrupted_at == now or node in self.backoff.proposers:
-                self.leases.on_shortcut(node, self._interrupted_at)
+                self.leases.on_shortcut(node, self._interrupted_at, now)
         self._add_failed(nodes)
 
     def on_member_down(self, node: NodeId, now: Nanos) -> None:
@@ -914,7 +880,7 @@ class Ring:
             previous, members, formation_ns, now, stalled_majority=stalled_majority
         )
         self.members = members
-        self.leases.on_installed(ring.seq)
+        self.leases.on_installed(ring.seq, now)
         self._proc = list(members)
         self._failed = []
         self._consensus = set()

@@ -22,11 +22,10 @@ class Timer(IntEnum):
     LEAVE = 9
     SEND_JOIN = 10
     SYNC = 11
-    NO_RING = 12
-    BATCH = 13
-    LEASE = 14
-    GATE = 15
-    NEW_TERMS = 16
+    BATCH = 12
+    LEASE = 13
+    GATE = 14
+    NEW_TERMS = 15
 
 
 class Timers:

@@ -52,7 +52,6 @@ from unisono._base.ring_interface import (
     Log,
     Multicast,
     RingInstalled,
-    RingLost,
     SendAll,
     SendLease,
     SendTo,
@@ -90,7 +89,6 @@ TRACED_EVENTS: Final = (
     ConfigurationChanged,
     Multicast,
     SyncFinished,
-    RingLost,
     LeaseChanged,
 )
 """The events between ring and services that the core exposes for the trace."""
@@ -254,8 +252,7 @@ class SimulatedNode:
             Log: self._on_log,
             Left: self._leave_done,
             Discard: self._discard,
-            RingLost: self._ring_lost,
-            LeaseChanged: self._ring_lost,
+            LeaseChanged: self._lease_changed,
             SendLease: self._ignore,
             RingInstalled: self._ignore,
             Electorate: self._ignore,
@@ -778,7 +775,7 @@ class SimulatedNode:
     def _discard(self, effect: Discard) -> None:
         self._empty_inbox()
 
-    def _ring_lost(self, effect: RingLost | LeaseChanged) -> None:
+    def _lease_changed(self, effect: LeaseChanged) -> None:
         if isinstance(self.services, ServiceManager):
             self._observer.quorum_reported(self.services)
 

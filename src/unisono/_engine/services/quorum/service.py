@@ -12,7 +12,7 @@ from unisono._base.ids import NO_RING, ClientId, NodeId, RingId
 from unisono._base.ipc_interface import Credentials
 from unisono._base.ipc_interface import Service as ServiceId
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import LeaseChanged, RingLost
+from unisono._base.ring_interface import LeaseChanged
 from unisono._base.wire.ipc import quorum as ipc
 from unisono._base.wire.ipc.qb import encode_status
 from unisono._base.wire.ipc.quorum import Request, Response
@@ -56,7 +56,7 @@ class Quorum(Service):
         self._survivors: frozenset[NodeId] = frozenset()
         """The `members` that have been in every configuration since the last synchronisation."""
         self._is_deferred = False
-        self._has_lease = True
+        self._has_lease: bool | None = True
         self._has_votes = False
         """Whether clients would see quorum if this node had a lease."""
         self.is_withheld = False
@@ -68,12 +68,17 @@ class Quorum(Service):
             Request.GETTYPE: Handler(self._on_gettype),
             Request.MODEL_GETTYPE: Handler(self._on_model_gettype),
         }
-        self.reports = {RingLost: lambda _: self.resign(), LeaseChanged: self._on_lease}
+        self.reports = {LeaseChanged: self._on_lease}
 
     @property
     def type(self) -> int:
         """The quorum type reported to clients: TYPE_SET with a provider, otherwise TYPE_FREE."""
         return ipc.TYPE_SET if self.has_provider else ipc.TYPE_FREE
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether the published quorum may be stale, so that questions must get TRY_AGAIN."""
+        return self._has_lease is None and self.context.is_quorate
 
     def connected(self, connection: QuorumClient) -> None:
         """Register a new connection."""
@@ -103,7 +108,7 @@ class Quorum(Service):
     def _publish(self, quorate: bool, *, is_urgent: bool = False) -> None:
         context = self.context
         self._has_votes = quorate
-        quorate = quorate and self._has_lease
+        quorate = quorate and bool(self._has_lease)
         if quorate != context.is_quorate:
             context.on_log(LogEvent.QUORUM_CHANGED, int(quorate), 0, _QUORUM_LOG_LINES[quorate])
         context.is_quorate = quorate
@@ -125,7 +130,9 @@ class Quorum(Service):
         """Suspend or restore quorum. The votes of an earlier ring never restore it."""
         context = self.context
         self._has_lease = report.is_held
-        if self._has_votes and (context.is_synced if report.is_held else context.is_quorate):
+        if report.is_held is None or report.is_held == context.is_quorate:
+            return
+        if self._has_votes and (context.is_synced or not report.is_held):
             self._publish(True, is_urgent=True)
 
     # -- synchronisation ---------------------------------------------------------------------------
@@ -154,6 +161,8 @@ class Quorum(Service):
     # -- requests ----------------------------------------------------------------------------------
 
     def _on_getquorate(self, _client: QuorumClient, _message: memoryview) -> bytes:
+        if self.is_in_doubt:
+            return ipc.encode_getquorate_reply(False, CsError.TRY_AGAIN)
         return ipc.encode_getquorate_reply(self.context.is_quorate)
 
     def _on_gettype(self, _client: QuorumClient, _message: memoryview) -> bytes:
@@ -168,6 +177,8 @@ class Quorum(Service):
 
     def _on_trackstart(self, client: QuorumClient, message: memoryview) -> bytes:
         flags = ipc.decode_trackstart(message)
+        if self.is_in_doubt:
+            return encode_status(Response.TRACKSTART, CsError.TRY_AGAIN)
         # The current state is sent before the reply, even if the request fails.
         if flags & (ipc.TRACK_CURRENT | ipc.TRACK_CHANGES):
             if client.model:

@@ -118,6 +118,8 @@ class Votequorum(Service):
     def _on_getinfo(self, _client: VotequorumClient, message: memoryview) -> bytes:
         state, device = self.state, self.state.device
         node = ipc.decode_getinfo(message) or state.node_id
+        if self.context.find(Quorum).is_in_doubt:
+            return ipc.encode_getinfo_failure(CsError.TRY_AGAIN)
         voter = state.voters.get(node)
         if voter is None:
             return ipc.encode_getinfo_failure(CsError.NOT_EXIST)
@@ -163,6 +165,8 @@ class Votequorum(Service):
         state = self.state
         is_lost = state.verdict.quorate and not self.context.is_quorate
         reason = "the ring was lost and a new one has not formed yet" if is_lost else self._reason()
+        if self.context.find(Quorum).is_in_doubt:
+            is_lost, reason = True, "the daemon has resumed after a pause and is asking its peers"
         if self.context.find(Quorum).is_withheld:
             reason = "the expected votes are still being written to the ev_tracking file"
         status: Status = {

@@ -12,6 +12,7 @@ from unisono._base.wire.ipc import votequorum as ipc
 from unisono._base.wire.ipc.qb import check_request, encode_status
 from unisono._base.wire.ipc.quorum import TRACK_CHANGES, TRACK_CHANGES_ONLY, TRACK_CURRENT
 from unisono._base.wire.ipc.votequorum import Response
+from unisono._engine.services.quorum import Quorum
 from unisono._engine.services.service import Connection, Service, ServiceContext
 
 
@@ -41,6 +42,8 @@ class Trackers:
     def start(self, client: VotequorumClient, message: memoryview) -> bytes:
         """Handle TRACKSTART. The current state is sent before the reply."""
         client_context, flags = ipc.decode_trackstart(message)
+        if self._context.find(Quorum).is_in_doubt:
+            return encode_status(Response.STATUS, CsError.TRY_AGAIN)
         if flags & (TRACK_CURRENT | TRACK_CHANGES):
             self._notify(client, self._nodelist(client_context))
             self._notify(client, self._quorum(client_context))

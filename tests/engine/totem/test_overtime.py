@@ -1,0 +1,249 @@
+"""Tests of quorum with Corosync's timers, when the next ring is late or daemons freeze."""
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from tests.simulation.checkers.splits import QuorumNotified
+from tests.simulation.gray.deployment import Deployment
+from tests.simulation.gray.fault import parse_fault
+from tests.simulation.gray.injector import Injector
+from tests.simulation.splits.clients import Arbiter
+from tests.simulation.splits.plan import DEVICE, TWO_NODE, File, draw_plan
+from tests.simulation.splits.testbed import create_testbed
+from unisono._base.ids import MS, SECOND, NodeId
+from unisono._base.ipc_interface import KeysChanged
+from unisono._base.ring_interface import NodeDown
+from unisono._engine.totem import ring
+from unisono._engine.totem.leases import Leases
+from unisono._engine.totem.ring import Ring
+from unisono._engine.totem.wire.srp import Join, encode_commit, encode_join
+from unisono.testing._simulator.checkers import Liveness
+
+pytestmark = pytest.mark.long
+each_transport = pytest.mark.parametrize("transport", ["udpu", "knet", "ust"])
+TIMERS_SECONDS = 2.2
+"""The token timeout of one second, plus the consensus timeout."""
+
+
+class Lab:
+    """A quorate cluster, and what the libquorum client on each node has been told since."""
+
+    def __init__(self, size: int, transport: str, *quorum: str) -> None:
+        file = File(size, Deployment(transport, failover_ms=0, token_ms=1_000, quorum=quorum))
+        self.cluster = create_testbed(draw_plan(0)._replace(files=(file,)), [Liveness()])
+        self._arbiter = Arbiter(self.cluster) if DEVICE in quorum else None
+        self._injector = Injector(self.cluster, lambda *_: None)
+        self._told: list[QuorumNotified] = []
+        for node in file.nodes:
+            self.cluster.start(node)
+        self.play(3)
+        assert all(self[node].services.quorate for node in file.nodes)
+        self.cluster.trace.listen(QuorumNotified, self._told.append)
+
+    def __getitem__(self, node: int) -> Any:
+        return self.cluster.nodes[NodeId(node)]
+
+    def play(self, *steps: str | float) -> None:
+        """Inject faults, repair those with a leading minus, and wait for numbers of seconds."""
+        for step in steps:
+            if isinstance(step, str):
+                change = self._injector.end if step[0] == "-" else self._injector.begin
+                change(parse_fault(step.removeprefix("-")))
+                continue
+            for _ in range(round(step * 20)):
+                self.cluster.run_until(self.cluster.now + 50 * MS)
+                if self._arbiter:
+                    self._arbiter.poll()
+
+    def freeze(self, *nodes: int, seconds: float = 4, apart: float = 0) -> None:
+        for node in nodes:
+            self[node].pause()
+        self.play(seconds)
+        for node in nodes:
+            self[node].resume()
+            self.play(apart)
+
+    def hear(self, node: int, failed: list[NodeId]) -> None:
+        """Pass a join from node 1 to a node, without running the effects."""
+        host = self[node]
+        join = Join(NodeId(1), list(self.cluster.nodes), failed, host.totem.ring.seq)
+        host.core.receive(encode_join(join), NodeId(1), host._clock.now)
+
+    def ask(self, node: int) -> bool | None:
+        """Return the quorum state that a request would see, even before any timer fires."""
+        self[node].core.submit(KeysChanged(""), self[node]._clock.now)
+        verdict: bool | None = self[node].services.status()["quorate"]
+        return verdict
+
+    @property
+    def losers(self) -> set[int]:
+        return {fact.process.node for fact in self._told if not fact.quorate}
+
+    def members(self, node: int) -> tuple[int, ...]:
+        return tuple(self[node].services.status()["members"])
+
+
+def make_stock(monkeypatch: pytest.MonkeyPatch, node: int) -> None:
+    """Make a node drop the end of the commit token and ignore lease messages, like Corosync."""
+    receive = Leases.receive
+    monkeypatch.setattr(
+        ring,
+        "encode_commit",
+        lambda token: encode_commit(
+            replace(token, failover_ms=None) if token.sender == node else token
+        ),
+    )
+    monkeypatch.setattr(
+        Leases,
+        "receive",
+        lambda self, *rest: None if node in (self._context.me, rest[0]) else receive(self, *rest),
+    )
+
+
+@pytest.mark.parametrize(
+    ("size", "fault", "quorum"),
+    [
+        (3, "cut 3 in", ()),
+        (3, "cut 3 out", ()),
+        (3, "loss 3 0.5", ()),
+        (5, "cut 3 in", ()),
+        (5, "cut 3,5 in", ()),
+        (4, "cut 3 in", (DEVICE,)),
+        (2, "cut 2 in", (DEVICE,)),
+        (2, "cut 2 in", (TWO_NODE,)),
+    ],
+)
+def test_majority_keeps_quorum_without_leases(
+    size: int, fault: str, quorum: tuple[str, ...]
+) -> None:
+    lab = Lab(size, "udpu", *quorum)
+    lab.play(fault, 30)
+    assert lab.losers <= set(parse_fault(fault).nodes)
+
+
+def test_deaf_node_stops_disturbing_the_others() -> None:
+    lab = Lab(3, "udpu")
+    lab.play("cut 3 in", 10)
+    settled = lab[1].totem.ring
+    lab.play(120)
+    assert (lab[1].totem.ring, lab.members(1), lab.losers) == (settled, (1, 2), {3})
+
+
+def lose_commit_tokens(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Ring, "on_commit_token", lambda *_: None)
+
+
+@pytest.mark.parametrize("transport", ["udpu", "knet", "ust", "knet beside Corosync"])
+def test_overtime_lasts_while_a_majority_hears_each_other(
+    transport: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if "Corosync" in transport:
+        make_stock(monkeypatch, 2)
+    lab = Lab(3, transport.split(maxsplit=1)[0])
+    lose_commit_tokens(monkeypatch)
+    lab.play("crash 3", 10 * TIMERS_SECONDS)
+    assert not lab.losers
+    assert lab[1].totem.members == (1, 2, 3)
+    lab.play("crash 2", TIMERS_SECONDS + 0.05 if "udpu" in transport or " " in transport else 0.5)
+    assert lab.losers == {1}
+
+
+def test_early_exclusion_outwaits_the_joins_that_stand_in_for_grants(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Node 3 never forms a ring of its own, so only its lease can make it step down."""
+    lab = Lab(3, "udpu")
+    on_commit_token = Ring.on_commit_token
+    monkeypatch.setattr(
+        Ring,
+        "on_commit_token",
+        lambda self, commit, now: None if 3 in commit.addr else on_commit_token(self, commit, now),
+    )
+    lab.freeze(1, seconds=1.3)
+    lab.play(2 * TIMERS_SECONDS, "cut 3")
+    for node in (1, 2):
+        lab[node].submit(NodeDown(NodeId(3)))
+    cluster = lab.cluster
+    assert cluster.scheduler.run_until(cluster.now + 5 * SECOND, lambda: lab.members(1) == (1, 2))
+    assert lab.losers == {3}
+
+
+@each_transport
+@pytest.mark.parametrize("apart", [0, 0.35])
+@pytest.mark.parametrize(("size", "quorum"), [(3, ()), (2, (DEVICE,)), (2, (TWO_NODE,))])
+def test_nodes_that_freeze_together_report_no_loss(
+    transport: str, apart: float, size: int, quorum: tuple[str, ...]
+) -> None:
+    lab = Lab(size, transport, *quorum)
+    lab.freeze(*range(1, size + 1), apart=apart)
+    lab.play(3)
+    assert (lab.losers, lab.ask(1), len(lab.members(1))) == (set(), True, size)
+
+
+@each_transport
+def test_nodes_that_freeze_while_gathering_report_no_loss(transport: str) -> None:
+    lab = Lab(3, transport)
+    lab.play("crash 3", 1.5)
+    lab.freeze(1, 2, apart=0.1)
+    lab.play(4)
+    assert (lab.losers, lab.ask(1), lab.members(1)) == (set(), True, (1, 2))
+
+
+@each_transport
+@pytest.mark.parametrize(("size", "quorum"), [(3, ()), (2, (DEVICE,))])
+def test_frozen_node_that_rejoins_at_once_reports_no_loss(
+    transport: str, size: int, quorum: tuple[str, ...]
+) -> None:
+    lab = Lab(size, transport, *quorum)
+    lab.freeze(2)
+    assert 2 not in lab.members(1)
+    lab.play(1)
+    assert (lab.losers, lab.ask(2), len(lab.members(1))) == (set(), True, size)
+
+
+@each_transport
+@pytest.mark.parametrize(("size", "quorum"), [(3, ()), (2, (DEVICE,))])
+def test_resumed_node_that_stays_alone_reports_the_loss_in_time(
+    transport: str, size: int, quorum: tuple[str, ...]
+) -> None:
+    lab = Lab(size, transport, *quorum)
+    lab[2].pause()
+    lab.play("cut 2", 4)
+    assert lab.ask(2) is None
+    lab[2].resume()
+    lab.play(0.45)
+    assert (lab.ask(2), lab.losers) == (None, set())
+    lab.play(0.05)
+    assert lab.losers == {2}
+
+
+def test_ring_that_waits_for_the_device_does_not_end_the_doubt() -> None:
+    lab = Lab(2, "udpu", DEVICE)
+    lab.play("cut 2")
+    lab.freeze(2, apart=0.05)
+    lab.hear(2, failed=[NodeId(2)])
+    lab.cluster.run_until(lab.cluster.now + 400 * MS)
+    assert (lab.members(2), lab.ask(2)) == ((2,), None)
+    lab.cluster.run_until(lab.cluster.now + 100 * MS)
+    assert lab.losers == {2}
+
+
+def test_joins_from_during_the_pause_vouch_for_nothing() -> None:
+    lab = Lab(3, "udpu")
+    lab[3].pause()
+    lab.play("cut 3", 4)
+    for _ in range(2):
+        lab.hear(3, failed=[])
+    lab[3].resume()
+    lab.play(0.5)
+    assert lab.losers == {3}
+
+
+def test_further_pauses_do_not_prolong_the_doubt() -> None:
+    lab = Lab(3, "udpu")
+    lab.play("cut 3")
+    lab.freeze(3, apart=0.2)
+    lab.freeze(3, seconds=0.7, apart=0.05)
+    assert lab.losers == {3}
