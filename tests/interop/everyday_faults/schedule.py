@@ -1,0 +1,253 @@
+"""Generates a cluster layout and a schedule of everyday faults from a seed.
+
+Times are seconds from the start of the schedule. An interruption is either *brief*, below half the
+token timeout, or *long*, well above the time that it takes to remove a node. In between, keeping
+the node and removing it are both right, so a comparison would only measure luck.
+"""
+
+from collections.abc import Iterator
+from enum import StrEnum
+from itertools import product
+from random import Random
+from typing import Final, NamedTuple
+
+SECONDS_MIN: Final = 60
+SECONDS_MAX: Final = 85
+LEAD_SECONDS: Final = 3.0
+"""The time before the first fault."""
+BRIEF_TOKENS: Final = (0.2, 0.48)
+"""The range of a brief interruption, in token timeouts."""
+LONG_TOKENS: Final = (2.75, 3.2)
+"""The range of a long one. Corosync removes a silent node after 2.2 (token plus consensus)."""
+LONG_DEVICE_SECONDS: Final = (20.0, 23.0)
+"""The same with a quorum device, which may take 16 s to notice that its arbiter is silent."""
+_ATTEMPTS_MAX: Final = 1000
+
+
+class Layout(NamedTuple):
+    name: str
+    size: int
+    has_device: bool = False
+    waits_for_all: bool = False
+
+    @property
+    def nodes(self) -> tuple[int, ...]:
+        return tuple(range(1, self.size + 1))
+
+    @property
+    def token_seconds(self) -> float:
+        """The default token timeout, including `token_coefficient`; see corosync.conf(5)."""
+        return 3.0 + 0.65 * (self.size - 2)
+
+    @property
+    def majority(self) -> int:
+        """The number of nodes that quorum needs. `two_node` or a device makes one of two enough."""
+        return 1 if self.size == 2 else self.size // 2 + 1
+
+
+LAYOUTS: Final = (
+    Layout("two", 2),
+    Layout("device", 2, has_device=True),
+    Layout("three", 3),
+    Layout("five", 5),
+    Layout("wait-for-all", 3, waits_for_all=True),
+)
+TRANSPORTS: Final = ("knet", "udpu", "ust")
+CLUSTERS: Final = tuple(product(TRANSPORTS, LAYOUTS))
+"""Consecutive seeds take these in turn, so that every run covers them evenly."""
+
+
+class Kind(StrEnum):
+    LOSS = "loss"
+    """The node's switch port drops a fraction `level` of the packets in each direction."""
+    BULK = "bulk"
+    """TCP streams fill the node's switch port, which buffers `level` packets."""
+    STARVATION = "starvation"
+    """The daemon runs for 50 ms at a time, and then waits `level` seconds for the CPU."""
+    OUTAGE = "outage"
+    """The switch drops all packets of these nodes, which keep their carrier."""
+    PAUSE = "pause"
+    """All processes of these nodes stop, as when a hypervisor pauses its guests."""
+    RESTART = "restart"
+    """The daemon is shut down, and started again at the end."""
+    CRASH = "crash"
+    """The daemon is killed, and started again at the end."""
+    RELOAD = "reload"
+    """The node reloads a new version of the configuration on all nodes."""
+
+
+DEGRADATIONS: Final = frozenset({Kind.LOSS, Kind.BULK, Kind.STARVATION})
+INTERRUPTIONS: Final = frozenset({Kind.OUTAGE, Kind.PAUSE, Kind.RESTART, Kind.CRASH})
+
+
+class Fault(NamedTuple):
+    kind: Kind
+    nodes: tuple[int, ...]
+    start: float
+    seconds: float
+    level: float = 0
+    congestion_control: str = ""
+
+    @property
+    def end(self) -> float:
+        return self.start + self.seconds
+
+    def __str__(self) -> str:
+        detail = {
+            Kind.LOSS: f" ({self.level:.0%})",
+            Kind.BULK: f" ({self.congestion_control}, queue of {self.level:.0f})",
+            Kind.STARVATION: f" (waits of {self.level} s)",
+        }.get(self.kind, "")
+        nodes = ",".join(map(str, self.nodes))
+        return f"{self.kind}{detail} on {nodes} for {self.seconds:.1f} s"
+
+
+class Episode(NamedTuple):
+    """Faults that belong together, and the quiet time in which the cluster recovers from them."""
+
+    name: str
+    start: float
+    end: float
+    faults: tuple[Fault, ...]
+
+
+class Schedule(NamedTuple):
+    seed: int
+    layout: Layout
+    transport: str
+    in_repair: int | None
+    """A node that is shut down before the schedule starts, and stays down."""
+    episodes: tuple[Episode, ...]
+
+    @property
+    def seconds(self) -> float:
+        return self.episodes[-1].end
+
+    @property
+    def faults(self) -> list[Fault]:
+        return [fault for episode in self.episodes for fault in episode.faults]
+
+    def __str__(self) -> str:
+        repair = f", node {self.in_repair} in repair" if self.in_repair else ""
+        names = ", ".join(episode.name for episode in self.episodes)
+        return f"seed {self.seed} ({self.layout.name}, {self.transport}{repair}): {names}"
+
+
+_WEIGHTS: Final = {
+    "mild loss": 6,
+    "heavy loss": 2,
+    "bulk": 4,
+    "starvation": 2,
+    "brief flaps": 2,
+    "long flaps": 4,
+    "long outage": 1,
+    "brief switch outage": 3,
+    "long switch outage": 1,
+    "brief pause": 1,
+    "long pause": 1,
+    "brief pause of all": 1,
+    "long pause of all": 2,
+    "restart": 2,
+    "crash": 1,
+    "reload": 2,
+}
+EPISODES: Final = tuple(_WEIGHTS)
+_REMOVALS: Final = frozenset(
+    {"heavy loss", "long flaps", "long outage", "long switch outage", "long pause"}
+    | {"restart", "crash"}
+)
+"""Episodes that may rightly cost a node."""
+_BACKGROUNDS: Final = ("mild loss", "bulk", "starvation")
+"""Episodes during which another node may have a second fault."""
+_SECOND_FAULTS: Final = ("mild loss", "brief flaps", "brief pause", "long outage", "restart")
+
+
+class _Generator:
+    def __init__(self, seed: int) -> None:
+        self.random = Random(f"everyday faults {seed}")
+        self.transport, self.layout = CLUSTERS[seed % len(CLUSTERS)]
+        repair_chance = 0.5 if self.layout.waits_for_all else 0.25 * (self.layout.size > 2)
+        is_repaired = self.random.random() < repair_chance
+        self.in_repair = self.random.choice(self.layout.nodes) if is_repaired else None
+        self.nodes = tuple(n for n in self.layout.nodes if n != self.in_repair)
+        # Without its third node, such a cluster never regains quorum with either daemon, and the
+        # rest of the schedule would compare nothing.
+        is_final = self.layout.waits_for_all and is_repaired
+        self.names = [name for name in EPISODES if not (is_final and name in _REMOVALS)]
+
+    def episode(self, start: float) -> Episode:
+        (name,) = self.random.choices(self.names, [_WEIGHTS[name] for name in self.names])
+        node, other = self.random.sample(self.nodes, 2)
+        faults = list(self._faults(name, node, start))
+        if name in _BACKGROUNDS and self.random.random() < 0.3:
+            second = self.random.choice([each for each in _SECOND_FAULTS if each in self.names])
+            faults += self._faults(second, other, start + self._between(2, 8))
+            name = f"{name} + {second}"
+        rest = {"reload": 3, "restart": 8, "crash": 8}.get(
+            name, 6 if name.startswith("brief") else 12
+        )
+        end = max(fault.end for fault in faults) + rest
+        return Episode(name, start, round(end, 2), tuple(faults))
+
+    def _faults(self, name: str, node: int, start: float) -> Iterator[Fault]:
+        between, one = self._between, (node,)
+        interruption = self._brief if name.startswith("brief") else self._long
+        match name:
+            case "mild loss":
+                yield Fault(Kind.LOSS, one, start, between(20, 35), between(0.02, 0.15))
+            case "heavy loss":
+                yield Fault(Kind.LOSS, one, start, between(20, 30), between(0.3, 0.6))
+            case "bulk":
+                packets = self.random.choice((32, 48, 64))
+                algorithm = self.random.choice(("bbr", "bbr", "cubic"))
+                yield Fault(Kind.BULK, one, start, between(20, 35), packets, algorithm)
+            case "starvation":
+                yield Fault(Kind.STARVATION, one, start, between(10, 20), between(0.1, 0.45))
+            case "brief flaps" | "long flaps":
+                for _ in range(self.random.randint(2, 4)):
+                    yield (fault := Fault(Kind.OUTAGE, one, start, interruption()))
+                    start = fault.end + between(5, 8)
+            case "long outage":
+                yield Fault(Kind.OUTAGE, one, start, interruption())
+            case "brief switch outage" | "long switch outage":
+                yield Fault(Kind.OUTAGE, self.nodes, start, interruption())
+            case "brief pause" | "long pause":
+                yield Fault(Kind.PAUSE, one, start, interruption())
+            case "brief pause of all" | "long pause of all":
+                yield Fault(Kind.PAUSE, self.nodes, start, interruption())
+            case "restart":
+                yield Fault(Kind.RESTART, one, start, between(3, 6))
+            case "crash":
+                yield Fault(Kind.CRASH, one, start, interruption())
+            case "reload":
+                yield Fault(Kind.RELOAD, one, start, 1)
+            case _:
+                raise AssertionError(f"unknown episode {name!r}")
+
+    def _between(self, low: float, high: float) -> float:
+        return round(self.random.uniform(low, high), 2)
+
+    def _brief(self) -> float:
+        return self._between(*(self.layout.token_seconds * each for each in BRIEF_TOKENS))
+
+    def _long(self) -> float:
+        if self.layout.has_device:
+            return self._between(*LONG_DEVICE_SECONDS)
+        return self._between(*(self.layout.token_seconds * each for each in LONG_TOKENS))
+
+
+def generate(seed: int) -> Schedule:
+    """Return the schedule of a seed, which lasts `SECONDS_MIN` to `SECONDS_MAX`."""
+    generator = _Generator(seed)
+    episodes: list[Episode] = []
+    end = LEAD_SECONDS
+    for _ in range(_ATTEMPTS_MAX):
+        episode = generator.episode(end)
+        if episode.end <= SECONDS_MAX:
+            episodes.append(episode)
+            end = episode.end
+        if end >= SECONDS_MIN:
+            break
+    return Schedule(
+        seed, generator.layout, generator.transport, generator.in_repair, tuple(episodes)
+    )
