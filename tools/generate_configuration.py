@@ -7,7 +7,7 @@ import sys
 from collections.abc import Iterable, Iterator
 
 from tools.pages import REFERENCE, finish
-from unisono._base.config.directive import SectionSchema, Status
+from unisono._base.config.directive import Directive, Hazard, SectionSchema, Status
 from unisono._base.config.schema import SECTIONS
 from unisono._fencing.core.schema import SECTIONS as FENCING_SECTIONS
 from unisono.ais._services.schema import SECTIONS as AIS_SECTIONS
@@ -95,11 +95,44 @@ DAEMON_HEADER = """\
 
 `unisonod` reads `corosync.conf` in the format of corosync.conf(5). This page lists every key with
 its default and its allowed values. The `status` column shows whether this version supports the key.
-Keys with `yes` in the `reload` column can be changed [while the daemon is
-running](../how-to/change-the-configuration.md), and keys with `knet` can if the transport is knet.
-Changing any other supported key requires a restart, and a reload refuses such a file.
+The `reload` column shows what [a reload](../how-to/change-the-configuration.md) does with a change:
+
+| reload | effect |
+| --- | --- |
+| live | The change is applied. |
+| restart | The rest of the file is applied, and the key awaits a restart of the daemon. |
+{hazards}
+
+An edit counts only if it changes an effective value. `ip_version`, for example, is refused only if
+it changes an address or the transport. A key with an empty cell has no effect on `unisonod`, or
+only one valid value.
 
 """
+
+
+def reload_label(key: Directive) -> str:
+    """Return what a reload does with a change of `key`, or "" if a change has no effect."""
+    if key.reload:
+        return "live"
+    if key.status is not Status.SUPPORTED or key.low == key.high != 0:
+        return ""
+    label = f"refused ({hazard_name(key.hazard)})" if key.hazard else "restart"
+    if key.knet_reload:
+        return "live" if key.name.startswith("knet_") else f"live with knet, else {label}"
+    return label
+
+
+def hazard_name(hazard: Hazard) -> str:
+    """Return the short name by which the tables refer to `hazard`."""
+    return hazard.name.lower().replace("_", " ")
+
+
+def hazard_rows() -> str:
+    """Return the rows of the table that explains the refusals."""
+    return "\n".join(
+        f"| refused ({hazard_name(hazard)}) | Nothing is applied, because {hazard.value}. |"
+        for hazard in Hazard
+    )
 
 
 def short_section_lines(section: SectionSchema) -> Iterator[str]:
@@ -135,7 +168,7 @@ def section_lines(section: SectionSchema) -> Iterator[str]:
             key.default_text,
             key.allowed + ("; 0 selects the default" if key.zero_is_default else ""),
             key.status.value,
-            "yes" if key.reload else "knet" if key.knet_reload else "",
+            reload_label(key),
             key.description,
         )
         yield f"| {' | '.join(cell.replace('|', '/') for cell in cells)} |"
@@ -155,7 +188,9 @@ def main() -> int:
     services = (line for section in AIS_SECTIONS.values() for line in short_section_lines(section))
     return finish(
         {
-            REFERENCE / "configuration.md": render_page(DAEMON_HEADER, daemon),
+            REFERENCE / "configuration.md": render_page(
+                DAEMON_HEADER.format(hazards=hazard_rows()), daemon
+            ),
             REFERENCE / "fencing-configuration.md": render_page(FENCING_HEADER, fencing),
             REFERENCE / "ais-configuration.md": render_page(AIS_HEADER, services),
         }

@@ -13,6 +13,7 @@ from typing import Final
 
 import shtab
 
+from tools.generate_configuration import reload_label
 from tools.pages import ROOT, finish
 from unisono._base.config.directive import SectionSchema, Status
 from unisono._base.config.schema import SECTIONS
@@ -339,10 +340,8 @@ def configuration(
             details = [f"Allowed: {key.allowed}."]
             if key.default_text:
                 details.append(f"Default: {key.default_text}.")
-            if key.reload:
-                details.append("Reloadable.")
-            elif key.knet_reload:
-                details.append("Reloadable with the knet transport.")
+            if label := reload_label(key):
+                details.append(f"Reload: {label}.")
             if key.status is not Status.SUPPORTED:
                 details.append(f"Status: {key.status.value}.")
             text = escape(f"{key.description}\n{' '.join(details)}")

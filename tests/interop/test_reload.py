@@ -88,3 +88,25 @@ def test_node_added_by_reload_joins_mixed_ring(
     lab.wait_views([1, 2, 3])
     status = json.loads(lab.run(1, UNISONO, "status", "--seconds", "0", "--json").stdout)
     assert status["votes"]["expected"] == 3
+
+
+@pytest.mark.parametrize("node", [1, 2])
+def test_key_awaits_a_restart_beside_corosync(make_lab: Callable[..., Lab], node: int) -> None:
+    def pending() -> list[str]:
+        status = json.loads(lab.run(1, UNISONO, "status", "--seconds", "0", "--json").stdout)
+        return [item["key"] for item in status["awaiting_restart"]]
+
+    lab = make_lab("uc", totem={"token": 3000})
+    lab.form()
+    for n in lab.nodes:
+        edit(lab, n, "token: 3000", "token: 2000\n  netmtu: 1400")
+    assert lab.run(node, CFGTOOL, "-R").returncode == 0
+    lab.wait("the new token timeout", lambda: all(token_of(lab, n) == 2000 for n in lab.nodes))
+    assert pending() == ["totem.netmtu"]
+    assert "await a restart: totem.netmtu" in lab.run(1, UNISONO, "doctor").stdout
+    output = lab.run(1, UNISONO, "corosync", "cfgtool", "-R").stdout
+    assert "Awaiting a restart: totem.netmtu" in output
+    lab.kill(1)
+    lab.start(1)
+    lab.wait_views([1, 2])
+    assert pending() == []

@@ -146,10 +146,10 @@ def _stall_clients(random: Random, window: FaultWindow, begin: int) -> list[Faul
 def _reload(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Rewrite all files, possibly making one invalid, and trigger one or two reloads."""
     node, other = two_nodes(random, window)
-    window_size, maximum = random.choice(((50, 17), (20, 5), (100, 40), (300, 300)))
+    values = random.choice(((50, 17, 0), (20, 5, 1000), (100, 40, 1400), (300, 300, 0)))
     broken = random.choice((0, 0, 0, other))
     faults = [
-        Fault(begin, "write_files", (window_size, maximum, broken)),
+        Fault(begin, "write_files", (*values, broken)),
         Fault(begin, "reload", (node,)),
     ]
     if random.random() < 0.3:

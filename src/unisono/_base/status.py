@@ -411,6 +411,15 @@ class SelfCheckStatus(TypedDict):
     """The warnings about the configuration file."""
 
 
+class PendingChange(TypedDict):
+    """A key of the configuration file whose new value takes effect when the daemon restarts."""
+
+    key: str
+    running: str
+    """The value in force, or an empty string if there is none."""
+    configured: str
+
+
 class Status(TypedDict, total=False):
     """The complete status of a node. Each service contributes some of the keys."""
 
@@ -448,6 +457,8 @@ class Status(TypedDict, total=False):
     quorum_device: str
     settings_differ: Sequence[int]
     """Members whose totem or quorum settings differ from the rest of the cluster."""
+    awaiting_restart: list[PendingChange]
+    """The keys that a reload has left for the next restart of this daemon."""
     config_versions_differ: bool
     groups: dict[str, list[GroupMember]]
     groups_held: list[str]

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from unisono._base.config.changes import Change
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UnisonoError
 from unisono._base.wire import stream_protocol
 from unisono._client.core import cs_error
@@ -27,8 +28,8 @@ def parser() -> CommandParser:
     parser = CommandParser(
         "admin reload",
         "Reload the configuration file on every node. The changes are applied on all nodes or on "
-        "none: if any node's file is invalid, needs a restart or has different quorum settings, "
-        "the reload is rejected.",
+        "none: if any node's file is invalid, or would endanger quorum or communication, the "
+        "reload is rejected. Keys that cannot change at run time are listed as awaiting a restart.",
         {0: "the changes were applied", 1: "nothing was changed on any node"},
     )
     add_instance(parser)
@@ -78,6 +79,7 @@ def _log_waiting(text: str) -> None:
 def describe(outcome: Outcome) -> Iterator[str]:
     """Yield lines that describe the outcome on each node."""
     verb = "changed" if outcome["is_applied"] else "would change"
+    waits = "awaits" if outcome["is_applied"] else "would await"
     for node, report in outcome["nodes"].items():
         if int(node) in outcome["removed"]:
             yield f"node {node}: removed from the nodelist; its daemon stops"
@@ -89,17 +91,12 @@ def describe(outcome: Outcome) -> Iterator[str]:
             yield f"node {node}: would be removed from the nodelist"
             continue
         yield from (f"node {node}: invalid configuration: {text}" for text in report["problems"])
-        yield from (f"node {node}: {verb} {_format_change(change)}" for change in report["applied"])
-        if not (report["problems"] or report["applied"]):
+        yield from (f"node {node}: {verb} {Change(*item).summary}" for item in report["applied"])
+        pending = report.get("pending", ())  # the daemon may be older than this command
+        yield from (f"node {node}: {waits} a restart: {Change(*item).summary}" for item in pending)
+        if not (report["problems"] or report["applied"] or pending):
             yield f"node {node}: nothing to change"
         if report.get("is_cut"):
             yield f"node {node}: report truncated, see that node's log"
     if outcome["is_applied"] and outcome["text"]:
         yield outcome["text"]
-
-
-def _format_change(change: Sequence[str]) -> str:
-    directive, before, after = change
-    if not (before or after):
-        return directive
-    return f"{directive}: {before or '(unset)'} -> {after or '(unset)'}"

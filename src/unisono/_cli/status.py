@@ -116,6 +116,9 @@ def _describe(status: Status) -> Iterator[str]:
         timeout_ms = status["failover_timeout_ms"] or status["failure_detection_ms"]
         mode = "fast" if status["failover_timeout_ms"] else "Corosync's timers"
         yield line("failover", f"{mode}, after {timeout_ms} ms of silence ({reason})")
+    for pending in status.get("awaiting_restart", ()):
+        before, after = (pending["running"] or "(unset)", pending["configured"] or "(unset)")
+        yield line("pending", f"{pending['key']}: {before} -> {after} awaits a restart")
     yield line("sync", status["sync"]["state"] if "sync" in status else None)
     if held := status.get("groups_held"):
         nodes = ", ".join(map(names.full, status.get("lagging_nodes", ())))

@@ -1,11 +1,13 @@
-"""Tests for which changes a reload applies and which require a restart."""
+"""Tests for which changes a reload applies, leaves for a restart or refuses."""
 
 from dataclasses import fields, replace
 
 import pytest
 
+from tests.base.config.texts import conf, read
 from tests.support.cases import in_one_test
-from unisono._base.config.changes import Change, compare, must_agree
+from unisono._base.config.changes import Change, compare
+from unisono._base.config.directive import Hazard
 from unisono._base.config.schema import SECTIONS
 from unisono._base.config.settings import (
     KNET,
@@ -69,7 +71,8 @@ def test_every_settings_field_names_its_directive(settings_class: type) -> None:
 
 def test_identical_configuration_has_no_changes() -> None:
     result = compare(RUNNING, replace(RUNNING))
-    assert (result.settings, result.applied, result.refused) == (RUNNING, (), ())
+    assert (result.settings, result.applied, result.pending) == (RUNNING, (), ())
+    assert not result.refused
 
 
 APPLIED = {
@@ -127,7 +130,7 @@ def test_reloadable_change_is_applied(name: str) -> None:
     reloaded, change = APPLIED[name]
     result = compare(RUNNING, reloaded)
     assert result.applied == (change,)
-    assert result.refused == ()
+    assert not result.refused and not result.pending
     assert result.settings == reloaded
 
 
@@ -137,11 +140,7 @@ REFUSED = {
         "totem.transport",
     ),
     "name": (replace(RUNNING, cluster_name="other"), "totem.cluster_name"),
-    "mtu": (replace(RUNNING, ring=replace(RUNNING.ring, net_mtu_bytes=9000)), "totem.netmtu"),
-    "recorder": (
-        replace(RUNNING, logging=replace(RUNNING.logging, blackbox=False)),
-        "logging.blackbox",
-    ),
+    "provider": (replace(RUNNING, quorum=QuorumSettings(votequorum=True)), "quorum.provider"),
     "cipher": (with_secure(cipher="chacha20"), "totem.crypto_cipher"),
     "port": (
         with_secure(links=(LINKS[0], replace(LINKS[1], port=7))),
@@ -160,7 +159,7 @@ REFUSED = {
 
 
 @in_one_test("name", REFUSED)
-def test_non_reloadable_change_is_refused(
+def test_dangerous_change_is_refused(
     name: str,
 ) -> None:
     reloaded, directive = REFUSED[name]
@@ -214,7 +213,7 @@ def with_knet(**overrides: object) -> Settings:
 def test_knet_reloads_links_and_crypto(reloaded: Settings, changes: set[Change]) -> None:
     result = compare(KNET_RUNNING, reloaded)
     assert set(result.applied) == changes
-    assert result.refused == ()
+    assert not result.refused and not result.pending
     assert result.settings == reloaded
 
 
@@ -229,7 +228,7 @@ def test_mixed_changes_are_told_apart() -> None:
 
 def test_changed_key_is_not_revealed() -> None:
     result = compare(RUNNING, with_secure(key="another secret"))
-    assert result.refused == (Change("totem.key", "", ""),)
+    assert result.refused == {Change("totem.key", "", ""): Hazard.ISOLATION}
 
 
 def test_schema_marks_reloadable_directives() -> None:
@@ -243,16 +242,38 @@ def test_schema_marks_reloadable_directives() -> None:
     assert "logging.blackbox" not in result
 
 
+def test_pending_keys_keep_their_values_until_the_file_is_changed_back() -> None:
+    first = read(conf("netmtu: 1300")).settings
+    second = read(conf("token: 5000", more="system {\nqb_ipc_type: socket\n}")).settings
+    result = compare(first, second)
+    assert set(result.pending) == {
+        Change("totem.netmtu", "1300", "1500"),
+        Change("system.qb_ipc_type", "shm", "socket"),
+    }
+    assert result.configured == second
+    assert result.settings == read(conf("token: 5000\nnetmtu: 1300")).settings
+    assert result.settings.keys == read(conf("token: 5000\nnetmtu: 1300")).settings.keys
+    assert compare(result.settings, second).pending == result.pending
+    assert compare(result.settings, first).pending == ()
+
+
+DEVICE = QuorumSettings(device_model="net")
+DOWNSCALE = QuorumSettings(allow_downscale=True)
+
+
 @in_one_test(
-    ("directive", "expected"),
+    ("running", "edit", "hazard"),
     [
-        ("totem.crypto_cipher", True),
-        ("totem.interface 1 mcastport", True),
-        ("totem.token", False),
-        ("nodelist.node 2 ringN_addr", False),
-        ("of another version", False),
-        ("", False),
+        (RUNNING, {"cluster_name": "other"}, Hazard.ISOLATION),
+        (KNET_RUNNING, {"cluster_name": "other"}, None),
+        (KNET_RUNNING, {"cluster_name": "other", "quorum": DEVICE}, Hazard.TWO_CLUSTERS),
+        (replace(RUNNING, quorum=DOWNSCALE), {"quorum": QuorumSettings()}, None),
+        (replace(RUNNING, quorum=DOWNSCALE), {"quorum": DEVICE}, Hazard.NO_DEVICE),
     ],
 )
-def test_must_agree_identifies_cluster_wide_directives(directive: str, expected: bool) -> None:
-    assert must_agree(directive) is expected
+def test_hazard_depends_on_other_settings(
+    running: Settings, edit: dict[str, object], hazard: Hazard | None
+) -> None:
+    result = compare(running, replace(running, **edit))
+    assert list(result.refused.values()) == ([hazard] if hazard else [])
+    assert len(result.pending) == (hazard is None)

@@ -52,4 +52,4 @@ def test_reload_adds_resolved_addresses_and_keeps_known_ones(transport: str) -> 
     resolver = StaticResolver({"a-0": ("198.51.100.1",), "b-0": ("198.51.100.2",)})
     unresolved, resolved = read(text).settings, load(text, "f", [], resolver, HOST).settings
     for changes in (compare(unresolved, resolved), compare(resolved, unresolved)):
-        assert (changes.settings.nodes, changes.refused) == (resolved.nodes, ())
+        assert (changes.settings.nodes, changes.refused) == (resolved.nodes, {})

@@ -86,7 +86,7 @@ def test_reference_lists_every_section_and_key() -> None:
     widths = {line.count(" | ") for line in text.splitlines() if line.startswith("| `")}
     assert widths == {5}
     (token,) = [line for line in text.splitlines() if line.startswith("| `token` |")]
-    assert "| supported | yes |" in token
+    assert "| supported | live |" in token
 
 
 @pytest.mark.parametrize(

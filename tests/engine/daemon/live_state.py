@@ -126,6 +126,10 @@ class LiveNode:
         is_applied = self._events[LogEvent.RELOAD_ENDED].a == CsError.OK
         return "" if is_applied else self._events[LogEvent.RELOAD_VETOED].text
 
+    def awaiting_restart(self) -> list[str]:
+        """Return the keys that the status lists as awaiting a restart."""
+        return [item["key"] for item in self._node._services.status()["awaiting_restart"]]
+
     def visible(self) -> State:
         """Return what clients see: all of CMAP, and the status without its counters."""
         services = self._node._services

@@ -19,7 +19,7 @@ from tests.support import forked
 from unisono._base.config.diagnostics import ConfigErrors
 from unisono._base.config.load import LoadedConfig, load
 from unisono._base.config.reload_interface import ConfigurationRead, ReadConfiguration
-from unisono._base.config.settings import AccessSettings, RingSettings, Settings
+from unisono._base.config.settings import AccessSettings, QuorumSettings, RingSettings, Settings
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, NodeId
 from unisono._base.log_events import LogEvent
@@ -34,6 +34,9 @@ FASTER = replace(
     hold_ns=15 * MS,
     consensus_ns=120 * MS,
 )
+
+
+PROVIDER = QuorumSettings(votequorum=True)
 
 
 def with_ring(ring: RingSettings) -> Callable[[Settings], Settings]:
@@ -126,6 +129,29 @@ async def test_reload_logs_configuration_warnings(ring):
 
 
 @pytest.mark.long
+async def test_commands_list_the_keys_that_await_a_restart(ring):
+    def edited(settings: Settings) -> Settings:
+        return replace(settings, ring=replace(LONG_TIMEOUTS, net_mtu_bytes=1400))
+
+    ring.start(1, 2)
+    await ring.until_agreed(1, 2)
+    ring.files = {1: edited, 2: edited}
+    instance, change = ("--instance", str(ring.path(1))), "totem.netmtu: 1500 -> 1400"
+    status, output, _ = await run_cli("admin", "reload", *instance)
+    assert status == 0
+    assert "node 2: changed totem.token: 1000 ms -> 60000 ms" in output
+    assert f"node 2: awaits a restart: {change}" in output
+    assert ring.nodes[1].texts(LogEvent.RESTART_PENDING) == [change]
+    assert f"{change} awaits a restart" in (await run_cli("status", *instance))[1]
+    assert json.loads((await run_cli("status", "--json", *instance))[1])["awaiting_restart"] == [
+        {"key": "totem.netmtu", "running": "1500", "configured": "1400"}
+    ]
+    ring.files = dict.fromkeys((1, 2), with_ring(LONG_TIMEOUTS))
+    assert "restart" not in (await run_cli("admin", "reload", *instance))[1]
+    assert "awaits" not in (await run_cli("status", *instance))[1]
+
+
+@pytest.mark.long
 async def test_reload_command_reports_each_node(ring):
     ring.start(1, 2)
     await ring.until_agreed(1, 2)
@@ -134,10 +160,10 @@ async def test_reload_command_reports_each_node(ring):
     assert (status, errors) == (0, "")
     assert "node 1: changed totem.token: 1000 ms -> 60000 ms" in output
     assert "node 2: changed totem.token: 1000 ms -> 60000 ms" in output
-    ring.files = {1: lambda settings: replace(settings, cluster_name="other"), 2: broken}
+    ring.files = {1: lambda settings: replace(settings, quorum=PROVIDER), 2: broken}
     status, output, errors = await run_cli("admin", "reload", "--instance", str(ring.path(2)))
     assert status == 1
-    assert "totem.cluster_name: (unset) -> other needs a restart" in output
+    assert "quorum.provider: no -> yes is refused, because a node without" in output
     assert "stop unisonod on all nodes" in output
     assert "node 2: invalid configuration: f:3: totem.token: found x" in output
     assert (
@@ -239,7 +265,7 @@ async def test_renumbering_running_nodes_is_refused(ring_class, tmp_path):
             "unisono admin reload: vetoed by node 1, node 2; nothing was changed on any node\n",
         )
         assert output.count("is running and would become node 7") == 4
-        assert "needs a restart" not in output
+        assert "is refused" not in output
         ring.files = dict.fromkeys(
             (1, 2), with_ring(LONG_TIMEOUTS)
         )  # a reload that both nodes accept

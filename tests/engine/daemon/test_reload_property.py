@@ -1,4 +1,6 @@
-"""After a reload, a node is as if it had started with the new file, or else nothing has changed.
+"""After a reload, a node is as if it had started with the new file, except for pending keys.
+
+A key that awaits a restart, like a refused file, must change nothing.
 
 The edits are generated from the schema, and the comparison walks every object of a real node, so
 it also covers keys and cached values that are added later. services/test_reload_quorum.py compares
@@ -79,6 +81,12 @@ WITHOUT_EFFECT: Final = {
     "totem.interface.bindnetaddr",
 }
 """Supported keys that have only one valid value, or only help to derive addresses and node IDs."""
+ISOLATING: Final = {
+    ("totem.cluster_name", "ust"),
+    ("totem.cluster_name", "udp"),
+    ("totem.keyfile", "ust"),
+}
+"""The edits that change the cluster key or the multicast address, which are derived from them."""
 
 
 def nodes(count: int, links: tuple[int, ...] = (0,)) -> File:
@@ -158,17 +166,20 @@ def assert_fresh(old: State, reloaded: State, fresh: State) -> None:
 
 
 def check(node: LiveNode, before: File, after: File) -> str:
-    """Check a reload in both directions, and return the reason if it is refused."""
+    """Check a reload in both directions, and return why nothing has changed, if so."""
     runs = []
     for first, second in ((before, after), (after, before)):
         with node.started(render(first)):
             started = node.visible(), node.internal()
             refusal = node.reload(render(second))
             reloaded = node.visible(), node.internal()
-        if refusal:
+            pending = node.awaiting_restart()
+        if refusal or pending:
             assert reloaded[0] == started[0]
-            assert all(v == reloaded[1][k] for k, v in started[1].items() if "settings" in k)
-            return refusal
+            changed = {k for k, v in started[1].items() if "settings" in k and v != reloaded[1][k]}
+            # The fingerprint describes the file, so it follows a pending key.
+            assert not {path for path in changed if refusal or "settings_held" not in path}
+            return refusal or f"pending: {' '.join(pending)}"
         runs.append((started, reloaded))
     for (old, reloaded), (fresh, _) in zip(runs, reversed(runs), strict=True):
         assert_fresh(old[1], reloaded[1], fresh[1])
@@ -192,17 +203,20 @@ def find_change(node: LiveNode, key: str, transport: str) -> tuple[File, File] |
 def check_key(node: LiveNode, key: str, transport: str) -> bool:
     """Check a change of `key`, or return False if the transport does not use it."""
     files = find_change(node, key, transport)
-    if files and (refusal := check(node, *files)):
+    if files and (reason := check(node, *files)):
         row = directive(key)
-        assert row.status is Status.SUPPORTED, refusal
-        assert not row.can_change(is_knet=transport == "knet"), refusal
-        assert "restart unisonod" in refusal or "stop unisonod" in refusal
+        assert row.status is Status.SUPPORTED, reason
+        assert not row.can_change(is_knet=transport == "knet"), reason
+        if row.hazard or (key, transport) in ISOLATING:
+            assert "stop unisonod" in reason
+        else:
+            assert reason.startswith("pending: ") and key in reason.split()
     return files is not None
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("key", SUPPORTED.values())
-def test_supported_key_is_applied_or_refused(node: LiveNode, key: str) -> None:
+def test_supported_key_is_applied_pending_or_refused(node: LiveNode, key: str) -> None:
     assert any(check_key(node, key, transport) for transport in TRANSPORTS), (
         "no edit changes the settings: extend TEXTS or PREREQUISITES"
     )
@@ -210,7 +224,7 @@ def test_supported_key_is_applied_or_refused(node: LiveNode, key: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("key", KEYS)
-def test_any_key_is_applied_or_refused_on_every_transport(node: LiveNode, key: str) -> None:
+def test_any_key_is_applied_pending_or_refused_on_every_transport(node: LiveNode, key: str) -> None:
     assert sum(check_key(node, key, transport) for transport in TRANSPORTS)
 
 
@@ -250,6 +264,19 @@ WORKFLOWS: Final = {
 @pytest.mark.parametrize("name", WORKFLOWS)
 def test_ordinary_workflow_is_applied(node: LiveNode, name: str, transport: str) -> None:
     assert check(node, *(base(transport) | file for file in WORKFLOWS[name])) == ""
+
+
+def test_pending_key_survives_other_reloads_and_unwritable_paths(node: LiveNode) -> None:
+    before = base("udpu") | nodes(2)
+    staged = before | {"totem.netmtu": 1400}
+    with node.started(render(before | nodes(3))):
+        fresh = node.visible()
+    with node.started(render(before)):
+        assert node.reload(render(staged)) == node.reload(render(staged | nodes(3))) == ""
+        assert (node.visible(), node.awaiting_restart()) == (fresh, ["totem.netmtu"])
+        unwritable = {"logging.to_logfile": "yes", "logging.logfile": "/nonexistent/dir/log"}
+        assert node.reload(render(before | unwritable)) == ""
+        assert node.awaiting_restart() == []
 
 
 @pytest.mark.mutant

@@ -146,7 +146,7 @@ def test_startup_creates_a_missing_log_directory(host: Host, tmp_path: Path) -> 
 
 
 @pytest.mark.long
-def test_unusable_log_file_fails_check_startup_and_reload(host: Host, tmp_path: Path) -> None:
+def test_unusable_log_file_fails_startup_but_not_reload(host: Host, tmp_path: Path) -> None:
     good = host.config.read_text()
     add(host, log_file(host, tmp_path / "none" / "below" / "log"))
     bad = host.config.read_text()
@@ -163,7 +163,7 @@ def test_unusable_log_file_fails_check_startup_and_reload(host: Host, tmp_path: 
     read_until(process, "ready to provide service")
     host.config.write_text(bad)
     process.send_signal(signal.SIGHUP)
-    assert f"run `mkdir -p {tmp_path}/none/below`" in read_until(process, "Config reload: failed")
+    assert f"run `mkdir -p {tmp_path}/none/below`" in read_until(process, "Config reload: done")
     process.terminate()
     process.communicate(timeout=SECONDS_MAX)
     assert process.returncode == 0

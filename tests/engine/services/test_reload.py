@@ -508,7 +508,7 @@ def test_own_votes_are_not_a_difference_in_settings() -> None:
 # -- wire format -------------------------------------------------------------------------------
 
 
-BODY = {"applied": [["a", "b", "c"]], "refused": [], "problems": ["p"]}
+BODY = {"applied": [["a", "b", "c"]], "pending": [], "problems": ["p"]}
 
 
 def test_report_round_trips_and_rejects_truncation() -> None:

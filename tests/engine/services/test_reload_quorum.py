@@ -35,6 +35,8 @@ WAIT = "wait_for_all: 1\n"
 PAIR = "two_node: 1\n"
 LAST_MAN = "last_man_standing: 1\n" + WAIT
 DEVICE = "device {\nmodel: net\nvotes: 1\n}\n"
+PORT = "interface {\nmcastport: 7000\n}"
+MTU = "netmtu: 1400"
 OPTIONS = ("", TIE, HIGHEST, TIE + WAIT, WAIT, PAIR, PAIR + TIE, LAST_MAN, LAST_MAN + TIE, DEVICE)
 VOTES = ("11", "111", "1111", "211")
 
@@ -228,11 +230,12 @@ def test_quorum_rules_keep_the_format_of_ring_level_2() -> None:
 @pytest.mark.parametrize(
     ("peer", "text", "problem"),
     [
-        ("", file("111", TIE, "netmtu: 1400"), "totem.netmtu: 1500 -> 1400 needs a restart"),
-        ("corosync", file("111", TIE, "netmtu: 1400"), "needs a restart"),
+        ("", file("111", TIE, PORT), "mcastport: 5405 -> 7000 is refused"),
+        ("corosync", file("111", TIE, PORT), "could not communicate"),
+        ("corosync", file("111", TIE + WAIT), "ignored by the members that run Corosync"),
         ("corosync", file("11", HIGHEST), "ignored by the members that run Corosync"),
     ],
-    ids=["restart", "restart beside Corosync", "fixed in Corosync"],
+    ids=["port", "port beside Corosync", "odd tie breaker", "fixed in Corosync"],
 )
 def test_refused_file_changes_no_node(peer: str, text: str, problem: str) -> None:
     bus = start(file("11", TIE), peer=peer)
@@ -240,6 +243,38 @@ def test_refused_file_changes_no_node(peer: str, text: str, problem: str) -> Non
     assert problem in node_of(bus, 1).engine.cfg.reload.error
     assert [member.changed for member in bus.nodes.values()] == [[], []]
     assert split(bus, [1], [2]) == [1]
+
+
+def awaiting(bus: Bus, number: int) -> list[str]:
+    return [item["key"] for item in node_of(bus, number).engine.status()["awaiting_restart"]]
+
+
+@in_one_test("peer", ["", "corosync"])
+def test_pending_keys_do_not_keep_a_new_node_out(peer: str) -> None:
+    tracking = "expected_votes_tracking: 1\n"
+    bus = start(file("11"), peer=peer)
+    for text in (file("11", "", MTU), file("111", tracking, MTU)):
+        assert reload(bus, text)["is_applied"]
+    add(bus, text)
+    assert split(bus, [1, 2, 3]) == [1, 2, 3]
+    assert awaiting(bus, 1) == ["totem.netmtu", "quorum.expected_votes_tracking"]
+    assert awaiting(bus, 3) == []
+    assert node_of(bus, 1).engine.status()["settings_differ"] == []
+    assert split(bus, [1], [2, 3]) == [2, 3]
+
+
+def test_reload_ordered_by_corosync_leaves_a_key_pending() -> None:
+    bus = start(file("11", PAIR), peer="corosync")
+    node_of(bus, 2).queue.append(Multicast(GROUP_SERVICES, encode_reload_config(2)))
+    serve(bus, file("111", "", MTU))
+    assert len(node_of(bus, 1).engine.settings.nodes) == 3
+    assert awaiting(bus, 1) == ["totem.netmtu"]
+
+
+def test_wait_for_all_alone_is_applied_beside_corosync() -> None:
+    bus = start(file("11"), peer="corosync")
+    assert reload(bus, file("111", WAIT))["is_applied"]
+    assert node_of(bus, 1).engine.quorate
 
 
 @in_one_test("options", [TIE, PAIR])
@@ -252,7 +287,7 @@ def test_mixed_ring_gains_a_node_and_a_device(options: str) -> None:
 def test_node_that_refuses_what_corosync_applies_needs_both_quorums() -> None:
     bus = start(file("11", PAIR), peer="corosync")
     node_of(bus, 2).queue.append(Multicast(GROUP_SERVICES, encode_reload_config(2)))
-    serve(bus, file("111", "", "netmtu: 1400"), second=file("111"))
+    serve(bus, file("111", "", PORT), second=file("111"))
     assert node_of(bus, 1).engine.quorate
     add(bus, file("111"))
     assert split(bus, [1], [2, 3]) == [2, 3]

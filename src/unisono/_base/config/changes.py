@@ -1,20 +1,21 @@
 """Comparison of the running settings with a reloaded configuration.
 
-Each settings field names the directive that sets it, and that directive determines whether the
-field can change at run time. A reload applies the whole file or nothing, so old and new values are
-never mixed. Secret values never appear in a reported change.
+Each settings field names the directive that sets it, and that directive determines whether a
+change is applied, awaits a restart or is refused. Only a change that endangers quorum or
+communication is refused (see `Hazard`), because a refusal also blocks the rest of the file, which
+may add a node. Secret values never appear in a reported change.
 
 Compare totemconfig_reload in Corosync's exec/totemconfig.c.
 """
 
-from collections.abc import Iterator
-from dataclasses import dataclass, fields, is_dataclass, replace
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, field, fields, is_dataclass, replace
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
-from unisono._base.config.directive import Directive
+from unisono._base.config.directive import Directive, Hazard, KeyValue
 from unisono._base.config.schema import SECTIONS, find
-from unisono._base.config.settings import KNET, NodeSettings, Settings
+from unisono._base.config.settings import KNET, UST, NodeSettings, Settings
 from unisono._base.ids import MS
 
 _ADDRESS_DIRECTIVE: Final = "nodelist.node.ringN_addr"
@@ -61,18 +62,19 @@ class Changes:
     """The settings of a reloaded file, and how they differ from the running ones."""
 
     settings: Settings
+    """The settings to run with: those of the file, with the running values for `pending`."""
     applied: tuple[Change, ...] = ()
-    refused: tuple[Change, ...] = ()
-    """The changes that need a restart. If there are any, `settings` must not be applied."""
+    pending: tuple[Change, ...] = ()
+    """The changes that await a restart."""
+    refused: Mapping[Change, Hazard] = field(default_factory=dict)
+    """The dangerous changes. If there are any, `settings` must not be applied."""
+    after_restart: Settings | None = None
+    """The settings of the file, if `pending` makes them differ from `settings`."""
 
-
-def must_agree(directive: str) -> bool:
-    """Return True if nodes cannot communicate unless they have the same value for `directive`.
-
-    The name is given as in `Change.directive`, for example `totem.interface 1 mcastport`.
-    """
-    row = _row(directive)
-    return row is not None and row.must_match
+    @property
+    def configured(self) -> Settings:
+        """The settings with which a daemon would start from the file."""
+        return self.after_restart or self.settings
 
 
 def schema_name(name: str) -> str:
@@ -91,7 +93,7 @@ def unknown_directives(settings: Settings) -> list[str]:
 
 
 def compare(running: Settings, reloaded: Settings) -> Changes:
-    """Return the differences between two settings, divided by whether a reload can apply them."""
+    """Return the differences between two settings, divided by what a reload does with them."""
     known = {node.node_id: node for node in running.nodes}
     nodes = (_with_known_addresses(node, known.get(node.node_id, node)) for node in reloaded.nodes)
     reloaded = replace(reloaded, nodes=tuple(nodes))
@@ -99,14 +101,57 @@ def compare(running: Settings, reloaded: Settings) -> Changes:
         address, port = reloaded.transport.bind_address, reloaded.transport.port
         transport = replace(running.transport, bind_address=address, port=port)
         running = replace(running, transport=transport)
-    bound = _name(_ADDRESS_DIRECTIVE, running.node_id) if _moves(running, reloaded) else ""
     applied: list[Change] = []
-    refused: list[Change] = []
+    pending: list[Change] = []
+    refused: dict[Change, Hazard] = {}
+    bound = _name(_ADDRESS_DIRECTIVE, running.node_id) if _moves(running, reloaded) else ""
     for change in dict.fromkeys(_differences(running, reloaded)):
         row = _row(change.directive)
-        is_fixed = row is not None and not row.can_change(is_knet=running.transport.kind == KNET)
-        (refused if is_fixed or change.directive == bound else applied).append(change)
-    return Changes(reloaded, tuple(applied), tuple(refused))
+        if change.directive == bound:
+            refused[change] = Hazard.IDENTITY
+        elif row is None or row.can_change(is_knet=running.transport.kind == KNET):
+            applied.append(change)
+        elif hazard := row.hazard or _combined_hazard(change, running, reloaded):
+            refused[change] = hazard
+        else:
+            pending.append(change)
+    if not pending:
+        return Changes(reloaded, tuple(applied), (), refused)
+    names = {change.directive for change in pending}
+    settings = _with_running_values(running, reloaded, names)
+    settings = replace(settings, keys=_keys_in_force(running, reloaded, names))
+    return Changes(settings, tuple(applied), tuple(pending), refused, reloaded)
+
+
+def _combined_hazard(change: Change, running: Settings, reloaded: Settings) -> Hazard | None:
+    """Return the hazard of a change that is dangerous only together with other settings."""
+    has_device = bool(reloaded.quorum.device_model)
+    if change.directive == "totem.cluster_name":
+        if running.transport.kind == UST:  # the keys are derived from the name
+            return Hazard.ISOLATION
+        return Hazard.TWO_CLUSTERS if has_device else None
+    return Hazard.NO_DEVICE if change.directive == "quorum.allow_downscale" and has_device else None
+
+
+def _with_running_values(running: Any, reloaded: Any, directives: Collection[str]) -> Any:
+    """Return the settings object `reloaded` with the values of `running` for `directives`."""
+    kept = {}
+    for member in fields(reloaded):
+        old, new = getattr(running, member.name), getattr(reloaded, member.name)
+        if is_dataclass(old) and is_dataclass(new):
+            kept[member.name] = _with_running_values(old, new, directives)
+        elif member.metadata.get("directive") in directives:
+            kept[member.name] = old
+    return replace(reloaded, **kept)
+
+
+def _keys_in_force(
+    running: Settings, reloaded: Settings, directives: Collection[str]
+) -> dict[str, KeyValue]:
+    """Return the CMAP keys of `reloaded` with those of `running` for `directives`."""
+    kept = {name: value for name, value in running.keys.items() if schema_name(name) in directives}
+    new = reloaded.keys.items()
+    return {name: value for name, value in new if schema_name(name) not in directives} | kept
 
 
 def quorum_rules(settings: Settings) -> tuple[object, ...]:
@@ -130,11 +175,13 @@ def fingerprint(settings: Settings) -> int:
     """Return a non-zero checksum of the settings that all members should share.
 
     It covers each node's votes and those `FINGERPRINTED` fields that differ from their defaults.
+    After a reload, pass `Changes.configured`. Otherwise a node that has already restarted would
+    seem to have another file than those that still await their restart.
     """
     shared: list[object] = [sorted((node.node_id, node.votes) for node in settings.nodes)]
     for section, names in FINGERPRINTED.items():
         part = getattr(settings, section)
-        defaults = {field.name: field.default for field in fields(part)}
+        defaults = {member.name: member.default for member in fields(part)}
         shared += [
             (name, value) for name in names if (value := getattr(part, name)) != defaults[name]
         ]
@@ -154,20 +201,20 @@ def _name(directive: str, instance: int | None) -> str:
 
 def _differences(before: Any, after: Any, instance: int | None = None) -> Iterator[Change]:
     """Compare two settings objects. `instance` is their link number or node ID, if any."""
-    for field in fields(before):
-        old, new = getattr(before, field.name), getattr(after, field.name)
+    for member in fields(before):
+        old, new = getattr(before, member.name), getattr(after, member.name)
         if old == new:
             continue
-        if field.name == "links":
+        if member.name == "links":
             yield from _list_differences(old, new, "totem.interface.linknumber", "number", "number")
-        elif field.name == "nodes":
+        elif member.name == "nodes":
             yield from _list_differences(old, new, _ADDRESS_DIRECTIVE, "node_id", "address_summary")
         elif is_dataclass(old) and is_dataclass(new):
             yield from _differences(old, new)
-        elif directive := field.metadata.get("directive"):
+        elif directive := member.metadata.get("directive"):
             if (row := _row(directive)) is not None and row.is_secret:
                 old = new = ""
-            values = _format_value(field.name, old), _format_value(field.name, new)
+            values = _format_value(member.name, old), _format_value(member.name, new)
             yield Change(_name(directive, instance), *values)
 
 

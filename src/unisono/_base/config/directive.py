@@ -42,6 +42,16 @@ class Status(Enum):
     EXTERNAL = "used by other programs"
 
 
+class Hazard(Enum):
+    """A failure that a reload prevents by refusing a file, instead of applying the rest of it."""
+
+    ISOLATION = "a node that starts with this file could not communicate with the running nodes"
+    IDENTITY = "the other nodes would expect this node under an ID or address that it does not have"
+    NO_PROVIDER = "a node without a quorum provider would be quorate beside the majority"
+    TWO_CLUSTERS = "the arbiter would see two clusters, and could give its vote to both"
+    NO_DEVICE = "quorum would count on the votes of a device that cannot register"
+
+
 class Directive(NamedTuple):
     """The definition of one configuration key.
 
@@ -77,8 +87,8 @@ class Directive(NamedTuple):
     """Whether the value can be changed without a restart."""
     knet_reload: bool = False
     """Whether the value can be changed with transport knet, and then only by a reload."""
-    must_match: bool = False
-    """Whether nodes need the same value in order to communicate."""
+    hazard: Hazard | None = None
+    """Why a reload refuses a change that it cannot apply. If None, the change awaits a restart."""
     is_secret: bool = False
     """Whether the value must be kept out of messages, reprs and CMAP."""
 

@@ -14,6 +14,7 @@ from unisono._base.config.directive import (
     U16,
     U64,
     Directive,
+    Hazard,
     SectionSchema,
     Status,
     count,
@@ -36,6 +37,8 @@ _HOLD_MS_MIN: Final = 14
 _DIGITS_MAX: Final = 9
 _UNIMPLEMENTED: Final = Status.UNIMPLEMENTED
 _OBSOLETE: Final = Status.OBSOLETE
+_ISOLATION: Final = Hazard.ISOLATION
+_IDENTITY: Final = Hazard.IDENTITY
 _EXTERNAL: Final = Status.EXTERNAL
 _USES_DEFAULT: Final = "the default applies"
 _FACILITIES: Final = (
@@ -114,18 +117,18 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
         number("version", None, "Version of the file format. Required.", low=2, high=2),
         text("cluster_name",
             "Cluster name, which must be the same on all nodes. Transport ust derives its keys "
-            "from it, and udp its multicast address. To change it, stop all nodes first.",
-            must_match=True),
+            "from it, and udp its multicast address. A reload refuses a new name on these "
+            "transports (isolation) and with a quorum device (two clusters)."),
         text("cluster_uuid", "Cluster identifier, maintained by pcs.", _EXTERNAL),
         keyword("transport", None, "ust knet udpu udp",
             "Network transport. ust connects Unisono nodes only and is always encrypted. The "
             "other transports interoperate with Corosync, and only knet supports encryption. The "
             "default is knet if the file sets ip_version, link_mode or a key that starts with "
             "knet_, or if the daemon was started as corosync. Otherwise it is ust.",
-            derived_default="ust or knet", must_match=True),
+            derived_default="ust or knet", hazard=_ISOLATION),
         keyword("ip_version", None, "ipv4 ipv6 ipv4-6 ipv6-4",
             "Address families to use when resolving names, in order of preference. The default is "
-            "ipv4 with udp, otherwise ipv6-4."),
+            "ipv4 with udp, otherwise ipv6-4.", hazard=_IDENTITY),
         number("config_version", 0,
             "Revision number of the configuration. A node that joins with an older revision exits, "
             "unless a majority of the nodes has that revision.",
@@ -135,7 +138,8 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
             f"(knet, default {KNET_FRAME_BYTES_MAX}). Transport ust discovers the MTU "
             "automatically.", low=256, high=65_536, unit="bytes", zero_is_default=True),
         keyword("clear_node_high_bit", "no", "yes no",
-            "Clear the most significant bit of generated node IDs.", if_invalid=_USES_DEFAULT),
+            "Clear the most significant bit of generated node IDs.", if_invalid=_USES_DEFAULT,
+            hazard=_IDENTITY),
         keyword("block_unlisted_ips", "yes", "yes no",
             "Drop datagrams from addresses that are not in the node list (udpu).",
             if_invalid="unlisted addresses stay blocked", reload=True),
@@ -189,21 +193,22 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
             _EXTERNAL),
         keyword("crypto_cipher", None, "none aes128 aes192 aes256 chacha20",
             "Cipher: aes256 or chacha20 (ust); none, aes128, aes192 or aes256 (knet); none (udpu, "
-            "udp).", derived_default="aes256 (ust), none (knet, udpu, udp)", must_match=True,
+            "udp).", derived_default="aes256 (ust), none (knet, udpu, udp)", hazard=_ISOLATION,
             knet_reload=True),
         keyword("crypto_hash", None, "none md5 sha1 sha256 sha384 sha512",
             "Message authentication algorithm (knet). Required if a cipher is set. The ciphers of "
             "ust have built-in authentication.",
-            derived_default="sha256 (ust), none (knet, udpu, udp)", must_match=True,
+            derived_default="sha256 (ust), none (knet, udpu, udp)", hazard=_ISOLATION,
             knet_reload=True),
         keyword("secauth", None, "on off",
             "Shorthand for crypto_cipher aes256 and crypto_hash sha256 (knet). Transport ust is "
-            "always encrypted.", derived_default="on (ust), off (knet, udpu, udp)", must_match=True,
-            knet_reload=True, if_invalid="this line does NOT enable encryption; only `on` does"),
+            "always encrypted.", derived_default="on (ust), off (knet, udpu, udp)",
+            hazard=_ISOLATION, knet_reload=True,
+            if_invalid="this line does NOT enable encryption; only `on` does"),
         text("keyfile", "Path of the cluster key file (ust, knet).",
             default="/etc/corosync/authkey", knet_reload=True),
         text("key", "The cluster key as an inline value (ust, knet). Ignored if keyfile is set.",
-            is_secret=True, must_match=True, knet_reload=True),
+            is_secret=True, hazard=_ISOLATION, knet_reload=True),
         text("ust_private_key_file",
             "Path of this node's private key (ust). Used if the node list contains public keys.",
             default="/etc/corosync/ust_private_key"),
@@ -240,14 +245,15 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
         "udp support only link 0.",
         number("linknumber", 0, "Number of the link.", kind=U8, reload=True),
         text("bindnetaddr",
-            "Local address or network to bind to (udp). The nodelist takes precedence."),
+            "Local address or network to bind to (udp). The nodelist takes precedence.",
+            hazard=_IDENTITY),
         text("mcastaddr", "Multicast address (udp). The default is derived from cluster_name.",
-            must_match=True),
+            hazard=_ISOLATION),
         keyword("broadcast", "no", "yes no", "Use broadcast instead of multicast (udp, IPv4).",
-            must_match=True, if_invalid=_USES_DEFAULT),
+            hazard=_ISOLATION, if_invalid=_USES_DEFAULT),
         number("mcastport", 5405,
             "UDP port. Transport udp also sends from this port minus one. With ust and knet, the "
-            "default for link N is 5405 + N.", kind=U16, zero_is_default=True, must_match=True),
+            "default for link N is 5405 + N.", kind=U16, zero_is_default=True, hazard=_ISOLATION),
         number("ttl", 1, "Time to live of multicast packets (udp).", kind=U8),
         number("knet_link_priority", 1,
             "Link priority (ust, knet). In passive mode, the working link with the highest "
@@ -268,7 +274,7 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
             "Number of consecutive heartbeat replies before a link is considered up (ust, knet).",
             high=255, zero_is_default=True, reload=True, if_invalid=_USES_DEFAULT),
         keyword("knet_transport", "udp", "udp sctp",
-            "Transport protocol of the link. Only udp is supported."),
+            "Transport protocol of the link. Only udp is supported.", hazard=_ISOLATION),
         number("ringnumber", 0, "Corosync 2.x name of linknumber.", _OBSOLETE,
             if_invalid=_USES_DEFAULT),
         repeated=True,
@@ -287,19 +293,20 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
             "(udpu, udp).", matches=lambda name: parse_link_number(name) is not None, reload=True),
         number("nodeid", None,
             "Node ID. The default is the IPv4 address as an integer. With knet, it is required "
-            "and must be in 1..65535.", low=1),
+            "and must be in 1..65535.", low=1, hazard=_IDENTITY),
         text("name", "Node name. It is compared with the host name to identify the local node.",
             reload=True),
         number("quorum_votes", 1, "Number of votes that the node has.", reload=True),
         text("ust_pubkey",
             "Public key of the node in base64 or hexadecimal (ust). Set it for all nodes or for "
-            "none."),
+            "none.", hazard=_ISOLATION),
         repeated=True,
     ),
     section(
         "quorum", "Quorum settings. See votequorum(5).",
         keyword("provider", None, "corosync_votequorum",
-            "Quorum algorithm. If it is not set, every partition is quorate."),
+            "Quorum algorithm. If it is not set, every partition is quorate.",
+            hazard=Hazard.NO_PROVIDER),
         number("expected_votes", None,
             "Total number of votes in the cluster. The default is computed from the node list.",
             reload=True),
@@ -327,7 +334,8 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
             "4. List a single ID to pin it.", default="lowest", reload=True),
         number("allow_downscale", 0,
             "Set to 1 to lower the expected votes, down to the configured value, when a node "
-            "shuts down cleanly.", kind=U8),
+            "shuts down cleanly. A reload refuses to replace it with a quorum device (no device).",
+            kind=U8),
         number("expected_votes_tracking", 0,
             "Set to 1 to persist the highest expected votes across restarts. Implied by "
             "allow_downscale.", kind=U8),

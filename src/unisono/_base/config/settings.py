@@ -2,7 +2,8 @@
 
 Durations are in nanoseconds and sizes in bytes. Apart from `Settings.texts`, no field needs further
 parsing. A field names the directive that sets it and takes its default from the schema. Fields
-without a directive are derived from others. A reload replaces all of them.
+without a directive are derived from others. A reload replaces all of them, except those that
+await a restart (see `changes`).
 
 The field names of `RingSettings`, `Failover` and `QuorumSettings` are part of
 `changes.fingerprint`, which nodes compare with each other, so they must not be renamed.

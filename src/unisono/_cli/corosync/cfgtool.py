@@ -251,6 +251,9 @@ def _reload(options: argparse.Namespace) -> int:
             if status == CsError.INVALID_PARAM and (reason := keys.text("config.reload_error")):
                 fail(reason)
         return status
+    with suppress(UnisonoError), CmapClient(options.instance) as keys:
+        if pending := keys.text("config.awaiting_restart"):
+            _log(options, f"Awaiting a restart: {pending}")
     _log(options, "Done")
     return 0
 

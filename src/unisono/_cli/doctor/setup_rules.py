@@ -19,7 +19,7 @@ CLIENT_SHARE_MAX: Final = 0.4
 _CANNOT_START: Final = (
     Cause.CANNOT_START,
     "is running, but could not start again",
-    "Fix this before the next restart or reload; `unisonod -t` on that node repeats the check",
+    "Fix this before the next restart; `unisonod -t` on that node repeats the check",
 )
 _SELF_CHECKS: Final = {
     Kind.STORAGE: (Cause.STORAGE, "has a storage problem", STORAGE_REMEDY),
@@ -35,6 +35,11 @@ _SELF_CHECKS: Final = {
         Cause.CONFIG_MISMATCH,
         "would behave differently after a restart",
         "Undo the change, or make it on all nodes and run `unisono admin reload`",
+    ),
+    Kind.RESTART_PENDING: (
+        Cause.CONFIG_WARNING,
+        "has changes that await a restart",
+        "Restart the daemons one at a time, or undo the change and run `unisono admin reload`",
     ),
 }
 _MISTAKE: Final = re.compile(

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from unisono._base.config.changes import compare
+from unisono._base.config.changes import Changes, compare
 from unisono._base.config.diagnostics import ConfigErrors
 from unisono._base.config.reload_interface import ReadConfiguration
 from unisono._base.config.settings import Settings
@@ -22,7 +22,7 @@ from unisono._base.incidents import Kind
 from unisono._engine.daemon.expected_votes_file import read_expected_votes
 from unisono._engine.daemon.ring_id_file import RingIdFile
 from unisono._engine.driver.config_reloader import Load
-from unisono._engine.driver.start_checks import StartErrors
+from unisono._engine.driver.start_checks import StartErrors, find_path_errors
 from unisono._runtime.instance import Instance
 from unisono._runtime.node_setup import find_storage_problems
 
@@ -38,7 +38,7 @@ def find_state_errors(settings: Settings, instance: Instance) -> Iterator[str]:
     """Describe a file in the state directory with which the daemon would refuse to start."""
     directory = instance.state_dir(settings)
     if not os.access(f"{directory}/.", os.W_OK, effective_ids=True):
-        return  # `find_startup_errors` covers the directory itself
+        return  # `find_path_errors` covers the directory itself
     ring_id = RingIdFile(directory, settings.node_id)
     try:
         if ring_id.load() and not os.access(ring_id.path, os.W_OK, effective_ids=True):
@@ -111,9 +111,13 @@ class SelfCheck:
             problems[Kind.STORAGE] = list(self._check_storage(running))
             loaded = self._load(ReadConfiguration(0))
             warnings, stored = loaded.warnings, loaded.settings
-            problems[Kind.CANNOT_START] = list(find_state_errors(stored, self._instance))
+            problems[Kind.CANNOT_START] = find_path_errors(stored, self._instance) or list(
+                find_state_errors(stored, self._instance)
+            )
             problems[Kind.KEY_CHANGED] = list(self._compare_keys(running, stored, transport))
-            problems[Kind.CONFIG_CHANGED] = list(self._compare_settings(running, stored))
+            changes = compare(running, stored)
+            problems[Kind.CONFIG_CHANGED] = list(self._find_unapplied(running, changes))
+            problems[Kind.RESTART_PENDING] = [change.summary for change in changes.pending]
         except StartErrors as error:
             problems[Kind.CANNOT_START] = error.errors
         except ConfigErrors as error:
@@ -135,17 +139,16 @@ class SelfCheck:
             if not ring_id.load():
                 yield f"{ring_id.path} is missing or damaged, so a restart could reuse a ring ID"
 
-    def _compare_settings(self, running: Settings, stored: Settings) -> Iterator[str]:
-        changes = compare(running, stored)
+    def _find_unapplied(self, running: Settings, changes: Changes) -> Iterator[str]:
         # Clients routinely change access and logging through CMAP.
-        ignored = ("uidgid", "logging") if running.texts == stored.texts else ()
-        summaries = [
-            change.summary + (" (needs a restart)" if change in changes.refused else "")
+        ignored = ("uidgid", "logging") if running.texts == changes.settings.texts else ()
+        unapplied = [
+            change.summary + (" (a reload would refuse it)" if change in changes.refused else "")
             for change in (*changes.refused, *changes.applied)
             if change.directive != "totem.key" and not change.directive.startswith(ignored)
         ]
-        if summaries:
-            yield f"{self._config_file} differs from the settings in use: {', '.join(summaries)}"
+        if unapplied:
+            yield f"{self._config_file} differs from the settings in use: {', '.join(unapplied)}"
 
     def _compare_keys(
         self, running: Settings, stored: Settings, transport: "TransportStatus"

@@ -100,6 +100,7 @@ PRIVATE_DETAILS: Final[dict[str, str]] = {
     Kind.CONFIG_INVALID: "its corosync.conf is invalid or unreadable",
     Kind.HOST_NOT_READY: "an address or host name in its corosync.conf is not available",
     Kind.CONFIG_CHANGED: "its corosync.conf differs from the settings in use",
+    Kind.RESTART_PENDING: "its corosync.conf changes a key that cannot be reloaded",
     Kind.RELOAD_FAILED: "cannot reload its configuration",
 }
 """What peers are told instead of details that name local processes or quote local files."""

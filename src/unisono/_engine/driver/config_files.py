@@ -19,8 +19,9 @@ from unisono._base.config.settings import ConfigTexts, Settings, TransportSettin
 from unisono._engine.driver.config_reloader import Load
 from unisono._engine.driver.start_checks import (
     StartErrors,
+    find_key_errors,
     find_log_file_errors,
-    find_startup_errors,
+    find_path_errors,
 )
 from unisono._runtime.host import LocalHost, SystemResolver, read_uidgid_files, warn_of_untrusted
 from unisono._runtime.instance import Instance
@@ -76,7 +77,7 @@ def make_config_loader(
     *,
     as_corosync: bool = False,
 ) -> Load:
-    """Return a function that reloads the configuration and rejects one that could not start."""
+    """Return a function that reloads the configuration and rejects one with unusable keys."""
 
     def read(request: ReadConfiguration) -> LoadedConfig:
         if request.running is not None:
@@ -86,9 +87,12 @@ def make_config_loader(
             return with_absolute_paths(loaded, directory)
         loaded = read_configuration(str(file), node_id, as_corosync=as_corosync)[0]
         loaded = with_absolute_paths(loaded, directory)
-        if errors := find_startup_errors(loaded.settings, instance, file, is_running=True):
+        if errors := find_key_errors(loaded.settings, file):
             raise StartErrors(errors)
-        return with_knet_key(loaded, file)
+        # These do not stop a running daemon, so they must not keep a new node out.
+        errors = find_path_errors(loaded.settings, instance)
+        warnings = [*loaded.warnings, *(f"the next start would fail: {text}" for text in errors)]
+        return with_knet_key(replace(loaded, warnings=warnings), file)
 
     return read
 

@@ -1,7 +1,7 @@
 """Read-only checks for conditions that would prevent the daemon from starting.
 
-`unisonod -t` and reloads use them to reject a configuration with which the next start would fail.
-They never write a file or bind a socket. `corosync -t`, by contrast, only parses the configuration.
+`unisonod -t` uses them to reject a configuration with which the next start would fail. They never
+write a file or bind a socket. `corosync -t`, by contrast, only parses the configuration.
 """
 
 import os
@@ -22,21 +22,29 @@ STATE_FILES: Final = ("ringid_*", "ev_tracking")
 
 
 class StartErrors(ConfigErrors):
-    """The configuration is valid, but the keys or directories that it names are unusable."""
+    """The configuration is valid, but the keys that it names are unusable."""
 
 
-def find_startup_errors(
-    settings: Settings, instance: Instance, config_file: Path, *, is_running: bool = False
-) -> list[str]:
-    """Return a message for each problem that would prevent the daemon from starting.
+def find_startup_errors(settings: Settings, instance: Instance, config_file: Path) -> list[str]:
+    """Return a message for each problem that would prevent the daemon from starting."""
+    errors = find_key_errors(settings, config_file) + find_path_errors(settings, instance)
+    if lock_holder(str(instance.pid_file)) is None:
+        errors += _find_port_errors(settings)
+    return errors
 
-    Set `is_running` if the caller is the daemon itself, whose ports are already bound.
-    """
+
+def find_key_errors(settings: Settings, config_file: Path) -> list[str]:
+    """Return a message for each key that is missing, invalid or exposed."""
+    if settings.transport.linked is None:
+        return []
+    from unisono._engine.driver.key_files import check_keys  # imports `cryptography`
+
+    return list(check_keys(settings, config_file))
+
+
+def find_path_errors(settings: Settings, instance: Instance) -> list[str]:
+    """Return a message for each directory or file that the daemon could not write."""
     errors: list[str] = []
-    if settings.transport.linked is not None:
-        from unisono._engine.driver.key_files import check_keys  # imports `cryptography`
-
-        errors += check_keys(settings, config_file)
     directory = Path(instance.state_dir(settings))
     if reason := _check_directory(directory) or explain_distrust(
         directory, Role.DIRECTORY, STATE_FILES
@@ -49,10 +57,7 @@ def find_startup_errors(
             errors.append(f"instance directory {directory}: {error.strerror}")
     if instance.directory is None and (reason := _check_file(instance.pid_file)):
         errors.append(f"pid file {instance.pid_file}: {reason}")
-    errors += find_log_file_errors(settings.logging)
-    if not is_running and lock_holder(str(instance.pid_file)) is None:
-        errors += _find_port_errors(settings)
-    return errors
+    return errors + find_log_file_errors(settings.logging)
 
 
 def find_log_file_errors(settings: LoggingSettings) -> list[str]:

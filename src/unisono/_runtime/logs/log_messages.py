@@ -217,6 +217,9 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
         _ERROR, "CFG", "Unable to reload the configuration: {text}", per_subject=True
     ),
     LogEvent.SETTING_CHANGED: LogMessage(_NOTICE, "CFG", "{text}", per_subject=True),
+    LogEvent.RESTART_PENDING: LogMessage(
+        _WARNING, "CFG", "This change awaits a restart: {text}", per_subject=True
+    ),
     LogEvent.LOGS_REOPENED: LogMessage(_NOTICE, "MAIN", "Reopened log files"),
     LogEvent.RELOAD_ENDED: LogMessage(_NOTICE, "CFG", "Config reload: {text}"),
     LogEvent.STATE_RECORDED: LogMessage(Level.DEBUG, "MAIN", "State: {text}"),

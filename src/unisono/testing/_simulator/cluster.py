@@ -253,15 +253,17 @@ class Cluster:
         elif server is not None:
             server.wake_all()
 
-    def write_files(self, window: int, maximum: int, broken: int) -> None:
+    def write_files(self, window: int, maximum: int, mtu: int, broken: int) -> None:
         """Write new flow control settings to every node's configuration file.
 
-        The file of node `broken` becomes invalid. Do nothing during a reload, since some nodes
-        would already have read the old files.
+        Unless `mtu` is 0, it becomes `netmtu`, which awaits a restart. The file of node `broken`
+        becomes invalid. Do nothing during a reload, since some nodes would already have read the
+        old files.
         """
         if any(host.is_reloading for host in self.nodes.values()):
             return
-        self._fault(f"files: window {window}, {maximum} a visit, broken at {broken or 'nobody'}")
+        values = f"window {window}, {maximum} a visit" + (f", netmtu {mtu}" if mtu else "")
+        self._fault(f"files: {values}, broken at {broken or 'nobody'}")
         for node, host in self.nodes.items():
             host.file.is_broken = node == broken
             host.file.ring = replace(
@@ -270,6 +272,7 @@ class Cluster:
                 max_messages=maximum,
                 all_unisono_window_size=window,
                 all_unisono_max_messages=maximum,
+                net_mtu_bytes=mtu or host.settings.net_mtu_bytes,
             )
 
     def reload(self, node: NodeId) -> None:

@@ -7,7 +7,7 @@ global time. The node never decides to inject a fault itself.
 
 from collections import Counter, deque
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
 from unisono._base.config.reload_interface import (
@@ -331,6 +331,8 @@ class SimulatedNode:
         finds the value from that many writes ago, as after restoring a snapshot.
         """
         assert self.totem is None, f"the daemon on node {self.node} is already running"
+        if self.file.ring is not None:  # a reload leaves this key for the next start
+            self.settings = replace(self.settings, net_mtu_bytes=self.file.ring.net_mtu_bytes)
         disk, before = self.disk, self.disk.earlier
         kept = keep_store and not (stores_back and before)
         if not kept and disk.ring_seq is not None:
@@ -810,7 +812,8 @@ class SimulatedNode:
 
     def _settings_changed(self, effect: SettingsChanged) -> None:
         assert self.core is not None
-        self.settings = effect.changes.settings.ring
+        mtu_bytes, self.settings = self.settings.net_mtu_bytes, effect.changes.settings.ring
+        assert self.settings.net_mtu_bytes == mtu_bytes, "netmtu must await a restart"
         self._add(trace.Reconfigured(self._now, self.process, _summarise_settings(self.settings)))
         self.core.submit(Reconfigure(self.settings, self.known), self._clock.now)
         self._has_input = True

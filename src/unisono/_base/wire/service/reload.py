@@ -23,7 +23,9 @@ assert _PROPOSAL.size == 8
 assert _REPORT.size == 12
 _KIND_PROPOSAL: Final = 1
 _KIND_REPORT: Final = 64
-_LISTS: Final = ("applied", "refused", "problems", "unknown")
+_LISTS: Final = ("applied", "pending", "problems", "unknown")
+_WIRE_NAMES: Final = {"pending": "refused"}
+"""The lists that ring level 2 sends under another name."""
 _SCALARS: Final = {
     "settings": 0,
     "crypto": "",
@@ -53,8 +55,8 @@ class Report:
     body: dict[str, Any]
     """The details of the report.
 
-    `applied` and `refused` are lists of [directive, old value, new value], and `problems` is a list
-    of error messages. `settings` is the fingerprint of the resulting settings, or 0 if absent.
+    `applied` and `pending` (awaiting a restart) are lists of [directive, old value, new value], and
+    `problems` is a list of error messages. `settings` is the file's fingerprint, or 0 if absent.
     `crypto` is the fingerprint of the resulting knet ciphers and key, or empty if absent.
     `votes` is the fingerprint of everything that determines quorum, or 0 if absent, and
     `votes_summary` describes it. `removes` lists the members that are missing from the node's file,
@@ -71,12 +73,12 @@ def encode_report(report: Report) -> bytes:
     """Encode a report. If it is too large, truncate its lists and set `is_cut`."""
     head = _REPORT.pack(_KIND_REPORT, report.is_valid, report.number, report.leader)
     body = dict(report.body)
-    data = json.dumps(body).encode()
+    data = _encode_body(body)
     while len(data) > RELOAD_REPORT_BYTES_MAX:
         longest = max(_LISTS, key=lambda name: len(json.dumps(body.get(name, ""))))
         kept = body[longest][: len(body[longest]) // 2]
         body = {**body, longest: kept, "is_cut": True}
-        data = json.dumps(body).encode()
+        data = _encode_body(body)
     return head + data
 
 
@@ -98,6 +100,10 @@ def decode_reload(message: Buffer) -> Proposal | Report:
     return Report(NodeId(leader), number, bool(is_valid), body)
 
 
+def _encode_body(body: dict[str, Any]) -> bytes:
+    return json.dumps({_WIRE_NAMES.get(name, name): value for name, value in body.items()}).encode()
+
+
 def _decode_body(data: bytes) -> dict[str, Any]:
     try:
         body = json.loads(data)
@@ -107,8 +113,8 @@ def _decode_body(data: bytes) -> dict[str, Any]:
         raise WireError(f"reload report must be a JSON object, got {type(body).__name__}")
     validated: dict[str, Any] = {"is_cut": bool(body.get("is_cut"))}
     for name in _LISTS:
-        entries = body.get(name, [])
-        is_entry = _is_change if name in ("applied", "refused") else _is_text
+        entries = body.get(_WIRE_NAMES.get(name, name), [])
+        is_entry = _is_change if name in ("applied", "pending") else _is_text
         if not isinstance(entries, list) or not all(map(is_entry, entries)):
             raise WireError(f"reload report has a malformed {name!r} list")
         validated[name] = entries

@@ -7,6 +7,8 @@ veto (see `reload_reports`), nothing changes anywhere. The requester receives ev
 When a ring forms, the members compare fingerprints and either converge on the same settings or log
 which nodes differ.
 
+A setting that cannot change at run time keeps its value, and is listed as awaiting a restart.
+
 A partition can leave a member in doubt: it has voted for a file, and does not know whether the
 others have applied it. It then needs a quorum under both files, as in Raft's joint consensus
 (Ongaro and Ousterhout, USENIX ATC 2014, section 6).
@@ -23,7 +25,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from unisono._base.config.changes import Changes, compare, fingerprint, quorum_rules
+from unisono._base.config.changes import Change, Changes, compare, fingerprint, quorum_rules
 from unisono._base.config.reload_interface import (
     ConfigurationRead,
     CryptoProposed,
@@ -47,7 +49,7 @@ from unisono._engine.limits import RELOAD_ATTEMPTS_MAX
 from unisono._engine.services.cfg.reload_checks import (
     LOST_QUORUM,
     corosync_problems,
-    restart_problems,
+    hazard_problems,
 )
 from unisono._engine.services.cfg.reload_reports import (
     Decision,
@@ -117,7 +119,7 @@ class Reload:
     __slots__ = (
         "_callbacks", "_context", "_in_doubt", "_number", "_overrides", "_proposals", "_request",
         "_ticket", "_uncoordinated_reads", "_write_ticket", "_writes", "differing", "error",
-        "_voters",
+        "_voters", "_configured", "pending",
     )  # fmt: skip
 
     def __init__(self, context: ServiceContext) -> None:
@@ -134,6 +136,10 @@ class Reload:
         """The members that must meet again to settle an interrupted change of the quorum rules."""
         self.error = ""
         """Why the last reload was refused, or "" if it was applied."""
+        self.pending: tuple[Change, ...] = ()
+        """The changes of the last applied reload that await a restart."""
+        self._configured = context.settings
+        """The running settings, with the values from the file for `pending`."""
         self._ticket = 0
         self._uncoordinated_reads: set[int] = set()
         """The tickets of reads triggered by Corosync's reload_config, which produce no report."""
@@ -420,10 +426,10 @@ class Reload:
         *,
         is_write: bool = False,
     ) -> ConfigurationRead:
-        """Turn `result` into a refusal unless all of it can be applied, and log any problems."""
+        """Turn `result` into a refusal if it would be dangerous to apply, and log any problems."""
         context, changes = self._context, result.changes
         if changes is not None:
-            problems = list(restart_problems(changes))
+            problems = list(hazard_problems(changes))
             if not (is_write or context.all_unisono):
                 problems += corosync_problems(context.settings, changes)
             has_lost_quorum = request is not None and request.was_quorate and not context.is_quorate
@@ -496,14 +502,17 @@ class Reload:
     ) -> None:
         """Apply `changes`. `is_fresh` tells whether they come from a file that was just read."""
         # Recompute the difference: a client may have changed settings since the read.
-        changes = compare(self._context.settings, changes.settings)
+        changes = compare(self._context.settings, changes.configured)
         previous, knet = self._context.settings.transport.knet, changes.settings.transport.knet
         self._context.settings = changes.settings
+        self.pending, self._configured = changes.pending, changes.configured
         self._overrides = overrides or {}
         if overrides is None:  # a reload, not a key write
             self._in_doubt, self._voters, self.error = None, frozenset(), ""
             for service in self._context.services:
                 service.discard_overrides()
+            for change in changes.pending:
+                self._context.on_log(LogEvent.RESTART_PENDING, text=change.summary)
         self._update_fingerprints()
         for service in self._context.services:
             service.reconfigure()
@@ -519,7 +528,7 @@ class Reload:
     def _update_fingerprints(self) -> None:
         """Update the settings fingerprints that are announced when the next ring forms."""
         fingerprints = self._context.settings_held
-        active = fingerprint(self._context.settings)
+        active = fingerprint(self._configured)
         previous = fingerprints.active if active != fingerprints.active else fingerprints.previous
-        in_doubt = fingerprint(self._in_doubt.settings) if self._in_doubt is not None else 0
+        in_doubt = fingerprint(self._in_doubt.configured) if self._in_doubt is not None else 0
         self._context.settings_held = extension.SettingsFingerprints(active, in_doubt, previous)

@@ -41,7 +41,7 @@ def make_report(
     """Build this node's report on reload `number` of node `leader`."""
     body: dict[str, Any] = {
         "applied": [],
-        "refused": [],
+        "pending": [],
         "problems": list(result.problems),
         "is_unlisted": result.is_unlisted,
         "unknown": list(result.unknown),
@@ -51,8 +51,8 @@ def make_report(
         settings = result.changes.settings
         body |= {
             "applied": [list(change) for change in result.changes.applied],
-            "refused": [list(change) for change in result.changes.refused],
-            "settings": fingerprint(settings),
+            "pending": [list(change) for change in result.changes.pending],
+            "settings": fingerprint(result.changes.configured),
             "crypto": _crypto_fingerprint(settings),
             "votes": _votes_fingerprint(settings),
             "votes_summary": _summarize_votes(settings),

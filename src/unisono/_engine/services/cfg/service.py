@@ -89,8 +89,14 @@ class Cfg(Service):
         }
 
     def status(self) -> "Status":
-        """Return the members whose Totem or quorum settings differ from the rest."""
-        return {"settings_differ": self.reload.differing}
+        """Return the members whose settings differ, and the changes that await a restart."""
+        return {
+            "settings_differ": self.reload.differing,
+            "awaiting_restart": [
+                {"key": key, "running": running, "configured": configured}
+                for key, running, configured in self.reload.pending
+            ],
+        }
 
     def sync_init(self, survivors: frozenset[NodeId]) -> None:
         """Restart any reload that is in progress."""

@@ -76,6 +76,9 @@ class ComputedKeys:
         yield "config.reload_status", I32, CsError.INVALID_PARAM if reload.error else CsError.OK
         if reload.error:
             yield "config.reload_error", STRING, reload.error
+        if reload.pending:
+            keys = (change.directive for change in reload.pending)
+            yield "config.awaiting_restart", STRING, ", ".join(keys)
 
     def _watchdog(self) -> Keys:
         seconds = self._context.settings.watchdog.timeout_ns // SECOND
