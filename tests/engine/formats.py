@@ -133,18 +133,16 @@ def _transport_packets() -> dict[str, bytes]:
 
 
 def _control_messages() -> dict[str, bytes]:
-    report = health.Report({ONE: health.Entry(health.Verdict.SLOW, True, False)}, 5, 6)
+    report = health.Report({ONE: health.Entry(health.Verdict.SLOW, True)}, 5, 6)
     cells = [diagnosis.Cell(1, 2, True, False, True, 3, 4, 5)]
     row = diagnosis.encode_row(1, diagnosis.Request(2), 3, diagnosis.Summary(4, 5, 6, 7), cells)
     incident = Incident(1, Subject("loss", 2, 3), 4 * MS, 5 * MS, 6 * MS, 7, 8, "detail", 9)
-    quarantine = health.Report({ONE: health.Entry(health.Verdict.SLOW, False, True)}, 5, 6)
     ongoing = replace(incident, subject=Subject("pause", 2, None), end=None)
     return {
         "health report": health.encode_report(health.Envelope(TWO, 3, 4, report)),
         "diagnosis request": diagnosis.encode_request(1, Nanos(2)),
         "diagnosis row": b"".join(row),
         "diagnosis incidents": b"".join(diagnosis.encode_incidents(1, [incident], Nanos(20 * MS))),
-        "health quarantine": health.encode_report(health.Envelope(TWO, 3, 4, quarantine)),
         "diagnosis ongoing": b"".join(diagnosis.encode_incidents(1, [ongoing], Nanos(20 * MS))),
         "nodelist check kinds": nodelist_check._MEMBERS + nodelist_check._UNLISTED,
     }

@@ -8,21 +8,16 @@ totemconfig.c.
 import asyncio
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, get_args
 
 from unisono._base.config.load import LoadedConfig
 from unisono._base.config.reload_interface import ReadConfiguration
 from unisono._base.config.settings import KnetSettings, Settings
 from unisono._base.link_state import LinkStates
-from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import (
     Exclude,
     LeaseReceived,
-    LeasesRefused,
     Log,
-    NodeDown,
-    RingInstalled,
-    SendLease,
 )
 from unisono._engine.driver.config_reloader import Load
 from unisono._engine.driver.driver import NodeDriver
@@ -100,9 +95,7 @@ class Network:
     def open(self, settings: Settings) -> None:
         """Load the keys and open the sockets. Raises ConfigError if either fails."""
         self._driver.transport = self.transport = self._open_transport(settings)
-        self._driver.register_handler(
-            self._notify, RingInstalled, Electorate, LeasesRefused, NodeDown, SendLease
-        )
+        self._driver.register_handler(self._notify, *get_args(RingNotification))
         if self._linked is not None:
             self._linked.register_handler(self._driver.submit, Exclude)
             self._linked.register_handler(self._driver.submit, LeaseReceived)

@@ -149,6 +149,11 @@ class Leases:
     # -- the life of a ring ------------------------------------------------------------------------
 
     @property
+    def failover_ns(self) -> int:
+        """The failover timeout of the installed ring, or 0 if it uses Corosync's timers."""
+        return TICKS_PER_TIMEOUT * self._tick_ns
+
+    @property
     def _timers_ns(self) -> int:
         settings = self._context.settings
         return settings.token_timeout_ns + settings.consensus_ns
@@ -333,7 +338,7 @@ class Leases:
     def _may_grant(self, node: NodeId, ring_seq: int, candidates: Collection[NodeId]) -> bool:
         """Return False if this node has moved on without `node`, or is waiting to do so.
 
-        A node in quarantine does grant leases, since the members may come to need its vote.
+        An excluded node does grant leases, since the members may come to need its vote.
         """
         latest_seq, latest_members = self._latest
         is_current = node in latest_members or ring_seq > latest_seq

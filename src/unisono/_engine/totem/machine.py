@@ -195,6 +195,7 @@ class Totem:
                 if self._ring.state is not State.OPERATIONAL:
                     self._ring.leases.limit_wait(now)
                 self._ring.pause.reconfigure(now)
+                self._ring.progress.set_timeout(self._ring.leases.failover_ns, now)
                 self._visit.reconfigure(now)
         if self._context.to_self:
             self._run_to_self(now)
@@ -452,3 +453,5 @@ class Totem:
                 ring.resume_commit(now)
             case Timer.NEW_TERMS:
                 ring.renegotiate(now)
+            case Timer.PROGRESS:
+                ring.progress.expire(now)

@@ -30,6 +30,7 @@ from unisono._engine.totem.delivery import Delivery
 from unisono._engine.totem.join_backoff import JoinBackoff
 from unisono._engine.totem.leases import Leases
 from unisono._engine.totem.pause import PauseDetector
+from unisono._engine.totem.progress import Progress
 from unisono._engine.totem.recovery import Recovery
 from unisono._engine.totem.refusals import Refusal, make_refusal, make_relay, parse_refusal
 from unisono._engine.totem.ring_sequence import RingSequence
@@ -67,7 +68,7 @@ class Ring:
         "_failed", "_failed_to_recv", "_interrupted_at", "_jitter", "_logged_mismatches", "_me",
         "_new_members", "_next_join_at", "_ordering", "_parked", "_proc", "_regular", "_revocable",
         "_token_ring_seq", "_visit", "backoff", "id", "known", "leases", "members",
-        "pause", "sequence", "state", "_is_proposal_new", "_needed",
+        "pause", "sequence", "state", "_is_proposal_new", "_needed", "progress",
     )  # fmt: skip
 
     def __init__(
@@ -90,6 +91,7 @@ class Ring:
         self._ordering = visit.ordering
         self._delivery = delivery
         self.pause = PauseDetector(context)
+        self.progress = Progress(context, visit)
         self.leases = Leases(context, store.ring.seq, is_dynamic=known is None)
         self.state = State.STARTING
         self.id = store.ring
@@ -180,6 +182,8 @@ class Ring:
             self._schedule_merge_detect(token, now)
             is_installed = self.state is State.OPERATIONAL
             self.leases.on_token(self._visit.sender.forwarded_at, now, is_installed=is_installed)
+            if is_installed:
+                self.progress.on_token(token, now)
             outcome = self._visit.on_token(token, now)
             if outcome is not None:
                 self.step(outcome, now)
@@ -881,6 +885,7 @@ class Ring:
         )
         self.members = members
         self.leases.on_installed(ring.seq, now)
+        self.progress.set_timeout(self.leases.failover_ns, now)
         self._proc = list(members)
         self._failed = []
         self._consensus = set()

@@ -26,6 +26,7 @@ class Timer(IntEnum):
     LEASE = 13
     GATE = 14
     NEW_TERMS = 15
+    PROGRESS = 16
 
 
 class Timers:

@@ -132,7 +132,7 @@ class TokenSender:
     def expect_token(self, now: Nanos) -> None:
         """Shorten the retransmit timeout, because a member has just requested the token."""
         due = self._deadlines[Timer.RETRANSMIT]
-        if due != NEVER and self._ordering.is_optimized and not self._is_needed():
+        if due != NEVER and self._ordering.is_optimized and not self.is_needed():
             self.silent_since = now
             self._deadlines[Timer.RETRANSMIT] = min(due, now + self._timeout_ns)
 
@@ -152,14 +152,14 @@ class TokenSender:
         forming, or while the services still have sync messages to send.
         """
         settings, ordering = self._context.settings, self._ordering
-        if self._is_needed():
+        if self.is_needed():
             return min(self._timeout_ns << self._retransmits, settings.token_retransmit_ns)
         is_forming = not ordering.is_operational or (
             ordering.syncing and ordering.seq_unchanged < settings.seqno_unchanged_const
         )
         return (is_forming and settings.forming_retransmit_ns) or settings.token_retransmit_ns
 
-    def _is_needed(self) -> bool:
+    def is_needed(self) -> bool:
         """Return True if the token cannot be held elsewhere.
 
         That is so if a member is waiting for it, or if it follows our messages, which it may be

@@ -43,6 +43,7 @@ from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import (
     ConfigurationChanged,
     ConfigurationKind,
+    DeadlineMissed,
     Delivered,
     Discard,
     Guarantee,
@@ -255,6 +256,7 @@ class SimulatedNode:
             LeaseChanged: self._lease_changed,
             SendLease: self._ignore,
             RingInstalled: self._ignore,
+            DeadlineMissed: self._ignore,
             Electorate: self._ignore,
             Multicast: self._sent,
             SyncFinished: self._sync_finished,

@@ -1,7 +1,5 @@
 """Tests of the health monitor in simulated clusters with production settings."""
 
-from typing import Any
-
 import pytest
 
 from tests.simulation.gray.cluster import GrayCluster, gray_cluster
@@ -9,7 +7,7 @@ from tests.simulation.gray.deployment import Deployment
 from tests.simulation.gray.meter import Report
 from unisono._base.ids import MS, NodeId
 from unisono._base.status import TransportStatus
-from unisono._engine.net.knet.wire.packets import Ping, encode_clock, encode_packet
+from unisono._engine.net.health.reports import Verdict
 from unisono._engine.services import ServiceManager
 from unisono.testing._simulator.checkers import Liveness
 
@@ -88,8 +86,13 @@ def test_idle_cluster_notices_a_silent_node_within_a_second() -> None:
         (FAST, "delay all 150"),
         (FAST, "loss all 0.1"),
         (FAST, "stutter all 200 250"),
+        (FAST, "loss 3 0.1"),
+        (FAST, "loss 3 0.17 in"),
+        (TOLERANT, "loss 3 0.15"),
         (TOLERANT, "pause 3 1900"),
-        (TOLERANT, "stutter 3 800 1000"),
+        (TOLERANT, "stutter 3 400 450"),
+        (TOLERANT, "stutter 3 1500 3000"),
+        (TOLERANT, "flap 3 800 1400"),
     ],
 )
 def test_tolerable_fault_excludes_no_node(deployment: Deployment, fault: str) -> None:
@@ -150,22 +153,27 @@ def test_newcomer_on_a_slow_network_does_not_split_the_ring() -> None:
     ("deployment", "fault", "cause"),
     [
         (FAST, "stutter 3 200 250", "stuttering"),
-        (FAST, "loss 3 0.2", "lossy"),
+        (FAST, "loss 3 0.5", "lossy"),
         (FAST, "delay 3 300", "slow"),
-        (TOLERANT, "loss 3 0.2", "lossy"),
+        (FAST, "flap 3 1000 1800", "stuttering"),
+        (TOLERANT, "loss 3 0.5", "lossy"),
+        (TOLERANT, "stutter 3 1500 1700", "stuttering"),
     ],
 )
-def test_degraded_node_is_quarantined_until_it_recovers(
+def test_node_that_stalls_the_ring_is_excluded_until_it_recovers(
     deployment: Deployment, fault: str, cause: str
 ) -> None:
     cluster = formed(3, deployment)
     cluster.degrade(fault)
     cluster.wait(12)
     assert (seen(cluster).members, seen(cluster).quorum_losses) == ((1, 2), 0)
-    assert health(cluster, 3) == ("quarantined", cause)
-    assert status(cluster, 3)["excluded_because"] == cause
+    assert health(cluster, 3) == ("excluded", cause)
+    assert "flap" in fault or status(cluster, 3)["excluded_because"] == cause
+    cluster.meter.reset()
+    cluster.wait(4)
+    assert seen(cluster).ring_changes == 0
     cluster.restore()
-    cluster.wait(20)
+    cluster.wait(5)
     assert seen(cluster).members == (1, 2, 3)
 
 
@@ -182,51 +190,52 @@ def test_almost_silent_node_does_not_cost_quorum_with_corosync_timers(
 
 
 @pytest.mark.long
-def test_flapping_node_disturbs_the_ring_only_twice() -> None:
-    cluster = formed()
-    cluster.degrade("stutter 3 5000 6000")
-    cluster.wait(30)
-    assert seen(cluster).ring_changes == 3
+def test_lossy_node_stays_while_the_ring_delivers() -> None:
+    """Its pings alone would condemn it."""
+    cluster = formed(3, Deployment("knet"))
+    play(cluster, "loss 3 0.25", 15)
+    peer = cluster.nodes[NodeId(1)].transport._health._peers[NodeId(3)]
+    assert peer.quality.degradation is Verdict.LOSSY
+    assert (seen(cluster).ring_changes, health(cluster, 3)) == (0, ("suspect", "lossy"))
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("fault", ["stutter 3 5000 6000", "flap 3 4000 7000"])
-def test_newcomer_that_fails_immediately_gets_no_second_chance(fault: str) -> None:
-    cluster = gray_cluster(3, FAST, checkers=[Liveness()])
-    cluster.form([1, 2])
-    cluster.wait(3)
-    cluster.meter.reset()
-    cluster.start(NodeId(3))
-    cluster.wait(2)
-    cluster.degrade(fault)
-    cluster.wait(15)
-    assert (seen(cluster).members, seen(cluster).ring_changes) == ((1, 2), 2)
-    cluster.restore()
-    cluster.wait(5)
-    assert seen(cluster).members == (1, 2, 3)
+def test_crash_of_another_node_is_not_held_against_a_lossy_one() -> None:
+    cluster = formed(5, Deployment("knet"))
+    play(cluster, "loss 3 0.45 in", 6, "crash 5", 10)
+    assert (seen(cluster).members, seen(cluster, 3).quorum_losses) == ((1, 2, 3, 4), 0)
 
 
 @pytest.mark.long
-def test_repeated_outages_exclude_a_node_under_corosync_timers() -> None:
-    """Each outage is shorter than the token timeout, and a pause of that length is tolerated."""
-    cluster = formed(3, Deployment("knet", token_ms=5_000))
-    cluster.degrade("flap 3 4000 7000")
-    cluster.wait(7)
-    assert seen(cluster).members == (1, 2, 3)
-    cluster.wait(18)
-    assert (seen(cluster).members, seen(cluster).quorum_losses) == ((1, 2), 0)
-    assert seen(cluster).stalled_ns < 16_000 * MS, "it is excluded during the third outage"
-
-
-@pytest.mark.long
-@pytest.mark.parametrize(("period_ms", "members"), [(1_700, (1, 2)), (3_000, (1, 2, 3))])
-def test_pauses_that_break_the_ring_are_tolerated_only_if_they_are_apart(
-    period_ms: int, members: tuple[int, ...]
-) -> None:
+@pytest.mark.parametrize("fault", ["crash 3", "cut 3"])
+def test_mild_loss_does_not_keep_a_returning_node_out(fault: str) -> None:
     cluster = formed(3, TOLERANT)
-    cluster.degrade(f"stutter 3 1500 {period_ms}")
-    cluster.wait(8)
-    assert (seen(cluster).members, seen(cluster).quorum_losses) == (members, 0)
+    play(cluster, "loss 3 0.1", 4, fault, 4, f"-{fault}", 3)
+    assert seen(cluster).members == (1, 2, 3)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("deployment", [FAST, TOLERANT])
+def test_node_returns_promptly_after_each_outage(deployment: Deployment) -> None:
+    cluster = formed(3, deployment)
+    for _ in range(4):
+        play(cluster, "cut 3", 3)
+        assert seen(cluster).members == (1, 2)
+        play(cluster, "-cut 3", 1.5)
+        assert seen(cluster).members == (1, 2, 3)
+        cluster.wait(1)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("deployment", [FAST, TOLERANT])
+def test_broken_pair_costs_a_node_only_when_the_ring_stalls(deployment: Deployment) -> None:
+    """The token does not use that path, but forming the next ring needs it."""
+    cluster = formed(5, deployment)
+    play(cluster, "cut 1 peers=3", 6)
+    assert seen(cluster).ring_changes == 0
+    assert seen(cluster, 3).longest_gap_ns < 200 * MS
+    play(cluster, "stop 5", 4)
+    assert (seen(cluster).members, seen(cluster).quorum_losses) == ((1, 2, 4), 0)
 
 
 @pytest.mark.long
@@ -241,34 +250,8 @@ def test_one_short_outage_excludes_no_one(token_ms: int) -> None:
 
 
 @pytest.mark.long
-def test_reboot_of_a_corosync_node_clears_its_record() -> None:
-    """The only sign of the reboot is a ping with sequence number 0, which may also be a replay."""
-    cluster = formed(3, TOLERANT)
-
-    def exclusions_after_ping(seq: int) -> int:
-        transport: Any = cluster.nodes[NodeId(1)].transport
-        ping = encode_packet(Ping(NodeId(3), 0, encode_clock(cluster.now), seq))
-        transport.receive([transport._slots.seal.seal(ping)], "node 3", NodeId(3), 0, cluster.now)
-        return sum(peer["exclusions"] for peer in status(cluster, 1)["health"])
-
-    cluster.degrade("cut 3")
-    cluster.wait(5)
-    assert exclusions_after_ping(7) == 1
-    cluster.restore()
-    cluster.wait(3)
-    assert seen(cluster).members == (1, 2, 3)
-    assert exclusions_after_ping(0) == 1, "a member has not rebooted"
-    cluster.degrade("cut 3")
-    cluster.wait(5)
-    assert exclusions_after_ping(7) == 2
-    assert exclusions_after_ping(0) == 0
-    waits_ms = [peer["quarantine_ms"] for peer in status(cluster, 1)["health"]]
-    assert waits_ms == [0, 625], "it must wait like any other daemon that starts"
-
-
-@pytest.mark.long
 @pytest.mark.parametrize("failure", ["stop 2", "crash 2", "cut 2"])
-def test_quarantined_node_returns_when_its_vote_is_needed(failure: str) -> None:
+def test_excluded_node_returns_when_its_vote_is_needed(failure: str) -> None:
     cluster = formed()
     cluster.degrade("stutter 3 200 250")
     cluster.wait(3)
@@ -279,50 +262,18 @@ def test_quarantined_node_returns_when_its_vote_is_needed(failure: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    ("fault", "members"), [("stutter 3 200 250", (1, 2)), ("stutter all 200 250", (1, 2, 3))]
-)
-def test_short_pauses_delay_admission_unless_all_nodes_have_them(
-    fault: str, members: tuple[int, ...]
-) -> None:
-    cluster = gray_cluster(3, Deployment("knet", token_ms=5_000), checkers=[Liveness()])
-    cluster.form([1, 2])
-    cluster.start(NodeId(3))
-    cluster.degrade(fault)
-    cluster.wait(15)
-    assert seen(cluster).members == members
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("fault", ["stutter 3 1500 1800", "flap 3 1200 1500"])
-def test_node_that_stutters_from_its_start_is_kept_out(fault: str) -> None:
+@pytest.mark.parametrize("fault", ["stutter 3 1500 1700", "loss 3 0.6", "delay 3 400"])
+def test_node_that_is_sick_from_its_start_stops_disturbing_the_ring(fault: str) -> None:
     cluster = gray_cluster(3, TOLERANT, checkers=[Liveness()])
     cluster.form([1, 2])
     cluster.start(NodeId(3))
-    cluster.wait(0.3)
-    cluster.degrade(fault)
-    cluster.wait(3)
+    play(cluster, 0.3, fault, 12)
+    assert seen(cluster).quorum_losses == 0
     cluster.meter.reset()
-    cluster.wait(6)
+    cluster.wait(4)
     assert (seen(cluster).members, seen(cluster).ring_changes) == ((1, 2), 0)
-    cluster.restore()
-    cluster.wait(6)
+    play(cluster, f"-{fault}", 6)
     assert seen(cluster).members == (1, 2, 3)
-
-
-@pytest.mark.long
-def test_late_first_pong_does_not_quarantine_a_member() -> None:
-    cluster = gray_cluster(3, Deployment("knet", token_ms=5_000), checkers=[Liveness()])
-    for node in (1, 2, 3):
-        cluster.start(NodeId(node))
-    links = cluster.nodes[NodeId(1)].transport._health._peers[NodeId(3)].links
-    on_answer, links.on_answer = links.on_answer, lambda *_: None
-    cluster.wait(2)
-    assert seen(cluster).members == (1, 2, 3)
-    links.on_answer = on_answer
-    cluster.meter.reset()
-    cluster.wait(8)
-    assert (seen(cluster).members, seen(cluster).ring_changes) == ((1, 2, 3), 0)
 
 
 @pytest.mark.long
@@ -365,14 +316,14 @@ def test_fragments_merge_without_a_consensus_timeout(steps: tuple[str | float, .
 
 
 @pytest.mark.long
-def test_one_of_two_quarantined_nodes_saves_the_quorum() -> None:
+def test_one_of_two_excluded_nodes_saves_the_quorum() -> None:
     cluster = formed(5)
     play(cluster, "stutter 4 200 250", "stutter 5 200 250", 4, "cut 1", 3)
     assert (seen(cluster, 2).members, seen(cluster, 2).quorum_losses) == ((2, 3, 4), 0)
 
 
 @pytest.mark.long
-def test_returning_node_does_not_impose_its_old_quarantines() -> None:
+def test_returning_node_does_not_impose_its_old_exclusions() -> None:
     cluster = formed()
     play(cluster, "cut 3", 1, "-cut 3", 1, "cut 3", 1, "-cut 3", 0.5, "cut 2", 3)
     cluster.meter.reset()
@@ -405,7 +356,9 @@ def test_member_that_returns_just_before_the_consensus_timeout_stays(seconds: fl
 @pytest.mark.parametrize("deployment", [FAST, FAST_KNET])
 def test_reboot_clears_the_record(deployment: Deployment) -> None:
     cluster = formed(3, deployment)
-    play(cluster, "cut 3", 1, "-cut 3", 1, "cut 3", 1, "crash 3", 1, "-crash 3", "-cut 3", 1.2)
+    play(cluster, "loss 3 0.5", 4)
+    assert seen(cluster).members == (1, 2)
+    play(cluster, "crash 3", "-loss 3 0.5", "-crash 3", 1.2)
     assert seen(cluster).members == (1, 2, 3)
 
 

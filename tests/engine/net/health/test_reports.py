@@ -25,7 +25,7 @@ START = Nanos(0)
 U64 = st.integers(0, 2**64 - 1)
 ENTRIES = st.dictionaries(
     st.integers(2, 2**32 - 1),
-    st.builds(Entry, st.sampled_from(Verdict), st.booleans(), st.booleans()),
+    st.builds(Entry, st.sampled_from(Verdict), st.booleans()),
     max_size=ENTRIES_MAX,
 )
 

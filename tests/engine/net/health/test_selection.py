@@ -11,7 +11,7 @@ OK, SUSPECT, SILENT, LOSSY = (
     Entry(verdict) for verdict in (Verdict.HEALTHY, Verdict.SUSPECT, Verdict.SILENT, Verdict.LOSSY)
 )
 OUTSIDE = Entry(Verdict.HEALTHY, is_excluded=True)
-QUARANTINED = Entry(Verdict.HEALTHY, is_excluded=True, is_quarantined=True)
+REMOVED = Entry(Verdict.LOSSY, is_excluded=True)
 
 
 def select(
@@ -100,24 +100,12 @@ def test_sick_member_stays_until_its_replacement_has_joined() -> None:
 
 
 def test_only_as_many_sick_nodes_return_as_quorum_needs() -> None:
-    entries = {author: {3: SILENT, 4: LOSSY, 5: QUARANTINED} for author in (1, 2)}
-    entries[5] = {4: LOSSY}
-    assert select(5, entries).best == {1, 2, 4, 5}  # node 4 is a member, and 5 has yet to join
-    entries[1][4] = Entry(Verdict.LOSSY, is_excluded=True)
-    assert select(5, entries).best == {1, 2, 5}
-
-
-def test_degraded_member_cannot_quarantine_healthy_nodes() -> None:
-    """Node 3 has retaliated against the first two nodes that excluded it."""
-    entries = {author: {3: LOSSY} for author in (1, 4, 5)}
-    entries[3] = dict.fromkeys((4, 5), Entry(Verdict.HEALTHY, is_quarantined=True))
-    for me in range(1, 6):
-        selection = select(5, entries, me=me)
-        assert (selection.sick, selection.best) == ({3}, {1, 2, 4, 5})
+    entries = {author: {3: SILENT, 4: REMOVED, 5: REMOVED} for author in (1, 2)}
+    assert select(5, entries).best == {1, 2, 4}
 
 
 def test_nobody_is_kept_out_while_no_ring_has_quorum() -> None:
-    assert select(3, {1: {3: QUARANTINED}}, ring=0).best == {1, 2, 3}
+    assert select(3, {1: {3: REMOVED}, 2: {3: REMOVED}}, ring=0).best == {1, 2, 3}
 
 
 def test_only_a_lone_corosync_node_is_excluded() -> None:

@@ -1,8 +1,9 @@
 """Deciding when to act on a selection, and keeping the record of what was decided.
 
-Keeping a non-member out costs nothing, so it happens immediately. Removing a member must be right.
-Following Rapid (Suresh et al., USENIX ATC 2018), it needs the evidence of several observers, and
-waits until that evidence has stopped changing.
+Keeping a non-member out costs nothing, so it happens immediately. Removing a member may get it
+fenced, so it happens only when the ring has failed to make progress. Following Rapid (Suresh et
+al., USENIX ATC 2018), it also needs the evidence of several observers, and waits until that
+evidence has stopped changing.
 """
 
 from collections.abc import Collection, Mapping
@@ -12,7 +13,7 @@ from unisono._base.ids import Nanos, NodeId
 from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import Exclude
 from unisono._engine.net.health.peer import PeerHealth
-from unisono._engine.net.health.reports import BROKEN, DEGRADED, Report, Verdict
+from unisono._engine.net.health.reports import BROKEN, Report, Verdict
 from unisono._engine.net.health.selection import Selection
 from unisono._engine.net.health.timing import NEVER, Timing
 
@@ -27,7 +28,7 @@ class Exclusions:
 
     __slots__ = (
         "_me", "_peers", "_returns_at", "_settled_at", "_wanted_since", "decided", "due_at",
-        "effective", "expelled_by", "members", "_concedes_at",
+        "effective", "expelled_by", "members", "_concedes_at", "stalled_until",
     )  # fmt: skip
 
     def __init__(self, me: NodeId, peers: Mapping[NodeId, PeerHealth]) -> None:
@@ -52,19 +53,21 @@ class Exclusions:
         """A member of the main ring that has excluded this node."""
         self._settled_at = Nanos(0)
         """The time until which the reports may still describe an outage that has just ended."""
+        self.stalled_until = Nanos(0)
+        """Until when the ring counts as stalled, having made no progress for a whole timeout."""
         self.due_at = NEVER
         """When the exclusions change next if the reports do not."""
 
     def update(
         self, selection: Selection, reports: Mapping[NodeId, Report], timing: Timing, now: Nanos
     ) -> None:
-        """Recompute `decided` and `effective`, and the peers' quarantines."""
+        """Recompute `decided` and `effective`."""
         unwanted = selection.live - selection.group
         if selection.is_quorate and self._me not in selection.best:
             unwanted -= selection.best  # only the main ring decides who leaves it
         self._wanted_since = {node: self._wanted_since.get(node, now) for node in sorted(unwanted)}
         missing = [n for n, p in self._peers.items() if n not in selection.live and not p.is_unseen]
-        times = {node: self._eviction_time(node, selection, timing) for node in unwanted}
+        times = {node: self._eviction_time(node, selection, timing, now) for node in unwanted}
         times |= self._failure_times(missing, selection, timing)
         self.decided = frozenset(node for node, time in times.items() if time <= now)
         self.due_at = min((time for time in times.values() if time > now), default=NEVER)
@@ -78,7 +81,7 @@ class Exclusions:
             adopted |= self.effective - self.members
             self.due_at = min(self.due_at, self._returns_at)
         self.effective = self.decided.union(adopted & self._peers.keys())
-        self._update_quarantines(selection, reports[self._me], timing, now)
+        self._record(selection, now)
 
     def _update_concession(self, selection: Selection, timing: Timing, now: Nanos) -> None:
         if timing.is_fast or self._me in selection.best or self._me in selection.sick:
@@ -107,7 +110,7 @@ class Exclusions:
             pending &= lossy
         distrusted = pending
         if not timing.is_fast and selection.electorate.is_majority(selection.group - lossy):
-            distrusted |= lossy  # their consensus timeout can expire before the loss is sustained
+            distrusted |= lossy  # their consensus timeout can expire before they are blamed
         spare = set(selection.sick)
         if selection.electorate.is_majority(self.members):
             spare |= selection.live - (self.members - failed - pending)
@@ -127,25 +130,29 @@ class Exclusions:
     def _is_inside(self, node: NodeId) -> bool:
         return node in self.members and node not in self.effective
 
-    def _eviction_time(self, node: NodeId, selection: Selection, timing: Timing) -> Nanos:
+    def _eviction_time(
+        self, node: NodeId, selection: Selection, timing: Timing, now: Nanos
+    ) -> Nanos:
         """Return when to exclude a live node that the selection leaves out."""
         if not self._is_inside(node):
             # Another member may have just installed a ring that includes both the node and us.
             is_behind = bool(selection.authorities) and self._me not in selection.authorities
             is_joining = is_behind and node not in self.effective
             return Nanos(self._wanted_since[node] + timing.probe_ns if is_joining else 0)
+        if node not in selection.sick and now >= self.stalled_until:
+            return NEVER  # the token and retransmission get around the broken pair
         is_first = selection.is_quorate and selection.is_arbiter
         wait_ns = timing.grace_ns * (1 if is_first else BACKUP_GRACES)
         if is_first and timing.is_fast and selection.is_conclusive(node):
             wait_ns = 0  # every node has spoken, so there is nothing to wait for
         if node in selection.degraded and not timing.is_fast:
-            # It has been observed for a token timeout, and the complaints end when the fault does.
+            # It has already cost the ring a token timeout.
             wait_ns = timing.probe_ns * (1 if is_first else BACKUP_GRACES)
         if node not in selection.sick:
             wait_ns += timing.repair_ns
         peers = [peer for peer in self._peers.values() if peer.state not in BROKEN]
         if self._may_be_wrong_end(node, selection, timing):
-            wait_ns += 2 * timing.sustain_ns  # our own complaint may yet point to the other end
+            wait_ns += 2 * timing.timeout_ns  # our own complaint may yet point to the other end
         if round_trips := sorted(peer.quality.round_trip_ns for peer in peers):
             wait_ns += GRACE_ROUND_TRIPS * round_trips[(len(round_trips) - 1) // 2]
         informed_at = min(
@@ -228,18 +235,11 @@ class Exclusions:
         unwelcome.update(node for node in reports if not fellows.isdisjoint(reports[node].excluded))
         return unwelcome - self.members
 
-    def _update_quarantines(
-        self, selection: Selection, own: Report, timing: Timing, now: Nanos
-    ) -> None:
+    def _record(self, selection: Selection, now: Nanos) -> None:
         # A node that has lost the majority cannot tell whose fault that is.
         is_quorate = self.has_quorum(selection.electorate)
-        for node, peer in self._peers.items():
-            is_degraded = node in selection.degraded or own.verdict_on(node) in DEGRADED
-            if peer.is_member and node in self.effective:
-                peer.is_member = False
-                if is_quorate:
-                    peer.quarantine.on_excluded(timing.quarantine_ns, now, is_degraded=is_degraded)
-            is_connected = node in selection.live and not selection.conflicts(node)
-            # With fast failover, a peer becomes suspect too easily for that to count.
-            is_steady = timing.is_fast or peer.state is Verdict.HEALTHY
-            peer.quarantine.observe(now, is_healthy=is_connected and is_steady and not is_degraded)
+        for node in self.effective:
+            peer = self._peers[node]
+            peer.on_excluded(now)
+            peer.exclusions += peer.is_member and is_quorate
+            peer.is_member = False

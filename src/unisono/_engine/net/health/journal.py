@@ -3,7 +3,7 @@
 from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Final
 
-from unisono._base.ids import MS, Nanos, NodeId
+from unisono._base.ids import Nanos, NodeId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._engine.net.health.exclusions import Exclusions
@@ -17,16 +17,14 @@ if TYPE_CHECKING:
 
 PARTITION: Final = "partition"
 """The cause for a node that some members can reach and others cannot."""
-UNSTABLE: Final = "unstable"
-"""The cause for a node that is healthy now, but has dropped out repeatedly."""
 JOINING: Final = "joining"
-"""The cause for a node that has no known fault, and is waiting for its first admission."""
+"""The cause for a node that has no known fault, and whose admission is under way."""
 
 
 class Journal:
     """Logs each exclusion once, except the brief ones that are part of joining."""
 
-    __slots__ = ("_causes", "_has_served", "_joining", "_me", "_peers", "_unlogged_since", "due_at")
+    __slots__ = ("_causes", "_joining", "_me", "_peers", "_unlogged_since", "due_at")
 
     def __init__(self, me: NodeId, peers: Mapping[NodeId, PeerHealth]) -> None:
         self._me = me
@@ -36,8 +34,6 @@ class Journal:
         self._unlogged_since: dict[NodeId, Nanos] = {}
         self._joining: set[NodeId] = set()
         """The excluded nodes whose cause is `JOINING`, whether or not it has been logged."""
-        self._has_served = False
-        """Whether this node has been in a quorate ring."""
         self.due_at = NEVER
         """When the next exclusion will have lasted long enough to be logged."""
 
@@ -57,7 +53,6 @@ class Journal:
             if node == self._me or (node in selection.live and node not in exclusions.effective):
                 logs.append(Log(LogEvent.NODE_READMITTED, node))
         waiting, self._unlogged_since, self._joining = self._unlogged_since, {}, set()
-        self._has_served |= reports[self._me].quorate_ring > 0
         for node in sorted(excluded):
             is_member = node in exclusions.members and len(exclusions.members) > 1
             is_running = node == self._me or self._peers[node].state is not Verdict.ABSENT
@@ -65,8 +60,7 @@ class Journal:
                 continue
             since = waiting.get(node, now)
             cause = _find_cause(node, selection, reports)
-            if cause == UNSTABLE and self._is_newcomer(node):
-                cause = JOINING
+            if cause == JOINING:
                 self._joining.add(node)
             is_due = (is_member and cause != JOINING) or now >= since + timing.token_ns
             if node in self._causes or is_due:
@@ -76,11 +70,6 @@ class Journal:
         oldest = min(self._unlogged_since.values(), default=None)
         self.due_at = NEVER if oldest is None else Nanos(oldest + timing.token_ns)
         return logs
-
-    def _is_newcomer(self, node: NodeId) -> bool:
-        if node == self._me:
-            return not self._has_served
-        return not self._peers[node].quarantine.exclusions
 
     def _explain(
         self, node: NodeId, cause: str, selection: Selection, exclusions: Exclusions
@@ -95,8 +84,6 @@ class Journal:
         logs = [Log(LogEvent.NODE_EXCLUDED, node, text=cause)]
         if cause == PARTITION and (others := selection.broken[node] & selection.group):
             logs.append(Log(LogEvent.PAIR_BROKEN, node, min(others)))
-        if period_ns := self._peers[node].quarantine.period_ns:
-            logs.append(Log(LogEvent.NODE_QUARANTINED, node, period_ns // MS))
         return logs
 
     def status(self, excluded: Collection[NodeId]) -> "TransportStatus":
@@ -113,18 +100,20 @@ class Journal:
 
     def _peer_status(self, peer: PeerHealth, is_excluded: bool) -> "PeerHealthStatus":
         verdict = peer.state if peer.state in BROKEN else peer.quality.degradation
+        if not verdict and peer.quality.is_losing_packets:
+            verdict = Verdict.LOSSY
         if peer.state is Verdict.ABSENT:
             state, verdict = "absent", None
         elif is_excluded:
-            state = "quarantined" if peer.quarantine.is_active else "excluded"
+            state = "excluded"
         else:
             state = "healthy" if peer.state is Verdict.HEALTHY and not verdict else "suspect"
         return {
             "node": peer.node,
             "state": state,
             "cause": self._cause_of(peer.node) or (verdict.name.lower() if verdict else ""),
-            "exclusions": peer.quarantine.exclusions,
-            "quarantine_ms": peer.quarantine.period_ns // MS,
+            "exclusions": peer.exclusions,
+            "quarantine_ms": 0,
         }
 
 
@@ -144,4 +133,4 @@ def _find_cause(node: NodeId, selection: Selection, reports: Mapping[NodeId, Rep
         return "silent"
     if selection.broken[node]:
         return PARTITION
-    return min(verdicts & DEGRADED).name.lower() if verdicts & DEGRADED else UNSTABLE
+    return min(verdicts & DEGRADED).name.lower() if verdicts & DEGRADED else JOINING

@@ -14,6 +14,8 @@ from unisono._base.event import event
 from unisono._base.ids import MS, Nanos, NodeId
 from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import (
+    DEADLINES_PER_TIMEOUT,
+    DeadlineMissed,
     Exclude,
     LeasesRefused,
     Log,
@@ -36,7 +38,7 @@ from unisono._engine.net.health.reports import (
 )
 from unisono._engine.net.health.selection import Selection
 from unisono._engine.net.health.timing import NEVER, Timing
-from unisono._engine.net.health.verdicts import find_verdicts, make_entries
+from unisono._engine.net.health.verdicts import find_culprits, find_verdicts, make_entries
 from unisono._engine.net.links.events import ALL_NODES, RingNotification, SendControl, Topic
 from unisono._engine.net.links.link_config import LinkConfig
 from unisono._engine.net.links.links import Links
@@ -60,16 +62,13 @@ class HealthMonitor:
 
     __slots__ = (
         "_config", "_evaluate_at", "_evaluated_at", "_exclude", "_exclusions", "_gossip",
-        "_is_knet", "_is_refused", "_is_unisono", "_journal", "_me", "_outbox", "_pace", "_peers",
+        "_is_refused", "_is_unisono", "_journal", "_me", "_outbox", "_pace", "_peers",
         "_quorum", "_ring_seq", "_successor", "_timing", "deadline", "excluded", "malformed",
         "_has_served",
     )  # fmt: skip
 
-    def __init__(
-        self, me: NodeId, now: Nanos, is_unisono: Callable[[NodeId], bool], *, is_knet: bool = False
-    ) -> None:
+    def __init__(self, me: NodeId, now: Nanos, is_unisono: Callable[[NodeId], bool]) -> None:
         """Create the monitor. `is_unisono` tells whether a peer understands control messages."""
-        self._is_knet = is_knet
         self._me = me
         self._is_unisono = is_unisono
         self._config = LinkConfig({})
@@ -121,6 +120,9 @@ class HealthMonitor:
         match request:
             case SendLease():
                 return self._address(request, now)
+            case DeadlineMissed():
+                self._on_missed_deadline(request.in_a_row, now)
+                return []
             case Electorate():
                 self._quorum = request
             case LeasesRefused():
@@ -131,7 +133,7 @@ class HealthMonitor:
             case RingInstalled(is_synced=True):
                 self._has_served |= self._exclusions.has_quorum(self._electorate())
             case RingInstalled():
-                self._on_ring(request, now)
+                self._on_ring(request)
         self._request_evaluation(now)
         return []
 
@@ -144,18 +146,25 @@ class HealthMonitor:
             self._schedule(self._peers[self._successor], now)
         return [SendControl(node, Topic.LEASE, lease.payload) for node in self._peers]
 
-    def _on_ring(self, installed: RingInstalled, now: Nanos) -> None:
+    def _on_missed_deadline(self, in_a_row: int, now: Nanos) -> None:
+        """Record the only evidence on which a member that still answers can be removed."""
+        timing, outsiders = self._timing, self.excluded - self._exclusions.members
+        running = (peer for peer in self._peers.values() if peer.state is not Verdict.ABSENT)
+        for peer in find_culprits([peer for peer in running if peer.node not in outsiders]):
+            peer.charge(timing, now)
+            self._request_evaluation(now)
+        if in_a_row >= DEADLINES_PER_TIMEOUT:
+            self._exclusions.stalled_until = Nanos(now + timing.timeout_ns // 2)
+            self._request_evaluation(now)
+
+    def _on_ring(self, installed: RingInstalled) -> None:
         self._ring_seq = installed.ring.seq
         self._exclusions.members = members = frozenset(installed.members)
         for node, peer in self._peers.items():
             if node not in members and peer.state is Verdict.HEALTHY:
                 peer.is_member = False
-            elif node in members and peer.is_member:
-                peer.quality.on_ring_reformed(self._timing, now)
             elif node in members and node not in self.excluded:
-                peer.is_member = True
-                is_latecomer = now - peer.added_at > self._timing.quarantine_ns
-                peer.quarantine.on_joined(now, is_latecomer=is_latecomer)
+                peer.on_joined()
 
     def on_frames_sent(self, now: Nanos) -> bool:
         """Start the heartbeats if the ring was idle, and return True if `deadline` has changed.
@@ -178,27 +187,6 @@ class HealthMonitor:
         self._gossip.forget(node)
         self._outbox += self._gossip.greet(node, self._timing, now)
         self._request_evaluation(now)
-
-    def on_starting(self, node: NodeId, now: Nanos) -> None:
-        """Clear the record of a Corosync peer whose ping shows that it has sent no message yet.
-
-        Corosync reports no incarnation, but any exclusions must then belong to an earlier one.
-        knet does not protect pings against replay, so a member is never affected; a replayed ping
-        can end a quarantine early.
-        """
-        peer = self._peers[node]
-        if peer.quarantine.exclusions and not peer.is_member:
-            self.on_restart(node, now)
-            self._delay_admission(peer)
-
-    def _delay_admission(self, peer: PeerHealth) -> None:
-        """Make a daemon that has just started wait as long as libknet needs for a link.
-
-        Being quicker would let in stuttering nodes that Corosync keeps out, and then Corosync's
-        timers would protect them.
-        """
-        if self._is_knet and not self._timing.is_fast and self._gossip.own.quorate_ring:
-            peer.quarantine.begin(self._timing.token_ns * 5 // 8)
 
     def on_report(self, sender: NodeId, payload: bytes, now: Nanos) -> None:
         """Process a report from `sender`, which may be relaying it for another node."""
@@ -258,35 +246,19 @@ class HealthMonitor:
             self._outbox += self._gossip.greet(peer.node, self._timing, now)
             if state is not Verdict.ABSENT:
                 self._exclusions.postpone(Nanos(now + self._timing.settle_ns))
-            elif not peer.is_member:  # the ring can admit a peer before its first pong arrives
-                self._delay_admission(peer)
         if state is Verdict.HEALTHY and peer.state is Verdict.SUSPECT:
             self._on_suspicion(peer, now)
         if peer.is_member and peer.quality.is_losing_packets:
             for other in self._peers.values():  # whether it stands out depends on their loss
                 other.observe()
                 self._schedule(other, now)
-        if peer.quarantine.is_active and self._is_jittery_outlier(peer, now):
-            peer.quarantine.restart(now)
         is_trust_changed = was_losing != peer.quality.is_losing_packets and not self._timing.is_fast
-        if peer.quarantine.try_end(now) or is_trust_changed:
+        if is_trust_changed:
             self._request_evaluation(now)
         # Degradation is relative to the other peers, so it can change with any measurement.
         if state is not peer.state or degradation or peer.quality.degradation or not was_checked:
             self._request_evaluation(now)
         self._schedule(peer, now)
-
-    def _is_jittery_outlier(self, peer: PeerHealth, now: Nanos) -> bool:
-        """Return True if `peer` has just been late again, and most of the others are punctual.
-
-        Corosync's timers tolerate short pauses in a member, so only admission can keep them out.
-        """
-        if self._timing.is_fast or peer.late_at[-1] != now:
-            return False
-        since = now - self._timing.token_ns
-        others = [each for each in self._peers.values() if each.is_member]
-        jittery = sum(each.late_at[-1] > since for each in others)
-        return peer.late_at[0] > since and 2 * jittery < len(others)
 
     # -- timers ------------------------------------------------------------------------------------
 
@@ -388,7 +360,7 @@ class HealthMonitor:
         self._gossip.expire(self._timing, now)
 
         electorate, reports = self._electorate(), self._gossip.reports()
-        verdicts = find_verdicts(self._peers, reports, self._timing, now)
+        verdicts = find_verdicts(self._peers, reports, now)
         reports[self._me] = self._make_report(verdicts, electorate)
         corosync = [n for n in self._peers if n not in reports and not self._is_unisono(n)]
         selection = Selection(self._me, reports, electorate, self._reachable(), corosync)

@@ -5,11 +5,12 @@ local health awareness (Dadgar, Phillips and Currey, 2018), a node that is slow 
 takes longer to accuse others.
 """
 
+from collections import deque
 from typing import Final
 
 from unisono._base.ids import SECOND, Nanos, NodeId
-from unisono._engine.net.health.quality import Quality
-from unisono._engine.net.health.quarantine import Quarantine
+from unisono._base.ring_interface import DEADLINES_PER_TIMEOUT
+from unisono._engine.net.health.quality import WINDOW_TIMEOUTS, Quality
 from unisono._engine.net.health.reports import BROKEN, Verdict
 from unisono._engine.net.health.timing import NEVER, RETRY_FOR_NS, Timing
 from unisono._engine.net.links.links import Links
@@ -21,8 +22,6 @@ A lossy or overloaded peer can look like this for a while.
 """
 OBSERVED_PINGS: Final = 24
 """The number of extra pings that follow a late pong, to find out whether it was an accident."""
-ONGOING_PINGS: Final = 3
-"""For how many heartbeats after a lost ping the loss counts as continuing."""
 SLACK_FOR_NS: Final = 10 * SECOND
 """How long a pause of this process makes it more patient with its peers."""
 
@@ -31,10 +30,10 @@ class PeerHealth:
     """One node's knowledge of one peer."""
 
     __slots__ = (
-        "_alerted_at", "_answered_at", "_busy_ticks", "_current_at", "extra_pings", "_frames",
-        "_incarnation", "_lost_at", "_pinged_at", "_resumed_at", "_sampled_at", "_slack",
-        "_waiting_since", "added_at", "failover_ms", "is_member", "is_unseen", "late_at", "links",
-        "node", "quality", "quarantine", "since", "state",
+        "_alerted_at", "_answered_at", "_blamed_until", "_busy_ticks", "_charges", "_current_at",
+        "_frames", "_incarnation", "_pinged_at", "_resumed_at", "_sampled_at", "_slack",
+        "_waiting_since", "added_at", "exclusions", "extra_pings", "failover_ms", "is_member",
+        "is_unseen", "links", "node", "quality", "since", "state",
     )  # fmt: skip
 
     def __init__(self, node: NodeId, links: Links, now: Nanos) -> None:
@@ -51,16 +50,16 @@ class PeerHealth:
         """When `state` last changed."""
         self.failover_ms: int | None = None
         """The peer's own `totem.failover_timeout`, if it has reported one."""
-        self.late_at = -NEVER, -NEVER
-        """When the last two late pongs arrived, oldest first."""
+        self.exclusions = 0
+        """How often this incarnation of the peer has been removed from a ring with a majority."""
         self.quality = Quality()
-        self.quarantine = Quarantine()
+        self._charges: deque[Nanos] = deque(maxlen=DEADLINES_PER_TIMEOUT)
+        """When the ring last missed deadlines because of the peer."""
+        self._blamed_until = Nanos(0)
         self._waiting_since: Nanos | None = None
         """When the first ping since the last pong was sent."""
         self._pinged_at = self._answered_at = self._alerted_at = self._resumed_at = now
         self._current_at = now
-        self._lost_at = -NEVER
-        """When the latest run of lost pings began."""
         self._sampled_at = now
         """When the last ping was sent that the monitor itself had asked for."""
         self._frames = 0
@@ -82,19 +81,29 @@ class PeerHealth:
         """When the peer's report can be taken as up to date: reports are as late as pongs are."""
         return self._current_at if self.state is Verdict.HEALTHY else NEVER
 
-    def degradation(self, timing: Timing, now: Nanos) -> Verdict | None:
-        """Return what is wrong with the peer, if anything.
-
-        With Corosync's timers, exclusion means fencing, so a member's fault must still be going on.
-        The first quick pong already ends a SLOW verdict.
-        """
-        kind = self.quality.degradation
-        if timing.is_fast or not self.is_member or kind is Verdict.SLOW:
-            return kind
-        is_recent = now - self._lost_at < ONGOING_PINGS * timing.heartbeat_ns
-        return kind if is_recent or self.state is Verdict.SUSPECT else None
+    def blame(self, now: Nanos) -> Verdict | None:
+        """Return what is wrong with the peer, if that is stalling the ring or has removed it."""
+        return self.quality.degradation if now < self._blamed_until else None
 
     # -- events ------------------------------------------------------------------------------------
+
+    def charge(self, timing: Timing, now: Nanos) -> None:
+        """Hold a missed deadline against the peer, and blame it once they add up to a timeout."""
+        self._charges.append(now)
+        is_recent = now - self._charges[0] < WINDOW_TIMEOUTS * timing.timeout_ns
+        if len(self._charges) == self._charges.maxlen and is_recent:
+            self._blamed_until = Nanos(now + timing.timeout_ns)
+
+    def on_excluded(self, now: Nanos) -> None:
+        """Uphold any blame until the peer recovers, since the ring makes progress without it."""
+        if self.blame(now):
+            self._blamed_until = NEVER
+
+    def on_joined(self) -> None:
+        """Record that the peer is a member again, possibly early because its vote was needed."""
+        self.is_member = True
+        if self._blamed_until == NEVER:
+            self._blamed_until = Nanos(0)
 
     def on_link_heartbeat(self, now: Nanos) -> None:
         """Record that a link which carries traffic has sent a ping of its own accord."""
@@ -107,28 +116,25 @@ class PeerHealth:
         overdue_ns = now - self._expected_at
         if overdue_ns >= timing.probe_ns and self.state not in BROKEN:
             self.extra_pings = OBSERVED_PINGS
-            self.late_at = self.late_at[-1], now
-        if overdue_ns >= timing.suspect_ns and timing.is_fast and self.state is not Verdict.ABSENT:
-            self.quality.on_stall(overdue_ns, now)
-            self._current_at = Nanos(now + min(overdue_ns, ONE_WAY_TIMEOUTS * timing.timeout_ns))
-        if overdue_ns >= timing.slow_ns and not timing.is_fast and self.is_member:
-            self.quality.on_pause(self._expected_at, now)
-        if self._waiting_since is not None and sent > self._waiting_since:
-            self._lost_at = self._waiting_since
+        if overdue_ns >= timing.pause_ns and self.state is not Verdict.ABSENT:
+            self.quality.on_pause(overdue_ns, now)
+            if timing.is_fast:
+                self._current_at = Nanos(
+                    now + min(overdue_ns, ONE_WAY_TIMEOUTS * timing.timeout_ns)
+                )
         self._waiting_since = None
         self._answered_at = now
-        self.quality.on_pong(sent, now - sent if sent >= self._resumed_at else None, timing)
+        self.quality.on_pong(sent, now - sent if sent >= self._resumed_at else None)
         self.quality.update(timing, now)
-        # Late pongs alone do not admit a peer to the ring until it is clear how slow it is.
-        is_measured = now - sent < timing.slow_ns or self.quality.degradation is Verdict.SLOW
-        is_usable = self.is_member or is_measured
+        if not self.quality.degradation:
+            self._blamed_until = Nanos(0)
         if self.links.is_too_narrow:
             self.is_unseen = False
             self._set_state(Verdict.NARROW, now)
         elif self.state not in BROKEN and self.links.is_blocked:
             # The other nodes must measure their idle paths now, or either end might be blamed.
             self._set_state(Verdict.SUSPECT, now)
-        elif self.state not in BROKEN or (is_usable and self.links.carries_frames):
+        elif self.state not in BROKEN or self.links.carries_frames:
             self.is_unseen = False
             self._set_state(Verdict.HEALTHY, now)
 
@@ -151,7 +157,8 @@ class PeerHealth:
     def on_restart(self) -> None:
         """Give a new incarnation a clean record; restarting is how administrators fix things."""
         self.quality = Quality()
-        self.quarantine = Quarantine()
+        self._charges.clear()
+        self.exclusions = 0
         self.failover_ms = None
         self.is_member = False
         self._incarnation = None
@@ -249,7 +256,7 @@ class PeerHealth:
 
     @property
     def _is_observed(self) -> bool:
-        return self.extra_pings > 0 or self.quality.needs_observation or self.quarantine.is_active
+        return self.extra_pings > 0 or self.quality.needs_observation
 
     @property
     def _is_busy(self) -> bool:

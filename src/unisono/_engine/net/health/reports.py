@@ -40,7 +40,7 @@ BROKEN: Final = frozenset((Verdict.SILENT, Verdict.ONE_WAY, Verdict.ABSENT, Verd
 """The verdicts on a peer with which a ring cannot work."""
 UNRESPONSIVE: Final = BROKEN | {Verdict.SUSPECT}
 DEGRADED: Final = frozenset((Verdict.SLOW, Verdict.LOSSY, Verdict.STUTTERING))
-"""The verdicts on a peer with which a ring works badly."""
+"""The verdicts on a peer that is blamed for the ring's missed deadlines."""
 RESPONSIVE: Final = DEGRADED | {Verdict.HEALTHY}
 
 
@@ -49,7 +49,6 @@ class Entry(NamedTuple):
 
     verdict: Verdict
     is_excluded: bool = False
-    is_quarantined: bool = False
 
 
 @dataclass(frozen=True)
@@ -81,11 +80,6 @@ class Report:
         """The peers that the author has decided to keep out of its ring."""
         return frozenset(node for node, entry in self.entries.items() if entry.is_excluded)
 
-    @property
-    def quarantined(self) -> set[NodeId]:
-        """The peers that have not yet been healthy for long enough to return."""
-        return {node for node, entry in self.entries.items() if entry.is_quarantined}
-
 
 class Envelope(NamedTuple):
     """A report with its author and version, as it travels between nodes."""
@@ -101,10 +95,9 @@ _FORMAT: Final = 1
 _HEADER: Final = Struct(">BIQQQI")
 """Format, author, incarnation, sequence, quorate_ring and failover_ms."""
 _ENTRY: Final = Struct(">IB")
-"""Node ID, then the verdict and flags."""
+"""Node ID, then the verdict and flags. Release 0.3.0 also sets flag 0x20, which is ignored."""
 _VERDICT_MASK: Final = 0x0F
 _EXCLUDED: Final = 0x10
-_QUARANTINED: Final = 0x20
 _VERDICTS: Final = {int(verdict): verdict for verdict in Verdict}
 ENTRIES_MAX: Final = (CONTROL_BYTES_MAX - _HEADER.size) // _ENTRY.size
 """The most entries that fit in a report. A node with more to say is cut off from the rest."""
@@ -117,8 +110,8 @@ def encode_report(envelope: Envelope) -> bytes:
         _FORMAT, author, incarnation, sequence, report.quorate_ring, report.failover_ms
     )
     return header + b"".join(
-        _ENTRY.pack(node, verdict | _EXCLUDED * is_excluded | _QUARANTINED * is_quarantined)
-        for node, (verdict, is_excluded, is_quarantined) in report.entries.items()
+        _ENTRY.pack(node, verdict | _EXCLUDED * is_excluded)
+        for node, (verdict, is_excluded) in report.entries.items()
     )
 
 
@@ -137,5 +130,5 @@ def decode_report(payload: bytes) -> Envelope:
         verdict = _VERDICTS.get(bits & _VERDICT_MASK)
         if verdict is None or node == author:
             raise WireError(f"invalid entry {bits:#x} for node {node} in the report of {author}")
-        entries[node] = Entry(verdict, bool(bits & _EXCLUDED), bool(bits & _QUARANTINED))
+        entries[node] = Entry(verdict, bool(bits & _EXCLUDED))
     return Envelope(author, incarnation, sequence, Report(entries, ring, failover_ms))

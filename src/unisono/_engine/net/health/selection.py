@@ -1,8 +1,8 @@
 """Choosing the nodes of the ring from everyone's health reports.
 
 The choice depends only on the reports, so nodes with the same reports agree without a vote. The
-ring is the best clique of the connectivity graph. Degraded and quarantined nodes are left out of
-it, unless their votes are needed for quorum.
+ring is the best clique of the connectivity graph. Degraded nodes are left out of it, unless their
+votes are needed for quorum.
 """
 
 from bisect import bisect_left
@@ -43,7 +43,7 @@ class Selection:
         degraded: The nodes that most of the others find degraded, and one end of each path that
             both its ends find degraded, with the verdict.
         blamed: The nodes that count as degraded only because they are one end of such a path.
-        sick: The live nodes that are degraded or in quarantine.
+        sick: The degraded nodes that can be excluded.
         best: The nodes that should form the cluster's main ring.
         group: The nodes with which this node should form a ring.
     """
@@ -70,7 +70,7 @@ class Selection:
         self.degraded = self._find_degraded()
         self.blamed: set[NodeId] = set()
         self._blame_degraded_paths()
-        self.sick = self._find_sick()
+        self.sick = self.degraded.keys() - self._exempt
         self.best = self._keep_unless_cured(self._keep_needed_members(self._choose()))
         self.group = self.best
         if me not in self.best:
@@ -183,23 +183,13 @@ class Selection:
         ringless = {node for node, report in self._reports.items() if not report.quorate_ring}
         return ringless.union(*(report.excluded for report in self.authorities.values()))
 
-    def _find_sick(self) -> set[NodeId]:
-        sick = set(self.degraded)
-        for author, report in self._reports.items():
-            # A node outside the main ring must not impose its old quarantines on that ring. Nor
-            # must a degraded member, which quarantines the first nodes that exclude it.
-            is_inside = author in self.authorities or (author == self._me and report.quorate_ring)
-            if is_inside and author not in self.degraded:
-                sick |= report.quarantined
-        return (sick & self.live) - self._exempt
-
     def _choose(self) -> frozenset[NodeId]:
         """Return the least disruptive clique that has a quorum, or else the one with most votes."""
         if not self.sick and not any(self.broken.values()):
             return frozenset(self.live)
         by_incumbency, by_votes = self._weights(_PER_INCUMBENT_FIRST), self._weights()
         # If no ring has a quorum, the healthy nodes are evidently not enough.
-        spared = sorted(self.sick if self.authorities else (), key=self._sickness)
+        spared = sorted(self.sick if self.authorities else ())
 
         @cache
         def attempt(count: int) -> frozenset[NodeId]:
@@ -225,7 +215,7 @@ class Selection:
         Otherwise the ring would lose its quorum, call them back, and drop them again, indefinitely.
         """
         ring = {*self.authorities, *self.corosync} - self._outsiders()
-        for node in sorted((self.sick & ring) - clique, key=self._sickness):
+        for node in sorted((self.sick & ring) - clique):
             if not self.electorate.is_majority(ring & clique) and not self.broken[node] & clique:
                 clique |= {node}
         return clique
@@ -237,9 +227,6 @@ class Selection:
                 if not self.broken[node] & clique:
                     clique |= {node}
         return clique
-
-    def _sickness(self, node: NodeId) -> tuple[bool, NodeId]:
-        return node in self.degraded, node
 
     def _weights(self, per_incumbent: int = _PER_INCUMBENT) -> dict[NodeId, int]:
         """Rank nodes by votes, then incumbents first, then by fewest rejections and complaints."""

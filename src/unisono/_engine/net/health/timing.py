@@ -22,7 +22,7 @@ class Timing:
     """A set of intervals, in nanoseconds."""
 
     is_fast: bool
-    """Whether pauses and silence exclude a member. Otherwise that is left to Totem's timers."""
+    """Whether these are the intervals for fast failover, or else for Corosync's timers."""
     timeout_ns: int
     """The silence after which a peer counts as unreachable."""
     heartbeat_ns: int
@@ -31,14 +31,14 @@ class Timing:
     """The ping interval while a pong is overdue."""
     slow_ns: int
     """The round-trip time above which a peer is slow."""
-    sustain_ns: int
-    """How long a peer must be slow or lossy before it is reported."""
+    pause_ns: int
+    """How late a pong must be to count as a pause. libknet tolerates half a token timeout."""
+    paused_share: float
+    """The share of its time that a stuttering peer spends in such pauses."""
     grace_ns: int
     """How long the choice of a member to remove must be stable."""
     repair_ns: int
     """How much longer a broken pair may take to recover. Corosync waits for consensus that long."""
-    quarantine_ns: int
-    """The shortest quarantine."""
     token_ns: int
     """The token timeout, which paces whatever is not urgent."""
     node_count: int = 1
@@ -53,10 +53,10 @@ class Timing:
                 heartbeat_ns=failover_ns // 4,
                 probe_ns=failover_ns // 12,
                 slow_ns=failover_ns,
-                sustain_ns=failover_ns,
+                pause_ns=failover_ns // 4,
+                paused_share=0.4,
                 grace_ns=failover_ns // 8,
                 repair_ns=0,
-                quarantine_ns=5 * failover_ns,
                 token_ns=token_ns,
             )
         return cls(
@@ -65,10 +65,10 @@ class Timing:
             heartbeat_ns=min(RETRY_NS, token_ns // 4),
             probe_ns=min(RETRY_NS // 2, token_ns // 8),
             slow_ns=token_ns // 2,
-            sustain_ns=token_ns,
+            pause_ns=token_ns // 2,
+            paused_share=0.75,
             grace_ns=token_ns // 4,
             repair_ns=max(consensus_ns, token_ns),
-            quarantine_ns=2 * token_ns,
             token_ns=token_ns,
         )
 

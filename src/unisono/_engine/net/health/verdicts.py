@@ -13,7 +13,6 @@ from unisono._engine.net.health.reports import (
     Report,
     Verdict,
 )
-from unisono._engine.net.health.timing import Timing
 
 OUTLIER_FACTOR: Final = 3
 """How much worse than the median peer a degraded peer must be.
@@ -22,8 +21,18 @@ If all peers look bad, the cause is this node or the whole network, and no exclu
 """
 
 
+def find_culprits(peers: Collection[PeerHealth]) -> list[PeerHealth]:
+    """Return those of the ring's `peers` that explain why it has just missed a deadline.
+
+    A peer that is not answering explains it alone, or a crash would cost a lossy node its place.
+    """
+    suspects = [peer for peer in peers if peer.state is not Verdict.HEALTHY] or peers
+    reachable = [peer for peer in peers if peer.state not in BROKEN]
+    return [peer for peer in suspects if _is_outlier(peer, reachable)]
+
+
 def find_verdicts(
-    peers: Mapping[NodeId, PeerHealth], reports: Mapping[NodeId, Report], timing: Timing, now: Nanos
+    peers: Mapping[NodeId, PeerHealth], reports: Mapping[NodeId, Report], now: Nanos
 ) -> dict[NodeId, Verdict]:
     """Return our complaints, and our own view of the peers that others cannot reach."""
     reachable = [peer for peer in peers.values() if peer.state not in BROKEN]
@@ -35,18 +44,19 @@ def find_verdicts(
     for node, peer in peers.items():
         if peer.is_unseen:
             continue
-        kind = peer.degradation(timing, now)
-        if peer.state not in BROKEN and kind and _is_outlier(peer, kind, reachable, now):
+        kind = peer.blame(now)
+        if peer.state not in BROKEN and kind and _is_outlier(peer, reachable):
             verdicts[node] = kind
         elif peer.state is not Verdict.HEALTHY or (node in accused and peer.is_checked):
             verdicts[node] = peer.state
     return verdicts
 
 
-def _is_outlier(
-    peer: PeerHealth, kind: Verdict, reachable: Collection[PeerHealth], now: Nanos
-) -> bool:
-    others = sorted(other.quality.baseline(kind, now) for other in reachable if other is not peer)
+def _is_outlier(peer: PeerHealth, reachable: Collection[PeerHealth]) -> bool:
+    """Return True if `peer` is degraded, and much more so than the others."""
+    if (kind := peer.quality.degradation) is None:
+        return False
+    others = sorted(other.quality.severity[kind] for other in reachable if other is not peer)
     if not others:
         return False
     # A bad line affects all nodes behind it, so removing a member cures nothing unless this node
@@ -57,17 +67,13 @@ def _is_outlier(
 
 
 def make_entries(
-    peers: Mapping[NodeId, PeerHealth],
-    verdicts: Mapping[NodeId, Verdict],
-    excluded: Collection[NodeId],
+    peers: Collection[NodeId], verdicts: Mapping[NodeId, Verdict], excluded: Collection[NodeId]
 ) -> dict[NodeId, Entry]:
     """Return an entry for each peer that is worth mentioning, as far as they fit in a report."""
     entries = {
-        node: Entry(
-            verdicts.get(node, Verdict.UNCHECKED), node in excluded, peer.quarantine.is_active
-        )
-        for node, peer in peers.items()
-        if node in verdicts or node in excluded or peer.quarantine.is_active
+        node: Entry(verdicts.get(node, Verdict.UNCHECKED), node in excluded)
+        for node in peers
+        if node in verdicts or node in excluded
     }
     if len(entries) <= ENTRIES_MAX:
         return entries

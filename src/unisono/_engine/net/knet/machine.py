@@ -14,16 +14,11 @@ from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.link_state import LinkStates
 from unisono._base.log_events import LogEvent
-from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import (
     Buffer,
     LeaseReceived,
-    LeasesRefused,
     Log,
-    NodeDown,
-    RingInstalled,
     SendAll,
-    SendLease,
     SendTo,
 )
 from unisono._base.wire.announcement import decode_announcement, encode_announcement
@@ -67,6 +62,7 @@ from unisono._engine.net.links.events import (
     PathLimit,
     Paused,
     Reconfigure,
+    RingNotification,
     SendControl,
     Shutdown,
     Topic,
@@ -123,9 +119,7 @@ class KnetTransport:
         self._limits: dict[int, int] = {}
         """The largest UDP payload that each link's interface accepts."""
         self._hosts = {node: self._make_host(node, config, now) for node in config.links}
-        self._health = HealthMonitor(
-            context.me, now, lambda node: self._hosts[node].is_unisono, is_knet=True
-        )
+        self._health = HealthMonitor(context.me, now, lambda node: self._hosts[node].is_unisono)
         self._reconfigure_health(config, now)
         self._mode = config.link_mode
         self._rejected = RejectedPackets()
@@ -183,7 +177,7 @@ class KnetTransport:
                 self._switch(now)
             case FinishCrypto():
                 self._slots.finish()
-            case RingInstalled() | Electorate() | LeasesRefused() | NodeDown() | SendLease():
+            case _ if isinstance(request, RingNotification):
                 for message in self._health.submit(request, now):
                     self._send_control(message.node, message.topic, message.payload, now)
             case Paused():
@@ -430,8 +424,6 @@ class KnetTransport:
         """Answer a ping or an MTU probe, or tell an incompatible host which release this is."""
         if isinstance(packet, Ping):
             host.control.on_ping(packet.clock)
-            if not host.is_unisono and not packet.seq:
-                self._health.on_starting(host.node, now)
         if host.control.is_incompatible:
             self._dropped["incompatible"] += 1
             announcement = encode_announcement(self._context.announcement)

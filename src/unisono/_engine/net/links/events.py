@@ -12,6 +12,7 @@ from unisono._base.ids import NodeId
 from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import (
     Buffer,
+    DeadlineMissed,
     Exclude,
     LeaseReceived,
     LeasesRefused,
@@ -105,7 +106,9 @@ class SendControl:
     """At most `CONTROL_BYTES_MAX` bytes."""
 
 
-RingNotification: TypeAlias = RingInstalled | Electorate | LeasesRefused | NodeDown | SendLease
+RingNotification: TypeAlias = (
+    RingInstalled | DeadlineMissed | Electorate | LeasesRefused | NodeDown | SendLease
+)
 """The effects of the ring that are addressed to the health monitor."""
 
 CommonRequest: TypeAlias = (

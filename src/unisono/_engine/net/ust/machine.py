@@ -13,16 +13,11 @@ from unisono._base.ids import Nanos, NodeId
 from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
 from unisono._base.link_state import LinkStates
 from unisono._base.log_events import LogEvent
-from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import (
     Buffer,
     LeaseReceived,
-    LeasesRefused,
     Log,
-    NodeDown,
-    RingInstalled,
     SendAll,
-    SendLease,
     SendTo,
 )
 from unisono._engine.net.health.monitor import HealthMonitor, PingPeer
@@ -38,6 +33,7 @@ from unisono._engine.net.links.events import (
     Paused,
     PeerGone,
     Reconfigure,
+    RingNotification,
     SendControl,
     Shutdown,
     Topic,
@@ -147,7 +143,7 @@ class SecureTransport:
                     self._effects += channel.take_effects()
             case Reconfigure():
                 self._reconfigure(request.config, now)
-            case RingInstalled() | Electorate() | LeasesRefused() | NodeDown() | SendLease():
+            case _ if isinstance(request, RingNotification):
                 for message in self._health.submit(request, now):
                     self._send_control(message.node, message.topic, message.payload, now)
             case KeysChanged():
