@@ -13,6 +13,8 @@ from unisono._engine.totem.wire.srp import MCAST_HEADER_BYTES
 
 THREE = "".join(node(f"192.0.2.{n}", n) for n in (1, 2, 3))
 
+DEFAULTS = RingSettings(forming_retransmit_ns=50 * MS, admits_corosync=True)
+
 
 def ring(totem: str = "", nodes: str = "") -> RingSettings:
     return read(conf(totem, nodes)).settings.ring
@@ -29,7 +31,7 @@ def milliseconds(settings: RingSettings) -> tuple[float, ...]:
 
 
 def test_ring_defaults_match_settings_defaults() -> None:
-    assert ring() == RingSettings()
+    assert ring() == DEFAULTS
 
 
 @pytest.mark.parametrize(("totem", "limit"), [("", 1500), ("netmtu: 1280", 1280)])
@@ -71,13 +73,14 @@ def test_timeouts_are_derived_from_token(totem: str, nodes: str, expected: tuple
 
 @in_one_test(
     ("transport", "totem", "expected"),
-    [("ust", "", 50), ("ust", "token_retransmit: 40", 40), ("udpu", "", 0), ("knet", "", 0)],
+    [("ust", "", 50), ("ust", "token_retransmit: 40", 40), ("udpu", "", 50), ("knet", "", 50)],
 )
-def test_only_ust_retransmits_faster_while_forming(
+def test_token_is_retransmitted_faster_while_forming(
     transport: str, totem: str, expected: int
 ) -> None:
     settings = read(conf(totem, transport=transport)).settings.ring
     assert settings.forming_retransmit_ns == expected * MS
+    assert settings.admits_corosync == (transport != "ust")
 
 
 def test_totem_keys_reach_ring_settings() -> None:
@@ -89,6 +92,8 @@ def test_totem_keys_reach_ring_settings() -> None:
     assert ring(totem) == RingSettings(
         token_warning_percent=0,
         join_ns=60 * MS,
+        forming_retransmit_ns=60 * MS,
+        admits_corosync=True,
         send_join_ns=80 * MS,
         merge_ns=250 * MS,
         fail_recv_const=9,
@@ -120,7 +125,7 @@ def test_totem_keys_reach_ring_settings() -> None:
     ],
 )
 def test_zero_selects_default(name: str) -> None:
-    assert ring(f"{name}: 0") == RingSettings()
+    assert ring(f"{name}: 0") == DEFAULTS
 
 
 @in_one_test(

@@ -82,8 +82,8 @@ def ring_settings(keys: KeyMap, kind: str, *, is_ipv6: bool) -> RingSettings:
         all_unisono_max_messages=_configured_or(totem, "max_messages", max_messages),
         net_mtu_bytes=_net_mtu_bytes(totem, kind, is_ipv6=is_ipv6),
         start_delay_ns=_SESSION_SETUP_NS if has_frames else START_DELAY_NS,
-        # Corosync has no such timeout, but it can never be a member of a ust ring.
-        forming_retransmit_ns=forming_retransmit * MS if kind == UST else 0,
+        forming_retransmit_ns=forming_retransmit * MS,
+        admits_corosync=kind != UST,
         has_leases=kind in LINKED,
     )
 

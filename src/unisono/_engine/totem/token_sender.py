@@ -157,7 +157,9 @@ class TokenSender:
         is_forming = not ordering.is_operational or (
             ordering.syncing and ordering.seq_unchanged < settings.seqno_unchanged_const
         )
-        return (is_forming and settings.forming_retransmit_ns) or settings.token_retransmit_ns
+        # Corosync has no shorter timeout, so a ring that has had such a member keeps to its pace.
+        is_quick = is_forming and (ordering.may_carry or not settings.admits_corosync)
+        return (is_quick and settings.forming_retransmit_ns) or settings.token_retransmit_ns
 
     def is_needed(self) -> bool:
         """Return True if the token cannot be held elsewhere.
