@@ -202,7 +202,7 @@ def test_lossy_node_stays_while_the_ring_delivers() -> None:
 @pytest.mark.long
 def test_crash_of_another_node_is_not_held_against_a_lossy_one() -> None:
     cluster = formed(5, Deployment("knet"))
-    play(cluster, "loss 3 0.45 in", 6, "crash 5", 10)
+    play(cluster, "loss 3 0.45 in", 6, "crash 5", 14)
     assert (seen(cluster).members, seen(cluster, 3).quorum_losses) == ((1, 2, 3, 4), 0)
 
 

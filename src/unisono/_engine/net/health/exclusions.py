@@ -114,9 +114,9 @@ class Exclusions:
         spare = set(selection.sick)
         if selection.electorate.is_majority(self.members):
             spare |= selection.live - (self.members - failed - pending)
-        if not spare or self._me not in selection.best:
+        if not spare or (selection.is_quorate and self._me not in selection.best):
             return Exclude(failed, pending=pending, failover_ns=failover_ns, distrusted=distrusted)
-        standby = {node: frozenset(selection.broken[node]) for node in spare}
+        standby = {n: frozenset(() if n in lossy else selection.broken[n]) for n in spare}
         return Exclude(failed, standby, selection.electorate, pending, failover_ns, distrusted)
 
     def postpone(self, until: Nanos) -> None:
