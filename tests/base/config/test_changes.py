@@ -49,7 +49,7 @@ def with_node(number: int, **overrides: object) -> Settings:
 
 
 FIELDS_WITHOUT_DIRECTIVE = {
-    "start_delay_ns", "forming_retransmit_ns", "has_leases", "admits_corosync",
+    "start_delay_ns", "forming_retransmit_ns", "has_leases",
     "links", "nodes", "transport", "secure", "knet",
     "reason", "keys", "texts", "subsystem", "port", "accepts_unlisted", "bind", "secret",
 }  # fmt: skip

@@ -13,7 +13,7 @@ from unisono._engine.totem.wire.srp import MCAST_HEADER_BYTES
 
 THREE = "".join(node(f"192.0.2.{n}", n) for n in (1, 2, 3))
 
-DEFAULTS = RingSettings(forming_retransmit_ns=50 * MS, admits_corosync=True)
+DEFAULTS = RingSettings(forming_retransmit_ns=50 * MS)
 
 
 def ring(totem: str = "", nodes: str = "") -> RingSettings:
@@ -80,7 +80,6 @@ def test_token_is_retransmitted_faster_while_forming(
 ) -> None:
     settings = read(conf(totem, transport=transport)).settings.ring
     assert settings.forming_retransmit_ns == expected * MS
-    assert settings.admits_corosync == (transport != "ust")
 
 
 def test_totem_keys_reach_ring_settings() -> None:
@@ -93,7 +92,6 @@ def test_totem_keys_reach_ring_settings() -> None:
         token_warning_percent=0,
         join_ns=60 * MS,
         forming_retransmit_ns=60 * MS,
-        admits_corosync=True,
         send_join_ns=80 * MS,
         merge_ns=250 * MS,
         fail_recv_const=9,

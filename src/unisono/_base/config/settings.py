@@ -79,8 +79,6 @@ class RingSettings:
     """The delay before the first join message. Other nodes are ignored until then."""
     forming_retransmit_ns: int = field(default=0, metadata={"is_derived": True})
     """The token retransmit timeout during ring formation and sync, or 0 to use the normal one."""
-    admits_corosync: bool = field(default=False, metadata={"is_derived": True})
-    """Whether the transport is one of Corosync's, so that the next ring may have such a member."""
     has_leases: bool = field(default=False, metadata={"is_derived": True})
     """Whether the transport can carry lease messages, which `udp` and `udpu` cannot."""
 

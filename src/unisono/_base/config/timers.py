@@ -83,7 +83,6 @@ def ring_settings(keys: KeyMap, kind: str, *, is_ipv6: bool) -> RingSettings:
         net_mtu_bytes=_net_mtu_bytes(totem, kind, is_ipv6=is_ipv6),
         start_delay_ns=_SESSION_SETUP_NS if has_frames else START_DELAY_NS,
         forming_retransmit_ns=forming_retransmit * MS,
-        admits_corosync=kind != UST,
         has_leases=kind in LINKED,
     )
 

@@ -822,6 +822,7 @@ class Ring:
         commit.token_seq += 1
         commit.sender = self._me
         target = commit.target = self._visit.sender.successor(tuple(commit.addr))
+        self._visit.sender.forms_quickly = commit.failover_ms is not None
         self._visit.sender.restart_timers(now)
         if target == self._me:
             self._context.to_self.append(commit)

@@ -35,6 +35,8 @@ class TokenSender:
 
     Attributes:
         forwarded_at: When the regular token last left this node.
+        forms_quickly: Whether the commit token has passed no Corosync member. Such a member would
+            take an early copy for the sign to start the ring.
         is_requested: Whether this node has sent a hold cancel since the last visit.
         wanted_by: Members that have requested the token since we last forwarded it, and have not
             sent a message since.
@@ -44,7 +46,8 @@ class TokenSender:
 
     __slots__ = (
         "_context", "_deadlines", "_last_sent", "_must_return", "_ordering", "_retransmits",
-        "_timeout_ns", "forwarded_at", "is_requested", "needed_by", "silent_since", "wanted_by",
+        "_timeout_ns", "forwarded_at", "forms_quickly", "is_requested", "needed_by", "silent_since",
+        "wanted_by",
     )  # fmt: skip
 
     def __init__(self, context: Context, ordering: Ordering) -> None:
@@ -60,6 +63,7 @@ class TokenSender:
         self.silent_since = 0
         """When the token was last received or sent, or became needed."""
         self.forwarded_at = 0
+        self.forms_quickly = False
         self.is_requested = False
         self.wanted_by: set[NodeId] = set()
         self.needed_by: set[NodeId] = set()
@@ -157,8 +161,7 @@ class TokenSender:
         is_forming = not ordering.is_operational or (
             ordering.syncing and ordering.seq_unchanged < settings.seqno_unchanged_const
         )
-        # Corosync has no shorter timeout, so a ring that has had such a member keeps to its pace.
-        is_quick = is_forming and (ordering.may_carry or not settings.admits_corosync)
+        is_quick = is_forming and self.forms_quickly
         return (is_quick and settings.forming_retransmit_ns) or settings.token_retransmit_ns
 
     def is_needed(self) -> bool:
