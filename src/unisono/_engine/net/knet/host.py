@@ -111,9 +111,12 @@ class Host:
 
         The host must first have answered a ping with sequence number 0, which tells it that our
         counter has restarted. Otherwise it would discard our first messages as duplicates.
+
+        libknet sends nothing while it takes the links for down. Between Unisono hosts, that would
+        only turn loss or delay into an outage, and make every real outage longer.
         """
         self._has_sent |= self.links.any_up
-        return self.links.any_up
+        return self.links.any_up or (self._has_sent and self.is_unisono)
 
     def try_single_packet(self, packet: bytes, link: int, now: Nanos) -> bytes | None:
         """Return a new, unfragmented and uncompressed message, or None without side effects."""
@@ -194,6 +197,7 @@ class Host:
         if not packet.seq:
             self._assembly.clear()  # the host has restarted and will reuse sequence numbers
         self._window.on_ping(packet.seq, decode_clock(packet.clock), now)
+        self.links.uses_down_links = self._has_sent and self.is_unisono
         self.links.on_contact(packet.link)
         self.links.ping_soon(packet.link, now)
         return packet._replace(host=me, is_answer=True)

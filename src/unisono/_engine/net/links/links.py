@@ -77,8 +77,8 @@ class Links:
         """The number of pongs that matched no outstanding ping."""
         self.frames_sent = 0
         """The number of frames sent to the peer (see `FRAME_UNIT_BYTES`); set by the transport."""
-        self.uses_late_links = False
-        """Whether frames are still sent while all pongs are late; set by the transport."""
+        self.uses_down_links = False
+        """Whether frames are still sent while all links are down; set by the transport."""
         self.last_unicast: tuple[Nanos, Sequence[bytes]] | None = None
         """The time and packets of the ring's last unicast to this peer; set by the transport."""
         self.received_at = now
@@ -169,9 +169,8 @@ class Links:
 
     @property
     def carries_frames(self) -> bool:
-        """Whether the transport sends frames over a link that answers."""
-        is_late = any(link.is_late and not link.is_too_narrow for link in self._links.values())
-        return self.any_up or (self.uses_late_links and is_late)
+        """Whether the transport sends frames to the peer."""
+        return self.any_up or self.uses_down_links
 
     @property
     def is_too_narrow(self) -> bool:

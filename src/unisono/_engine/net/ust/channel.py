@@ -48,7 +48,7 @@ class Channel:
         self.peer = Peer(context, node, now)
         self._context = context
         self.links = links
-        links.uses_late_links = True  # the default ping timeout is too short for a satellite hop
+        links.uses_down_links = True  # the default ping timeout is too short for a satellite hop
         self.opener = FrameOpener(self.peer.keys)
         self.is_gone = False
         """Whether the peer's daemon has announced its exit."""
