@@ -117,11 +117,11 @@ groups:
         annotations:
           summary: "Link {{ $labels.link }} from {{ $labels.instance }} to node {{ $labels.node }} loses packets."
       - alert: UnisonoNodeExcluded
-        expr: unisono_peer_state{state=~"excluded|quarantined"} == 1
+        expr: unisono_peer_state{state="excluded"} == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "Node {{ $labels.node }} is {{ $labels.state }}."
+          summary: "Node {{ $labels.node }} is excluded."
       - alert: UnisonoNodeFlapping
         expr: increase(unisono_peer_exclusions_total[15m]) > 2
         labels: {severity: warning}

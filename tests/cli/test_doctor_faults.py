@@ -9,6 +9,7 @@ from unisono._base.ids import SECOND, NodeId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._cli.doctor.ring_rules import examine
+from unisono._client.metrics.metric_table import measure_status
 
 ALL = (1, 2, 3, 4, 5)
 FAULTS = {
@@ -92,24 +93,49 @@ def test_staggered_start_is_no_fault(transport: str) -> None:
 
 
 @pytest.mark.long
-def test_admission_wait_of_starting_knet_nodes_is_no_fault() -> None:
-    """The two newcomers form a ring of their own while they wait."""
+def test_nodes_that_start_together_are_no_fault() -> None:
     cluster = formed("knet", (3, 4, 5))
     cluster.gray.wait(2)
     for node in (1, 2):
         cluster.gray.start(NodeId(node))
-    cluster.gray.wait(2)
-    assert cluster.nodes[1].status()["daemon"]["transport"]["excluded_because"] == "joining"
-    for node in (1, 3):
-        status = cluster.nodes[node].status()
-        texts = [finding.text for finding in examine(status, SYSTEMD).findings]
-        assert "has just started" in texts[0]
-        assert not any("not known" in text or "faults" in text for text in texts)
-    cluster.gray.wait(5)
+    cluster.gray.wait(7)
     for node in (1, 3):
         status = cluster.status(node)
         assert examine(status, SYSTEMD) == ("healthy", [], [])
         assert "excluded" not in {item["kind"] for item in status["diagnosis"]["incidents"]}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("state", "cause", "expected"),
+    [
+        ("excluded", "joining", "is being admitted"),
+        ("quarantined", "unstable", "is not in the ring"),  # from a daemon of 0.3.0
+    ],
+)
+def test_node_that_answers_from_outside_the_ring_is_named(
+    state: str, cause: str, expected: str
+) -> None:
+    status = formed("knet", nodes=3).status()
+    status["members"] = [1, 2]
+    status["daemon"]["transport"]["health"][-1].update(state=state, cause=cause)
+    (finding,) = examine(status, SYSTEMD).findings
+    assert finding.nodes == (3,) and expected in finding.text
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("transport", ["ust", "knet"])
+def test_lossy_member_is_named(transport: str) -> None:
+    cluster = formed(transport, nodes=3)
+    cluster.gray.degrade("loss 3 0.1")
+    cluster.gray.wait(30)
+    status = cluster.status()
+    assert status["members"] == [1, 2, 3]
+    finding = examine(status, SYSTEMD).findings[0]
+    assert (finding.cause, finding.nodes, finding.end) == ("loss", (3,), None)
+    samples = {family.name: dict(samples) for family, samples in measure_status(status)}
+    loss = samples["unisono_link_loss_ratio"]
+    assert loss["2", "0"] == 0 and loss["3", "0"] >= 0.05
 
 
 @pytest.mark.long

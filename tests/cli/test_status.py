@@ -1,6 +1,6 @@
 """Tests for the text output of `unisono status`."""
 
-from tests.cli.view_status import healthy, incident, ring, troubled
+from tests.cli.view_status import health, healthy, incident, ring, troubled
 from tests.support.cases import in_one_test
 from unisono._cli.rates import counters
 from unisono._cli.status import describe
@@ -31,10 +31,20 @@ def test_nodes_are_named_and_exclusions_explained() -> None:
     assert shown["node"].startswith("host1 (node 1) of")
     assert shown["members"].startswith("3 nodes: host1, host2, host3 ")
     assert shown["excluded"] == "host5 (node 5): it does not answer"
-    assert shown["quarantined"] == (
-        "host4 (node 4): it pauses repeatedly; excluded 3 times; must be healthy for 8 s"
-    )
     assert shown["missing"] == "node 6"
+
+
+@in_one_test(
+    ("state", "cause", "text"),
+    [
+        ("excluded", "stuttering", "it pauses repeatedly"),
+        ("quarantined", "unstable", "unstable"),  # from a daemon of 0.3.0
+    ],
+)
+def test_repeated_exclusions_are_counted(state: str, cause: str, text: str) -> None:
+    status = troubled(5)
+    status["daemon"]["transport"]["health"][-2:] = [health(4, state, cause, exclusions=3)]
+    assert lines(**status)[state] == f"host4 (node 4): {text}; excluded 3 times"
 
 
 def test_excluded_node_is_told_why() -> None:

@@ -49,7 +49,7 @@ def test_problems_and_events_fit_80_by_24(size: int) -> None:
     assert "2 host2 member link 0* 1.50 ms link 1 1.50 ms 12% loss" in lines
     assert "3 host3 member link 0 165.00 ms! link 1* 1.50 ms" in lines
     assert f"{size} host{size} excluded it does not answer" in lines
-    assert any(f"host{size - 1} quarantined it pauses repeatedly" in line for line in lines)
+    assert any(f"host{size - 1} excluded it pauses repeatedly" in line for line in lines)
     events = lines[lines.index("recent events newest first") + 1 :]
     assert len(events) >= 7
     assert f"host{size} dropped out: ring 1.15 has {size - 2} members" in events[0]

@@ -205,7 +205,7 @@ def test_matrix_marks_bad_links_in_small_and_large_clusters(tmp_path: Path) -> N
             history.record_status(status, Timestamp(status["diagnosis"]["time"], size))
             tab.await_text("#matrix .stale", f"host{size}", "stale, 30 s old")
             tab.await_text("#matrix .silent", f"host{size - 1}", "no report")
-            tab.await_text("#nodes .missing", "quarantined", "it pauses repeatedly")
+            tab.await_text("#nodes .missing", "excluded", "it pauses repeatedly")
             assert count(tab, "#evil, img") == 0
             assert count(tab, "#matrix tbody tr:first-child td:not(.pauses) .link") == 2 * size - 2
             assert count(tab, "#latency path:not(.grid)") == 2 * size - 2

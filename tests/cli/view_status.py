@@ -28,7 +28,7 @@ def ring(at: float, members: list[int], **change: list[int]) -> Any:
 
 
 def health(node: int, state: str = "healthy", cause: str = "", **overrides: int) -> Any:
-    defaults = {"exclusions": 0, "quarantine_ms": 0}
+    defaults = {"exclusions": 0}
     return {"node": node, "state": state, "cause": cause, **defaults, **overrides}
 
 
@@ -92,13 +92,13 @@ def cells(status: Any, node: int, link: int) -> list[Any]:
 def troubled(size: int) -> Any:
     """Return a cluster with two links, of which node 3 has a slow one and node 2 a lossy one.
 
-    The last node is silent. The one before it is quarantined and has never sent a report.
+    The last node is silent. The one before it stutters, is excluded and has never sent a report.
     """
     status = healthy(size, links=2)
     diagnosis, members = status["diagnosis"], status["nodes"][:-2]
     status["members"] = members
     status["daemon"]["transport"]["health"][-2:] = [
-        health(size - 1, "quarantined", "stuttering", exclusions=3, quarantine_ms=8_000),
+        health(size - 1, "excluded", "stuttering", exclusions=3),
         health(size, "excluded", "silent", exclusions=1),
     ]
     for cell in cells(status, 3, 0):

@@ -167,7 +167,7 @@ def test_unknown_state_is_exported_alongside_known_states() -> None:
 
 
 def test_exclusions_loss_and_pauses_are_exported() -> None:
-    health = {"state": "quarantined", "cause": "lossy", "exclusions": 2, "quarantine_ms": 4_000}
+    health = {"state": "excluded", "cause": "lossy", "exclusions": 2}
     transport = {
         "health": [{"node": 2, **health}, {"node": 3, "cause": ""}],
         "excluded_because": "",
@@ -185,10 +185,9 @@ def test_exclusions_loss_and_pauses_are_exported() -> None:
         ("pauses_total",): 3,
         ("paused_seconds_total",): 1.5,
         ("link_loss_ratio", "2", "1"): 0.25,
-        ("peer_state", "2", "quarantined"): 1,
+        ("peer_state", "2", "excluded"): 1,
         ("peer_fault", "2", "lossy"): 1,
         ("peer_exclusions_total", "2"): 2,
-        ("peer_quarantine_seconds", "2"): 4,
     }
 
 

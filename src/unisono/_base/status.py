@@ -96,15 +96,13 @@ class PeerHealthStatus(TypedDict):
 
     node: int
     state: str
-    """`healthy`, `suspect`, `excluded`, `quarantined`, or `absent` if its daemon is not running."""
+    """`healthy`, `suspect`, `excluded`, or `absent` if its daemon is not running."""
     cause: str
-    """Empty, or one of `silent`, `one_way`, `narrow`, `partition`, `slow`, `lossy`, `stuttering`,
-    `unstable` and `joining`.
+    """Empty, or one of `silent`, `one_way`, `narrow`, `partition`, `slow`, `lossy`, `stuttering`
+    and `joining`.
     """
     exclusions: int
     """How often the peer's current incarnation has been removed from the ring."""
-    quarantine_ms: int
-    """How long the peer must be continuously healthy to be readmitted, or 0."""
 
 
 class TransportStatus(TypedDict, total=False):

@@ -11,7 +11,6 @@ if TYPE_CHECKING:
     from unisono._base.status import PeerHealthStatus, Status
 
 NAMES_LISTED_MAX: Final = 3
-UNHEALTHY_STATES: Final = ("suspect", "excluded", "quarantined")
 CAUSES: Final = {
     "silent": "it does not answer",
     "one_way": "its packets get through in only one direction",
@@ -20,8 +19,7 @@ CAUSES: Final = {
     "slow": "its round-trip time is too long",
     "lossy": "it loses too many packets",
     "stuttering": "it pauses repeatedly",
-    "unstable": "it has dropped out repeatedly",
-    "joining": "it has just started and is waiting to be admitted",
+    "joining": "its admission is under way",
 }
 
 
@@ -53,13 +51,16 @@ def describe_cause(cause: str) -> str:
     return CAUSES.get(cause) or printable(cause)
 
 
+def is_unhealthy(health: PeerHealthStatus) -> bool:
+    """Return True if a running peer has a fault, also in a state that only another release has."""
+    return health["state"] not in ("healthy", "absent")
+
+
 def describe_health(health: PeerHealthStatus) -> str:
-    """Explain why a peer is in one of `UNHEALTHY_STATES`, and what its readmission requires."""
+    """Explain why a peer is unhealthy."""
     parts = [describe_cause(health["cause"])]
     if health["exclusions"] > 1:
         parts.append(f"excluded {health['exclusions']} times")
-    if health["state"] == "quarantined":
-        parts.append(f"must be healthy for {format_duration(health['quarantine_ms'] / 1_000)}")
     return "; ".join(filter(None, parts))
 
 

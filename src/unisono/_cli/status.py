@@ -13,7 +13,7 @@ from msgspec import to_builtins
 
 from unisono._base.errors import ConnectionLost, UnisonoError
 from unisono._cli.events import format_event, read_events, without_short_pauses
-from unisono._cli.health import UNHEALTHY_STATES, Names, describe_health, describe_own_exclusion
+from unisono._cli.health import Names, describe_health, describe_own_exclusion, is_unhealthy
 from unisono._cli.peers import count_key_faults, describe_peers, describe_transport
 from unisono._cli.rates import rates
 from unisono._cli.releases import describe_level, describe_releases
@@ -144,7 +144,7 @@ def _describe_absences(status: Status, names: Names) -> Iterator[tuple[str, str]
         yield "EXCLUDED", f"the other nodes have excluded this node: {cause}"
     else:
         for health in status.get("daemon", {}).get("transport", {}).get("health", ()):
-            if health["state"] in UNHEALTHY_STATES:
+            if is_unhealthy(health):
                 missing.discard(health["node"])
                 parts = (names.full(health["node"]), describe_health(health))
                 yield health["state"], ": ".join(filter(None, parts))

@@ -197,7 +197,7 @@ def test_ring_and_node_status_match_corosync_layout() -> None:
 
 @in_one_test("is_member", [False, True])
 def test_link_with_heartbeats_is_reported_regardless_of_membership(is_member: bool) -> None:
-    """A quarantined peer is reachable, and a member may just have lost its last link."""
+    """An excluded peer is reachable, and a member may just have lost its last link."""
     bus, is_up = cluster(2), not is_member
     bus.form([1, 2] if is_member else [1])
     bus.settle()

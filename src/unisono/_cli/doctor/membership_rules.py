@@ -30,8 +30,7 @@ _VERDICTS: Final = {
     "slow": (Cause.LATENCY, "it answered too slowly"),
     "lossy": (Cause.LOSS, "too many of its packets were lost"),
     "stuttering": (Cause.PAUSED, "it stalled again and again"),
-    "unstable": (Cause.UNKNOWN, "it had dropped out repeatedly, for a reason that is not known"),
-    "joining": (Cause.UNKNOWN, "it did not answer steadily enough to be admitted after its start"),
+    "joining": (Cause.UNKNOWN, "its admission took unusually long"),
 }
 """The cause and the description of each reason for which a node is excluded."""
 
@@ -135,12 +134,12 @@ def check_unresponsive(evidence: Evidence, findings: Sequence[Finding]) -> Itera
 
 
 def _check_joining(evidence: Evidence) -> Iterator[Finding]:
-    """Report nodes that are waiting for their first admission."""
+    """Report healthy nodes whose admission is under way."""
     nodes = [p["node"] for p in evidence.transport.get("health", ()) if p["cause"] == "joining"]
     if evidence.transport.get("excluded_because") == "joining":
         nodes = [evidence.me]
     for node in nodes:
-        text = f"{evidence.name(node)} has just started and is waiting to be admitted to the ring"
+        text = f"{evidence.name(node)} is being admitted to the ring"
         yield Finding(text, _WAIT, Cause.JOINING, (node,))
 
 
@@ -164,22 +163,11 @@ def check_absent(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Fi
         if explained.isdisjoint(finding.nodes):
             yield finding
         explained.update(answering if finding.nodes == (evidence.me,) else finding.nodes)
-    quarantines = {
-        peer["node"]: peer["quarantine_ms"]
-        for peer in transport.get("health", ())
-        if peer["state"] == "quarantined"
-    }
     for node in sorted(evidence.nodes - evidence.members - explained - {evidence.me}):
         name = evidence.name(node)
         recent = [item for item in findings if node in item.nodes]
         cause, nodes = (recent[0].cause, recent[0].nodes) if recent else (Cause.UNKNOWN, (node,))
-        if node in quarantines:
-            text = f"{name} is in quarantine after its recent faults"
-            remedy = (
-                f"Wait: it rejoins once it has been healthy for {quarantines[node] / 1e3:.0f} s"
-            )
-            yield Finding(text, remedy, cause, nodes)
-        elif (node in answering or cause is Cause.PAUSED) and _is_explained(
+        if (node in answering or cause is Cause.PAUSED) and _is_explained(
             node, evidence.now, recent
         ):
             yield Finding(f"{name} has not rejoined the ring yet", _WAIT, cause, nodes)

@@ -56,7 +56,7 @@ class Node:
     name: str
     is_local: bool
     state: str
-    """`member`, `suspect`, `excluded`, `quarantined` or `not a member`."""
+    """`member`, `suspect`, `excluded` or `not a member`."""
     cause: str
     """The reason for a state other than `member`, if known."""
     addresses: tuple[str, ...]

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from unisono._cli.health import UNHEALTHY_STATES, Names, describe_health, describe_own_exclusion
+from unisono._cli.health import Names, describe_health, describe_own_exclusion, is_unhealthy
 from unisono._cli.limits import WATCH_GROUPS_MAX
 from unisono._cli.peers import format_rejection
 from unisono._cli.releases import release_name
@@ -95,7 +95,7 @@ def _state(status: Status, node: int) -> tuple[str, str]:
     transport = status.get("daemon", {}).get("transport", {})
     if not own_exclusion:  # an excluded node's verdicts on the others have no effect
         for health in transport.get("health", ()):
-            if health["node"] == node and health["state"] in UNHEALTHY_STATES:
+            if health["node"] == node and is_unhealthy(health):
                 is_outside = health["state"] == "suspect" and not is_member
                 return "not a member" if is_outside else health["state"], describe_health(health)
     if is_member:

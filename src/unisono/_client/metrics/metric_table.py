@@ -32,10 +32,9 @@ RING_STATES: Final = ("starting", "operational", "gather", "commit", "recovery",
 """The values of Totem's `State`, duplicated because clients must not import the engine."""
 SYNC_STATES: Final = ("waiting", "building", "running", "finished")
 """The values of the engine's `SyncState`, duplicated for the same reason as `RING_STATES`."""
-PEER_STATES: Final = ("healthy", "suspect", "excluded", "quarantined", "absent")
+PEER_STATES: Final = ("healthy", "suspect", "excluded", "absent")
 PEER_CAUSES: Final = (
-    "silent", "one_way", "narrow", "partition", "slow", "lossy", "stuttering", "unstable",
-    "joining",
+    "silent", "one_way", "narrow", "partition", "slow", "lossy", "stuttering", "joining",
 )  # fmt: skip
 
 
@@ -290,11 +289,6 @@ _EXCLUSIONS: Final = (
         "peer_exclusions", f"{_HEALTH}.exclusions",
         "Times the peer was excluded from the ring. It is reset when the peer restarts.", "node",
     ),
-    _gauge(
-        "peer_quarantine_seconds", f"{_HEALTH}.quarantine_ms",
-        "How long the peer must be continuously healthy to be readmitted, or 0.", "node",
-        converter=milliseconds,
-    ),
 )  # fmt: skip
 
 _LOGGING: Final = (
@@ -362,7 +356,7 @@ SECTIONS: Final[Mapping[str, tuple[Family, ...]]] = {
     "Ring": _RING,
     "Transport": _TRANSPORT,
     "Peers and links (`transport: ust` and `knet`)": _PEERS,
-    "Exclusion and quarantine (`transport: ust` and `knet`)": _EXCLUSIONS,
+    "Exclusions (`transport: ust` and `knet`)": _EXCLUSIONS,
     "Records": _LOGGING,
     "Fencing host daemon (`unisono metrics --fenced`)": _FENCING,
 }

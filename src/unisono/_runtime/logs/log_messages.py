@@ -343,9 +343,6 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
         _WARNING, "TOTEM", "Excluding node {a} from the ring (cause: {text})"
     ),
     LogEvent.NODE_READMITTED: LogMessage(_NOTICE, "TOTEM", "Node {a} may rejoin the ring"),
-    LogEvent.NODE_QUARANTINED: LogMessage(
-        _WARNING, "TOTEM", "Node {a} is in quarantine until it has been healthy for {b} ms"
-    ),
     LogEvent.PAIR_BROKEN: LogMessage(
         _WARNING, "TOTEM", "Nodes {a} and {b} cannot reach each other"
     ),

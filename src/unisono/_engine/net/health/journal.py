@@ -113,7 +113,6 @@ class Journal:
             "state": state,
             "cause": self._cause_of(peer.node) or (verdict.name.lower() if verdict else ""),
             "exclusions": peer.exclusions,
-            "quarantine_ms": 0,
         }
 
 
