@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from random import Random
-from typing import Final
+from typing import Final, cast
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
@@ -22,6 +22,7 @@ from tests.support.loopback import LOOP
 from unisono._base.config import ConfigErrors
 from unisono._base.config.directive import STRING, Status
 from unisono._base.config.schema import SECTIONS, directive
+from unisono._base.config.settings import Settings
 
 File = dict[str, object]
 """The values by dotted name. `node#2` is an instance of a section, and None omits a key."""
@@ -161,6 +162,9 @@ def assert_fresh(old: State, reloaded: State, fresh: State) -> None:
         if old.get(path) == reloaded.get(path) != fresh.get(path)
         and TIME not in (old.get(path), fresh.get(path))
     }
+    before, after = (cast("Settings", state["node._settings"]) for state in (old, fresh))
+    if before.failover.timeout_ns != after.failover.timeout_ns:  # which is fixed per ring
+        stale.pop("node._totem._ring.progress._interval_ns", None)
     lines = [f"{path} is {now}, expected {new}" for path, (now, new) in sorted(stale.items())]
     assert not lines, "\n".join(("stale after the reload:", *lines))
 
