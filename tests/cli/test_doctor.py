@@ -62,6 +62,14 @@ def test_abstaining_device_is_reported_only_if_all_nodes_are_present() -> None:
     ]
 
 
+@in_one_test("device_state", ["absent", "silent", "abstains"])
+def test_faulty_quorum_device_of_peer_is_reported(device_state: str) -> None:
+    peers = {"2": "votes", "3": device_state}
+    (finding,) = findings_of(quorum_device="votes", peer_quorum_devices=peers)
+    assert (finding.cause, finding.nodes) == ("quorum_device", (3,))
+    assert "cedar (node 3)" in finding.text
+
+
 def test_default_cluster_name_with_quorum_device_is_reported() -> None:
     assert findings_of(daemon={"cluster_name": "debian", "quorum_device": ""}) == []
     (finding,) = findings_of(daemon={"cluster_name": "debian", "quorum_device": "net"})

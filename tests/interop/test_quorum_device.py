@@ -12,6 +12,7 @@ import pytest
 from tests.interop.device_lab import PROGRAMS, DeviceLab
 from tests.interop.lab import SECONDS_MAX
 from tests.interop.rings import CONTROL
+from tests.interop.secure_lab import UNISONO
 
 pytestmark = pytest.mark.skipif(
     not all(map(shutil.which, PROGRAMS)),
@@ -37,6 +38,19 @@ def test_device_or_arbiter_failure_loses_only_device_vote(kinds: str, secure: bo
         lab.wait_summary("the arbiter is back", {1: "yes 3", 2: "yes 3"})
         lab.split([1], [2])
         lab.wait_summary("the nodes are partitioned", {1: "yes 2", 2: "no 1"})
+
+
+@pytest.mark.parametrize("kinds", ["uu", "uc"])
+def test_doctor_reports_peer_whose_device_is_not_running(kinds: str) -> None:
+    with DeviceLab(kinds) as lab:
+        lab.start_daemons()
+        lab.start_program()
+        lab.wait_summary("all votes", {1: "yes 3", 2: "yes 3"})
+        assert "qdevice" not in lab.run(1, UNISONO, "doctor").stdout
+        lab.stop_program(2)
+        lab.wait_summary("device 2 is down", {1: "yes 3", 2: "yes 2"})
+        report = " ".join(lab.run(1, UNISONO, "doctor").stdout.split())
+        assert "corosync-qdevice is not communicating with the daemon on host2" in report
 
 
 @pytest.mark.parametrize("kinds", [pytest.param("cc", marks=CONTROL), "uu"])

@@ -453,6 +453,8 @@ class Status(TypedDict, total=False):
     quorum_shortage: str
     """The reason why the partition has no quorum, or an empty string if it has."""
     quorum_device: str
+    peer_quorum_devices: dict[str, str]
+    """The state that each other member has announced for its quorum device, by node ID."""
     settings_differ: Sequence[int]
     """Members whose totem or quorum settings differ from the rest of the cluster."""
     awaiting_restart: list[PendingChange]

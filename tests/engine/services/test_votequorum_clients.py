@@ -470,6 +470,8 @@ def test_master_wins_makes_whole_partition_quorate() -> None:
     first, second = DeviceProgram(bus, 1), DeviceProgram(bus, 2, casts_vote=False)
     labels = [bus.nodes[NodeId(n)].engine.status()["quorum_device"] for n in (1, 2, 3)]
     assert labels == ["votes", "abstains", "absent"]
+    peers = bus.nodes[NodeId(4)].engine.status()["peer_quorum_devices"]
+    assert peers == {"1": "votes", "2": "abstains", "3": "absent"}
     for device in (first, second):
         assert device.execute(ipc.encode_master_wins(b"device", allow=True)) == CsError.OK
     bus.form([1, 2], [3, 4])

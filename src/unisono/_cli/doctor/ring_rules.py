@@ -222,8 +222,9 @@ def _check_quorum(status: Status) -> Iterator[Finding]:
 def _check_quorum_device(evidence: Evidence) -> Iterator[Finding]:
     """Report an unresponsive or abstaining quorum device, and an ambiguous cluster name."""
     status = evidence.status
+    restart = evidence.commands._replace(name="corosync-qdevice", unit="corosync-qdevice")
+    peers = {int(node): state for node, state in status.get("peer_quorum_devices", {}).items()}
     if status.get("quorum_device") in ("absent", "silent"):
-        restart = evidence.commands._replace(name="corosync-qdevice", unit="corosync-qdevice")
         yield Finding(
             "A quorum device is configured, but corosync-qdevice is not communicating with this "
             "daemon",
@@ -235,6 +236,23 @@ def _check_quorum_device(evidence: Evidence) -> Iterator[Finding]:
             "The quorum device is not voting although all nodes are present",
             "Check its connection to the arbiter with `corosync-qdevice-tool -s`",
             Cause.QUORUM_DEVICE,
+        )
+    if nodes := [node for node, state in peers.items() if state in ("absent", "silent")]:
+        yield Finding(
+            f"corosync-qdevice is not communicating with the daemon on {evidence.names(nodes)}, "
+            "where the device's vote would be missing if other nodes failed",
+            f"There, first {restart.restart}, then check `corosync-qdevice-tool -s`",
+            Cause.QUORUM_DEVICE,
+            tuple(nodes),
+        )
+    nodes = [node for node, state in peers.items() if state == "abstains"]
+    if nodes and evidence.nodes <= evidence.members:
+        yield Finding(
+            f"The quorum device is not voting on {evidence.names(nodes)} although all nodes are "
+            "present",
+            "There, check its connection to the arbiter with `corosync-qdevice-tool -s`",
+            Cause.QUORUM_DEVICE,
+            tuple(nodes),
         )
     daemon = status.get("daemon", {})
     name = daemon.get("cluster_name")

@@ -17,6 +17,15 @@ CASTS_VOTE: Final = int(NodeFlag.QDEVICE_CAST_VOTE)
 MASTER_WINS: Final = int(NodeFlag.QDEVICE_MASTER_WINS)
 
 
+def describe_device(flags: int) -> str:
+    """Return the state of a node's device for the status: absent, silent, votes or abstains."""
+    if not flags & REGISTERED:
+        return "absent"
+    if not flags & ALIVE:
+        return "silent"
+    return "votes" if flags & CASTS_VOTE else "abstains"
+
+
 class QuorumDevice:
     """The local quorum device. Its `flags` are included in this node's nodeinfo messages."""
 
@@ -48,15 +57,6 @@ class QuorumDevice:
     def votes_cast(self) -> int:
         """The votes that the device currently adds to this partition."""
         return self.votes if self.flags & CASTS_VOTE else 0
-
-    @property
-    def status_label(self) -> str:
-        """The state shown in `unisono status`: absent, silent, votes or abstains."""
-        if not self.flags & REGISTERED:
-            return "absent"
-        if not self.flags & ALIVE:
-            return "silent"
-        return "votes" if self.flags & CASTS_VOTE else "abstains"
 
     def reconfigure(self, settings: QuorumSettings) -> None:
         """Apply new settings, and unregister the device if they no longer permit one."""

@@ -28,7 +28,12 @@ from unisono._engine.services.access import Role
 from unisono._engine.services.quorum import Quorum
 from unisono._engine.services.service import Connection, Handler, Service, ServiceContext
 from unisono._engine.services.votequorum.commands import Commands
-from unisono._engine.services.votequorum.device import CASTS_VOTE, MASTER_WINS, REGISTERED
+from unisono._engine.services.votequorum.device import (
+    CASTS_VOTE,
+    MASTER_WINS,
+    REGISTERED,
+    describe_device,
+)
 from unisono._engine.services.votequorum.state import QuorumState
 from unisono._engine.services.votequorum.trackers import Trackers, VotequorumClient
 
@@ -179,7 +184,12 @@ class Votequorum(Service):
             "quorum_shortage": "" if state.verdict.quorate and not is_lost else reason,
         }
         if state.options.device_model:
-            status["quorum_device"] = state.device.status_label
+            status["quorum_device"] = describe_device(state.device.flags)
+            status["peer_quorum_devices"] = {
+                str(node): describe_device(voter.flags)
+                for node, voter in sorted(state.voters.items())
+                if node != state.node_id and node in state.members
+            }
         return status
 
     def _reason(self) -> str:
