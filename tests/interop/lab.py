@@ -19,10 +19,12 @@ from tests.interop.cpg_client import CpgClient, Event, build
 from tests.interop.netns import Network
 
 CONF_PATH: Final = "/etc/corosync/corosync.conf"
-DAEMONS: Final = {
+DAEMONS: Final[dict[str, tuple[str, ...]]] = {
     "c": ("corosync", "-f"),
     "u": (str(Path(sys.executable).with_name("unisonod")), "-f", "-c", CONF_PATH),
 }
+DAEMONS["r"] = (*DAEMONS["u"], "--corosync")
+"""Daemon kind `r`: unisonod as the replacement for Corosync, with its defaults."""
 QUICK: Final = {"token": 1000, "token_coefficient": 0}
 """Default totem timeouts: a silent member is removed after token + consensus = 2.2 s."""
 LONG_TIMEOUTS: Final = {"token": 30_000, "token_retransmits_before_loss_const": 126}

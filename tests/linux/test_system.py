@@ -96,24 +96,44 @@ def test_daemon_refuses_to_run_setuid_or_setgid(call):
 
 
 @pytest.mark.root
-def test_default_priority_is_nice_and_not_real_time():
+@pytest.mark.parametrize(
+    ("inherited", "priority", "nice"),
+    [(0, "", -15), (-18, "", -18), (3, "0", 3), (0, "max", -20), (0, "min", 19), (-9, "-4", -4)],
+)
+def test_priority_applies_to_existing_threads(inherited, priority, nice):
     ran = run(
-        "import os; from unisono._linux.process import raise_priority as p\n"
-        "print(repr(p(real_time=False)), os.getpriority(0, 0), os.sched_getscheduler(0))"
+        "import os, threading; from unisono._linux.process import set_priority as p\n"
+        f"os.setpriority(0, 0, {inherited})\n"
+        "t = threading.Thread(target=threading.Event().wait, daemon=True); t.start()\n"
+        f"print(p(real_time=False, priority={priority!r}), os.sched_getscheduler(0))\n"
+        "print(os.getpriority(0, 0), os.getpriority(0, t.native_id))"
     )
-    assert ran.stdout == "'' -15 0\n"
+    assert ran.stdout == f"[] 0\n{nice} {nice}\n"
 
 
 @pytest.mark.root
 def test_denied_priority_is_reported():
     ran = run(
-        "import os; from unisono._linux.process import raise_priority as p\n"
+        "import os; from unisono._linux.process import set_priority as p\n"
         "os.setresuid(65534, 65534, 65534)\n"
-        "print(p(real_time=False)); print(p(real_time=True))"
+        "print(p(real_time=False, priority='')); print(p(real_time=True, priority=''))"
     )
     first, second = ran.stdout.splitlines()
-    assert first == "nice -15: Permission denied"
-    assert second == "SCHED_RR: Operation not permitted"
+    assert first == "['nice -15: Permission denied']"
+    assert second == "['SCHED_RR: Operation not permitted', 'nice -20: Permission denied']"
+
+
+@pytest.mark.root
+def test_refused_real_time_falls_back_to_highest_nice_value():
+    """A kernel with CONFIG_RT_GROUP_SCHED refuses it even to root."""
+    ran = run(
+        "import os; from unisono._runtime.daemon import request_priority\n"
+        "def refuse(*_): raise PermissionError(1, 'refused')\n"
+        "os.sched_setscheduler = refuse; logged = []\n"
+        "request_priority(logged.append, real_time=True, priority='5')\n"
+        "print(logged[0].text, os.getpriority(0, 0))"
+    )
+    assert ran.stdout == "SCHED_RR: refused; using nice -20 instead -20\n"
 
 
 def test_descriptor_limit_is_raised_to_hard_limit():

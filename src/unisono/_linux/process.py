@@ -17,7 +17,8 @@ import socket
 import stat
 import struct
 import sys
-from collections.abc import Iterable
+import threading
+from collections.abc import Callable, Iterable
 from typing import Final, NoReturn
 
 from unisono._base.errors import UnisonoError
@@ -26,6 +27,7 @@ from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
 
 PID_FILE_MODE: Final = 0o640
 NICE_LEVEL: Final = -15
+_NICE_NAMES: Final = {"max": -20, "min": 19}
 _STANDARD_ERROR: Final = 2
 _LOCK_ATTEMPTS_MAX: Final = 10
 _LOCK_LAYOUT: Final = struct.Struct("hhqqi4x")
@@ -254,16 +256,43 @@ def raise_descriptor_limit() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
 
 
-def raise_priority(*, real_time: bool) -> str:
-    """Request nice -15, or SCHED_RR if `real_time`. Return "" on success, or the error."""
+def set_priority(*, real_time: bool, priority: str) -> list[str]:
+    """Set the scheduling priority of all threads, and return the requests that were refused.
+
+    Args:
+        real_time: Request SCHED_RR, and the highest ordinary priority if that is refused.
+        priority: Applies without `real_time`. A nice value, `max` or `min`. "0" changes nothing,
+            and "" requests `NICE_LEVEL` unless the priority is already higher.
+    """
+    refused = []
+    if real_time:
+        highest = os.sched_param(os.sched_get_priority_max(os.SCHED_RR))
+        error = _apply_to_threads(lambda task: os.sched_setscheduler(task, os.SCHED_RR, highest))
+        if not error:
+            return []
+        refused.append(f"SCHED_RR: {error}")
+        priority = "max"
+    if priority:
+        nice = _NICE_NAMES.get(priority) or int(priority)
+    else:
+        nice = min(NICE_LEVEL, os.getpriority(os.PRIO_PROCESS, 0))
+    if nice and (error := _apply_to_threads(lambda t: os.setpriority(os.PRIO_PROCESS, t, nice))):
+        refused.append(f"nice {nice}: {error}")
+    return refused
+
+
+def _apply_to_threads(change: Callable[[int], None]) -> str:
+    """Call `change` with the ID of each thread. Return "" on success, or the error.
+
+    Linux schedules each thread separately, and new ones inherit from their creator. None may be
+    left behind: if it were preempted while it holds the GIL, the ring would wait at its priority.
+    """
     try:
-        if real_time:
-            highest = os.sched_get_priority_max(os.SCHED_RR)
-            # Only the ring needs real-time priority, not the threads and processes that we start.
-            policy = os.SCHED_RR | os.SCHED_RESET_ON_FORK
-            os.sched_setscheduler(0, policy, os.sched_param(highest))
-        elif os.getpriority(os.PRIO_PROCESS, 0) > NICE_LEVEL:
-            os.setpriority(os.PRIO_PROCESS, 0, NICE_LEVEL)
+        change(0)  # after a fork, the `native_id` of this thread is still the parent's
+        for thread in threading.enumerate():
+            if thread is not threading.current_thread() and thread.native_id:
+                with contextlib.suppress(ProcessLookupError):  # it has just finished
+                    change(thread.native_id)
     except OSError as error:
-        return f"{'SCHED_RR' if real_time else f'nice {NICE_LEVEL}'}: {error.strerror}"
+        return str(error.strerror)
     return ""

@@ -25,6 +25,7 @@ IP_MTU_DISCOVER: Final = 10
 IPV6_MTU_DISCOVER: Final = 23
 PMTUDISC_PROBE: Final = 3
 """Never fragment, and ignore the kernel's path MTU estimate. Only the device MTU applies."""
+_ECN_BITS: Final = 2
 _IPV4_UDP_HEADER_BYTES: Final = 28
 _IPV6_UDP_HEADER_BYTES: Final = 48
 
@@ -91,16 +92,20 @@ def source_address_for(target: str) -> str | None:
         return str(sock.getsockname()[0])
 
 
-def open_udp(address: SocketAddress, *, shared: bool = False) -> socket.socket:
+def open_udp(address: SocketAddress, *, shared: bool = False, dscp: int = 0) -> socket.socket:
     """Return a non-blocking UDP socket bound to `address`, or raise OSError.
 
-    `shared` sets SO_REUSEADDR, which allows several multicast receivers on one host.
+    `shared` sets SO_REUSEADDR, which allows several multicast receivers on one host. `dscp` is the
+    differentiated services code point of the packets that the socket sends.
     """
     family = family_of(address[0])
     sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
     try:
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, dscp << _ECN_BITS)
+        else:  # this resets SO_PRIORITY, so it must come first
+            sock.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, dscp << _ECN_BITS)
         if shared:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         sock.bind(address)

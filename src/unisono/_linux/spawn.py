@@ -12,7 +12,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from unisono._linux.syscalls import P_PIDFD, pidfd_open, pidfd_send_signal
 
@@ -20,6 +20,7 @@ FIRST_FD: Final = 3
 """The number of the first inherited descriptor in the new process."""
 KILL_TIMEOUT_SECONDS: Final = 2.0
 _SCRATCH_FD_MIN: Final = 64
+_NORMAL_SCHEDULING: Final = (os.SCHED_OTHER, os.sched_param(0))
 _BLOCKED_SIGNALS: Final = (
     signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2,
     signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU, signal.SIGALRM,
@@ -38,6 +39,9 @@ def spawn_module(module: str, descriptors: Sequence[int]) -> int:
     load site-packages.
     """
     root = str(Path(__file__).resolve().parents[2])
+    # The helper must not compete with the ring at real-time priority while it starts.
+    is_real_time = os.sched_getscheduler(0) == os.SCHED_RR
+    options: dict[str, Any] = {"scheduler": _NORMAL_SCHEDULING} if is_real_time else {}
     # Duplicate to high numbers first, so that no dup2 overwrites a descriptor that is still needed.
     copies: list[int] = []
     try:
@@ -53,6 +57,7 @@ def spawn_module(module: str, descriptors: Sequence[int]) -> int:
             ],
             setsigmask=_BLOCKED_SIGNALS,
             setsigdef=[signal.SIGPIPE],
+            **options,
         )
     finally:
         for copy in copies:

@@ -42,7 +42,7 @@ from unisono._linux.process import (
     is_setuid,
     open_standard_streams,
     raise_descriptor_limit,
-    raise_priority,
+    set_priority,
     unblock_signals,
 )
 from unisono._linux.qb.endpoint import Endpoint
@@ -435,9 +435,10 @@ def _open_blackbox(settings: LoggingSettings, directory: Path, log: DaemonLog) -
     return blackbox
 
 
-def request_priority(on_log: Callable[[Log], None], *, real_time: bool) -> None:
-    """Try to raise the scheduling priority and lock memory. Failures are only logged."""
-    if error_text := raise_priority(real_time=real_time):
-        on_log(Log(LogEvent.PRIORITY_REFUSED, text=error_text))
+def request_priority(on_log: Callable[[Log], None], *, real_time: bool, priority: str) -> None:
+    """Try to set the scheduling priority and lock memory. Failures are only logged."""
+    if refused := set_priority(real_time=real_time, priority=priority):
+        fallback = ["using nice -20 instead"] if real_time and len(refused) == 1 else []
+        on_log(Log(LogEvent.PRIORITY_REFUSED, text="; ".join(refused + fallback)))
     if error_text := lock_memory():
         on_log(Log(LogEvent.MEMORY_LOCK_REFUSED, text=error_text))

@@ -463,6 +463,45 @@ def test_system_options_default_to_shm_without_real_time(
     assert (settings.ipc_type, settings.sched_rr) == (ipc_type, sched_rr)
 
 
+@in_one_test(
+    ("system", "as_corosync", "expected"),
+    [
+        ("", False, (False, "")),
+        ("", True, (True, "0")),
+        ("sched_rr: no", True, (False, "0")),
+        ("sched_rr: no\npriority: max", True, (False, "max")),
+        ("priority: -3", False, (False, "-3")),
+    ],
+)
+def test_scheduling_defaults_are_those_of_corosync_in_its_place(
+    system: str, as_corosync: bool, expected: tuple[bool, str]
+) -> None:
+    text = conf(more=f"system {{\n{system}\n}}")
+    settings = load(text, "f", [], RESOLVER, HOST, as_corosync=as_corosync).settings
+    assert (settings.sched_rr, settings.priority) == expected
+
+
+@in_one_test(
+    ("text", "dscp"),
+    [("63", 63), ("0x2E", 46), ("056", 46), ("cs0", 0), ("cs6", 48), ("af43", 38), ("ef", 46)],
+)
+def test_dscp_is_a_name_or_a_number(text: str, dscp: int) -> None:
+    settings = read(conf(f"ip_dscp: {text}")).settings
+    assert settings.transport.dscp == settings.keys["totem.ip_dscp"].value == dscp
+    assert settings.keys["totem.ip_dscp"].kind.name == "UINT8"
+
+
+@in_one_test("text", ["64", "-1", "08", "0x40", "EF", "af44", "cs8", "4 6"])
+def test_invalid_dscp_is_rejected(text: str) -> None:
+    (error,) = errors_of(conf(f"ip_dscp: {text}"))
+    assert "allowed: 0..63, cs0..cs7" in error
+
+
+def test_invalid_priority_is_rejected() -> None:
+    (error,) = errors_of(conf(more="system {\npriority: high\n}"))
+    assert "system.priority: found high; allowed: a whole number, max, min" in error
+
+
 def test_numeric_addresses_skip_resolver() -> None:
     class UnusedResolver:
         def resolve(self, name: str, ip_version: str) -> list[str]:

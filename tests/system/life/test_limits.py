@@ -13,7 +13,8 @@ from tests.system.life import listing
 from tests.system.life.daemons import DaemonSetup, forked
 from tests.system.life.pid_reuse import DUMPER_SECONDS_MAX, dumpers
 from tests.system.life.sandbox import NOBODY, run_in_sandbox
-from unisono._linux.process import raise_priority
+from unisono._linux.process import set_priority
+from unisono._linux.spawn import spawn_module
 
 pytestmark = pytest.mark.root
 PRIORITY = "Could not raise the priority:"
@@ -94,23 +95,22 @@ def test_granted_priority_and_memory_lock_apply_without_warnings(real_time: bool
     assert results["locked"] > 0
     assert results["main"] == (os.SCHED_RR if real_time else os.SCHED_OTHER)
     assert results["nice"] == (0 if real_time else -15)
-    assert results["threads"] == results["dumper"] == [os.SCHED_OTHER]
+    assert (results["threads"], results["dumper"]) == ([results["main"]], [os.SCHED_OTHER])
     assert min(results["counts"]) >= 1
 
 
 def inherited_policies() -> list[object]:
-    """Return the scheduling policies of a real-time process and of its new thread and child."""
-    assert raise_priority(real_time=True) == ""
+    """Return the scheduling policies of a real-time process and of its new thread and helper."""
+    assert set_priority(real_time=True, priority="") == []
     policies = [_policy(0)]
     thread = threading.Thread(target=lambda: policies.append(_policy(0)))
     thread.start()
     thread.join()
-    child = os.fork()
-    if child == 0:
-        os._exit(_policy(0))
-    policies.append(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+    child = spawn_module("missing", ())
+    policies.append(_policy(child))
+    os.waitpid(child, 0)
     return [*policies]
 
 
-def test_new_threads_and_children_do_not_inherit_real_time_priority() -> None:
-    assert run_in_sandbox(inherited_policies) == [os.SCHED_RR, os.SCHED_OTHER, os.SCHED_OTHER]
+def test_threads_inherit_real_time_priority_but_helper_processes_do_not() -> None:
+    assert run_in_sandbox(inherited_policies) == [os.SCHED_RR, os.SCHED_RR, os.SCHED_OTHER]

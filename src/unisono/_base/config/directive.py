@@ -52,6 +52,14 @@ class Hazard(Enum):
     NO_DEVICE = "quorum would count on the votes of a device that cannot register"
 
 
+class Syntax(NamedTuple):
+    """A notation of its own for the value of a directive."""
+
+    allowed: str
+    parse: Callable[[str], int | str | None]
+    """Return the value, or None if the text is invalid."""
+
+
 class Directive(NamedTuple):
     """The definition of one configuration key.
 
@@ -81,6 +89,8 @@ class Directive(NamedTuple):
     ignore_case: bool = False
     matches: Callable[[str], bool] | None = None
     """A predicate for key names, if `name` is a pattern such as `ringN_addr`."""
+    syntax: Syntax | None = None
+    """The notation of a value that is neither a decimal number, a keyword nor free text."""
     derived_default: str = ""
     """A description of the default, if it is not a constant."""
     reload: bool = False
@@ -95,6 +105,8 @@ class Directive(NamedTuple):
     @property
     def allowed(self) -> str:
         """A description of the valid values, for error messages and the reference."""
+        if self.syntax:
+            return self.syntax.allowed
         if self.kind is STRING:
             return ", ".join(self.choices) or "text"
         if self.low == self.high:
@@ -113,6 +125,8 @@ class Directive(NamedTuple):
 
     def parse(self, text: str) -> int | str | None:
         """Parse `text` and return the value, or None if it is invalid."""
+        if self.syntax:
+            return self.syntax.parse(text)
         if self.choices:
             word = text.lower() if self.ignore_case else text
             return word if word in self.choices else None

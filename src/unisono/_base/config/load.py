@@ -141,7 +141,7 @@ def _build_settings(
     failover = failover_settings(keys, kind, token_ns=ring.token_timeout_ns, quorum=quorum)
     if node_list is None:
         return None
-    is_socket = keys.section("system").text("qb_ipc_type") == "socket"
+    system = keys.section("system")
     return keys.settings(
         Settings,
         node_id=node_list.local.node_id,
@@ -153,7 +153,9 @@ def _build_settings(
         access=access,
         logging=logging,
         watchdog=watchdog,
-        ipc_type="socket" if is_socket else "shm",
+        ipc_type="socket" if system.text("qb_ipc_type") == "socket" else "shm",
+        sched_rr=system.is_enabled("sched_rr") if system.has("sched_rr") else as_corosync,
+        priority=system.text("priority") or ("0" if as_corosync else ""),
         state_dir=state_dir,
         keys=keys.to_cmap(),
     )

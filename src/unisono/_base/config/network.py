@@ -119,6 +119,7 @@ def linked_settings(
         bind_address=next(filter(None, addresses), ""),
         port=links[0].port if links else 0,
         block_unlisted_ips=totem.is_enabled("block_unlisted_ips"),
+        dscp=totem.number("ip_dscp"),
         secure=secure,
         knet=knet,
         reason=choice.reason,

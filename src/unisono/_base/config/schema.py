@@ -6,6 +6,7 @@ directive, add a row here and the field that it sets in config.settings.
 See also votequorum(5), corosync-qdevice(8) and Corosync's exec/totemconfig.c.
 """
 
+import re
 from typing import Final
 
 from unisono._base.config.directive import (
@@ -17,6 +18,7 @@ from unisono._base.config.directive import (
     Hazard,
     SectionSchema,
     Status,
+    Syntax,
     count,
     keyword,
     number,
@@ -46,6 +48,18 @@ _FACILITIES: Final = (
     "local0 local1 local2 local3 local4 local5 local6 local7"
 )
 _PRIORITIES: Final = "alert crit debug emerg err error info notice warning"
+_DSCP_MAX: Final = 63
+_DSCP_NAMES: Final = {
+    **{f"cs{precedence}": 8 * precedence for precedence in range(8)},
+    **{f"af{queue}{drop}": 8 * queue + 2 * drop for queue in (1, 2, 3, 4) for drop in (1, 2, 3)},
+    "ef": 46,
+}
+"""The class selectors of RFC 2474, and the forwarding classes of RFC 2597 and RFC 3246."""
+_C_INTEGERS: Final = (
+    (r"\+?0[xX][0-9a-fA-F]{1,9}", 16),
+    (r"\+?0[0-7]{0,9}", 8),
+    (r"\+?[1-9][0-9]?", 10),
+)
 
 
 def parse_link_number(key: str) -> int | None:
@@ -54,6 +68,18 @@ def parse_link_number(key: str) -> int | None:
     if not (digits.isascii() and digits.isdigit() and len(digits) <= _DIGITS_MAX):
         return None
     return int(digits) if key == f"ring{int(digits)}_addr" else None
+
+
+def _parse_dscp(text: str) -> int | None:
+    """Parse the name of a code point, or its number in one of C's notations."""
+    for pattern, base in _C_INTEGERS:
+        if re.fullmatch(pattern, text) and int(text, base) <= _DSCP_MAX:
+            return int(text, base)
+    return _DSCP_NAMES.get(text)
+
+
+def _parse_priority(text: str) -> str | None:
+    return text if re.fullmatch(r"max|min|[+-]?[0-9]{1,9}", text) else None
 
 
 def _resource(path: str, description: str) -> SectionSchema:
@@ -227,7 +253,11 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
         number("knet_compression_level", 0,
             "Compression level, on the scale of the algorithm (knet). 0 selects its default.",
             kind=I32, knet_reload=True),
-        text("ip_dscp", "DSCP value of outgoing packets.", _UNIMPLEMENTED, default="0"),
+        number("ip_dscp", 0,
+            "Differentiated services code point of the ring's IPv4 and IPv6 packets. A number may "
+            "also be hexadecimal (0x2e) or octal (056). 0 leaves packets unmarked, except that "
+            "knet over IPv4 then uses 4, as Corosync does.", kind=U8,
+            syntax=Syntax(f"0..{_DSCP_MAX}, cs0..cs7, af11..af43, ef", _parse_dscp)),
         number("nodeid", None, "Local node ID. Use nodelist.node.nodeid instead.", _OBSOLETE),
         number("threads", 0, "Number of sending threads in Corosync 1.x.", _OBSOLETE),
         text("rrp_mode", "Redundant ring mode of Corosync 1.x and 2.x.", _OBSOLETE),
@@ -429,10 +459,16 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
         "system", "Settings of the daemon process.",
         keyword("qb_ipc_type", "native", "native shm socket",
             "IPC mechanism for local clients. native is the same as shm."),
-        keyword("sched_rr", "no", "yes no", "Use real-time scheduling. Corosync's default is yes."),
+        keyword("sched_rr", None, "yes no",
+            "Use real-time scheduling at the highest priority, or nice -20 if the kernel refuses "
+            "it. The default is yes if the daemon was started as corosync.",
+            derived_default="yes or no"),
         text("state_dir", "Directory for persistent state.", default="/var/lib/corosync"),
-        text("priority", "Process priority: a nice value, max or min.", _UNIMPLEMENTED,
-            default="0"),
+        text("priority",
+            "Nice value of the daemon if sched_rr is no. max is -20, min is 19, and 0 keeps the "
+            "value that the daemon inherited. The default is 0 if the daemon was started as "
+            "corosync. Otherwise it is -15, unless the daemon inherited a higher priority.",
+            syntax=Syntax("a whole number, max, min", _parse_priority), derived_default="0 or -15"),
         keyword("move_to_root_cgroup", "auto", "yes no auto",
             "Move the process to the root cgroup.", _UNIMPLEMENTED),
         keyword("allow_knet_handle_fallback", "no", "yes no",

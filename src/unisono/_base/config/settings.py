@@ -55,6 +55,8 @@ class RingSettings:
     token_timeout_ns: int = _set_by("totem.token")
     token_warning_percent: int = _set_by("totem.token_warning")
     token_retransmit_ns: int = _set_by("totem.token_retransmit", 714 * MS)
+    token_retransmit_count: int = _set_by("totem.token_retransmits_before_loss_const")
+    """The number from which the default of `token_retransmit_ns` is derived. CMAP shows it."""
     hold_ns: int = _set_by("totem.hold", 561 * MS)
     join_ns: int = _set_by("totem.join")
     send_join_ns: int = _set_by("totem.send_join")
@@ -213,6 +215,7 @@ class TransportSettings:
     ttl: int = _set_by("totem.interface.ttl")
     broadcast: bool = _set_by("totem.interface.broadcast")
     block_unlisted_ips: bool = _set_by("totem.block_unlisted_ips")
+    dscp: int = _set_by("totem.ip_dscp")
     secure: SecureSettings | None = None
     """The ust settings, or None for other transports."""
     knet: KnetSettings | None = None
@@ -343,8 +346,10 @@ class Settings:
     ipc_type: str = _set_by("system.qb_ipc_type", "shm")
     """The IPC mechanism: `shm` or `socket`. The configured value `native` becomes `shm`."""
     state_dir: str = _set_by("system.state_dir")
-    sched_rr: bool = _set_by("system.sched_rr")
-    """Whether real-time scheduling is requested. Unlike in Corosync, it is off by default."""
+    sched_rr: bool = _set_by("system.sched_rr", default=False)
+    """Whether real-time scheduling is requested."""
+    priority: str = _set_by("system.priority")
+    """The priority without `sched_rr`: a nice value, `max`, `min`, or "" for our default."""
     keys: Mapping[str, KeyValue] = field(default_factory=dict, repr=False, compare=False)
     """The configured values by CMAP name, without secrets."""
     texts: ConfigTexts | None = field(default=None, repr=False, compare=False)

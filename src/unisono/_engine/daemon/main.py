@@ -193,7 +193,9 @@ async def _serve(
             await await_addresses(settings, node.stopped)
             if not node.stopped.done():
                 node.blackbox.open()  # the crash dumper must not inherit our priority
-                request_priority(node.on_log, real_time=settings.sched_rr)
+                request_priority(
+                    node.on_log, real_time=settings.sched_rr, priority=settings.priority
+                )
                 node.start()
                 running.started(node.formed, node.work)
             return await node.stopped

@@ -40,14 +40,14 @@ def own_address(address: str, port: int) -> SocketAddress:
 
 
 def bind_ring_socket(
-    address: SocketAddress, *, on_log: OnLog | None, shared: bool = False
+    address: SocketAddress, *, on_log: OnLog | None, shared: bool = False, dscp: int = 0
 ) -> socket.socket:
     """Return a bound UDP socket with large buffers, or raise `ConfigError`.
 
     If the kernel grants smaller buffers, that is reported to `on_log`.
     """
     try:
-        sock = open_udp(address, shared=shared)
+        sock = open_udp(address, shared=shared, dscp=dscp)
     except OSError as error:
         raise socket_error("bind to", address, error) from error
     granted = grow_buffers(sock, SOCKET_BUFFER_BYTES)

@@ -73,6 +73,7 @@ class Link:
         counters: TransportCounters,
         on_log: OnLog,
         checks_ports: bool,
+        dscp: int,
         loop: asyncio.AbstractEventLoop,
     ) -> None:
         """Bind to `local` and start reading, or raise `ConfigError`. All addresses are numeric.
@@ -97,7 +98,7 @@ class Link:
         self._interface = ""
         self._is_busy = False
         self._mtu_bytes = 0
-        self._socket = bind_ring_socket(self._address, on_log=on_log)
+        self._socket = bind_ring_socket(self._address, on_log=on_log, dscp=dscp)
         self._recvmsg = self._socket.recvmsg
         self.sender = Sender(self._socket, counters, on_log, self._is_too_large)
         never_fragment(self._socket)

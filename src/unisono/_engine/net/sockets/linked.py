@@ -49,6 +49,8 @@ RETRY_INTERVAL_SECONDS: Final = 1.0
 """How often links that could not be opened are retried."""
 _NO_INTERFACE: Final = frozenset((errno.EADDRNOTAVAIL, errno.ENODEV, errno.ENXIO, None))
 """The errors for a missing address or interface. if_nametoindex() sets no error number."""
+_KNET_IPV4_DSCP: Final = 4
+"""The marking that libknet uses unless `ip_dscp` is set: the type of service "low delay"."""
 _NEVER: Final = 1 << 63
 Route: TypeAlias = tuple[Sender, list[SocketAddress]]
 
@@ -92,7 +94,7 @@ class LinkedTransport:
     """The `Transport` for `transport: ust` and `transport: knet`."""
 
     __slots__ = (
-        "_armed_ns", "_checks_ports", "_clock", "_closed", "_deferred", "_handlers", "_links",
+        "_armed_ns", "_clock", "_closed", "_deferred", "_dscp", "_handlers", "_is_knet", "_links",
         "_loop", "_machine", "_me", "_nodes", "_on_failure", "_on_log", "_on_peer_exit",
         "_open_errors", "_pause_ns", "_poll_timer", "_receive", "_retry_timer", "_routes", "_timer",
         "_wanted", "counters",
@@ -121,7 +123,8 @@ class LinkedTransport:
         self._loop = loop
         self._machine = machine
         self._on_peer_exit = on_peer_gone
-        self._checks_ports = settings.transport.kind == KNET  # knet may be running without a key
+        self._is_knet = settings.transport.kind == KNET
+        self._dscp = settings.transport.dscp
         self._on_failure = on_failure
         self._clock = clock
         self._nodes = {node.node_id: node for node in settings.nodes}
@@ -324,7 +327,8 @@ class LinkedTransport:
             limit=self._on_limit,
             counters=self.counters,
             on_log=self._on_log,
-            checks_ports=self._checks_ports,
+            checks_ports=self._is_knet,  # knet may be running without a key
+            dscp=self._dscp or (_KNET_IPV4_DSCP if self._is_knet and ":" not in own.address else 0),
             loop=self._loop,
         )
 

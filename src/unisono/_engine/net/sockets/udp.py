@@ -200,7 +200,8 @@ def _open_sockets(
     group = _group_address(settings, index)
     opened: list[socket.socket] = []
     try:
-        opened.append(bind_ring_socket(_with_port(local, config.port - 1), on_log=on_log))
+        source = _with_port(local, config.port - 1)
+        opened.append(bind_ring_socket(source, on_log=on_log, dscp=config.dscp))
         # All three sockets get the same buffer size, so log a refusal only once.
         opened.append(bind_ring_socket(group, on_log=None, shared=True))
         opened.append(bind_ring_socket(local, on_log=None))

@@ -56,7 +56,8 @@ class UdpuTransport:
         self._targets: dict[NodeId, SocketAddress] = {}
         self._others: list[SocketAddress] = []
         self._update_targets()
-        sock = bind_ring_socket(own_address(config.bind_address, config.port), on_log=on_log)
+        local = own_address(config.bind_address, config.port)
+        sock = bind_ring_socket(local, on_log=on_log, dscp=config.dscp)
         self._sources = Sources(
             {address: node for node, address in self._addresses.items()},
             block_unlisted=config.block_unlisted_ips,
