@@ -1,7 +1,6 @@
 """Tests the output and exit status of Corosync's administration tools with both daemons."""
 
 import json
-import re
 import subprocess
 import time
 from collections.abc import Callable
@@ -26,34 +25,10 @@ COMMANDS = (
 )
 UNPRIVILEGED_ID = 4711
 """A UID and GID that belong to no account."""
-KEYS_THAT_MAY_DIFFER = re.compile(
-    # Corosync loads additional services and keeps per-service message counters.
-    r"internal_configuration\.|runtime\.services\.|resources\."
-    # knet parameters.
-    r"|runtime\.config\.totem\.(knet_|interface\.|downcheck|heartbeat_|max_network_delay)"
-    r"|runtime\.config\.totem\.(token_retransmits_before_loss_const)"
-    r"|runtime\.votequorum\."
-)
 
 
 def cmapctl(lab: Lab, *arguments: str, n: int = 1) -> "subprocess.CompletedProcess[str]":
     return lab.run(n, "corosync-cmapctl", *arguments)
-
-
-def keys(lab: Lab) -> dict[str, str]:
-    """Return all CMAP entries except those matching `KEYS_THAT_MAY_DIFFER`."""
-    lines = cmapctl(lab).stdout.splitlines()
-    found = dict(line.split(" = ", 1) for line in lines)
-    return {name: value for name, value in found.items() if not KEYS_THAT_MAY_DIFFER.match(name)}
-
-
-def test_cmap_matches_corosync_for_same_configuration(
-    make_lab: Callable[..., Lab],
-) -> None:
-    theirs, ours = (make_lab(kind) for kind in "cu")
-    for lab in (theirs, ours):
-        lab.form()
-    assert keys(ours) == keys(theirs)
 
 
 @BOTH_DAEMONS

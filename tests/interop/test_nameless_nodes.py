@@ -11,7 +11,6 @@ import pytest
 from tests.interop.lab import CONF_PATH, Lab
 
 EXTRA_KEYS = {
-    "totem.transport": "the default differs from Corosync's, so readers cannot assume it",
     "totem.interface.0.bindnetaddr": "Corosync has it too, but loses it at the first reload",
 }
 """The reason for each key that only unisonod publishes."""

@@ -49,6 +49,7 @@ TEXTS: Final = {
     "keyfile": "other-key",
     "max": "90",
     "mcastaddr": "239.1.2.3",
+    "priority": "max",
     "ringN_addr": f"{LOOP}.3.9",
     "subsys": "QUORUM",
     "uid": "7",

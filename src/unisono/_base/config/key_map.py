@@ -197,6 +197,8 @@ class KeyMap:
                 row = block.row(name)
                 if SECTIONS[block.path].stores_strings:
                     values[f"{prefix}.{name}"] = KeyValue(STRING, str(value))
+                elif name == "ringnumber":  # Corosync stores it as it does an unknown key
+                    values[f"{block.path}.{name}"] = KeyValue(STRING, str(value))
                 elif not row.is_secret:
                     values[f"{prefix}.{name}"] = KeyValue(row.kind, value)
         return {name: value for name, value in values.items() if len(name) <= KEY_BYTES_MAX}

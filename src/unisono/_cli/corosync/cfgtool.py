@@ -248,7 +248,9 @@ def _reload(options: argparse.Namespace) -> int:
     request = qb.encode_request(cfg.Request.RELOAD_CONFIG)
     if status := _send_command(options, request, "Could not reload configuration."):
         with suppress(UnisonoError), CmapClient(options.instance) as keys:
-            if status == CsError.INVALID_PARAM and (reason := keys.text("config.reload_error")):
+            if status == CsError.INVALID_PARAM and (
+                reason := keys.text("config.reload_error_message")
+            ):
                 fail(reason)
         return status
     with suppress(UnisonoError), CmapClient(options.instance) as keys:

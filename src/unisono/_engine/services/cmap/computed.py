@@ -10,7 +10,7 @@ from typing import Final, TypeAlias
 
 from unisono._base.config.directive import I32, STRING, U8, U16, U32, U64
 from unisono._base.config.schema import directive
-from unisono._base.config.settings import UST, KnetSettings
+from unisono._base.config.settings import KNET, UDP, UST, KnetSettings
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, SECOND
 from unisono._base.wire.ipc.cmap import ValueType
@@ -42,6 +42,7 @@ def _knet_constants(knet: KnetSettings) -> Keys:
     yield prefix + "knet_pmtud_interval", U32, knet.mtu_interval_ns // SECOND
     for link in knet.links:
         link_prefix = f"{prefix}interface.{link.number}."
+        yield link_prefix + "mcastport", U16, link.port
         yield link_prefix + "knet_ping_interval", U32, link.ping_interval_ns // MS
         yield link_prefix + "knet_ping_timeout", U32, link.ping_timeout_ns // MS
 
@@ -75,7 +76,7 @@ class ComputedKeys:
         yield "config.totemconfig_reload_in_progress", U8, int(reload.is_in_progress)
         yield "config.reload_status", I32, CsError.INVALID_PARAM if reload.error else CsError.OK
         if reload.error:
-            yield "config.reload_error", STRING, reload.error
+            yield "config.reload_error_message", STRING, reload.error
         if reload.pending:
             keys = (change.directive for change in reload.pending)
             yield "config.awaiting_restart", STRING, ", ".join(keys)
@@ -85,9 +86,8 @@ class ComputedKeys:
         yield "resources.watchdog_timeout", U32, seconds
 
     def _services(self) -> Keys:
-        """Yield the service table, in creation order."""
-        for index, service in enumerate(self._corosync_services()):
-            prefix = f"internal_configuration.service.{index}."
+        for service in self._corosync_services():
+            prefix = f"internal_configuration.service.{service.id}."
             yield prefix + "name", STRING, f"corosync_{type(service).__name__.lower()}"
             yield prefix + "ver", U32, 0
 
@@ -97,17 +97,34 @@ class ComputedKeys:
             yield f"runtime.services.{name}.service_id", U16, service.id
 
     def _corosync_services(self) -> Iterable[Service]:
-        return [service for service in self._context.services if service.id < _CLIENT_SERVICES_MAX]
+        """Return those of our services that Corosync would load for this configuration."""
+        has_votes = self._context.settings.quorum.votequorum
+        return [
+            service
+            for service in self._context.services
+            if service.id < _CLIENT_SERVICES_MAX
+            and (has_votes or not isinstance(service, Votequorum))
+        ]
 
     def _triggers(self) -> Keys:
         return ((name, STRING, "no") for name in _TRIGGER_KEYS)
 
     def _transport(self) -> Keys:
-        """Yield the transport even if the file omits it, as our default is not Corosync's."""
-        transport = self._context.settings.transport
-        yield "totem.transport", STRING, transport.kind
-        if transport.kind != UST:
-            yield "totem.interface.0.bindnetaddr", STRING, transport.bind_address
+        """Yield the transport and its addresses, as far as the file may have omitted them."""
+        settings = self._context.settings
+        transport = settings.transport
+        if transport.kind != KNET:  # which readers assume if the key is missing
+            yield "totem.transport", STRING, transport.kind
+        if transport.kind == UST:
+            return
+        own = next((node.names for node in settings.nodes if node.node_id == settings.node_id), ())
+        for link, address in enumerate(own or (transport.bind_address,)):
+            if address:
+                yield f"totem.interface.{link}.bindnetaddr", STRING, address
+        if transport.kind == UDP:
+            yield "totem.interface.0.mcastport", U16, transport.port
+            if "totem.interface.0.mcastaddr" not in settings.keys:
+                yield "totem.interface.0.mcastaddr", STRING, transport.multicast_address
 
     def _nodes(self) -> Keys:
         """Yield the active node list, including node ids that the file omits."""
@@ -134,6 +151,7 @@ class ComputedKeys:
         settings = self._context.settings
         prefix = "runtime.config."
         yield prefix + "totem.block_unlisted_ips", U32, int(settings.transport.block_unlisted_ips)
+        yield prefix + "totem.heartbeat_failures_allowed", U32, 0  # that is, no heartbeats
         emitted = set()
         for field in fields(settings.ring):
             path: str = field.metadata.get("directive", "")
