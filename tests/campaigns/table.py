@@ -11,7 +11,7 @@ from unisono.testing import Cluster
 RECOVERIES: Final = ("TOKEN_LOST", "CONSENSUS_TIMEOUT", "RECOVERY_STARTED", "MESSAGE_RETRANSMITTED")
 DATA_PATHS: Final = ("TOKEN_LOADED", "WINDOW_REDUCED")
 RELOADS: Final = ("RELOAD_ORDERED", "RELOAD_DROPPED", "Reconfigured")
-SPLITS: Final = ("removals", "reloads", "device votes", "accused", "gather")
+SPLITS: Final = ("entitled", "removals", "reloads", "device votes", "accused", "gather")
 RARE_PATHS: Final = ("received_snapshots", "refusals", "new_clusters", "unsurvivable")
 PROMISES: Final = ("logouts", "refusals", "numbers", "jobs", "ticks")
 ENCOUNTERS: Final = ("crossings", "ACCESS", "survived")

@@ -1,15 +1,19 @@
-"""Mutants of failure detection and quarantine, each with the gray fault that exposes it."""
+"""Mutants of the health monitor, each with the gray fault that exposes it."""
 
 from typing import Final, NamedTuple
 
 from tests.mutants.mutant import Mutant
 from unisono._engine.net.health.exclusions import Exclusions
-from unisono._engine.net.health.quarantine import Quarantine
+from unisono._engine.net.health.peer import PeerHealth
+from unisono._engine.net.health.quality import Quality
 from unisono._engine.totem.ring import Ring
 
 
 class GrayCase(NamedTuple):
-    """A mutant, the faults to inject three seconds apart, and the checker that must object."""
+    """A mutant, the faults to inject three seconds apart, and the checker that must object.
+
+    A leading minus repairs a fault.
+    """
 
     mutant: Mutant
     faults: tuple[str, ...]
@@ -45,38 +49,64 @@ GRAY: Final = (
     ),
     GrayCase(
         Mutant(
-            "no-quarantine",
-            "A node that keeps failing returns immediately every time.",
-            Quarantine,
-            "is_active",
-            "return self.period_ns > 0",
-            "return False",
+            "pings-remove-a-member",
+            "A lossy member is removed although the ring has missed no deadline.",
+            PeerHealth,
+            "blame",
+            "now < self._blamed_until",
+            "True",
         ),
-        ("flap 3 900 1800",),
-        "back-off",
+        ("loss 3 0.6 out peers=2",),
+        "needless removal",
+        failover_ms=0,
     ),
     GrayCase(
         Mutant(
-            "endless-quarantine",
-            "A quarantine never ends.",
-            Quarantine,
-            "try_end",
-            "self.period_ns = 0",
-            "self._healthy_since = now",
+            "bypassed-pair-is-split",
+            "One end of a broken pair is removed although the token gets around it.",
+            Exclusions,
+            "_eviction_time",
+            "now >= self.stalled_until",
+            "False",
         ),
-        ("pause 3 700", "pause 3 700"),
+        ("cut 3 out peers=2",),
+        "needless removal",
+    ),
+    GrayCase(
+        Mutant(
+            "sick-node-stays",
+            "Missed deadlines are charged to no node.",
+            PeerHealth,
+            "charge",
+            "self._charges.append(now)",
+            "return",
+        ),
+        ("stutter 3 1500 2000",),
+        "bounded stalls",
+        failover_ms=0,
+    ),
+    GrayCase(
+        Mutant(
+            "sick-node-never-returns",
+            "A node stays degraded whatever its measurements are.",
+            Quality,
+            "update",
+            "0.5 if",
+            "0 if",
+        ),
+        ("delay 3 600", "-delay 3 600"),
         "readmission",
     ),
     GrayCase(
         Mutant(
-            "quarantine-costs-quorum",
-            "A ring that loses its majority does not wait for a quarantined node.",
+            "exclusion-costs-quorum",
+            "A ring that loses its majority does not wait for an excluded node.",
             Ring,
             "_needed_standby",
             "request.electorate.is_majority(present)",
             "True",
         ),
-        ("pause 3 700", "pause 3 700", "pause 3 700", "stop 2"),
+        ("cut 3 peers=2", "stop 2"),
         "quorum kept",
     ),
 )

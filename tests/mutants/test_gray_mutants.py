@@ -1,4 +1,4 @@
-"""Tests that the availability checkers catch every mutant of failure detection and quarantine."""
+"""Tests that the availability checkers catch every mutant of the health monitor."""
 
 import pytest
 
@@ -14,9 +14,10 @@ def run(case: GrayCase) -> None:
     cluster = gray_cluster(3, Deployment("knet", case.failover_ms, token_ms=1_000))
     cluster.form()
     for fault in case.faults:
-        cluster.degrade(fault)
+        change = cluster.restore if fault[0] == "-" else cluster.degrade
+        change(fault.removeprefix("-"))
         cluster.wait(3)
-    cluster.wait(28)
+    cluster.wait(18)
 
 
 @pytest.mark.mutant

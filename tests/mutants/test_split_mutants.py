@@ -1,11 +1,12 @@
-"""Seeds of the generator of splits that have found bugs, and mutants that bring the bugs back."""
+"""Plans of splits that have found bugs, and mutants that bring the bugs back."""
 
 import pytest
 
-from tests.campaigns.ring import splits
 from tests.mutants.mutant import Mutant
 from tests.mutants.reload import FROZEN_TIE_BREAKER
 from tests.mutants.test_lease_mutants import CASES as LEASE_CASES
+from tests.simulation.splits.regressions import REGRESSIONS
+from tests.simulation.splits.run import Run
 from unisono._engine.net.health.exclusions import Exclusions
 from unisono._engine.net.health.selection import Selection
 from unisono.testing._simulator.checkers import Violation
@@ -27,48 +28,31 @@ FICKLE = Mutant(
     "rejections[node] * _PER_REJECTION",
     "0",
 )
-each_case = pytest.mark.parametrize(
-    ("mutant", "seed", "checker"),
-    [
-        pytest.param(OPEN_GATE, 245, "two quorate sides", id="lossy-card-dies"),
-        pytest.param(NO_STANDBY, 66, "entitled quorum", id="end-of-dead-pair-stops"),
-        pytest.param(FICKLE, 916700266, "entitled quorum", id="end-of-dead-pair-restarts"),
-        pytest.param(FROZEN_TIE_BREAKER, 42, "entitled quorum", id="third-node-is-removed"),
-    ],
-)
+CASES = {
+    "lossy-card-dies": (OPEN_GATE, "two quorate sides"),
+    "end-of-dead-pair-stops": (NO_STANDBY, "entitled quorum"),
+    "end-of-dead-pair-restarts": (FICKLE, "entitled quorum"),
+    "third-node-is-removed": (FROZEN_TIE_BREAKER, "entitled quorum"),
+}
 
 
 @pytest.mark.mutant
 @pytest.mark.long
-@each_case
-def test_seed_fails_only_with_the_mutant(mutant: Mutant, seed: int, checker: str) -> None:
-    splits(seed)
+@pytest.mark.parametrize("name", CASES)
+def test_plan_fails_only_with_the_mutant(name: str) -> None:
+    mutant, checker = CASES[name]
+    Run(REGRESSIONS[name]).execute()
     with mutant.applied(), pytest.raises(Violation, match=checker):
-        splits(seed)
+        Run(REGRESSIONS[name]).execute()
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", [0, 37, 51, 70, 72, 117, 147, 188, 195, 236, 276, 286, 223139875])
-def test_seed_that_once_failed(seed: int) -> None:
-    splits(seed)
-
-
-@pytest.mark.long
 @pytest.mark.parametrize(
-    "seed",
+    "name",
     [
-        pytest.param(541813928, id="device-refuses-a-ring-that-never-synchronises"),
-        pytest.param(20018, id="losing-half-loses-its-commit-token"),
-        pytest.param(10005, id="lossy-node-complains-about-a-healthy-one"),
-        pytest.param(679749760, id="narrow-sender-starves-a-healthy-receiver"),
-        pytest.param(679749870, id="heavy-loss-looks-like-a-broken-pair"),
-        pytest.param(30131, id="deaf-end-of-a-pair-outlives-the-other"),
-        pytest.param(40310, id="lossy-node-times-out-on-a-healthy-one"),
-        pytest.param(61365, id="onset-of-loss-looks-like-a-broken-pair"),
-        pytest.param(70920, id="onset-of-loss-looks-like-a-lossy-path"),
-        pytest.param(76470, id="healthy-end-is-left-out-just-before-its-timeout"),
-        pytest.param(61287, id="reload-raises-the-token-and-enables-fast-failover"),
+        pytest.param(name, marks=pytest.mark.slow if "once-failed" in name else pytest.mark.long)
+        for name in REGRESSIONS
+        if name not in CASES
     ],
 )
-def test_directed_seed(seed: int) -> None:
-    splits(seed)
+def test_plan_that_once_failed(name: str) -> None:
+    Run(REGRESSIONS[name]).execute()

@@ -8,10 +8,12 @@ from functools import partial
 from itertools import combinations, permutations
 from typing import Final, TypeAlias
 
-from tests.simulation.clients import SimulatedIpc
+from tests.simulation.checkers.availability import is_probe_commit
+from tests.simulation.clients import SimulatedIpc, ipc_of
+from tests.simulation.gray.clients import Probe
 from unisono._base.ids import MS, NodeId
 from unisono._engine.services import ServiceManager
-from unisono.testing._simulator.checkers import Checker, group_checkers, ring_checkers
+from unisono.testing._simulator.checkers import Checker, Violation, group_checkers, ring_checkers
 from unisono.testing._simulator.checkers.quorum import (
     STABILISE_TIMEOUTS,
     SingleQuorum,
@@ -21,12 +23,14 @@ from unisono.testing._simulator.cluster import Cluster, engine_settings, ring_se
 from unisono.testing._simulator.network import NetworkOptions
 from unisono.testing._simulator.secure_cluster import SecureCluster
 from unisono.testing._simulator.secure_options import SecureOptions
+from unisono.testing._simulator.trace import GroupCommitted
 
 Cut: TypeAlias = tuple[NodeId, NodeId]
 """A (source, target) pair for which all packets are dropped."""
 TOKEN_MS: Final = 1_000
 _QUIET: Final = NetworkOptions(delay_min_ns=100_000, delay_mean_ns=0)
 _FORMING_NS: Final = 10_000 * MS
+_WRITE_NS: Final = 550 * MS
 
 
 def one_way_cuts(count: int, maximum: int) -> Iterator[tuple[Cut, ...]]:
@@ -42,6 +46,32 @@ def has_majority(count: int, cuts: Sequence[Cut]) -> bool:
         not any(source in chosen and target in chosen for source, target in cuts)
         for chosen in combinations(range(1, count + 1), count // 2 + 1)
     )
+
+
+class _Writers:
+    """A probe on every node. The ring may keep a broken pair only as long as it can deliver."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._probes = {
+            node: Probe(ipc_of(cluster, node), cluster.payload_generator) for node in cluster.nodes
+        }
+        self._served: set[NodeId] = set()
+        cluster.trace.listen(GroupCommitted, self._on_commit)
+
+    def run(self, duration_ns: int) -> set[NodeId]:
+        """Write for this long, and return the nodes that have committed."""
+        self._served = set()
+        for _ in range(duration_ns // _WRITE_NS):
+            for probe in self._probes.values():
+                probe.poll()
+            self._cluster.run_until(self._cluster.now + _WRITE_NS)
+        return {*self._served}
+
+    def _on_commit(self, record: GroupCommitted) -> None:
+        self._probes[record.process.node].on_commit()
+        if is_probe_commit(record):
+            self._served.add(record.process.node)
 
 
 def run_cuts(count: int, cuts: Sequence[Cut], *, is_secure: bool) -> Cluster:
@@ -69,8 +99,8 @@ def run_cuts(count: int, cuts: Sequence[Cut], *, is_secure: bool) -> Cluster:
     )
     cluster.ipc = {node: SimulatedIpc(host) for node, host in cluster.nodes.items()}
     cut_checkers: list[Checker] = [SingleQuorum(timeouts)]
-    if is_secure and has_majority(count, cuts):
-        cut_checkers.append(StableMajority(timeouts, cuts))
+    if must_serve := is_secure and has_majority(count, cuts):
+        cut_checkers.append(StableMajority(timeouts))
     for checker in cut_checkers:
         checker.attach(cluster.trace)
     for node in nodes:
@@ -79,7 +109,11 @@ def run_cuts(count: int, cuts: Sequence[Cut], *, is_secure: bool) -> Cluster:
     cluster.run_until(cluster.now + settings.token_timeout_ns)
     for source, target in cuts:
         cluster.cut_one_way(source, target)
-    cluster.run_until(cluster.now + (STABILISE_TIMEOUTS + 1) * timeouts)
+    writers = _Writers(cluster)
+    writers.run(STABILISE_TIMEOUTS * timeouts)
+    served = writers.run(timeouts)
+    if must_serve and 2 * len(served) <= count:
+        raise Violation("service", cluster.now, f"only nodes {sorted(served)} commit")
     for checker in cut_checkers:
         checker.conclude(cluster.now)
     cluster.heal()

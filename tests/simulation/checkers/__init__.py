@@ -2,11 +2,12 @@
 
 from tests.simulation.checkers.availability import (
     BOUNDS,
-    BackOff,
     BoundedOutage,
+    BoundedStalls,
     Bounds,
     ClientIsolation,
     DegradedService,
+    NeedlessRemoval,
     NoFalseExclusion,
     QuorumKept,
     Readmission,
@@ -19,7 +20,12 @@ from tests.simulation.checkers.secure_transport import (
     ViewStability,
     WireSecrecy,
 )
-from tests.simulation.checkers.splits import BriefFaults, EntitledQuorum, TwoQuorateSides
+from tests.simulation.checkers.splits import (
+    BriefFaults,
+    EntitledQuorum,
+    SteadyMajority,
+    TwoQuorateSides,
+)
 from unisono.testing._simulator.checkers import Checker, Liveness, group_checkers, ring_checkers
 from unisono.testing._simulator.checkers.quorum import SingleQuorum, StableMajority
 from unisono.testing._simulator.checkers.resources import BoundedMemory, BoundedQueues
@@ -53,8 +59,8 @@ def cut_checkers() -> list[Checker]:
 
 def availability_checkers(bounds: Bounds = BOUNDS) -> list[Checker]:
     """Return new checkers for the service of a healthy majority under gray faults."""
-    kinds = (QuorumKept, NoFalseExclusion, BoundedOutage, BackOff, Readmission, DegradedService)
-    return [kind(bounds) for kind in (*kinds, ClientIsolation)]
+    kinds = (QuorumKept, NoFalseExclusion, BoundedOutage, BoundedStalls, Readmission)
+    return [kind(bounds) for kind in (*kinds, NeedlessRemoval, DegradedService, ClientIsolation)]
 
 
 def all_checkers() -> list[Checker]:
@@ -68,6 +74,7 @@ def all_checkers() -> list[Checker]:
         *availability_checkers(),
         TwoQuorateSides(),
         EntitledQuorum(),
+        SteadyMajority(),
         BriefFaults(),
     ]
 

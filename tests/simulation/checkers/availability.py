@@ -13,17 +13,18 @@ from unisono._base.ids import MS, SECOND, NodeId
 from unisono.testing._simulator.checkers.checker import Checker
 from unisono.testing._simulator.trace import (
     PROBE_GROUP,
+    Crashed,
     GroupCommitted,
     HealthKnown,
     Installed,
     QuorumReported,
+    TokenPassed,
 )
 
-QUARANTINE_MAX_NS: Final = 120 * SECOND
-LOSS_WINDOW_PINGS: Final = 64
-TOLERANT_PING_NS: Final = 200 * MS
-FREE_DISTURBANCES: Final = 4
-"""The ring changes that a change of faults may cause before back-off must take effect."""
+RETURN_NS: Final = 5 * SECOND
+"""The time within which a node must be back once it is well again."""
+EVIDENCE_TIMEOUTS: Final = 6
+"""For how many timeouts the missed deadlines that remove a sick node may add up."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,14 +32,12 @@ class Bounds:
     """The availability that a configuration promises. The defaults are for a one-second token."""
 
     failover_ns: int = 0
+    token_ns: int = SECOND
     detection_ns: int = 2_200 * MS
     """The sum of the token and consensus timeouts."""
     retransmit_ns: int = 238 * MS
     poll_ns: int = 100 * MS
     """The interval between probes, which is part of every gap."""
-    quarantine_ns: int = 2 * SECOND
-    """The shortest quarantine."""
-    quarantine_max_ns: int = QUARANTINE_MAX_NS
 
     @classmethod
     def of(cls, settings: Settings, poll_ns: int) -> "Bounds":
@@ -46,11 +45,16 @@ class Bounds:
         ring = settings.ring
         return cls(
             failover_ns=settings.failover.timeout_ns,
+            token_ns=ring.token_timeout_ns,
             detection_ns=ring.token_timeout_ns + ring.consensus_ns,
             retransmit_ns=ring.token_retransmit_ns,
             poll_ns=poll_ns,
-            quarantine_ns=5 * settings.failover.timeout_ns or 2 * ring.token_timeout_ns,
         )
+
+    @property
+    def timeout_ns(self) -> int:
+        """The failover timeout, or the token timeout with Corosync's timers."""
+        return self.failover_ns or self.token_ns
 
     @property
     def outage_ns(self) -> int:
@@ -80,23 +84,14 @@ class Bounds:
         return self.detection_ns - self.retransmit_ns
 
     @property
-    def loss_window_ns(self) -> int:
-        """How long a node can still count as lossy after its loss has ended."""
-        return LOSS_WINDOW_PINGS * (self.failover_ns // 4 or TOLERANT_PING_NS)
+    def removal_ns(self) -> int:
+        """How long a sick node may stall the others before it is removed."""
+        return EVIDENCE_TIMEOUTS * self.timeout_ns + self.outage_ns
 
-    def disturbances(self, elapsed_ns: int) -> int:
-        """Return how often one sick node may disturb the ring: twice per doubling quarantine."""
-        doublings = (min(elapsed_ns, self.quarantine_max_ns) // self.quarantine_ns).bit_length()
-        return FREE_DISTURBANCES + 2 * (doublings + elapsed_ns // self.quarantine_max_ns)
-
-    def stalled_ns(self, elapsed_ns: int) -> int:
-        """Return the total length of the stalls that unchanged faults may cause."""
-        return self.outage_ns + elapsed_ns // 4
-
-    def readmission_ns(self, exclusions: int) -> int:
-        """Return the time within which a recovered node must commit again."""
-        quarantine_ns = min(self.quarantine_ns << exclusions, self.quarantine_max_ns)
-        return self.loss_window_ns + quarantine_ns + self.degraded_outage_ns
+    @property
+    def healing_ns(self) -> int:
+        """The time in which the ring must be whole after a repair that may interrupt a gather."""
+        return RETURN_NS + self.detection_ns
 
 
 BOUNDS: Final = Bounds()
@@ -185,92 +180,103 @@ class NoFalseExclusion(_Availability):
             )
 
 
-class BackOff(_Availability):
-    """Detects unchanged faults that keep causing ring changes or stalls on established nodes."""
+class NeedlessRemoval(Checker):
+    """Detects a running member, however sick, that is removed from a ring that made progress.
 
-    name = "back-off"
-    properties = ((name, "a sick node disturbs a healthy majority at doubling intervals at most"),)
+    A token shows progress if all members have every message, or have received more of them.
+    """
+
+    name = "needless removal"
+    properties = (
+        (name, "no running member is removed unless the ring has stalled for half a timeout"),
+    )
+
+    def __init__(self, bounds: Bounds = BOUNDS) -> None:
+        self.bounds = bounds
+        self._progress: dict[NodeId, TokenPassed] = {}
+        self._stalled_at: dict[NodeId, int] = {}
+        """When each node's last stall ended."""
+        self._crashed_at: dict[NodeId, int] = {}
+
+    def on_token_passed(self, fact: TokenPassed) -> None:
+        node = fact.process.node
+        last = self._progress.setdefault(node, fact)
+        is_repeated = (last.ring, last.token_seq) == (fact.ring, fact.token_seq)
+        if not is_repeated and (fact.aru == fact.seq or fact.aru != last.aru):
+            self._note_stall(node, fact.time)
+            self._progress[node] = fact
+
+    def _note_stall(self, node: NodeId, time: int) -> None:
+        # The deadline counts from the token's arrival, and a node may hold it before passing it on.
+        deadline_ns = self.bounds.timeout_ns * 2 // 5
+        if node not in self._progress or time - self._progress[node].time >= deadline_ns:
+            self._stalled_at[node] = time
+
+    def on_crashed(self, record: Crashed) -> None:
+        self._crashed_at[record.process.node] = record.time
+
+    def on_installed(self, record: Installed) -> None:
+        if not record.left or len(record.members) < len(record.left):
+            return
+        for node in record.members:
+            self._note_stall(node, record.time)
+        since = record.time - self.bounds.removal_ns
+        running = [node for node in record.left if self._crashed_at.get(node, since) <= since]
+        if running and all(self._stalled_at.get(node, since) <= since for node in record.members):
+            text = f"node {record.process} removed node {running[0]} from a ring that made progress"
+            raise self.fail(record.time, text)
+
+
+class BoundedStalls(_Availability):
+    """Detects unchanged faults that keep stalling the established nodes."""
+
+    name = "bounded stalls"
+    properties = ((name, "a sick node stalls a healthy majority only until it is removed"),)
 
     def __init__(self, bounds: Bounds = BOUNDS) -> None:
         super().__init__(bounds)
-        self._counts: dict[tuple[NodeId, str], int] = {}
         self._stalled_ns: dict[NodeId, int] = {}
-        self._seen: set[NodeId] = set()
 
     def on_health_known(self, fact: HealthKnown) -> None:
         if fact.changed_at != self._health.changed_at:
-            self._counts.clear()
             self._stalled_ns.clear()
         super().on_health_known(fact)
-
-    def on_installed(self, record: Installed) -> None:
-        self._seen.update(record.members)
-        if record.regular:
-            self._count(record.process.node, "ring changes", record.time)
 
     def _on_commit(self, node: NodeId, time: int) -> None:
         health = self._health
         gap_ns = time - max(self._established.get(node, time), health.changed_at)
         if gap_ns <= self._bounds.stall_ns or health.tolerates_stalls:
             return
-        self._count(node, "stalls", time)
         stalled_ns = self._stalled_ns[node] = self._stalled_ns.get(node, 0) + gap_ns
-        elapsed_ns = time - health.changed_at
-        if stalled_ns > (limit_ns := self._bounds.stalled_ns(elapsed_ns)):
+        if stalled_ns > (limit_ns := self._bounds.removal_ns):
             raise self.fail(
                 time,
-                f"healthy node {node} was stalled for {stalled_ns // MS} of {elapsed_ns // MS} ms "
-                f"(limit {limit_ns // MS} ms)",
-            )
-
-    def _count(self, node: NodeId, what: str, time: int) -> None:
-        health = self._health
-        if node not in self._established or health.tolerates_stalls:
-            return
-        count = self._counts[node, what] = self._counts.get((node, what), 0) + 1
-        elapsed_ns = time - health.changed_at
-        limit = self._bounds.disturbances(elapsed_ns) * max(1, len(self._seen - health.healthy))
-        if count > limit:
-            raise self.fail(
-                time,
-                f"healthy node {node} saw {count} {what} in {elapsed_ns // MS} ms (limit {limit})",
+                f"healthy node {node} was stalled for {stalled_ns // MS} of "
+                f"{(time - health.changed_at) // MS} ms (limit {limit_ns // MS} ms)",
             )
 
 
 class Readmission(_Availability):
-    """Detects a healthy node that stays out for longer than its exclusions justify."""
+    """Detects a healthy node that stays out."""
 
     name = "readmission"
-    properties = ((name, "a recovered node commits again once its quarantine has expired"),)
-
-    def __init__(self, bounds: Bounds = BOUNDS) -> None:
-        super().__init__(bounds)
-        self._exclusions: dict[tuple[NodeId, NodeId], int] = {}
-        """How often each node (first) has left the ring of each observer (second)."""
-
-    def on_installed(self, record: Installed) -> None:
-        for node in record.left:
-            key = node, record.process.node
-            self._exclusions[key] = self._exclusions.get(key, 0) + 1
+    properties = ((name, "a recovered node commits again within seconds, whatever its past"),)
 
     def _check(self, time: int) -> None:
         waited_ns = time - self._health.changed_at
-        for node in self._health.healthy - self._established.keys():
-            counts = [count for key, count in self._exclusions.items() if key[0] == node]
-            limit_ns = self._bounds.readmission_ns(max(counts, default=0))
-            if waited_ns > limit_ns:
-                raise self.fail(
-                    time,
-                    f"node {node} has been healthy for {waited_ns // MS} ms without a commit "
-                    f"(limit {limit_ns // MS} ms)",
-                )
+        if waited_ns > RETURN_NS and (absent := self._health.healthy - self._established.keys()):
+            raise self.fail(
+                time,
+                f"node {min(absent)} has been healthy for {waited_ns // MS} ms without a commit "
+                f"(limit {RETURN_NS // MS} ms)",
+            )
 
 
 class DegradedService(_Availability):
-    """Detects a cluster that stays down although degraded or quarantined nodes could serve."""
+    """Detects a cluster that stays down although degraded nodes could serve."""
 
     name = "degraded service"
-    properties = ((name, "excluding degraded or quarantined nodes never costs quorum"),)
+    properties = ((name, "excluding degraded nodes never costs quorum"),)
 
     def __init__(self, bounds: Bounds = BOUNDS) -> None:
         super().__init__(bounds)

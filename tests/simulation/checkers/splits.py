@@ -55,6 +55,9 @@ class Conditions(NamedTuple):
     """The nodes that no fault gives a reason to lose quorum."""
     is_clean_split: bool = False
     """Whether the only fault so far has cut a healthy ring in two."""
+    size: int = 3
+    is_fast: bool = False
+    """Whether fast failover may apply."""
     is_two_node: bool = False
     is_brief: bool = False
     """Whether Corosync's timers apply, and all faults fit into one token timeout."""
@@ -121,8 +124,14 @@ class TwoQuorateSides(_SplitChecker):
 
     @property
     def is_counting(self) -> bool:
-        """Whether two sides are quorate, and the older one is running."""
-        return bool(self._overlaps.keys() - self._paused)
+        """Whether two sides are quorate, and both are running."""
+        return any(map(self._is_contested, self._overlaps))
+
+    def _is_contested(self, node: NodeId) -> bool:
+        """Return True if `node` and one of its rivals run. A paused node answers no client."""
+        running = [view for each, view in self._quorate.items() if each not in self._paused]
+        view = self._quorate[node]
+        return view in running and any(rival.supersedes(view) for rival in running)
 
     def attach(self, trace: Trace) -> None:
         super().attach(trace)
@@ -194,9 +203,12 @@ class TwoQuorateSides(_SplitChecker):
             return detection_ns, "a stopped clock"
         if not overlap.has_witness:
             return detection_ns, "a ring of newcomers"
+        was_paused = self._paused_at.get(node, -1) >= view.time
+        if overlap.is_early and was_paused and not conditions.is_fast:
+            return conditions.token_ns // 2, "a resumed node that asks its peers"
         if overlap.is_early:
             return 0, "an early exclusion"
-        if self._paused_at.get(node, -1) >= view.time:
+        if was_paused:
             return detection_ns, "a pause"
         if conditions.is_clean_split:
             return conditions.rotation_ns, "a clean split"
@@ -206,7 +218,7 @@ class TwoQuorateSides(_SplitChecker):
         conditions = self._conditions
         elapsed_ns, self._time = time - self._time, time
         for node, overlap in self._overlaps.items():
-            if node not in self._paused:
+            if self._is_contested(node):
                 overlap.elapsed_ns += elapsed_ns
             view = self._quorate[node]
             limit_ns, case = self._limit(view, overlap)
@@ -230,6 +242,38 @@ class EntitledQuorum(_SplitChecker):
     def on_quorum_notified(self, fact: QuorumNotified) -> None:
         if not fact.quorate and fact.process.node in self._conditions.entitled:
             raise self.fail(fact.time, f"healthy node {fact}")
+
+
+class SteadyMajority(_SplitChecker):
+    """Detects a loss of quorum that is reported although the majority has not come apart."""
+
+    name = "steady majority"
+    properties = (
+        (name, "with Corosync's timers, a majority that stays together reports no loss of quorum"),
+    )
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._views: dict[NodeId, QuorumNotified] = {}
+        self._fellows: dict[NodeId, set[NodeId]] = {}
+        """The members of each node's last quorate ring that have not been on a ring without it."""
+
+    def on_quorum_notified(self, fact: QuorumNotified) -> None:
+        node, conditions = fact.process.node, self._conditions
+        before, self._views[node] = self._views.get(node, fact), fact
+        for other, fellows in self._fellows.items():
+            if other not in fact.members:
+                fellows.discard(node)
+        fellows = self._fellows.get(node, set()) & fact.members
+        is_regained = fact.quorate and not before.quorate
+        if is_regained and 2 * len(fellows) > conditions.size and not conditions.is_fast:
+            raise self.fail(fact.time, f"{before}, but has stayed with {sorted(fellows)}")
+        self._fellows[node] = set(fact.members) if fact.quorate else fellows
+
+    def on_crashed(self, record: Crashed) -> None:
+        self._fellows.pop(record.process.node, None)
+        for fellows in self._fellows.values():
+            fellows.discard(record.process.node)
 
 
 class BriefFaults(_SplitChecker):

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from tests.simulation.attacked_cluster import AttackedCluster
 from tests.simulation.checkers import availability_checkers
-from tests.simulation.checkers.availability import Bounds
+from tests.simulation.checkers.availability import RETURN_NS, Bounds
 from tests.simulation.clients import SimulatedIpc, ipc_of
 from tests.simulation.gray.clients import Probe
 from tests.simulation.gray.deployment import CONFIG_VERSION, Deployment
@@ -126,8 +126,8 @@ class GrayCluster(LinkedCluster):
         return super().clear_faults(options)
 
     def recovery_bound(self, options: NetworkOptions) -> int:
-        """Return the time that the cluster may take to settle, including any quarantine."""
-        return super().recovery_bound(options) + self.bounds.quarantine_max_ns
+        """Return the time that the cluster may take to settle, including readmissions."""
+        return super().recovery_bound(options) + RETURN_NS
 
     # -- observation -------------------------------------------------------------------------------
 

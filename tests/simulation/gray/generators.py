@@ -35,7 +35,7 @@ def _delay(random: Random, window: FaultWindow) -> str:
 
 
 def _loss(random: Random, window: FaultWindow) -> str:
-    return _path(random, window, "loss", str(random.choice((0.01, 0.05, 0.1, 0.3, 0.5, 0.8))))
+    return _path(random, window, "loss", str(random.choice((0.01, 0.05, 0.1, 0.15, 0.3, 0.5, 0.8))))
 
 
 def _mtu(random: Random, window: FaultWindow) -> str:

@@ -15,9 +15,12 @@ from tests.simulation.gray.fault import CLIENT_KINDS, NETWORK_KINDS, GrayFault
 from unisono._base.ids import MS, NodeId
 from unisono.testing._simulator import trace
 
-DELAY_MS: Final = (5, 100)
-LOSS: Final = (0.01, 0.1)
-"""The largest harmless value, and the largest value over which a ring must still work."""
+MILD_LOSS: Final = 0.15
+"""The largest loss in each direction that must not cost a node."""
+HEAVY_LOSS: Final = 0.5
+"""The loss at which a node must not keep stalling the others."""
+USABLE_DELAY_MS: Final = 100
+"""The largest delay over which any ring must work."""
 MTU_BYTES_MIN: Final = 576
 """The smallest path MTU over which a ring must work (RFC 791)."""
 COMBINED_FAULTS_MAX: Final = 8
@@ -55,9 +58,9 @@ class Oracle:
     def end(self, fault: GrayFault, now: int) -> None:
         """Record a repair. The fault counts until the cluster has had time to notice it."""
         if self._faults.get(fault, 0) is None:
-            in_flight_ns = int(2 * fault.values[0] * MS) if fault.kind == "delay" else 0
-            measured_ns = self._bounds.loss_window_ns if fault.kind == "loss" else 0
-            self._faults[fault] = now + in_flight_ns + max(measured_ns, self._bounds.outage_ns)
+            is_late = fault.kind in ("delay", "slow_disk")
+            in_flight_ns = int(2 * fault.values[0] * MS) if is_late else 0
+            self._faults[fault] = now + in_flight_ns + self._bounds.outage_ns
             self._known = None
 
     def forget(self, fault: GrayFault) -> None:
@@ -132,10 +135,15 @@ class Oracle:
                 return Severity.HARMLESS
             case "slow_disk":
                 return Severity.DEGRADED
-            case "delay" | "loss":
-                total = sum(item.values[0] for item in self._faults if item.kind == fault.kind)
-                limits = DELAY_MS if fault.kind == "delay" else LOSS
-                return Severity(sum(total > limit for limit in limits))
+            case "loss":
+                return Severity.HARMLESS if self._total("loss") <= MILD_LOSS else Severity.BROKEN
+            case "delay":
+                if self._rotation_ns() <= self._bounds.timeout_ns // 4:
+                    return Severity.HARMLESS
+                is_usable = self._total("delay") <= USABLE_DELAY_MS
+                return Severity.DEGRADED if is_usable else Severity.BROKEN
+            case "flap" if self._is_brief(fault) and 2 * fault.values[0] <= fault.values[1]:
+                return Severity.HARMLESS
             case "mtu":
                 return Severity.DEGRADED if fault.values[0] >= MTU_BYTES_MIN else Severity.BROKEN
             case "pause" | "stutter":
@@ -143,22 +151,47 @@ class Oracle:
             case _:
                 return Severity.BROKEN
 
+    def _total(self, *kinds: str) -> float:
+        return sum(fault.values[0] for fault in self._faults if fault.kind in kinds)
+
+    def _rotation_ns(self) -> float:
+        """Return the most that the delays can add to a rotation of the token."""
+        return sum(
+            fault.values[0] * MS * (2 if len(fault.nodes) == 1 else len(self._nodes))
+            for fault in self._faults
+            if fault.kind == "delay"
+        )
+
+    def _is_brief(self, fault: GrayFault) -> bool:
+        """Return True for the only fault, if Corosync's timers let its outages miss no deadline."""
+        is_alone = len(self._faults) == 1 and not self._bounds.failover_ns
+        return is_alone and 2 * fault.values[0] * MS < self._bounds.token_ns
+
     def _pause_severity(self, fault: GrayFault) -> Severity:
-        bounds = self._bounds
-        pauses = [item for item in self._faults if item.kind in ("pause", "stutter")]
-        length_ns = sum(item.values[0] for item in pauses) * MS
+        bounds, length_ns = self._bounds, self._total("pause", "stutter") * MS
         if bounds.failover_ns:
             if length_ns > bounds.failover_ns // 2:
                 return Severity.BROKEN
             return Severity.HARMLESS if fault.kind == "pause" else Severity.DEGRADED
+        if fault.kind == "pause" and not fault.nodes and len(self._faults) == 1:
+            return Severity.HARMLESS  # no node can move on without another
         # If something else has already broken the ring, only the consensus timeout remains.
         is_alone = len(self._faults) == len(fault.nodes) == 1
         limit_ns = bounds.tolerance_ns if is_alone else bounds.tolerance_ns // 3
+        if fault.kind == "stutter" and fault.values[1] * MS < bounds.removal_ns:
+            limit_ns = min(limit_ns, bounds.token_ns // 2)
         return Severity.HARMLESS if length_ns < limit_ns else Severity.BROKEN
 
     def _is_tolerated_stall(self, fault: GrayFault) -> bool:
-        """Return True for a stuttering node that Corosync's timers keep in the ring."""
-        return fault.kind == "stutter" and not self._bounds.failover_ns
+        """Return True for a fault that may stall the ring, but need not keep its node out."""
+        timeout_ms = self._bounds.timeout_ns / MS
+        if fault.kind in ("stutter", "flap"):
+            down_ms, period_ms = fault.values
+            return not period_ms - down_ms <= timeout_ms <= down_ms
+        if fault.kind == "loss":
+            return MILD_LOSS < self._total("loss") < HEAVY_LOSS
+        is_noticeable = fault.kind == "delay" and self._severity(fault) > Severity.HARMLESS
+        return is_noticeable and fault.values[0] < timeout_ms
 
 
 def _vertex_covers(pairs: Collection[Pair], size: int) -> list[frozenset[NodeId]]:

@@ -4,14 +4,16 @@ import argparse
 
 from tests.simulation.checkers.splits import QuorumNotified
 from tests.simulation.splits.plan import draw_plan
+from tests.simulation.splits.regressions import REGRESSIONS
 from tests.simulation.splits.run import Run
 from unisono.testing._simulator import trace
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.splits", description=__doc__)
-    parser.add_argument("seed", type=int)
-    plan = draw_plan(parser.parse_args().seed)
+    parser.add_argument("seed", help="a number, or a name in regressions.toml")
+    seed = parser.parse_args().seed
+    plan = REGRESSIONS.get(seed) or draw_plan(int(seed))
     print(plan._replace(steps=()))
     run = Run(plan)
     for kind in (trace.Faulted, trace.Booted, trace.Crashed, trace.Installed, QuorumNotified):

@@ -13,14 +13,24 @@ from tests.simulation.gray.deployment import Deployment
 from tests.simulation.gray.fault import GrayFault
 from unisono._base.ids import MS, NodeId
 
-THEMES: Final = ("changes", "pairs", "reloads", "sites", "brief")
+THEMES: Final = ("changes", "pairs", "reloads", "sites", "brief", "mild", "outages", "sick")
 TIE_BREAKER: Final = "auto_tie_breaker: 1"
 TWO_NODE: Final = "two_node: 1"
 WAIT_FOR_ALL: Final = "wait_for_all: 1"
 LAST_MAN: Final = "last_man_standing: 1"
 DEVICE: Final = "device {\nmodel: net\nvotes: 1\n}"
 UNTIL_REPAIRED_MS: Final = 600_000
+DEFAULT_TIMEOUTS_CHANCE: Final = 0.6
+MILD_MS: Final = 40_000
+"""How long a mild fault lasts."""
 
+_SIZES: Final = {
+    "pairs": (3, 3, 4, 5, 5, 5),
+    "reloads": (2, 2, 3, 3, 4),
+    "sites": (2, 4, 4, 5),
+    "brief": (2, 3, 3, 3, 4),
+    "mild": (2, 3, 3, 3, 5),
+}
 _GRAY: Final = ("loss", "delay", "flap", "stutter", "mtu")
 _SILENT: Final = ("cut", "cut", "reject", "pause", "freeze")
 _HARD: Final = (*_SILENT, "stop", "crash")
@@ -82,26 +92,27 @@ def draw_plan(seed: int) -> Plan:
         files.append(_edit(random, files[-1]))
     draw = _Steps(random, files[-1], is_severe=Random(f"{seed}/loss").random() > 0.75)
     steps = tuple(getattr(draw, theme)())
-    writers = tuple(random.sample(files[0].nodes, random.choice((0, 0, 1, 2))))
+    writers = tuple(random.sample(files[0].nodes, random.choice((0, 1, 1, 2))))
     line = draw.between_sites("delay")._replace(values=(random.choice((1, 10)),), direction="")
     lost = random.choice(((), (), draw.site)) if theme == "sites" else ()
     return Plan(seed, theme, tuple(files), steps, writers, line if theme == "sites" else None, lost)
 
 
 def _draw_file(random: Random, theme: str) -> File:
-    counts = {"reloads": (2, 2, 3, 3, 4), "sites": (2, 4, 4, 5), "brief": (2, 3, 3, 4)}
-    count = random.choice(counts.get(theme, (3, 3, 3, 3, 4, 5)))
-    transport = random.choice(("knet", "ust") * 4 + ("udpu",))
-    options: list[tuple[str, ...]] = [()]
-    if theme in ("sites", "brief") and count % 2 == 0:
-        options += [(DEVICE,), (DEVICE,), (TWO_NODE if count == 2 else TIE_BREAKER,)]
+    count = random.choice(_SIZES.get(theme, (3, 3, 3, 3, 4, 5)))
+    # Without heartbeats, udpu cannot tell which node is sick.
+    transport = random.choice(("knet", "ust") * 2 + ("udpu",) * (theme != "sick"))
+    options: list[tuple[str, ...]] = [(), (), (WAIT_FOR_ALL,)]
+    if theme in ("sites", "brief", "mild") and count % 2 == 0:
+        options = [(), (DEVICE,), (DEVICE,), (TWO_NODE if count == 2 else TIE_BREAKER,)]
     quorum = _draw_options(random) if theme == "reloads" else random.choice(options)
     links = 1 if transport == "udpu" else random.choice((1, 1, 1, 1, 2))
-    deployment = _retime(random, Deployment(transport, links=links, quorum=quorum))
+    deployment = Deployment(transport, links=links, quorum=quorum)
+    if random.random() < DEFAULT_TIMEOUTS_CHANCE:
+        return File(count, deployment)
     if theme == "brief":
-        token_ms = random.choice((0, 0, 1_000, 30_000))
-        deployment = replace(deployment, failover_ms=None, token_ms=token_ms)
-    return File(count, deployment)
+        return File(count, replace(deployment, token_ms=random.choice((1_000, 30_000))))
+    return File(count, _retime(random, deployment))
 
 
 def _draw_options(random: Random) -> tuple[str, ...]:
@@ -111,9 +122,9 @@ def _draw_options(random: Random) -> tuple[str, ...]:
 
 
 def _retime(random: Random, deployment: Deployment) -> Deployment:
-    choices = [(None, 0), (None, 1_000), (0, 1_000), (0, 2_000)]
+    choices: list[tuple[int | None, int]] = [(None, 0), (None, 1_000), (0, 2_000)]
     if deployment.transport != "udpu":
-        choices += [(400, 0), (200, 1_000), (800, 2_000)]
+        choices += [(400, 0), (400, 0), (200, 1_000), (800, 2_000)]
     failover_ms, token_ms = random.choice(choices)
     return replace(deployment, failover_ms=failover_ms, token_ms=token_ms)
 
@@ -134,7 +145,9 @@ class _Steps:
         self._random = random
         self._losses = (0.6, 0.7, 0.8, 0.9) if is_severe else (0.15, 0.3, 0.3, 0.5)
         self._file = file
-        self._token_ms = file.deployment.settings(file.nodes).ring.token_timeout_ns // MS
+        ring = file.deployment.settings(file.nodes).ring
+        self._token_ms = ring.token_timeout_ns // MS
+        self._detection_ms = self._token_ms + ring.consensus_ns // MS
         fast_ms = file.deployment.failover_ms or 400
         self._timeout_ms = self._token_ms if file.keeps_corosync_timers else fast_ms
         self.site = tuple(sorted(random.sample(file.nodes, file.size // 2)))
@@ -187,13 +200,63 @@ class _Steps:
             yield self._step(random.choice(_EVENTS), fault)
 
     def brief(self) -> Iterator[Step]:
-        """Inject one or two faults in a row, which end within the token timeout."""
+        """Inject faults that end within the token timeout, or pause all nodes for longer.
+
+        A node may be down for repair meanwhile.
+        """
         random, node = self._random, self._node()
+        if self._file.size > 2 and random.random() < 0.4:
+            yield Step("", 0, GrayFault("stop", (self._node(),)))
+            yield Step("", 2_000)
+        if (choice := random.random()) < 0.6:
+            fault, length_ms = GrayFault("cut", ()), random.uniform(0.3, 0.9) * self._token_ms
+            if choice < 0.3:
+                fault = GrayFault("pause", (), (UNTIL_REPAIRED_MS,))
+                length_ms = random.uniform(0.3, 3) * self._detection_ms
+            yield Step("", random.uniform(0, 500), fault)
+            yield Step("", length_ms, end=fault)
+            return
         kinds = random.choices((*_SILENT, "loss", "loss", "flap", "mtu"), k=random.choice((1, 2)))
         each_ms = random.uniform(0.6, 0.95) * self._token_ms / len(kinds)
         faults = [self._fault(kind, node, partial=0.3) for kind in kinds]
         for before, fault in zip([None, *faults], [*faults, None], strict=True):
             yield Step("", each_ms if before else random.uniform(0, 500), fault, before)
+
+    def mild(self) -> Iterator[Step]:
+        """Keep up a fault with which the ring can make progress."""
+        random, node = self._random, self._node()
+        outage_ms = round(random.uniform(0.1, 0.45) * self._timeout_ms)
+        periodic = outage_ms, round(outage_ms * random.uniform(2, 6))
+        faults = [
+            *(GrayFault("loss", (node,), (loss,)) for loss in (0.05, 0.1, 0.15)),
+            GrayFault("loss", (), (0.05,)),
+            GrayFault("delay", (node,), (self._timeout_ms // 10,)),
+            GrayFault("stutter", (node,), periodic),
+            GrayFault("flap", (node,), periodic),
+        ]
+        yield self._step("", random.choice(faults))
+        yield Step("", MILD_MS)
+
+    def outages(self) -> Iterator[Step]:
+        """Take a node away several times, each time for long enough that both sides settle."""
+        random = self._random
+        kind = random.choice(("cut", "cut", "reject", "pause", "crash"))
+        fault = self._fault(kind, self._node(), partial=0)._replace(direction="")
+        for _ in range(random.randint(2, 4)):
+            yield Step("", random.uniform(1.5, 4) * self._token_ms, fault)
+            yield Step("", random.uniform(1.25, 2) * self._detection_ms, end=fault)
+            yield Step("returned", 0)
+
+    def sick(self) -> Iterator[Step]:
+        """Make a node so sick that the others must go on without it."""
+        timeout_ms, nodes = self._timeout_ms, (self._node(),)
+        faults = [
+            GrayFault("loss", nodes, (self._random.choice((0.5, 0.7)),)),
+            GrayFault("delay", nodes, (max(1_000, timeout_ms),)),
+            GrayFault("stutter", nodes, (3 * timeout_ms // 2, 2 * timeout_ms)),
+        ]
+        yield self._step("", self._random.choice(faults))
+        yield Step("undisturbed", 0)
 
     def between_sites(self, kind: str) -> GrayFault:
         others = tuple(node for node in self._file.nodes if node not in self.site)

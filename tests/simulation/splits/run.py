@@ -2,20 +2,29 @@
 
 from collections import Counter
 from collections.abc import Callable, Collection
+from dataclasses import replace
 from typing import Any, Final
 
-from tests.simulation.checkers.availability import Bounds, is_probe_commit
+from tests.simulation.checkers.availability import (
+    EVIDENCE_TIMEOUTS,
+    RETURN_NS,
+    Bounds,
+    NeedlessRemoval,
+    is_probe_commit,
+)
 from tests.simulation.checkers.splits import (
     BriefFaults,
     Conditions,
     EntitledQuorum,
     QuorumNotified,
+    SteadyMajority,
     TwoQuorateSides,
 )
 from tests.simulation.clients import ipc_of
 from tests.simulation.gray.clients import Probe
 from tests.simulation.gray.fault import GrayFault
 from tests.simulation.gray.injector import Injector
+from tests.simulation.gray.meter import Meter
 from tests.simulation.gray.oracle import Oracle
 from tests.simulation.splits.clients import Arbiter
 from tests.simulation.splits.plan import DEVICE, TIE_BREAKER, File, Plan, Step
@@ -48,6 +57,7 @@ class Run:
         agreement = QuorumAgreement(may_lack_device={*restarted, *plan.without_arbiter})
         checkers = [Liveness(), self._sides, EntitledQuorum(), BriefFaults(), agreement]
         cluster = self.cluster = create_testbed(plan, checkers)
+        self._removals = NeedlessRemoval()
         self._arbiter = Arbiter(cluster) if has_device else None
         self._injector = Injector(cluster, lambda *_: None)
         self._probes = {
@@ -86,11 +96,13 @@ class Run:
         cluster = self.cluster
         for node in cluster.file.nodes:
             cluster.start(node)
-        limit_ns = self._bounds.readmission_ns(4)
+        self._require_whole(self._bounds.healing_ns + max(0, self._promised_until - cluster.now))
+        cluster.run_until(cluster.now + SECOND)
+
+    def _require_whole(self, limit_ns: int) -> None:
         if not self._run_until(self._is_whole, limit_ns):
             views = "; ".join(map(str, self._views.values()))
-            raise Violation("healing", cluster.now, f"after {limit_ns // MS} ms, {views}")
-        cluster.run_until(cluster.now + SECOND)
+            raise Violation("healing", self.cluster.now, f"after {limit_ns // MS} ms, {views}")
 
     def _reload(self, file: File) -> None:
         """Reload a healthy cluster, and restore the old file if it refuses the new one."""
@@ -121,14 +133,21 @@ class Run:
             consensus_ns=ring.consensus_ns,
             rotation_ns=ring.token_retransmit_ns,
             latency_ns=FORMATION_ROTATIONS * file.size * hop_ns,
+            size=file.size,
+            is_fast=not file.keeps_corosync_timers,
             is_two_node=file.is_two_node,
         )
 
     def _inject_faults(self) -> None:
         plan, cluster, file = self._plan, self.cluster, self.cluster.file
         self._oracle = Oracle(file.nodes, file.deployment.links, self._bounds)
-        is_brief = plan.theme == "brief" and file.keeps_corosync_timers
-        self._announce(entitled=frozenset(file.nodes), is_brief=is_brief)
+        self._announce(entitled=frozenset(file.nodes))
+        self._removals.bounds = self._bounds
+        for checker in (self._removals, steady := SteadyMajority()):
+            checker.attach(cluster.trace)
+        self._announce()
+        for view in self._views.values():
+            steady.on_quorum_notified(view)
         for step in plan.steps:
             self._wait_for(step.event)
             cluster.run_until(cluster.now + int(step.delay_ms * MS))
@@ -136,14 +155,17 @@ class Run:
         self._wait_for("settled")
         self._run_until(lambda: not self._sides.is_counting, 2 * self._detection_ns)
         self._require_service(self._healthy)
+        self._events["entitled"] += bool(self._healthy)
 
     def _take(self, step: Step) -> None:
         injector, is_first = self._injector, step is self._plan.steps[0]
         if self._arbiter:
             self._arbiter.unreachable = self._plan.without_arbiter
-        if step.begin:
+        if step.begin and self._is_brief(step.begin):
+            self._announce(is_brief=True)
+        elif step.begin:
             self._oracle.begin(step.begin)
-        is_clean = is_first and self._is_clean_split(step.begin)
+        is_clean = is_first and not self._conditions.is_brief and self._is_clean_split(step.begin)
         entitled = self._healthy = self._find_healthy(step, is_clean=is_clean)
         self._announce(entitled=entitled & self._conditions.entitled, is_clean_split=is_clean)
         if step.begin and step.begin not in injector.active:
@@ -162,26 +184,29 @@ class Run:
         cluster.reload(NodeId(1))
         self._adopt_file()
         new = self._conditions
-        self._bounds = max(bounds, self._bounds, key=lambda each: each.readmission_ns(4))
+        self._bounds = max(bounds, self._bounds, key=lambda each: each.outage_ns)
+        timeout_ns = min(bounds.timeout_ns, Bounds.of(cluster.loaded, POLL_NS).timeout_ns)
+        self._removals.bounds = replace(self._bounds, failover_ns=0, token_ns=timeout_ns)
         consensus_ns = min(old.consensus_ns, new.consensus_ns)
         self._announce(
             token_ns=max(each.token_ns + each.consensus_ns for each in (old, new)) - consensus_ns,
             consensus_ns=consensus_ns,
+            is_fast=old.is_fast or new.is_fast,
             rotation_ns=max(old.rotation_ns, new.rotation_ns),
         )
 
     def _heal(self) -> None:
         self._note("restore all")
-        self._announce(is_clean_split=False)
+        self._announce(is_clean_split=False, is_brief=False)
         if self._arbiter:
             self._arbiter.unreachable = ()
         for fault in [each for each in self._injector.active if each != self._plan.line]:
             self._injector.end(fault)
         self._form()
-        self._require_service(self.cluster.file.nodes, self._bounds.readmission_ns(4))
+        self._require_service(self.cluster.file.nodes)
 
-    def _require_service(self, nodes: Collection[NodeId], limit_ns: int = 0) -> None:
-        limit_ns = limit_ns or self._bounds.outage_ns
+    def _require_service(self, nodes: Collection[NodeId]) -> None:
+        limit_ns = self._bounds.outage_ns
         # A member whose latency is below the timeout may stay, and then slows every rotation.
         delay_ms = sum(fault.values[0] for fault in self._injector.active if fault.kind == "delay")
         limit_ns += int(FORMATION_ROTATIONS * 2 * delay_ms * MS)
@@ -193,7 +218,24 @@ class Run:
             raise Violation("service", self.cluster.now, text)
         self._writers = set(self._plan.writers)
 
+    def _require_no_stalls(self) -> None:
+        """Check that the healthy nodes stop stalling, although the faults continue."""
+        cluster, bounds = self.cluster, self._bounds
+        writer = min(self._healthy)
+        self._writers = {writer}
+        cluster.run_until(cluster.now + bounds.removal_ns)
+        meter = Meter(cluster.scheduler, cluster.trace, bounds.stall_ns)
+        meter.reset()
+        cluster.run_until(cluster.now + EVIDENCE_TIMEOUTS * bounds.timeout_ns)
+        if stalled_ns := meter.report(writer).stalled_ns:
+            text = f"a sick node has stalled node {writer} for another {stalled_ns // MS} ms"
+            raise Violation("stalls", cluster.now, text)
+
     # -- promises ----------------------------------------------------------------------------------
+
+    def _is_brief(self, fault: GrayFault) -> bool:
+        is_tolerated = self._plan.theme == "brief" and self.cluster.file.keeps_corosync_timers
+        return is_tolerated and fault.kind != "stop"
 
     def _is_clean_split(self, fault: GrayFault | None) -> bool:
         if fault is None:
@@ -210,7 +252,7 @@ class Run:
             if TIE_BREAKER in options or (DEVICE in options and not self._plan.without_arbiter):
                 return half if 1 in half else nodes - half
             return nodes if file.is_two_node else frozenset()
-        if step.reload or (file.deployment.transport == "udpu" and not is_clean):
+        if step.reload:
             return frozenset()
         return self._oracle.judge(self.cluster.now).healthy
 
@@ -229,12 +271,17 @@ class Run:
 
         `accused`: most peers of some node find fault with it. `gather`, `commit`: a node is in that
         state. `notified`: a client learns of a change. `settled`: the timeouts have passed.
+        Two events are required. `returned`: the ring is whole. `undisturbed`: it stalls no more.
         """
         cluster, start = self.cluster, self.cluster.now
         limit_ns = self._detection_ns + OBSERVATION_NS
         if event == "settled":
             timeouts_ns = 3 * self._bounds.failover_ns or self._detection_ns * 3 // 2
             cluster.run_until(start + min(timeouts_ns + SECOND, 2 * OBSERVATION_NS))
+        elif event == "returned":
+            self._require_whole(RETURN_NS)
+        elif event == "undisturbed":
+            self._require_no_stalls()
         elif event == "accused":
             self._events[event] += self._run_until(self._is_accused, limit_ns)
         elif event:

@@ -3,25 +3,29 @@
 from collections.abc import Sequence
 
 from tests.simulation.checkers.availability import (
-    BackOff,
     BoundedOutage,
+    BoundedStalls,
     ClientIsolation,
     DegradedService,
+    NeedlessRemoval,
     NoFalseExclusion,
     QuorumKept,
     Readmission,
 )
 from tests.testing.simulator.traces import R1, entering, p
-from unisono._base.ids import SECOND, NodeId
+from unisono._base.ids import MS, SECOND, NodeId
 from unisono.testing._simulator.checkers import Checker
 from unisono.testing._simulator.trace import (
     PROBE_GROUP,
+    Crashed,
     Fact,
     GroupCommitted,
     HealthKnown,
+    Installed,
     Member,
     QuorumReported,
     Record,
+    TokenPassed,
 )
 
 
@@ -37,6 +41,13 @@ def ring(members: tuple[int, ...], at: int) -> Record:
     return entering(1, R1, members, (), time=at * SECOND)
 
 
+def tokens(*times_ms: int, missing: int = 0) -> list[TokenPassed]:
+    """Return visits at node 1, between which no member receives a message."""
+    return [TokenPassed(ms * MS, p(1), R1, ms, missing, 0, 0, b"") for ms in times_ms]
+
+
+DROPPED = Installed(SECOND, p(1), False, R1, (NodeId(1),), (NodeId(2),), ())
+STEADY = range(0, 1_000, 200)
 ALL = (1, 2, 3)
 SERVING = [healthy(ALL, 0), *(commit(node, 0) for node in ALL)]
 THIRD_SICK = [*SERVING, healthy((1, 2), 1, 1)]
@@ -49,8 +60,11 @@ VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     ("sick node loses quorum", QuorumKept(), [*THIRD_SICK, QuorumReported(SECOND, p(3), False)]),
     ("sick node is excluded", NoFalseExclusion(), [*THIRD_SICK, ring((1, 2), 2)]),
     ("recovered node is still out", NoFalseExclusion(), [*RECOVERED, ring((1, 2), 3)]),
-    ("doubling intervals", BackOff(), [*THIRD_SICK, *(ring((1, 2), 2**n) for n in range(1, 12))]),
-    ("node returns", Readmission(), [*RECOVERED, commit(3, 9), healthy(ALL, 99, 2)]),
+    ("token is late", NeedlessRemoval(), [*tokens(0, 500, 700, 900), DROPPED]),
+    ("message is missing", NeedlessRemoval(), [*tokens(*STEADY, missing=1), DROPPED]),
+    ("node exits", NeedlessRemoval(), [*tokens(*STEADY), Crashed(SECOND, p(2), True), DROPPED]),
+    ("stalls end", BoundedStalls(), [*THIRD_SICK, *(commit(1, at) for at in (5, 9))]),
+    ("node returns", Readmission(), [*RECOVERED, commit(3, 6), healthy(ALL, 99, 2)]),
     ("gap has another cause", ClientIsolation(), [*THIRD_SICK, commit(1, 2)]),
     ("no usable majority", DegradedService(), [healthy((), at, viable=False) for at in (0, 99)]),
 ]
@@ -63,9 +77,9 @@ INVALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     ),
     ("healthy node loses quorum", QuorumKept(), [*THIRD_SICK, QuorumReported(SECOND, p(2), False)]),
     ("healthy node is excluded", NoFalseExclusion(), [*THIRD_SICK, ring((1, 3), 2)]),
-    ("a ring every second", BackOff(), [*THIRD_SICK, *(ring((1, 2), at) for at in range(2, 30))]),
-    ("a few long stalls", BackOff(), [*THIRD_SICK, *(commit(1, at) for at in (5, 9, 13))]),
-    ("node stays out", Readmission(), [*RECOVERED, healthy(ALL, 99, 2)]),
+    ("ring makes progress", NeedlessRemoval(), [*tokens(*STEADY), DROPPED]),
+    ("stalls continue", BoundedStalls(), [*THIRD_SICK, *(commit(1, at) for at in (5, 9, 13))]),
+    ("node stays out", Readmission(), [*RECOVERED, healthy(ALL, 8, 2)]),
     ("other group waits", ClientIsolation(), [*GREEDY, commit(1, 1)]),
     ("usable majority is down", DegradedService(), [healthy((), 0), healthy((), 99)]),
 ]

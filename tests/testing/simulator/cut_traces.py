@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from tests.testing.simulator.traces import R1, R2, boot, crash, entering, p
-from unisono._base.ids import SECOND, NodeId
+from unisono._base.ids import SECOND
 from unisono.testing._simulator.checkers import Checker
 from unisono.testing._simulator.checkers.quorum import SingleQuorum, StableMajority
 from unisono.testing._simulator.trace import Fact, Faulted, QuorumReported, Record
@@ -24,7 +24,6 @@ CONNECTED = [
     *(reports(node, True) for node in (1, 2, 3)),
 ]
 PARTITIONED = [*CONNECTED, Faulted(SECOND, "cut"), enters(2, 3), reports(2, True, 3), enters(3, 3)]
-CUT = [(NodeId(1), NodeId(2))]
 
 VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     ("all nodes on one ring", SingleQuorum(), CONNECTED),
@@ -36,18 +35,17 @@ VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     ("minority crashes in time", SingleQuorum(), [*PARTITIONED, crash(1), reports(2, True, 9)]),
     (
         "majority is quorate",
-        StableMajority(cut=CUT),
+        StableMajority(),
         [*PARTITIONED, reports(3, True, 3), reports(1, False, 5)],
     ),
 ]
 INVALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     ("minority stays quorate", SingleQuorum(), [*PARTITIONED, reports(2, True, 5.3)]),
-    ("one member is not quorate", StableMajority(cut=CUT), PARTITIONED),
-    ("quorum comes too late", StableMajority(cut=CUT), [*PARTITIONED, reports(3, True, 8)]),
-    ("ring includes a cut pair", StableMajority(cut=CUT), [*CONNECTED, Faulted(SECOND, "cut")]),
+    ("one member is not quorate", StableMajority(), PARTITIONED),
+    ("quorum comes too late", StableMajority(), [*PARTITIONED, reports(3, True, 8)]),
     (
         "ring breaks again",
-        StableMajority(cut=CUT),
+        StableMajority(),
         [*PARTITIONED, reports(3, True, 3), enters(2, 9), enters(3, 9)],
     ),
 ]

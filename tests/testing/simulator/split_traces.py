@@ -6,6 +6,7 @@ from tests.simulation.checkers.splits import (
     EntitledQuorum,
     PauseChanged,
     QuorumNotified,
+    SteadyMajority,
     TwoQuorateSides,
 )
 from unisono._base.ids import MS
@@ -30,7 +31,9 @@ DEADLINES = [
     ("clean split", [Conditions(0, is_clean_split=True), *STALL, MOVED], 2_438),
     ("several faults", [*STALL, MOVED], 3_438),
     ("newcomers", [*RESTARTS, MOVED], 4_638),
-    ("early exclusion in a pause", [PAUSE, MOVED, RESUME], 9_000),
+    ("early exclusion in a pause", [PAUSE, MOVED, RESUME], 9_500),
+    ("the same with leases", [Conditions(0, is_fast=True), PAUSE, MOVED, RESUME], 9_000),
+    ("paused rival", [MOVED, PauseChanged(2_200 * MS, 1, True), RESUME._replace(node=1)], 9_000),
     ("pause", [PAUSE, *STALL, MOVED, RESUME], 11_438),
     ("stopped clock", [PAUSE._replace(stops_clock=True), MOVED, RESUME], 11_438),
 ]
@@ -46,8 +49,11 @@ def splits(late_ms: int) -> list[tuple[str, TwoQuorateSides, list[object]]]:
 
 LATER = Conditions(60_000 * MS)
 ENTITLED, BRIEF = Conditions(0, entitled=frozenset((1, 2))), Conditions(0, is_brief=True)
+LAPSE, BACK = told(3_000, 3, 1, 2, 3, quorate=False), told(4_000, 3, 1, 2, 3)
 VALID = [
     *splits(0),
+    ("others move on", SteadyMajority(), [*WHOLE, MOVED, told(2_200, 2, 1, 2), LAPSE, BACK]),
+    ("leases lapse", SteadyMajority(), [Conditions(0, is_fast=True), *WHOLE, LAPSE, BACK]),
     (
         "two_node",
         TwoQuorateSides(),
@@ -59,6 +65,7 @@ VALID = [
 ]
 INVALID = [
     *splits(10),
+    ("all stay together", SteadyMajority(), [*WHOLE, LAPSE, BACK]),
     ("disjoint rings", TwoQuorateSides(), [MOVED, told(3_000, 3, 3)._replace(ring_seq=1), LATER]),
     (
         "quorum returns on the old ring",

@@ -541,7 +541,7 @@ class HealthKnown(NamedTuple):
     is_viable: bool
     """Whether a majority could serve if it accepted degraded nodes and paths."""
     tolerates_stalls: bool
-    """Whether a node keeps pausing, but the settings forbid excluding it for that."""
+    """Whether a node may keep stalling the ring without being sick enough to stay out of it."""
     has_only_bad_clients: bool = False
     """Whether some clients misbehave while all nodes and paths are sound."""
 

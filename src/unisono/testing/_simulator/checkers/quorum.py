@@ -3,7 +3,6 @@
 See Corosync's exec/sync.c and exec/votequorum.c, and votequorum(5).
 """
 
-from collections.abc import Collection
 from typing import Final
 
 from unisono._base.ids import MS, NodeId
@@ -244,12 +243,8 @@ class StableMajority(Checker):
     name = "standing majority"
     properties = (("standing majority", "a fully connected majority forms a stable, quorate ring"),)
 
-    def __init__(
-        self, limit_ns: int = TIMEOUTS_NS, cut: Collection[tuple[NodeId, NodeId]] = ()
-    ) -> None:
-        """Create the checker. `cut` lists the node pairs that lack two-way connectivity."""
+    def __init__(self, limit_ns: int = TIMEOUTS_NS) -> None:
         self._limit_ns = STABILISE_TIMEOUTS * limit_ns
-        self._cut = cut
         self._last_fault_ns = 0
         self._views: dict[Process, tuple[Ring, frozenset[NodeId]]] = {}
         self._quorate_since: dict[Process, int] = {}
@@ -284,11 +279,11 @@ class StableMajority(Checker):
             )
 
     def _is_stable(self, view: tuple[Ring, frozenset[NodeId]]) -> bool:
-        """Return True if the view's members are fully connected and all became quorate in time."""
+        """Return True if the view's members all became quorate in time."""
         members = view[1]
         view_state = {
             process.node
             for process, since in self._quorate_since.items()
             if self._views[process] == view and since <= self._last_fault_ns + self._limit_ns
         }
-        return view_state == members and not any(members.issuperset(pair) for pair in self._cut)
+        return view_state == members
