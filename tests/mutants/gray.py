@@ -19,6 +19,7 @@ class GrayCase(NamedTuple):
     faults: tuple[str, ...]
     checker: str
     failover_ms: int = 400
+    token_ms: int = 1_000
 
 
 GRAY: Final = (
@@ -59,6 +60,7 @@ GRAY: Final = (
         ("loss 3 0.6 out peers=2",),
         "needless removal",
         failover_ms=0,
+        token_ms=5_000,
     ),
     GrayCase(
         Mutant(
@@ -94,7 +96,7 @@ GRAY: Final = (
             "0.5 if",
             "0 if",
         ),
-        ("delay 3 600", "-delay 3 600"),
+        ("delay 3 250", "delay 3 250", "-delay 3 250"),
         "readmission",
     ),
     GrayCase(

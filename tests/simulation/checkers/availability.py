@@ -14,6 +14,7 @@ from unisono.testing._simulator.checkers.checker import Checker
 from unisono.testing._simulator.trace import (
     PROBE_GROUP,
     Crashed,
+    Gathering,
     GroupCommitted,
     HealthKnown,
     Installed,
@@ -183,7 +184,8 @@ class NoFalseExclusion(_Availability):
 class NeedlessRemoval(Checker):
     """Detects a running member, however sick, that is removed from a ring that made progress.
 
-    A token shows progress if all members have every message, or have received more of them.
+    A token shows progress if all members have every message, or have received more of them. The
+    view change that a removal causes cannot justify it, unless it lasts for a token timeout.
     """
 
     name = "needless removal"
@@ -194,22 +196,34 @@ class NeedlessRemoval(Checker):
     def __init__(self, bounds: Bounds = BOUNDS) -> None:
         self.bounds = bounds
         self._progress: dict[NodeId, TokenPassed] = {}
+        self._due_at: dict[NodeId, int] = {}
+        """When each node will have stalled, unless it sees progress."""
+        self._gathering: set[NodeId] = set()
         self._stalled_at: dict[NodeId, int] = {}
         """When each node's last stall ended."""
         self._crashed_at: dict[NodeId, int] = {}
 
     def on_token_passed(self, fact: TokenPassed) -> None:
         node = fact.process.node
-        last = self._progress.setdefault(node, fact)
-        is_repeated = (last.ring, last.token_seq) == (fact.ring, fact.token_seq)
-        if not is_repeated and (fact.aru == fact.seq or fact.aru != last.aru):
-            self._note_stall(node, fact.time)
+        last = self._progress.get(node)
+        if last and (last.ring, last.token_seq) == (fact.ring, fact.token_seq):
+            return  # a retransmission
+        if last is None or fact.aru == fact.seq or fact.aru != last.aru:
+            if last:
+                self._note_stall(node, fact.time)
             self._progress[node] = fact
+            self._gathering.discard(node)
+            # The deadline counts from the token's arrival, and a node may hold it for a while.
+            self._due_at[node] = fact.time + self.bounds.timeout_ns * 2 // 5
+
+    def on_gathering(self, fact: Gathering) -> None:
+        if (node := fact.process.node) not in self._gathering:
+            self._gathering.add(node)
+            self._note_stall(node, fact.time)
+            self._due_at[node] = fact.time + self.bounds.token_ns
 
     def _note_stall(self, node: NodeId, time: int) -> None:
-        # The deadline counts from the token's arrival, and a node may hold it before passing it on.
-        deadline_ns = self.bounds.timeout_ns * 2 // 5
-        if node not in self._progress or time - self._progress[node].time >= deadline_ns:
+        if time >= self._due_at.get(node, 0):
             self._stalled_at[node] = time
 
     def on_crashed(self, record: Crashed) -> None:

@@ -141,11 +141,10 @@ class Run:
     def _inject_faults(self) -> None:
         plan, cluster, file = self._plan, self.cluster, self.cluster.file
         self._oracle = Oracle(file.nodes, file.deployment.links, self._bounds)
-        self._announce(entitled=frozenset(file.nodes))
         self._removals.bounds = self._bounds
         for checker in (self._removals, steady := SteadyMajority()):
             checker.attach(cluster.trace)
-        self._announce()
+        self._announce(entitled=frozenset(file.nodes))
         for view in self._views.values():
             steady.on_quorum_notified(view)
         for step in plan.steps:

@@ -775,6 +775,8 @@ class SimulatedNode:
     def _on_log(self, effect: Log) -> None:
         log_events = self.world.log_events
         log_events[effect.event] = log_events.get(effect.event, 0) + 1
+        if effect.event is LogEvent.STATE_ENTERED and list(State)[effect.a] is State.GATHER:
+            self.world.trace.emit(trace.Gathering(self._now, self.process))
 
     def _discard(self, effect: Discard) -> None:
         self._empty_inbox()

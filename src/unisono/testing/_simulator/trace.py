@@ -531,6 +531,13 @@ class RolledBack(NamedTuple):
     """Whether the process detected the rollback."""
 
 
+class Gathering(NamedTuple):
+    """A process has abandoned its ring, or an attempt at a new one."""
+
+    time: int
+    process: Process
+
+
 class HealthKnown(NamedTuple):
     """The true state of the cluster, as it has been since the faults last changed."""
 
@@ -565,6 +572,7 @@ Fact: TypeAlias = (
     | FrameSubmitted
     | FrameAccepted
     | RolledBack
+    | Gathering
     | HealthKnown
 )
 """Events that are too frequent or too low-level to be hashed, counted or stored."""
