@@ -20,6 +20,7 @@ class GrayCase(NamedTuple):
     checker: str
     failover_ms: int = 400
     token_ms: int = 1_000
+    size: int = 3
 
 
 GRAY: Final = (
@@ -71,8 +72,9 @@ GRAY: Final = (
             "now >= self.stalled_until",
             "False",
         ),
-        ("cut 3 out peers=2",),
+        ("cut 1 out peers=3",),
         "needless removal",
+        size=4,
     ),
     GrayCase(
         Mutant(
@@ -90,11 +92,11 @@ GRAY: Final = (
     GrayCase(
         Mutant(
             "sick-node-never-returns",
-            "A node stays degraded whatever its measurements are.",
+            "A node that was slow is never measured as faster again.",
             Quality,
-            "update",
-            "0.5 if",
-            "0 if",
+            "on_pong",
+            "append(round_trip_ns)",
+            "append(max(round_trip_ns, self.round_trip_ns))",
         ),
         ("delay 3 250", "delay 3 250", "-delay 3 250"),
         "readmission",

@@ -11,7 +11,7 @@ each_case = pytest.mark.parametrize("case", GRAY, ids=[case.mutant.name for case
 
 
 def run(case: GrayCase) -> None:
-    cluster = gray_cluster(3, Deployment("knet", case.failover_ms, token_ms=case.token_ms))
+    cluster = gray_cluster(case.size, Deployment("knet", case.failover_ms, token_ms=case.token_ms))
     cluster.form()
     for fault in case.faults:
         change = cluster.restore if fault[0] == "-" else cluster.degrade

@@ -13,6 +13,7 @@ from unisono._base.ids import MS, SECOND, NodeId
 from unisono.testing._simulator.checkers.checker import Checker
 from unisono.testing._simulator.trace import (
     PROBE_GROUP,
+    Booted,
     Crashed,
     Gathering,
     GroupCommitted,
@@ -215,6 +216,9 @@ class NeedlessRemoval(Checker):
             self._gathering.discard(node)
             # The deadline counts from the token's arrival, and a node may hold it for a while.
             self._due_at[node] = fact.time + self.bounds.timeout_ns * 2 // 5
+
+    def on_booted(self, record: Booted) -> None:
+        self._due_at[record.process.node] = record.time + self.bounds.token_ns
 
     def on_gathering(self, fact: Gathering) -> None:
         if (node := fact.process.node) not in self._gathering:
