@@ -5,6 +5,7 @@ member is known to be waiting for the token. In that case it cannot be held anyw
 without Corosync members we retransmit after about two rotations and back off exponentially.
 """
 
+from collections import deque
 from typing import Final
 
 from unisono._base.ids import (
@@ -28,6 +29,10 @@ RETRANSMIT_MIN_NS: Final = 20 * MS
 The timeout is longer on slow links and large rings, because the duplicate of a token that is merely
 late would follow it around the whole ring.
 """
+ROTATIONS_KEPT: Final = 16
+"""The number of rotations whose minimum limits that timeout, so that loss does not inflate it."""
+RETRANSMITS_PER_DOUBLING: Final = 4
+"""The back-off is slow, or a run of random losses would stall the ring for seconds."""
 
 
 class TokenSender:
@@ -46,7 +51,7 @@ class TokenSender:
 
     __slots__ = (
         "_context", "_deadlines", "_last_sent", "_must_return", "_ordering", "_retransmits",
-        "_timeout_ns", "forwarded_at", "forms_quickly", "is_requested", "needed_by", "silent_since",
+        "_rotations",        "_timeout_ns", "forwarded_at", "forms_quickly", "is_requested", "needed_by", "silent_since",
         "wanted_by",
     )  # fmt: skip
 
@@ -60,6 +65,7 @@ class TokenSender:
         self._timeout_ns = RETRANSMIT_MIN_NS
         """The retransmit timeout while the token is needed; at least two rotations."""
         self._retransmits = 0
+        self._rotations: deque[int] = deque(maxlen=ROTATIONS_KEPT)
         self.silent_since = 0
         """When the token was last received or sent, or became needed."""
         self.forwarded_at = 0
@@ -71,6 +77,7 @@ class TokenSender:
     def begin(self) -> None:
         """Reset the timeout for a new ring, whose rotation time is not known yet."""
         self._timeout_ns = self._context.settings.token_retransmit_ns
+        self._rotations.clear()
 
     def end(self) -> None:
         """Stop retransmitting the current ring's token."""
@@ -82,9 +89,11 @@ class TokenSender:
         The token may have been held on its way, so `rotation_ns` is only an upper bound. If we
         retransmitted, the timeout may have been too short and is allowed to grow.
         """
+        self._rotations.append(rotation_ns)
+        timeout = self._timeout_ns
         if self._retransmits:
             self._ordering.congestion.on_token_retransmitted(self._ordering.sent_bytes)
-        timeout = self._timeout_ns * 3 // 2 if self._retransmits else self._timeout_ns
+            timeout = max(timeout, min(timeout * 3 // 2, 2 * min(self._rotations)))
         self._timeout_ns = max(RETRANSMIT_MIN_NS, min(timeout, 2 * rotation_ns))
         self._retransmits = 0
         self.is_requested = False
@@ -157,7 +166,8 @@ class TokenSender:
         """
         settings, ordering = self._context.settings, self._ordering
         if self.is_needed():
-            return min(self._timeout_ns << self._retransmits, settings.token_retransmit_ns)
+            doublings = self._retransmits // RETRANSMITS_PER_DOUBLING
+            return min(self._timeout_ns << doublings, settings.token_retransmit_ns)
         is_forming = not ordering.is_operational or (
             ordering.syncing and ordering.seq_unchanged < settings.seqno_unchanged_const
         )
