@@ -8,7 +8,7 @@ Single-Ring Ordering and Membership Protocol".
 from collections.abc import Mapping
 from dataclasses import field
 from enum import Enum, IntEnum
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from unisono._base.event import event
 from unisono._base.ids import NodeId, RingId, Seq
@@ -171,15 +171,13 @@ class RingInstalled:
     """Set in a second notification, which a large cluster sends after synchronisation."""
 
 
-DEADLINES_PER_TIMEOUT: Final = 3
-"""The number of delivery deadlines in the failover timeout, or else in the token timeout."""
-
-
 @event
 class DeadlineMissed:
     """Notification for the transport that a delivery deadline has passed without progress."""
 
-    in_a_row: int
+    deadline_ns: int
+    stalled_ns: int
+    """The sum of the deadlines that have passed since the last progress."""
 
 
 @event

@@ -4,12 +4,19 @@ The health monitor may remove a member only after the ring has missed deadlines.
 cannot tell: retransmission hides loss that looks alarming, and routes around some broken paths.
 """
 
+from math import ceil
+from typing import Final
+
 from unisono._base.ids import Nanos
-from unisono._base.ring_interface import DEADLINES_PER_TIMEOUT, DeadlineMissed
+from unisono._base.ring_interface import DeadlineMissed
 from unisono._engine.totem.context import Context
 from unisono._engine.totem.timers import Timer
 from unisono._engine.totem.token_visit import TokenVisit
 from unisono._engine.totem.wire.srp import Token
+
+DEADLINES_PER_TOKEN: Final = 5
+DEADLINES_PER_FAILOVER: Final = 3
+"""Any shorter deadline would expire while an idle ring holds the token."""
 
 
 class Progress:
@@ -27,8 +34,9 @@ class Progress:
 
     def set_timeout(self, failover_ns: int, now: Nanos) -> None:
         """Derive the deadline from the ring's failover timeout, which may be 0."""
-        timeout_ns = failover_ns or self._context.settings.token_timeout_ns
-        self._interval_ns = timeout_ns // DEADLINES_PER_TIMEOUT
+        token_ns = self._context.settings.token_timeout_ns
+        share_ns = failover_ns / DEADLINES_PER_FAILOVER or token_ns / DEADLINES_PER_TOKEN
+        self._interval_ns = ceil(share_ns)
         self._deadlines[Timer.PROGRESS] = now + self._interval_ns
 
     def on_token(self, token: Token, now: Nanos) -> None:
@@ -47,4 +55,5 @@ class Progress:
             self._visit.request_token(now)
         else:
             self._missed += 1
-            self._context.effects.append(DeadlineMissed(self._missed))
+            missed = DeadlineMissed(self._interval_ns, self._missed * self._interval_ns)
+            self._context.effects.append(missed)

@@ -51,8 +51,8 @@ class TokenSender:
 
     __slots__ = (
         "_context", "_deadlines", "_last_sent", "_must_return", "_ordering", "_retransmits",
-        "_rotations",        "_timeout_ns", "forwarded_at", "forms_quickly", "is_requested", "needed_by", "silent_since",
-        "wanted_by",
+        "_rotations", "_timeout_ns", "forms_quickly", "forwarded_at", "is_requested", "needed_by",
+        "silent_since", "wanted_by",
     )  # fmt: skip
 
     def __init__(self, context: Context, ordering: Ordering) -> None:

@@ -14,7 +14,6 @@ from unisono._base.event import event
 from unisono._base.ids import MS, Nanos, NodeId
 from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import (
-    DEADLINES_PER_TIMEOUT,
     DeadlineMissed,
     Exclude,
     LeasesRefused,
@@ -121,7 +120,7 @@ class HealthMonitor:
             case SendLease():
                 return self._address(request, now)
             case DeadlineMissed():
-                self._on_missed_deadline(request.in_a_row, now)
+                self._on_missed_deadline(request, now)
                 return []
             case Electorate():
                 self._quorum = request
@@ -146,14 +145,14 @@ class HealthMonitor:
             self._schedule(self._peers[self._successor], now)
         return [SendControl(node, Topic.LEASE, lease.payload) for node in self._peers]
 
-    def _on_missed_deadline(self, in_a_row: int, now: Nanos) -> None:
+    def _on_missed_deadline(self, missed: DeadlineMissed, now: Nanos) -> None:
         """Record the only evidence on which a member that still answers can be removed."""
         timing, outsiders = self._timing, self.excluded - self._exclusions.members
         running = (peer for peer in self._peers.values() if peer.state is not Verdict.ABSENT)
         for peer in find_culprits([peer for peer in running if peer.node not in outsiders]):
-            peer.charge(timing, now)
+            peer.charge(missed.deadline_ns, timing, now)
             self._request_evaluation(now)
-        if in_a_row >= DEADLINES_PER_TIMEOUT:
+        if missed.stalled_ns >= timing.timeout_ns:
             self._exclusions.stalled_until = Nanos(now + timing.timeout_ns // 2)
             self._request_evaluation(now)
 

@@ -9,7 +9,6 @@ from collections import deque
 from typing import Final
 
 from unisono._base.ids import SECOND, Nanos, NodeId
-from unisono._base.ring_interface import DEADLINES_PER_TIMEOUT
 from unisono._engine.net.health.quality import WINDOW_TIMEOUTS, Quality
 from unisono._engine.net.health.reports import BROKEN, Verdict
 from unisono._engine.net.health.timing import NEVER, RETRY_FOR_NS, Timing
@@ -53,8 +52,8 @@ class PeerHealth:
         self.exclusions = 0
         """How often this incarnation of the peer has been removed from a ring with a majority."""
         self.quality = Quality()
-        self._charges: deque[Nanos] = deque(maxlen=DEADLINES_PER_TIMEOUT)
-        """When the ring last missed deadlines because of the peer."""
+        self._charges: deque[Nanos] = deque()
+        """When the ring has recently missed deadlines because of the peer."""
         self._blamed_until = Nanos(0)
         self._waiting_since: Nanos | None = None
         """When the first ping since the last pong was sent."""
@@ -87,11 +86,12 @@ class PeerHealth:
 
     # -- events ------------------------------------------------------------------------------------
 
-    def charge(self, timing: Timing, now: Nanos) -> None:
+    def charge(self, deadline_ns: int, timing: Timing, now: Nanos) -> None:
         """Hold a missed deadline against the peer, and blame it once they add up to a timeout."""
         self._charges.append(now)
-        is_recent = now - self._charges[0] < WINDOW_TIMEOUTS * timing.timeout_ns
-        if len(self._charges) == self._charges.maxlen and is_recent:
+        while now - self._charges[0] > WINDOW_TIMEOUTS * timing.timeout_ns:
+            self._charges.popleft()
+        if len(self._charges) * deadline_ns >= timing.timeout_ns:
             self._blamed_until = Nanos(now + timing.timeout_ns)
 
     def on_excluded(self, now: Nanos) -> None:
