@@ -39,7 +39,9 @@ def test_member_behind_unusable_path_is_excluded(deployment: Deployment, directi
     tolerated_ms = 0 if cluster.bounds.failover_ns else cluster.bounds.detection_ns // MS
     cluster.wait(4 + tolerated_ms / 1_000)
     report = cluster.meter.report(NodeId(1))
-    assert report.members == (1, 2) and report.ring_changes == 1 and not report.quorum_losses
+    assert report.members == (1, 2) and not report.quorum_losses
+    # Small packets get through, so Totem's own timers may first form the same ring again.
+    assert report.ring_changes <= (2 if tolerated_ms else 1)
     assert report.longest_gap_ns < (3_000 + tolerated_ms) * MS
 
 

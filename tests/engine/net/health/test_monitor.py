@@ -200,6 +200,16 @@ def test_lossy_node_stays_while_the_ring_delivers() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("transport", ["knet", "ust"])
+def test_ring_that_needs_a_lossy_node_does_not_stall(transport: str) -> None:
+    cluster = gray_cluster(3, Deployment(transport), checkers=[Liveness()])
+    cluster.form([1, 2])
+    play(cluster, "loss 2 0.35", 20)
+    assert (seen(cluster).ring_changes, seen(cluster).quorum_losses) == (0, 0)
+    assert seen(cluster).longest_gap_ns < 1_200 * MS
+
+
+@pytest.mark.long
 def test_crash_of_another_node_is_not_held_against_a_lossy_one() -> None:
     cluster = formed(5, Deployment("knet"))
     play(cluster, "loss 3 0.45 in", 6, "crash 5", 14)
