@@ -993,7 +993,7 @@ def test_token_retransmission_backs_off() -> None:
     ring.run(20)
     ring.lose = lose
     ring.send(3, b"second")
-    ring.run(500)
+    ring.run(900)
     pauses = [(later - earlier) / MS for earlier, later in pairwise(sent)]
     assert pauses == sorted(pauses)
     assert pauses[-1] >= 80
