@@ -6,21 +6,19 @@ import pytest
 
 from tests.engine.totem import test_overtime as scenarios
 from tests.mutants.mutant import Mutant
-from tests.simulation.splits.plan import DEVICE
 from unisono._engine.totem.leases import Leases
 from unisono._engine.totem.pause import PauseDetector
 from unisono._engine.totem.ring import Ring
 
 Scenario = Callable[[pytest.MonkeyPatch], None]
 stays_alone = scenarios.test_resumed_node_that_stays_alone_reports_the_loss_in_time
-rejoins = scenarios.test_frozen_node_that_rejoins_at_once_reports_no_loss
 CASES: list[tuple[Mutant, Scenario]] = [
     (
         Mutant(
             "joins-vouch-for-nothing",
             "Without lease messages, a majority loses quorum when its ring is late.",
             Leases,
-            "on_heard",
+            "expire",
             "if self._trusts_joins:",
             "if False:",
         ),
@@ -31,11 +29,22 @@ CASES: list[tuple[Mutant, Scenario]] = [
             "joins-vouch-everywhere",
             "A join stands in for a grant although the transport carries leases.",
             Leases,
-            "on_heard",
+            "expire",
             "if self._trusts_joins:",
             "if True:",
         ),
         lambda patch: scenarios.test_overtime_lasts_while_a_majority_hears_each_other("ust", patch),
+    ),
+    (
+        Mutant(
+            "opponent-vouches",
+            "Nodes that have moved on vouch for a node each time it disturbs their ring.",
+            Leases,
+            "on_join",
+            " and join.system_from not in self._opponents",
+            "",
+        ),
+        lambda _: scenarios.test_node_that_keeps_disturbing_a_ring_steps_down(),
     ),
     (
         Mutant(
@@ -64,8 +73,8 @@ CASES: list[tuple[Mutant, Scenario]] = [
             "pause-restarts-the-timers",
             "A daemon that resumes confirms quorum as if its ring had only just broken.",
             Leases,
-            "on_interrupted",
-            "if not was_paused:\n        self.postpone(NEVER, now)",
+            "await_ring",
+            "if from_now:\n        self.postpone(NEVER, now)",
             "self._ring_due = NEVER",
         ),
         lambda _: stays_alone("udpu", 3, ()),
@@ -101,7 +110,7 @@ CASES: list[tuple[Mutant, Scenario]] = [
             "if self.is_in_doubt(now):",
             "if False:",
         ),
-        lambda _: rejoins("knet", 2, (DEVICE,)),
+        lambda _: scenarios.test_report_from_during_the_pause_excludes_no_peer(),
     ),
     (
         Mutant(

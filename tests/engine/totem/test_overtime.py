@@ -131,6 +131,13 @@ def test_deaf_node_stops_disturbing_the_others() -> None:
     assert (lab[1].totem.ring, lab.members(1), lab.losers) == (settled, (1, 2), {3})
 
 
+def test_node_that_keeps_disturbing_a_ring_steps_down() -> None:
+    """Node 1 hears the others' joins, but loses every commit token and never forms a ring."""
+    lab = Lab(3, "udpu")
+    lab.play("cut 1 out peers=2", 2 * TIMERS_SECONDS + 0.2)
+    assert (lab.members(1), lab.members(2), lab.losers) == ((1, 2, 3), (2, 3), {1})
+
+
 def lose_commit_tokens(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Ring, "on_commit_token", lambda *_: None)
 
@@ -143,7 +150,7 @@ def test_overtime_lasts_while_a_majority_hears_each_other(
         make_stock(monkeypatch, 2)
     lab = Lab(3, transport.split(maxsplit=1)[0])
     lose_commit_tokens(monkeypatch)
-    lab.play("crash 3", 10 * TIMERS_SECONDS)
+    lab.play("crash 3", 5 * TIMERS_SECONDS)
     assert not lab.losers
     assert lab[1].totem.members == (1, 2, 3)
     lab.play("crash 2", TIMERS_SECONDS + 0.05 if "udpu" in transport or " " in transport else 0.5)
@@ -180,6 +187,13 @@ def test_nodes_that_freeze_together_report_no_loss(
     lab.freeze(*range(1, size + 1), apart=apart)
     lab.play(3)
     assert (lab.losers, lab.ask(1), len(lab.members(1))) == (set(), True, size)
+
+
+def test_resumed_node_waits_for_the_links_of_corosync(monkeypatch: pytest.MonkeyPatch) -> None:
+    make_stock(monkeypatch, 2)
+    lab = Lab(2, "knet")
+    lab.freeze(1, 2, apart=0.85)
+    assert (lab.losers, lab.ask(1)) == (set(), True)
 
 
 @each_transport
@@ -239,6 +253,17 @@ def test_joins_from_during_the_pause_vouch_for_nothing() -> None:
     lab[3].resume()
     lab.play(0.5)
     assert lab.losers == {3}
+
+
+def test_report_from_during_the_pause_excludes_no_peer() -> None:
+    lab = Lab(3, "udpu")
+    lab[3].pause()
+    lab.play(4)
+    for node in (1, 2):
+        lab[3].core.submit(NodeDown(NodeId(node)), lab[3]._clock.now)
+    lab[3].resume()
+    lab.play(1)
+    assert (lab.losers, lab.members(1)) == (set(), (1, 2, 3))
 
 
 def test_further_pauses_do_not_prolong_the_doubt() -> None:

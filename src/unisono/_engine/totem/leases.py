@@ -25,7 +25,7 @@ from unisono._engine.totem.context import Context
 from unisono._engine.totem.gate import Gate
 from unisono._engine.totem.timers import NEVER, Timer
 from unisono._engine.totem.wire.lease import Kind, Lease, encode_lease
-from unisono._engine.totem.wire.srp import CommitToken
+from unisono._engine.totem.wire.srp import CommitToken, Join
 
 TICKS_PER_TIMEOUT: Final = 8
 """The intervals below are in eighths of the failover timeout. Requests repeat once per tick."""
@@ -61,7 +61,8 @@ class Leases:
         "_is_refused", "_latest", "_members", "_offered_ms", "_renew_at", "_renews",
         "_resigned_at", "_resigned_seq", "_round_trip_ns", "_started_at", "_tick_ns",
         "_token_tick_ns", "_valid_until", "_visited_at", "expires_at", "gate", "offer_ms",
-        "_was_quorate", "_ring_due", "_grace_ns", "_joins", "_trusts_joins", "_doubt_until",
+        "_was_quorate", "_ring_due", "_grace_ns", "_joins", "_is_mixed", "_doubt_until",
+        "_opponents",
     )  # fmt: skip
 
     def __init__(self, context: Context, ring_seq: int, *, is_dynamic: bool) -> None:
@@ -92,14 +93,14 @@ class Leases:
         """The installed ring if clients know that it has no quorum, or 0; and since when."""
         self._grants: dict[NodeId, int] = {}
         self._valid_until = self._renew_at = self._round_trip_ns = 0
-        # with Corosync's timers
         self._ring_due = NEVER
-        """When overtime begins."""
+        """When overtime begins, with Corosync's timers."""
         self._grace_ns = NEVER
         """What was left of the lease when a ring was installed that may turn out inquorate."""
-        self._trusts_joins = False
+        self._is_mixed = False
         self._joins: dict[NodeId, int] = {}
         """Until when each node's last join or token stands in for a grant."""
+        self._opponents: set[NodeId] = set()
         self._doubt_until = 0
 
     # -- votes -------------------------------------------------------------------------------------
@@ -168,6 +169,10 @@ class Leases:
         return self._tick_ns or token_ns // (OVERTIME_TERMS_PER_TOKEN * TERM_TICKS)
 
     @property
+    def _trusts_joins(self) -> bool:
+        return self._is_mixed or not self._context.settings.has_leases
+
+    @property
     def is_outdated(self) -> bool:
         """Whether the failover timeout has changed enough to be worth a new ring."""
         has_peers = len(self._installed[1]) > 1
@@ -180,7 +185,10 @@ class Leases:
     def doubt_until(self, resumed_at: int) -> int:
         """Return when a lease that has ended must be reported as lost, despite a recent pause."""
         if self._doubt_until <= self.expires_at:  # or a node that stutters would never step down
-            self._doubt_until = resumed_at + self._context.settings.token_timeout_ns // 2
+            # After a pause, Corosync stays silent until libknet has brought its links up again.
+            settings = self._context.settings
+            wait_ns = settings.consensus_ns if self._is_mixed else settings.token_timeout_ns // 2
+            self._doubt_until = resumed_at + wait_ns
         return 0 if self._tick_ns else self._doubt_until
 
     def start(self, now: Nanos) -> None:
@@ -201,7 +209,7 @@ class Leases:
         self._members, self._visited_at = commit.addr, now
         tick_ns = self._token_tick_ns = (commit.failover_ms or 0) * MS // TICKS_PER_TIMEOUT
         self._renews = self.may_be_quorate(commit.addr)
-        self._trusts_joins = commit.failover_ms is None or not self._context.settings.has_leases
+        self._is_mixed = commit.failover_ms is None
         is_limited = tick_ns and len(commit.addr) > 1
         self._context.hold_ns_max = HOLD_TICKS * tick_ns if is_limited else NEVER
         self.gate.prune(now)
@@ -218,7 +226,7 @@ class Leases:
                 self._renew_at = forwarded_at + RENEW_TICKS * tick_ns
                 self._schedule()
         if not is_installed:
-            self.on_heard(self._members, now)
+            self._joins |= dict.fromkeys(self._members, now + self._timers_ns)
         elif not self._tick_ns:
             self._restart_timers(now)
 
@@ -227,17 +235,19 @@ class Leases:
             self._ring_due = now + self._timers_ns
         self._schedule()
 
-    def on_heard(self, nodes: Collection[NodeId], now: Nanos) -> None:
-        """Record that `nodes` are forming a ring with this node."""
-        if self._trusts_joins:
-            self._joins |= dict.fromkeys(nodes, now + self._timers_ns)
+    def on_join(self, join: Join, now: Nanos) -> None:
+        """Let a join vouch for us, unless its sender may have had a ring without us meanwhile."""
+        if self._context.me in join.failed or join.leave:
+            self._opponents.add(join.system_from)
+        elif self._context.me in join.proc and join.system_from not in self._opponents:
+            self._joins[join.system_from] = now + self._timers_ns
 
     def on_installed(self, ring_seq: int, now: Nanos) -> None:
         """Adopt the terms of the ring that has completed recovery."""
         self._installed, self._resigned_seq = (ring_seq, self._members), 0
         self._tick_ns = self._token_tick_ns
         self._grants = {node: self._grants[node] for node in self._members if node in self._grants}
-        self._joins.clear()
+        self._joins, self._opponents = {}, set()
         # A half whose rings never synchronise must not outlast the one that the device has chosen.
         is_certain = self._renews and self._votes(self._members).is_quorate(self._members)
         self._grace_ns = NEVER if is_certain else min(self._grace_ns, self.expires_at - now)
@@ -268,14 +278,10 @@ class Leases:
         if not self._resigned_seq or self._renews:
             self.gate.extend(self._members, max(self._visited_at, forwarded_at) + self._term_ns)
 
-    def on_interrupted(self, now: Nanos, *, was_paused: bool) -> None:
-        """Allow time for the next ring, unless a pause has put the others' timers ahead of ours."""
-        if not was_paused:
+    def await_ring(self, now: Nanos, *, from_now: bool) -> None:
+        """Set when overtime begins. Without `from_now`, that can only become earlier."""
+        if from_now:
             self.postpone(NEVER, now)
-        self.limit_wait(now)
-
-    def limit_wait(self, now: Nanos) -> None:
-        """Begin overtime no later than the others expect, also after a reload."""
         # The others may have formed their new ring up to one network delay before ours ended.
         limit_ns = self._timers_ns - self._context.settings.token_timeout_ns // DELAYS_PER_TOKEN
         self._ring_due = min(self._ring_due, now + min(self._grace_ns, limit_ns))
@@ -364,12 +370,11 @@ class Leases:
         """Ask all nodes for a lease, and wake up again no later than the current one ends."""
         term_ns = TERM_TICKS * self._request_tick_ns + self._round_trip_ns
         self._send(NO_NODE, Lease(Kind.REQUEST, self._installed[0], now, term_ns))
-        self._ring_due = max(self._ring_due, self._vouched_until(self._joins))
+        if self._trusts_joins:
+            self._ring_due = max(self._ring_due, self._vouched_until(self._joins))
         ticks = min(stretch(1, len(self._installed[1])), RETRY_TICKS_MAX)
-        self._renew_at = now + ticks * self._request_tick_ns
-        for end in (self.expires_at, self._doubt_until):
-            if now < end:
-                self._renew_at = min(self._renew_at, end)
+        ends = [end for end in (self.expires_at, self._doubt_until) if now < end]
+        self._renew_at = min([now + ticks * self._request_tick_ns, *ends])
         self._schedule()
 
     def _schedule(self) -> None:

@@ -193,7 +193,7 @@ class Totem:
                 self._context.settings = request.settings
                 self._ring.set_nodelist(None if request.known is None else frozenset(request.known))
                 if self._ring.state is not State.OPERATIONAL:
-                    self._ring.leases.limit_wait(now)
+                    self._ring.leases.await_ring(now, from_now=False)
                 self._ring.pause.reconfigure(now)
                 self._ring.progress.set_timeout(self._ring.leases.failover_ns, now)
                 self._visit.reconfigure(now)

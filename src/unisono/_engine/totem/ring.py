@@ -137,18 +137,15 @@ class Ring:
             self._counters[f"{self.state.value}_token_lost"] += 1
         if state is not self.state:
             self._counters[f"{state.value}_entered"] += 1
-            self._log(
-                LogEvent.STATE_ENTERED,
-                list(State).index(state),
-                0,
-                f"{state.value}: {trigger.value}",
-            )
+            text = f"{state.value}: {trigger.value}"
+            self._log(LogEvent.STATE_ENTERED, list(State).index(state), 0, text)
+            forwarded_at = self._visit.sender.forwarded_at
             if state is State.GATHER and self.state in (State.OPERATIONAL, State.RECOVERY):
-                self.leases.on_token_stopped(self._visit.sender.forwarded_at)
+                self.leases.on_token_stopped(forwarded_at)
             if self.state is State.OPERATIONAL:
                 self._interrupted_at = now
-                is_late = self.pause.resumed_at > self._visit.sender.forwarded_at
-                self.leases.on_interrupted(now, was_paused=is_late)
+                # After a pause, the others' timers are ahead of ours.
+                self.leases.await_ring(now, from_now=self.pause.resumed_at <= forwarded_at)
         self.state = state
         action(self, now, subject)
 
@@ -288,8 +285,7 @@ class Ring:
             self._refuse(join, unknown, now)
             return
         self._raise_ring_seq(join)
-        if self._me in join.proc and self._me not in join.failed and not join.leave:
-            self.leases.on_heard([join.system_from], now)
+        self.leases.on_join(join, now)
         if join.system_from not in self.members:
             self.backoff.on_proposal(join.system_from, join.proc)
         if self._is_backed_off(join.system_from, join.proc, now):
