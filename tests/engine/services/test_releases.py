@@ -97,7 +97,10 @@ def test_setting_of_a_later_release_does_not_change_the_fingerprint() -> None:
 
 def test_every_shared_setting_is_fingerprinted_or_exempt() -> None:
     """A new setting belongs in `exempt`, and in a new fingerprint if members must agree on it."""
-    exempt = {"votes"}  # the local node's own, which the nodelist covers
+    exempt = {
+        "votes",  # the local node's own, which the nodelist covers
+        "token_retransmit_count",  # it acts only through token_retransmit_ns
+    }
     for section, names in FINGERPRINTED.items():
         part = fields(getattr(settings(1, 3), section))
         assert {item.name for item in part if "directive" in item.metadata} - exempt == set(names)

@@ -40,7 +40,8 @@ def has_applied(member: unisono.Cluster, key: str, value: int) -> bool:
     return bool(state._items[key].endswith(encode(value)))
 
 
-def test_write_survives_if_the_others_lose_quorum_before_it_is_delivered() -> None:
+@pytest.mark.parametrize("loses_quorum", [True, False])
+def test_write_survives_if_the_others_pause_before_it_is_delivered(loses_quorum: bool) -> None:
     """The reader has missed the write, and gets it from the other backup in their next view."""
     cluster = Cluster(3, seed=3)
 
@@ -59,12 +60,13 @@ def test_write_survives_if_the_others_lose_quorum_before_it_is_delivered() -> No
             cluster.pause(2)
             cluster.pause(3)
             await asyncio.sleep(20)
-            cluster.heal()
-            cluster.partition([1], [2, 3])
             cluster.resume(2)
             cluster.resume(3)
-            await asyncio.sleep(0.01)
-            assert not members[1]._member.is_synced
+            if loses_quorum:
+                await asyncio.sleep(2)  # their daemons stop waiting for each other
+                assert not members[1]._member.is_synced
+            cluster.heal()
+            cluster.partition([1], [2, 3])
             assert await two.get("a") == 3
             assert members[1]._member.is_synced
 
