@@ -5,6 +5,7 @@ are healthy. A healthy node is *established* once it has committed; from then on
 service. All limits follow from the settings; see `Bounds`.
 """
 
+from collections import Counter
 from dataclasses import dataclass
 from typing import Final
 
@@ -13,7 +14,6 @@ from unisono._base.ids import MS, SECOND, NodeId
 from unisono.testing._simulator.checkers.checker import Checker
 from unisono.testing._simulator.trace import (
     PROBE_GROUP,
-    Booted,
     Crashed,
     Gathering,
     GroupCommitted,
@@ -57,6 +57,11 @@ class Bounds:
     def timeout_ns(self) -> int:
         """The failover timeout, or the token timeout with Corosync's timers."""
         return self.failover_ns or self.token_ns
+
+    @property
+    def deadline_ns(self) -> int:
+        """The shortest wait for progress that is a stall, less the jitter of its measurement."""
+        return (self.failover_ns // 3 or self.token_ns // 5) * 9 // 10
 
     @property
     def outage_ns(self) -> int:
@@ -138,11 +143,11 @@ class BoundedOutage(_Availability):
 
     name = "bounded outage"
     properties = (
-        (name, "after any fault, a healthy majority commits again within two detection times"),
+        (name, "after a node fails, a healthy majority commits again within two detection times"),
     )
 
     def _check(self, time: int) -> None:
-        limit_ns = self._bounds.outage_ns
+        limit_ns = self._bounds.removal_ns if self._health.has_sick_node else self._bounds.outage_ns
         for node, committed_at in self._established.items():
             if time - max(committed_at, self._health.changed_at) > limit_ns:
                 raise self.fail(
@@ -191,56 +196,54 @@ class NeedlessRemoval(Checker):
 
     name = "needless removal"
     properties = (
-        (name, "no running member is removed unless the ring has stalled for half a timeout"),
+        (name, "no running member is removed unless recent stalls add up to half a timeout"),
     )
 
     def __init__(self, bounds: Bounds = BOUNDS) -> None:
         self.bounds = bounds
-        self._progress: dict[NodeId, TokenPassed] = {}
-        self._due_at: dict[NodeId, int] = {}
-        """When each node will have stalled, unless it sees progress."""
+        self.is_armed = True
+        self._tokens: dict[NodeId, TokenPassed] = {}
+        self._waits: dict[NodeId, tuple[int, int]] = {}
+        """When each node began to wait for progress, and the length at which that is a stall."""
         self._gathering: set[NodeId] = set()
-        self._stalled_at: dict[NodeId, int] = {}
-        """When each node's last stall ended."""
+        self._stalls: list[tuple[NodeId, int, int]] = []
+        """The node, end and length of each stall."""
         self._crashed_at: dict[NodeId, int] = {}
 
     def on_token_passed(self, fact: TokenPassed) -> None:
         node = fact.process.node
-        last = self._progress.get(node)
+        last, self._tokens[node] = self._tokens.get(node), fact
         if last and (last.ring, last.token_seq) == (fact.ring, fact.token_seq):
             return  # a retransmission
         if last is None or fact.aru == fact.seq or fact.aru != last.aru:
-            if last:
-                self._note_stall(node, fact.time)
-            self._progress[node] = fact
             self._gathering.discard(node)
-            # The deadline counts from the token's arrival, and a node may hold it for a while.
-            self._due_at[node] = fact.time + self.bounds.timeout_ns * 2 // 5
-
-    def on_booted(self, record: Booted) -> None:
-        self._due_at[record.process.node] = record.time + self.bounds.token_ns
+            self._wait(node, fact.time, self.bounds.deadline_ns)
 
     def on_gathering(self, fact: Gathering) -> None:
         if (node := fact.process.node) not in self._gathering:
             self._gathering.add(node)
-            self._note_stall(node, fact.time)
-            self._due_at[node] = fact.time + self.bounds.token_ns
+            self._wait(node, fact.time, self.bounds.token_ns)
 
-    def _note_stall(self, node: NodeId, time: int) -> None:
-        if time >= self._due_at.get(node, 0):
-            self._stalled_at[node] = time
+    def _wait(self, node: NodeId, time: int, limit_ns: int) -> None:
+        since, last_limit_ns = self._waits.get(node, (time, limit_ns))
+        self._waits[node] = time, limit_ns
+        if time - since >= last_limit_ns:
+            self._stalls.append((node, time, time - since))
 
     def on_crashed(self, record: Crashed) -> None:
         self._crashed_at[record.process.node] = record.time
 
     def on_installed(self, record: Installed) -> None:
-        if not record.left or len(record.members) < len(record.left):
+        if not (self.is_armed and record.left) or len(record.members) < len(record.left):
             return
-        for node in record.members:
-            self._note_stall(node, record.time)
-        since = record.time - self.bounds.removal_ns
+        if record.process.node in self._waits:  # a ring of one passes no token
+            self._wait(record.process.node, record.time, self._waits[record.process.node][1])
+        since, stalled_ns = record.time - self.bounds.removal_ns, Counter[NodeId]()
+        for node, ended_at, length_ns in self._stalls:
+            if node in record.members and ended_at > since:
+                stalled_ns[node] += length_ns
         running = [node for node in record.left if self._crashed_at.get(node, since) <= since]
-        if running and all(self._stalled_at.get(node, since) <= since for node in record.members):
+        if running and 2 * max(stalled_ns.values(), default=0) < self.bounds.timeout_ns:
             text = f"node {record.process} removed node {running[0]} from a ring that made progress"
             raise self.fail(record.time, text)
 

@@ -83,6 +83,10 @@ class Oracle:
                 is_viable=self._suspects(faults, Severity.BROKEN) is not None,
                 tolerates_stalls=any(map(self._is_tolerated_stall, faults)),
                 has_only_bad_clients=bool(faults) and all(f.kind in CLIENT_KINDS for f in faults),
+                has_sick_node=any(
+                    fault.kind in ("loss", "delay") and self._severity(fault) > Severity.HARMLESS
+                    for fault in faults
+                ),
             )
         return self._known._replace(time=now)
 

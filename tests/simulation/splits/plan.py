@@ -209,12 +209,12 @@ class _Steps:
             yield Step("", 0, GrayFault("stop", (self._node(),)))
             yield Step("", 2_000)
         if (choice := random.random()) < 0.6:
-            fault, length_ms = GrayFault("cut", ()), random.uniform(0.3, 0.9) * self._token_ms
+            outage, length_ms = GrayFault("cut", ()), random.uniform(0.3, 0.9) * self._token_ms
             if choice < 0.3:
-                fault = GrayFault("pause", (), (UNTIL_REPAIRED_MS,))
+                outage = GrayFault("pause", (), (UNTIL_REPAIRED_MS,))
                 length_ms = random.uniform(0.3, 3) * self._detection_ms
-            yield Step("", random.uniform(0, 500), fault)
-            yield Step("", length_ms, end=fault)
+            yield Step("", random.uniform(0, 500), outage)
+            yield Step("", length_ms, end=outage)
             return
         kinds = random.choices((*_SILENT, "loss", "loss", "flap", "mtu"), k=random.choice((1, 2)))
         each_ms = random.uniform(0.6, 0.95) * self._token_ms / len(kinds)

@@ -58,6 +58,8 @@ class Run:
         checkers = [Liveness(), self._sides, EntitledQuorum(), BriefFaults(), agreement]
         cluster = self.cluster = create_testbed(plan, checkers)
         self._removals = NeedlessRemoval()
+        self._removals.is_armed = False  # a reload may remove a node from a healthy ring
+        self._removals.attach(cluster.trace)
         self._arbiter = Arbiter(cluster) if has_device else None
         self._injector = Injector(cluster, lambda *_: None)
         self._probes = {
@@ -126,7 +128,7 @@ class Run:
     def _adopt_file(self) -> None:
         cluster, line = self.cluster, self._plan.line
         ring, file = cluster.settings, cluster.file
-        self._bounds = Bounds.of(cluster.loaded, POLL_NS)
+        self._bounds = self._removals.bounds = Bounds.of(cluster.loaded, POLL_NS)
         hop_ns = HOP_NS + (int(line.values[0] * MS) if line else 0)
         self._announce(
             token_ns=ring.token_timeout_ns,
@@ -141,9 +143,8 @@ class Run:
     def _inject_faults(self) -> None:
         plan, cluster, file = self._plan, self.cluster, self.cluster.file
         self._oracle = Oracle(file.nodes, file.deployment.links, self._bounds)
-        self._removals.bounds = self._bounds
-        for checker in (self._removals, steady := SteadyMajority()):
-            checker.attach(cluster.trace)
+        self._removals.is_armed = True
+        (steady := SteadyMajority()).attach(cluster.trace)
         self._announce(entitled=frozenset(file.nodes))
         for view in self._views.values():
             steady.on_quorum_notified(view)

@@ -48,7 +48,7 @@ def tokens(*times_ms: int, missing: int = 0) -> list[TokenPassed]:
 
 
 DROPPED = Installed(SECOND, p(1), False, R1, (NodeId(1),), (NodeId(2),), ())
-STEADY = range(0, 1_000, 200)
+STEADY = range(0, 1_000, 100)
 ALL = (1, 2, 3)
 SERVING = [healthy(ALL, 0), *(commit(node, 0) for node in ALL)]
 THIRD_SICK = [*SERVING, healthy((1, 2), 1, 1)]
@@ -61,7 +61,7 @@ VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     ("sick node loses quorum", QuorumKept(), [*THIRD_SICK, QuorumReported(SECOND, p(3), False)]),
     ("sick node is excluded", NoFalseExclusion(), [*THIRD_SICK, ring((1, 2), 2)]),
     ("recovered node is still out", NoFalseExclusion(), [*RECOVERED, ring((1, 2), 3)]),
-    ("token is late", NeedlessRemoval(), [*tokens(0, 500, 700, 900), DROPPED]),
+    ("token is late", NeedlessRemoval(), [*tokens(0, 300, 600, 700, 800, 900), DROPPED]),
     ("message is missing", NeedlessRemoval(), [*tokens(*STEADY, missing=1), DROPPED]),
     ("node exits", NeedlessRemoval(), [*tokens(*STEADY), Crashed(SECOND, p(2), True), DROPPED]),
     ("stalls end", BoundedStalls(), [*THIRD_SICK, *(commit(1, at) for at in (5, 9))]),

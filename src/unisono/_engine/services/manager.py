@@ -298,7 +298,12 @@ class ServiceManager:
     @property
     def quorate(self) -> bool:
         """Whether this partition is known to be quorate. Always True without a quorum provider."""
-        return self._context.is_quorate and not self._context.find(Quorum).is_in_doubt
+        return self._context.is_quorate and not self.is_quorum_in_doubt
+
+    @property
+    def is_quorum_in_doubt(self) -> bool:
+        """Whether a resumed daemon is asking its peers, and has told its clients nothing yet."""
+        return self._context.find(Quorum).is_in_doubt
 
     @property
     def is_quorum_withheld(self) -> bool:

@@ -189,7 +189,9 @@ class PacketObserver:
 
     def quorum_reported(self, group: object) -> None:
         """Report the quorum state that the services currently show their clients."""
-        if self._report_listeners and isinstance(group, ServiceManager):
+        if not (self._report_listeners and isinstance(group, ServiceManager)):
+            return
+        if not group.is_quorum_in_doubt:
             fact = trace.QuorumReported(self._scheduler.now, self.process, group.quorate)
             for listener in self._report_listeners:
                 listener(fact)

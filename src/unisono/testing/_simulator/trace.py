@@ -551,6 +551,8 @@ class HealthKnown(NamedTuple):
     """Whether a node may keep stalling the ring without being sick enough to stay out of it."""
     has_only_bad_clients: bool = False
     """Whether some clients misbehave while all nodes and paths are sound."""
+    has_sick_node: bool = False
+    """Whether a node is lossy or slow, so that only several missed deadlines can remove it."""
 
 
 Fact: TypeAlias = (
