@@ -85,7 +85,7 @@ GRAY: Final = (
             "self._charges.append(now)",
             "return",
         ),
-        ("stutter 3 1500 2000",),
+        ("stutter 3 1700 2000",),
         "bounded stalls",
         failover_ms=0,
     ),

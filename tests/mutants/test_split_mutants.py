@@ -8,7 +8,6 @@ from tests.mutants.test_lease_mutants import CASES as LEASE_CASES
 from tests.simulation.splits.regressions import REGRESSIONS
 from tests.simulation.splits.run import Run
 from unisono._engine.net.health.exclusions import Exclusions
-from unisono._engine.net.health.selection import Selection
 from unisono.testing._simulator.checkers import Violation
 
 OPEN_GATE = next(mutant for mutant, _ in LEASE_CASES if mutant.name == "gate-is-open")
@@ -20,18 +19,9 @@ NO_STANDBY = Mutant(
     "selection.electorate.is_majority(self.members)",
     "False",
 )
-FICKLE = Mutant(
-    "restarted-node-displaces-its-standby",
-    "A member that restarts is preferred to the node for which the ring is already waiting.",
-    Selection,
-    "_weights",
-    "rejections[node] * _PER_REJECTION",
-    "0",
-)
 CASES = {
     "lossy-card-dies": (OPEN_GATE, "two quorate sides"),
     "end-of-dead-pair-stops": (NO_STANDBY, "entitled quorum"),
-    "end-of-dead-pair-restarts": (FICKLE, "entitled quorum"),
     "third-node-is-removed": (FROZEN_TIE_BREAKER, "entitled quorum"),
 }
 

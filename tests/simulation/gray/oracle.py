@@ -19,6 +19,8 @@ MILD_LOSS: Final = 0.15
 """The largest loss in each direction that must not cost a node."""
 HEAVY_LOSS: Final = 0.5
 """The loss at which a node must not keep stalling the others."""
+HEAVY_PAUSES: Final = 0.8
+"""The share of its time in long pauses at which the same holds."""
 USABLE_DELAY_MS: Final = 100
 """The largest delay over which any ring must work."""
 MTU_BYTES_MIN: Final = 576
@@ -191,7 +193,8 @@ class Oracle:
         timeout_ms = self._bounds.timeout_ns / MS
         if fault.kind in ("stutter", "flap"):
             down_ms, period_ms = fault.values
-            return not period_ms - down_ms <= timeout_ms <= down_ms
+            is_heavy = down_ms >= max(timeout_ms, HEAVY_PAUSES * period_ms)
+            return not is_heavy or period_ms - down_ms > timeout_ms
         if fault.kind == "loss":
             return MILD_LOSS < self._total("loss") < HEAVY_LOSS
         is_noticeable = fault.kind == "delay" and self._severity(fault) > Severity.HARMLESS

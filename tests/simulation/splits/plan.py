@@ -253,7 +253,7 @@ class _Steps:
         faults = [
             GrayFault("loss", nodes, (self._random.choice((0.5, 0.7)),)),
             GrayFault("delay", nodes, (max(1_000, timeout_ms),)),
-            GrayFault("stutter", nodes, (3 * timeout_ms // 2, 2 * timeout_ms)),
+            GrayFault("stutter", nodes, (5 * timeout_ms // 3, 2 * timeout_ms)),
         ]
         yield self._step("", self._random.choice(faults))
         yield Step("undisturbed", 0)
