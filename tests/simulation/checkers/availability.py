@@ -252,7 +252,9 @@ class BoundedStalls(_Availability):
     """Detects unchanged faults that keep stalling the established nodes."""
 
     name = "bounded stalls"
-    properties = ((name, "a sick node stalls a healthy majority only until it is removed"),)
+    properties = (
+        (name, "a sick node is removed unless it stalls the others under a sixth of the time"),
+    )
 
     def __init__(self, bounds: Bounds = BOUNDS) -> None:
         super().__init__(bounds)
@@ -269,11 +271,12 @@ class BoundedStalls(_Availability):
         if gap_ns <= self._bounds.stall_ns or health.tolerates_stalls:
             return
         stalled_ns = self._stalled_ns[node] = self._stalled_ns.get(node, 0) + gap_ns
-        if stalled_ns > (limit_ns := self._bounds.removal_ns):
+        elapsed_ns = time - health.changed_at
+        if stalled_ns > (limit_ns := self._bounds.removal_ns + elapsed_ns // EVIDENCE_TIMEOUTS):
             raise self.fail(
                 time,
                 f"healthy node {node} was stalled for {stalled_ns // MS} of "
-                f"{(time - health.changed_at) // MS} ms (limit {limit_ns // MS} ms)",
+                f"{elapsed_ns // MS} ms (limit {limit_ns // MS} ms)",
             )
 
 

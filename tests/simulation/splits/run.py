@@ -219,7 +219,7 @@ class Run:
         self._writers = set(self._plan.writers)
 
     def _require_no_stalls(self) -> None:
-        """Check that the healthy nodes stop stalling, although the faults continue."""
+        """Check that the healthy nodes hardly stall any more, although the faults continue."""
         cluster, bounds = self.cluster, self._bounds
         writer = min(self._healthy)
         self._writers = {writer}
@@ -227,7 +227,8 @@ class Run:
         meter = Meter(cluster.scheduler, cluster.trace, bounds.stall_ns)
         meter.reset()
         cluster.run_until(cluster.now + EVIDENCE_TIMEOUTS * bounds.timeout_ns)
-        if stalled_ns := meter.report(writer).stalled_ns:
+        # It may stay until its stalls add up to one timeout, and removing it can take another.
+        if (stalled_ns := meter.report(writer).stalled_ns) > 2 * bounds.timeout_ns:
             text = f"a sick node has stalled node {writer} for another {stalled_ns // MS} ms"
             raise Violation("stalls", cluster.now, text)
 
@@ -271,7 +272,7 @@ class Run:
 
         `accused`: most peers of some node find fault with it. `gather`, `commit`: a node is in that
         state. `notified`: a client learns of a change. `settled`: the timeouts have passed.
-        Two events are required. `returned`: the ring is whole. `undisturbed`: it stalls no more.
+        Two events are required. `returned`: the ring is whole. `undisturbed`: it hardly stalls.
         """
         cluster, start = self.cluster, self.cluster.now
         limit_ns = self._detection_ns + OBSERVATION_NS

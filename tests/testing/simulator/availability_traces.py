@@ -80,7 +80,7 @@ INVALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     ("healthy node is excluded", NoFalseExclusion(), [*THIRD_SICK, ring((1, 3), 2)]),
     ("ring makes progress", NeedlessRemoval(), [*tokens(*STEADY), DROPPED]),
     ("removal causes the stall", NeedlessRemoval(), [*tokens(0), Gathering(MS, p(1)), DROPPED]),
-    ("stalls continue", BoundedStalls(), [*THIRD_SICK, *(commit(1, at) for at in (5, 9, 13))]),
+    ("stalls continue", BoundedStalls(), [*THIRD_SICK, *(commit(1, at) for at in (5, 9, 13, 17))]),
     ("node stays out", Readmission(), [*RECOVERED, healthy(ALL, 8, 2)]),
     ("other group waits", ClientIsolation(), [*GREEDY, commit(1, 1)]),
     ("usable majority is down", DegradedService(), [healthy((), 0), healthy((), 99)]),
