@@ -57,6 +57,11 @@ def test_first_quick_answer_ends_slowness() -> None:
     assert measured("s" * 10 + ".").degradation is None
 
 
+def test_late_answers_do_not_end_another_degradation() -> None:
+    """The loss has fallen below its threshold by then, but not below half of it."""
+    assert measured("x." * 8 + "x..." * 4 + "s" * 8 + ".").degradation is Verdict.LOSSY
+
+
 def test_one_long_pause_is_not_stuttering_but_two_are() -> None:
     quality, now = Quality(), Nanos(100 * SECOND)
     for expected in (None, Verdict.STUTTERING):

@@ -27,7 +27,7 @@ WINDOW_TIMEOUTS: Final = 6
 class Quality:
     """Recent measurements for one peer, over whichever of its links answers first."""
 
-    __slots__ = ("_loss", "_pauses", "_round_trips", "degradation", "severity")
+    __slots__ = ("_faults", "_loss", "_pauses", "_round_trips", "severity")
 
     def __init__(self) -> None:
         self._round_trips: deque[int] = deque(maxlen=ROUND_TRIPS)
@@ -36,8 +36,13 @@ class Quality:
         """The end and the length of each recent pause or outage."""
         self.severity = {Verdict.SLOW: 0.0, Verdict.LOSSY: 0.0, Verdict.STUTTERING: 0.0}
         """Each measurement as a multiple of the threshold at which it degrades the peer."""
-        self.degradation: Verdict | None = None
-        """The first measurement that has reached its threshold, and not fallen below half of it."""
+        self._faults: list[Verdict] = []
+        """The measurements that have reached their threshold, and not fallen below half of it."""
+
+    @property
+    def degradation(self) -> Verdict | None:
+        """What is wrong with the peer, if anything."""
+        return self._faults[0] if self._faults else None
 
     @property
     def round_trip_ns(self) -> int:
@@ -86,9 +91,8 @@ class Quality:
             Verdict.LOSSY: self._loss.lost / max(self._loss.samples, PINGS_MIN) / LOSSY,
             Verdict.STUTTERING: paused_ns / window_ns / timing.paused_share,
         }
-        bad = (
+        self._faults = [
             kind
             for kind, severity in self.severity.items()
-            if severity >= (0.5 if kind is self.degradation else 1)
-        )
-        self.degradation = next(bad, None)
+            if severity >= (0.5 if kind in self._faults else 1)
+        ]
