@@ -276,6 +276,8 @@ class _Steps:
 
     def _fault(self, kind: str, node: NodeId, *, partial: float) -> GrayFault:
         """Draw a fault, which affects the path to only one peer with probability `partial`."""
+        if kind == "mtu" and self._file.deployment.transport == "udpu":
+            kind = "cut"  # udpu measures no paths, so a black hole stalls it as it does Corosync
         random = self._random
         outage_ms = round(random.uniform(0.3, 1.5) * self._timeout_ms)
         periodic = outage_ms, round(outage_ms * random.uniform(1.2, 2.5))
