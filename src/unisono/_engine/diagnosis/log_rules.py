@@ -79,9 +79,7 @@ RULES: Final[dict[LogEvent, Rule]] = {
     LogEvent.CLIENT_REFUSED: Rule(Kind.CLIENT_REFUSED, _OCCURS, "{text}", value="a"),
     LogEvent.NODE_MISCONFIGURED: Rule(Kind.CONFIG_MISMATCH, _OCCURS, "{text}", "a", value=1),
     LogEvent.RELOAD_VETOED: Rule(Kind.RELOAD_FAILED, _OCCURS, "vetoed a reload: {text}", "a"),
-    LogEvent.CONFIGURATION_REFUSED: Rule(
-        Kind.RELOAD_FAILED, _OCCURS, "cannot reload its configuration: {text}"
-    ),
+    LogEvent.CONFIGURATION_REFUSED: Rule(Kind.RELOAD_FAILED, _OCCURS, "refused a reload: {text}"),
     LogEvent.NODELIST_DIFFERS: Rule(
         Kind.CONFIG_MISMATCH, _OCCURS, "its nodelist has an unknown node {a}", "b"
     ),
@@ -100,7 +98,7 @@ PRIVATE_DETAILS: Final[dict[str, str]] = {
     Kind.CONFIG_INVALID: "its corosync.conf is invalid or unreadable",
     Kind.HOST_NOT_READY: "an address or host name in its corosync.conf is not available",
     Kind.CONFIG_CHANGED: "its corosync.conf differs from the settings in use",
-    Kind.RESTART_PENDING: "its corosync.conf changes a key that cannot be reloaded",
-    Kind.RELOAD_FAILED: "cannot reload its configuration",
+    Kind.RESTART_PENDING: "`unisono status` on that node lists the keys",
+    Kind.RELOAD_FAILED: "refused a reload",
 }
 """What peers are told instead of details that name local processes or quote local files."""
