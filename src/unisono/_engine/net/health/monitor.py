@@ -63,7 +63,7 @@ class HealthMonitor:
         "_config", "_evaluate_at", "_evaluated_at", "_exclude", "_exclusions", "_gossip",
         "_is_refused", "_is_unisono", "_journal", "_me", "_outbox", "_pace", "_peers",
         "_quorum", "_ring_seq", "_successor", "_timing", "deadline", "excluded", "malformed",
-        "_has_served",
+        "_cut_off", "_has_served",
     )  # fmt: skip
 
     def __init__(self, me: NodeId, now: Nanos, is_unisono: Callable[[NodeId], bool]) -> None:
@@ -85,6 +85,8 @@ class HealthMonitor:
         """Whether this node has been in a ring with a majority; a large one must have synced."""
         self._is_refused = False
         """Whether a member holds no lease, so that excluding it early would gain nothing."""
+        self._cut_off: frozenset[NodeId] = frozenset()
+        """The nodes that others can reach, but this node cannot."""
         self._successor: NodeId | None = None
         self._outbox: list[HealthEffect] = []
         self._exclude = Exclude(frozenset())
@@ -147,7 +149,8 @@ class HealthMonitor:
 
     def _on_missed_deadline(self, missed: DeadlineMissed, now: Nanos) -> None:
         """Record the only evidence on which a member that still answers can be removed."""
-        timing, outsiders = self._timing, self.excluded - self._exclusions.members
+        # The other end of a broken pair never answers, and so would explain every stall.
+        timing, outsiders = self._timing, self.excluded - self._exclusions.members | self._cut_off
         running = (peer for peer in self._peers.values() if peer.state is not Verdict.ABSENT)
         for peer in find_culprits([peer for peer in running if peer.node not in outsiders]):
             peer.charge(missed.deadline_ns, timing, now)
@@ -387,6 +390,7 @@ class HealthMonitor:
             self._exclude = request
             self._outbox.append(request)
         self._outbox += self._journal.update(selection, exclusions, reports, timing, now)
+        self._cut_off = frozenset(selection.live.difference(self._reachable()))
         others = selection.group - {self._me}
         self._successor = min(others, key=lambda node: (node < self._me, node), default=None)
 
