@@ -210,6 +210,20 @@ def test_ring_that_needs_a_lossy_node_does_not_stall(transport: str) -> None:
 
 
 @pytest.mark.long
+def test_tolerated_broken_pair_does_not_shield_a_sick_node() -> None:
+    cluster = formed(5)
+    play(cluster, "cut 1 peers=3", 2, "stutter 5 200 250", 4)
+    assert 5 not in seen(cluster).members
+
+
+@pytest.mark.long
+def test_long_token_timeout_does_not_hide_stalls_of_seconds() -> None:
+    cluster = formed(3, Deployment("knet", token_ms=30_000))
+    play(cluster, "loss 3 0.7", 110)
+    assert (seen(cluster).members, seen(cluster).quorum_losses) == ((1, 2), 0)
+
+
+@pytest.mark.long
 def test_crash_of_another_node_is_not_held_against_a_lossy_one() -> None:
     cluster = formed(5, Deployment("knet"))
     play(cluster, "loss 3 0.45 in", 6, "crash 5", 14)
