@@ -13,6 +13,7 @@ from typing import Any, Final
 from unisono._base.config.changes import Change
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UnisonoError
 from unisono._base.wire import stream_protocol
+from unisono._base.wire.service.reload import body_from_wire
 from unisono._client.core import cs_error
 from unisono._client.request import REQUEST_ID, call
 from unisono._client.url import find_instance
@@ -68,7 +69,9 @@ def request_reload(directory: Path | None) -> tuple[CsError, Outcome]:
             if error is CsError.ACCESS:
                 text = "Permission denied: reload as root, or as the user that runs the daemon"
                 raise ClusterError(error, text)
-            return error, json.loads(bytes(message.body))
+            outcome = json.loads(bytes(message.body))
+            nodes = {node: body_from_wire(report) for node, report in outcome["nodes"].items()}
+            return error, {**outcome, "nodes": nodes}
     raise ConnectionLost
 
 
@@ -92,7 +95,7 @@ def describe(outcome: Outcome) -> Iterator[str]:
             continue
         yield from (f"node {node}: invalid configuration: {text}" for text in report["problems"])
         yield from (f"node {node}: {verb} {Change(*item).summary}" for item in report["applied"])
-        pending = report.get("pending", ())  # the daemon may be older than this command
+        pending = report["pending"]
         yield from (f"node {node}: {waits} a restart: {Change(*item).summary}" for item in pending)
         if not (report["problems"] or report["applied"] or pending):
             yield f"node {node}: nothing to change"

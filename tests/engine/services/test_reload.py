@@ -90,6 +90,17 @@ def test_valid_files_are_applied_and_reported_for_all_nodes() -> None:
     assert [outcome["nodes"][one]["applied"] for one in ("1", "2", "3")] == [[change]] * 3
 
 
+def test_answer_has_the_lists_that_the_previous_release_prints() -> None:
+    """During an upgrade, the command may be older than the daemon."""
+    bus = cluster(1)
+    client = bus.stream_client(1)
+    client.ask(REQUEST)
+    bus.settle()
+    read_valid(node_of(bus, 1))
+    bus.settle()
+    assert answer_to(client)[1]["nodes"]["1"].keys() >= {"applied", "refused", "problems"}
+
+
 def test_settings_change_at_same_point_on_all_nodes() -> None:
     bus = cluster(3)
     bus.stream_client(1).ask(REQUEST)

@@ -24,8 +24,8 @@ assert _REPORT.size == 12
 _KIND_PROPOSAL: Final = 1
 _KIND_REPORT: Final = 64
 _LISTS: Final = ("applied", "pending", "problems", "unknown")
-_WIRE_NAMES: Final = {"pending": "refused"}
-"""The lists that ring level 2 sends under another name."""
+_PENDING_ON_WIRE: Final = "refused"
+"""The name under which the daemons and commands of 0.3 expect the `pending` list."""
 _SCALARS: Final = {
     "settings": 0,
     "crypto": "",
@@ -100,8 +100,18 @@ def decode_reload(message: Buffer) -> Proposal | Report:
     return Report(NodeId(leader), number, bool(is_valid), body)
 
 
+def body_to_wire(body: dict[str, Any]) -> dict[str, Any]:
+    """Return a report's body as it is sent, both to other nodes and to clients."""
+    return {_PENDING_ON_WIRE if name == "pending" else name: body[name] for name in body}
+
+
+def body_from_wire(body: dict[str, Any]) -> dict[str, Any]:
+    """Undo `body_to_wire`."""
+    return {"pending" if name == _PENDING_ON_WIRE else name: body[name] for name in body}
+
+
 def _encode_body(body: dict[str, Any]) -> bytes:
-    return json.dumps({_WIRE_NAMES.get(name, name): value for name, value in body.items()}).encode()
+    return json.dumps(body_to_wire(body)).encode()
 
 
 def _decode_body(data: bytes) -> dict[str, Any]:
@@ -111,9 +121,10 @@ def _decode_body(data: bytes) -> dict[str, Any]:
         raise WireError(f"reload report is not valid JSON: {error}") from error
     if not isinstance(body, dict):
         raise WireError(f"reload report must be a JSON object, got {type(body).__name__}")
+    body = body_from_wire(body)
     validated: dict[str, Any] = {"is_cut": bool(body.get("is_cut"))}
     for name in _LISTS:
-        entries = body.get(_WIRE_NAMES.get(name, name), [])
+        entries = body.get(name, [])
         is_entry = _is_change if name in ("applied", "pending") else _is_text
         if not isinstance(entries, list) or not all(map(is_entry, entries)):
             raise WireError(f"reload report has a malformed {name!r} list")

@@ -27,6 +27,7 @@ from unisono._base.wire.relay import OFFER
 from unisono._base.wire.service import extension as ring
 from unisono._base.wire.service.cpg import McastHeaders, PartialMcast
 from unisono._base.wire.service.header import GROUP_EXTENSION
+from unisono._base.wire.service.reload import body_to_wire
 from unisono._engine.services.access import Role
 from unisono._engine.services.cfg import Cfg
 from unisono._engine.services.cpg import Cpg
@@ -353,7 +354,8 @@ class Stream(Service):
 
     def _on_reload(self, client: StreamClient, query: stream.Query) -> None:
         def answer(error: CsError, outcome: dict[str, Any]) -> None:
-            body = dumps(outcome).encode()
+            nodes = {node: body_to_wire(report) for node, report in outcome["nodes"].items()}
+            body = dumps({**outcome, "nodes": nodes}).encode()
             if len(body) > stream.ANSWER_BYTES_MAX:  # too many reports; each node logs its own
                 body = dumps({**outcome, "nodes": {}}).encode()
             self.context.reply(client.client, stream.encode_answer(query.request, body, error))
