@@ -12,6 +12,7 @@ import re
 import signal
 import time
 from collections import Counter
+from collections.abc import Iterable
 from pathlib import Path
 
 from tests.system.life import listing
@@ -35,31 +36,42 @@ def freed_pids(setup: DaemonSetup, first: int, daemon: Daemon) -> list[int]:
     return [pid for pid in (*range(first, daemon.pid), dumper) if pid != os.getsid(daemon.pid)]
 
 
-def run_probes(setup: DaemonSetup, pids: list[int], forks: int, executions: int) -> Counter[str]:
+def run_probes(
+    setup: DaemonSetup, pids: list[int], earlier: range, forks: int, executions: int
+) -> Counter[str]:
     """Run probes with the given PIDs, and count their exit statuses and successful PID reuses."""
     results: Counter[str] = Counter()
     alive = set(listing.processes())
     variants = itertools.product(PROBE_OPTIONS, (0, NOBODY))
     for number, (method, uid) in zip(range(forks), itertools.cycle(variants), strict=False):
-        pid = _select_pid(pids, number)
+        pid = _select_pid(pids, earlier, number)
         outcome = setup.probe(*method, uid=uid)
         wait_for_probes(alive)
         results["reused"] += outcome.pid == pid
         results[f"{' '.join(method) or 'start'} by {uid}: {outcome.status}"] += 1
     for number in range(executions):
-        pid = _select_pid(pids, number)
+        pid = _select_pid(pids, earlier, number)
         outcome = setup.execute(*PROBE_OPTIONS[number % 2], uid=NOBODY * (number % 2))
         results["reused"] += outcome.pid == pid
         results[f"exec: {outcome.status}"] += 1
     return results
 
 
-def _select_pid(pids: list[int], number: int) -> int:
-    """Select the next free PID from `pids`, round-robin. The new dumper may hold one of them."""
-    free = [pid for pid in pids if not Path(f"/proc/{pid}").exists()]
+def _select_pid(pids: list[int], earlier: range, number: int) -> int:
+    """Select the next free PID from `pids`, round-robin.
+
+    The daemon's new dumper and threads can take all of them. The PIDs of the `earlier` daemon, its
+    launcher and its dumper are used meanwhile.
+    """
+    reap()
+    free = _find_free(pids) or _find_free(earlier)
     pid = free[number % len(free)]
     set_next_pid(pid)
     return pid
+
+
+def _find_free(pids: Iterable[int]) -> list[int]:
+    return [pid for pid in pids if not Path(f"/proc/{pid}").exists()]
 
 
 def wait_for_probes(alive: set[int]) -> None:
@@ -105,15 +117,17 @@ def _names(setup: DaemonSetup) -> list[str]:
 def reuse_pids(forks: int, executions: int) -> dict[str, object]:
     """Run the PID reuse scenario and return the observations."""
     setup = DaemonSetup("/run/one")
+    earlier = range(PIDS_MIN - 80, PIDS_MIN - 70)
+    set_next_pid(earlier[0])
     setup.start().stop()  # Create the ring sequence file and the log.
-    set_next_pid(PIDS_MIN - 50)
     first = PIDS_MIN - 50
+    set_next_pid(first)
     daemon = setup.start()
     pids = freed_pids(setup, first, daemon)
     before = _names(setup)
     started = time.monotonic()
     with load(setup.instance) as counts:
-        probes = run_probes(setup, pids, forks, executions)
+        probes = run_probes(setup, pids, earlier, forks, executions)
         is_alive = daemon.is_alive
     seconds = time.monotonic() - started
     dump = request_dump(setup)
