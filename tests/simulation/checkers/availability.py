@@ -191,7 +191,9 @@ class NeedlessRemoval(Checker):
     """Detects a running member, however sick, that is removed from a ring that made progress.
 
     A token shows progress if all members have every message, or have received more of them. The
-    view change that a removal causes cannot justify it, unless it lasts for a token timeout.
+    view change that a removal causes cannot justify it, unless it lasts for a token timeout. A
+    ring that has long been without quorum has nothing to lose: its members may join the main ring
+    one at a time.
     """
 
     name = "needless removal"
@@ -209,6 +211,7 @@ class NeedlessRemoval(Checker):
         self._stalls: list[tuple[NodeId, int, int]] = []
         """The node, end and length of each stall."""
         self._crashed_at: dict[NodeId, int] = {}
+        self._inquorate_since: dict[NodeId, int] = {}
 
     def on_token_passed(self, fact: TokenPassed) -> None:
         node = fact.process.node
@@ -233,12 +236,20 @@ class NeedlessRemoval(Checker):
     def on_crashed(self, record: Crashed) -> None:
         self._crashed_at[record.process.node] = record.time
 
+    def on_quorum_reported(self, fact: QuorumReported) -> None:
+        if fact.quorate:
+            self._inquorate_since.pop(fact.process.node, None)
+        else:
+            self._inquorate_since.setdefault(fact.process.node, fact.time)
+
     def on_installed(self, record: Installed) -> None:
         if not (self.is_armed and record.left) or len(record.members) < len(record.left):
             return
         if record.process.node in self._waits:  # a ring of one passes no token
             self._wait(record.process.node, record.time, self._waits[record.process.node][1])
         since, stalled_ns = record.time - self.bounds.removal_ns, Counter[NodeId]()
+        if self._inquorate_since.get(record.process.node, since) < since:
+            return
         for node, ended_at, length_ns in self._stalls:
             if node in record.members and ended_at > since:
                 stalled_ns[node] += length_ns

@@ -47,6 +47,10 @@ def tokens(*times_ms: int, missing: int = 0) -> list[TokenPassed]:
     return [TokenPassed(ms * MS, p(1), R1, ms, missing, 0, 0, b"") for ms in times_ms]
 
 
+def inquorate(time_ms: int) -> QuorumReported:
+    return QuorumReported(time_ms * MS, p(1), False)
+
+
 DROPPED = Installed(SECOND, p(1), False, R1, (NodeId(1),), (NodeId(2),), ())
 STEADY = range(0, 1_000, 100)
 ALL = (1, 2, 3)
@@ -64,6 +68,7 @@ VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     ("token is late", NeedlessRemoval(), [*tokens(0, 300, 600, 700, 800, 900), DROPPED]),
     ("message is missing", NeedlessRemoval(), [*tokens(*STEADY, missing=1), DROPPED]),
     ("node exits", NeedlessRemoval(), [*tokens(*STEADY), Crashed(SECOND, p(2), True), DROPPED]),
+    ("minority dissolves", NeedlessRemoval(), [inquorate(-60_000), *tokens(*STEADY), DROPPED]),
     ("stalls end", BoundedStalls(), [*THIRD_SICK, *(commit(1, at) for at in (5, 9))]),
     ("node returns", Readmission(), [*RECOVERED, commit(3, 6), healthy(ALL, 99, 2)]),
     ("gap has another cause", ClientIsolation(), [*THIRD_SICK, commit(1, 2)]),
@@ -79,6 +84,7 @@ INVALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     ("healthy node loses quorum", QuorumKept(), [*THIRD_SICK, QuorumReported(SECOND, p(2), False)]),
     ("healthy node is excluded", NoFalseExclusion(), [*THIRD_SICK, ring((1, 3), 2)]),
     ("ring makes progress", NeedlessRemoval(), [*tokens(*STEADY), DROPPED]),
+    ("removal costs quorum", NeedlessRemoval(), [*tokens(*STEADY), inquorate(950), DROPPED]),
     ("removal causes the stall", NeedlessRemoval(), [*tokens(0), Gathering(MS, p(1)), DROPPED]),
     ("stalls continue", BoundedStalls(), [*THIRD_SICK, *(commit(1, at) for at in (5, 9, 13, 17))]),
     ("node stays out", Readmission(), [*RECOVERED, healthy(ALL, 8, 2)]),
