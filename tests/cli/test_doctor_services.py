@@ -137,10 +137,15 @@ def test_silent_daemon_is_frozen(
 
 @both_daemons
 @pytest.mark.parametrize(
-    "error", [ClusterError(CsError.ACCESS), ClusterError(CsError.SECURITY), PermissionError()]
+    ("error", "remedy"),
+    [
+        (ClusterError(CsError.ACCESS), "as root"),
+        (ClusterError(CsError.SECURITY), "stop its process"),
+        (PermissionError(), "as root"),
+    ],
 )
 def test_lack_of_permission_is_a_finding(
-    daemon: Daemon, error: Exception, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    daemon: Daemon, error: Exception, remedy: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(_endpoint: object) -> None:
         raise error
@@ -148,7 +153,7 @@ def test_lack_of_permission_is_a_finding(
     monkeypatch.setattr(daemons, "read_status", refuse)
     state, (finding,), _ = check_daemon(daemon, tmp_path)
     assert state is State.UNKNOWN
-    assert "as root" in finding.remedy
+    assert remedy in finding.remedy
 
 
 @both_daemons

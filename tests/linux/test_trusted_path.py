@@ -19,6 +19,7 @@ from unisono._os.trusted_path import (
     check_path,
     explain_distrust,
     find_own_directory,
+    is_trusted_server,
 )
 from unisono._runtime.host import warn_of_untrusted
 from unisono.ais._daemon.storage import check_directory
@@ -137,3 +138,47 @@ def test_client_and_member_skip_the_same_squatted_name(tmp_path: Path) -> None:
     found = {find_own_directory(stem, create=create) for create in (False, True)}
     stem.unlink()
     assert found == {find_own_directory(stem, create=False)} == {tmp_path / "unisono-member-7-1"}
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("is_volume", [False, True])
+@pytest.mark.parametrize(
+    ("mode", "group", "is_reserved"),
+    [
+        (0o755, 0, True),
+        (0o775, STRANGER, True),
+        (0o1777, 0, False),
+        (0o777, 0, False),
+        (0o1775, STRANGER + 1, False),
+        (0o2775, STRANGER + 1, False),
+    ],
+)
+def test_server_is_trusted_only_where_no_other_user_could_have_made_its_directory(
+    file: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    mode: int,
+    group: int,
+    is_reserved: bool,
+    is_volume: bool,
+) -> None:
+    parent = file.parent.parent
+    monkeypatch.setattr(trusted_path, "_is_volume", lambda path: is_volume and path == parent)
+    os.chown(parent, 0, group)
+    parent.chmod(mode)
+    for path in (file, file.parent):
+        os.chown(path, STRANGER, STRANGER)
+    assert is_trusted_server(STRANGER, file) == is_reserved
+    assert not is_trusted_server(STRANGER + 2, file)
+    assert not is_trusted_server(STRANGER)
+
+
+@pytest.mark.root
+def test_server_cannot_borrow_a_trusted_path(file: Path, tmp_path: Path) -> None:
+    tmp_path.chmod(0o1777)
+    assert not is_trusted_server(STRANGER, file)
+    assert not is_trusted_server(STRANGER, file.with_name("removed"))
+    os.chown(file, STRANGER, STRANGER)
+    (link := tmp_path / "link").symlink_to(file)
+    assert is_trusted_server(STRANGER, link)
+    os.lchown(link, STRANGER, STRANGER)
+    assert not is_trusted_server(STRANGER, link)

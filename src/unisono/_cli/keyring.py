@@ -145,7 +145,7 @@ def _find_daemon(options: argparse.Namespace) -> Url | None:
     url = find_url(options)
     if url.text:
         return url if url.has_daemon else None
-    with suppress(OSError), stream_endpoint(None).connect(1.0):
+    with suppress(OSError, UnisonoError), stream_endpoint(None).connect(1.0):
         return url
     # Without unisonod, the system's member has a ring of its own, or runs on Corosync's.
     return None if os.access(url.addresses[0].removeprefix(UNIX), os.F_OK) else url

@@ -9,7 +9,7 @@ from unisono._base.control import LEVELS, RESPONSE_BYTES_MAX, find_mismatch, mak
 from unisono._base.errors import ClusterError, ClusterTimeout, CsError, UnisonoError, WireError
 from unisono._base.levels import Levels
 from unisono._base.limits import MIB
-from unisono._linux.qb.endpoint import Endpoint, shorten_path
+from unisono._linux.qb.endpoint import Endpoint
 
 
 class ControlError(UnisonoError):
@@ -25,9 +25,8 @@ def send_request(
 ) -> dict[str, Any]:
     """Send a command to the socket at a path, and return the response. Raises ControlError."""
     name, path = endpoint.name, endpoint.path
-    assert path is not None
     try:
-        with shorten_path(path) as short, Endpoint(name, short).connect(seconds) as stream:
+        with endpoint.connect(seconds) as stream:
             with suppress(ConnectionError):  # the response says why the server has hung up
                 stream.sendall(json.dumps(make_header(levels) | request).encode())
             response = read_response(stream, name, seconds, levels)

@@ -8,7 +8,7 @@ from unisono._base.wire.announcement import Announcement
 from unisono._base.wire.stream_protocol import THIS_PROCESS
 from unisono._client.control import read_response
 from unisono._client.core import version_error
-from unisono._client.discovery import AIS_RUN_DIR, connect_stream
+from unisono._client.discovery import connect_stream
 from unisono._linux.credentials import peer_credentials
 from unisono._linux.qb.endpoint import Endpoint
 
@@ -24,7 +24,7 @@ def read_status(endpoint: Endpoint, timeout: float = TIMEOUT_SECONDS) -> dict[st
         ClusterError: As in `connect_stream`.
         WireError: If the response is not a JSON object.
     """
-    with connect_stream(endpoint, *_trusted_users(endpoint)) as stream:
+    with connect_stream(endpoint) as stream:
         return read_response(stream, endpoint.name, timeout)
 
 
@@ -52,15 +52,5 @@ def find_process(endpoint: Endpoint) -> int:
         ConnectionLost: If no daemon is listening.
         ClusterError: As in `connect_stream`.
     """
-    with connect_stream(endpoint, *_trusted_users(endpoint)) as stream:
+    with connect_stream(endpoint) as stream:
         return peer_credentials(stream).pid
-
-
-def _trusted_users(endpoint: Endpoint) -> list[int]:
-    """Trust the dedicated user of the system-wide AIS daemon, as `connect_ais` does."""
-    if endpoint.path is None or endpoint.path.parent != AIS_RUN_DIR:
-        return []
-    try:
-        return [AIS_RUN_DIR.lstat().st_uid]
-    except OSError:
-        return []

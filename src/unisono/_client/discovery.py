@@ -1,11 +1,11 @@
 """Locating and authenticating the local daemons.
 
-A client checks the listener's credentials with the kernel, and only trusts a daemon that runs as
-root, as the client's own user or as an explicitly trusted user.
+A client asks the kernel for the listener's user before it sends anything, and applies
+`Endpoint.check_server`.
 """
 
-import os
 import socket
+from dataclasses import replace
 from enum import Enum
 from pathlib import Path
 from typing import Final
@@ -73,12 +73,13 @@ def unused_hook_path(control_socket: Path) -> Path:
 
 def ais_endpoint(directory: Path | None) -> Endpoint:
     """Return the endpoint on which unisono-aisd accepts clients."""
-    return Endpoint("unisono-aisd", (directory or AIS_RUN_DIR) / "ais.sock")
+    directory = directory or AIS_RUN_DIR
+    return Endpoint("unisono-aisd", directory / "ais.sock", has_account=directory == AIS_RUN_DIR)
 
 
 def ais_status_endpoint(directory: Path | None) -> Endpoint:
     """Return the endpoint on which unisono-aisd serves its status."""
-    return Endpoint("unisono-aisd", (directory or AIS_RUN_DIR) / AIS_STATUS_SOCKET)
+    return replace(ais_endpoint(directory), path=(directory or AIS_RUN_DIR) / AIS_STATUS_SOCKET)
 
 
 def cpg_endpoint(directory: Path | None) -> Endpoint:
@@ -86,12 +87,8 @@ def cpg_endpoint(directory: Path | None) -> Endpoint:
     return default_endpoint("cpg") if directory is None else instance_endpoint(directory, "cpg")
 
 
-def connect_stream(endpoint: Endpoint, *trusted: int) -> socket.socket:
+def connect_stream(endpoint: Endpoint) -> socket.socket:
     """Connect to a daemon without blocking, and return the non-blocking socket.
-
-    Args:
-        endpoint: The address of the daemon.
-        *trusted: User IDs that the daemon may run as, in addition to root and the current user.
 
     Raises:
         ConnectionLost: If no daemon is listening.
@@ -101,9 +98,7 @@ def connect_stream(endpoint: Endpoint, *trusted: int) -> socket.socket:
     stream = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
     try:
         stream.connect(endpoint.address)
-        uid = peer_credentials(stream).uid
-        if uid not in (0, os.geteuid(), *trusted):
-            raise endpoint.untrusted_server_error(uid)
+        endpoint.check_server(peer_credentials(stream).uid)
     except BlockingIOError as reason:
         stream.close()
         raise ClusterError(CsError.TRY_AGAIN) from reason
@@ -118,18 +113,3 @@ def connect_stream(endpoint: Endpoint, *trusted: int) -> socket.socket:
         stream.close()
         raise
     return stream
-
-
-def connect_ais(directory: Path | None) -> socket.socket:
-    """Connect to the AIS daemon like `connect_stream`.
-
-    The system-wide daemon runs as a dedicated user. The owner of its runtime directory is trusted,
-    because only root can create a directory in /run.
-    """
-    endpoint = ais_endpoint(directory)
-    if directory is not None:
-        return connect_stream(endpoint)
-    try:
-        return connect_stream(endpoint, AIS_RUN_DIR.lstat().st_uid)
-    except FileNotFoundError as reason:
-        raise endpoint.not_running_error() from reason

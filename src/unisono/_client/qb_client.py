@@ -1,8 +1,8 @@
 """The client side of libqb IPC, over shared memory or datagram sockets.
 
 This corresponds to libqb's lib/ipcc.c, ipc_setup.c, ipc_shm.c and ipc_socket.c, and works with both
-Corosync and unisonod. The server must run as root, as the current user or as a user that the caller
-trusts; the kernel supplies its credentials.
+Corosync and unisonod. The server must run as root or as the current user, because the client maps
+the files that it names; the kernel supplies its credentials.
 
 Only one call may be in flight. Replies carry no request ID, so a call that times out closes the
 connection.
@@ -15,7 +15,7 @@ import time
 import warnings
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from errno import EACCES, EAGAIN, ENOSYS
 from pathlib import Path
@@ -43,7 +43,6 @@ from unisono._base.wire.ipc.shm import (
 from unisono._client.client_ring import EventRing, RequestRing
 from unisono._linux.credentials import (
     pass_credentials,
-    peer_credentials,
     receive_with_credentials,
 )
 from unisono._linux.qb.endpoint import Endpoint, abstract_address, datagram_socket
@@ -74,15 +73,13 @@ def connect(
     *,
     message_bytes_max: int = IPC_MESSAGE_BYTES_MAX,
     timeout_seconds: float = CONNECT_SECONDS,
-    server_uids: Collection[int] = (),
 ) -> "QbClient":
     """Connect to a libqb server, blocking for up to `timeout_seconds`.
 
     Raises:
         ConnectionLost: If no daemon responds.
         ClusterError: With code TRY_AGAIN, ACCESS or NOT_SUPPORTED if the server refuses the
-            connection, or SECURITY if it does not run as root, as the current user or as one of
-            `server_uids`.
+            connection, or SECURITY if it does not run as root or as the current user.
     """
     try:
         stream = endpoint.connect(timeout_seconds)
@@ -90,9 +87,7 @@ def connect(
         raise endpoint.not_running_error() from reason
     try:
         reply, server = _handshake(stream, message_bytes_max, timeout_seconds)
-        for uid in (server.uid, peer_credentials(stream).uid):
-            if uid not in {0, os.geteuid(), *server_uids}:
-                raise endpoint.untrusted_server_error(uid)
+        endpoint.check_server(server.uid)
         if reply.error:
             raise _refusal_error(abs(reply.error))
         stream.setblocking(False)

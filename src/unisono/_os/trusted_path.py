@@ -95,6 +95,28 @@ def explain_distrust(path: str | os.PathLike[str], role: Role, entries: Iterable
     return ""
 
 
+def is_trusted_server(uid: int, path: str | os.PathLike[str] | None = None) -> bool:
+    """Return True if a client may talk to a server that the kernel reports as running as `uid`.
+
+    That is root, the client's own user, or a user for whom they have reserved `path`. Owning a
+    directory is not enough, since any user can create one in a place like /tmp. The call blocks.
+
+    Args:
+        uid: The server's user.
+        path: Its socket, if it may have an account of its own. For a directory, the caller must
+            decide whether the users that can write to it are acceptable.
+    """
+    if uid in {0, os.geteuid()}:
+        return True
+    if path is None:
+        return False
+    try:
+        # An impostor could swap its socket for a link to root's file once the client has connected.
+        return _ServerWalk(uid).resolve(Path("/"), Path(path).absolute()).stat().st_uid == uid
+    except OSError:
+        return False
+
+
 def find_own_directory(stem: Path, *, create: bool) -> Path:
     """Return this user's directory in a public one, skipping names that other users have taken.
 
@@ -135,7 +157,16 @@ class _Walk:
         """If so, that user's groups are unknown."""
 
     def check(self, start: Path, path: Path, role: Role) -> Path:
-        """Resolve `path` from a trusted directory, and return the target."""
+        """Resolve `path` from a trusted directory, and return the target if it suits `role`."""
+        target = self.resolve(start, path)
+        if role is Role.SECRET:
+            self._check_secret(target, target.stat())
+        else:
+            self._check_writers(target, target.stat(), role)
+        return target
+
+    def resolve(self, start: Path, path: Path) -> Path:
+        """Check all that leads from a trusted directory to the target, and the target's owner."""
         current, pending, links = start, [*reversed(path.parts)], 0
         while pending:
             name = pending.pop()
@@ -151,10 +182,6 @@ class _Walk:
                 raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), str(path))
             else:
                 pending += reversed(entry.readlink().parts)
-        if role is Role.SECRET:
-            self._check_secret(current, current.stat())
-        else:
-            self._check_writers(current, current.stat(), role)
         return current
 
     def _check_owner(self, path: Path, status: os.stat_result) -> None:
@@ -229,6 +256,20 @@ class _Walk:
             for tag, permissions, number in struct.iter_unpack("<HHI", acl)
             if tag in {_ACL_USER, _ACL_GROUP} and permissions & os.W_OK
         )
+
+
+class _ServerWalk(_Walk):
+    """Trusts the server's user only with entries that no other user could have created."""
+
+    def __init__(self, server: int) -> None:
+        super().__init__(0, on_behalf=False)
+        self._administrators = frozenset(self._users)
+        self._users.add(server)
+
+    def _check_owner(self, path: Path, status: os.stat_result) -> None:
+        super()._check_owner(path, status)
+        if status.st_uid not in self._administrators:
+            self._check_writers(path.parent, path.parent.stat(), Role.PRIVATE)
 
 
 def _wrong_owner(path: Path, status: os.stat_result) -> UntrustedPath:

@@ -1,6 +1,7 @@
 """Tests for the serial listener, whose responses carry no request ID."""
 
 import asyncio
+import os
 import socket
 from pathlib import Path
 
@@ -72,3 +73,32 @@ async def test_superseded_serial_request_gets_no_response(tmp_path: Path) -> Non
             await listener.wait_closed()
             await harness.close()
     assert machines.operations[0] == ("stop", "test")
+
+
+@pytest.mark.root
+@pytest.mark.usefixtures("virtual_time")
+async def test_port_that_any_user_could_have_created_is_not_served(tmp_path: Path) -> None:
+    machines = FakeHypervisor(TEST)
+    machines.domain_xml = [(UUID, DESCRIPTION.format(tmp_path / "port"))]
+    harness = Harness(CONFIGURATION, hypervisor=machines)
+    (settings,) = harness.settings.listeners
+    listener = SerialListener(settings, machines, harness.context)
+    tmp_path.chmod(0o1777)  # noqa: ASYNC240  # blocking is harmless in this test
+    with socket.socket(socket.AF_UNIX) as port:
+        port.bind(str(tmp_path / "port"))
+        os.seteuid(61_001)
+        try:
+            port.listen(1)
+        finally:
+            os.seteuid(0)
+        port.setblocking(False)
+        listener.open()
+        try:
+            harness.agent, _ = await asyncio.get_running_loop().sock_accept(port)
+            async with asyncio.timeout(60):
+                assert await harness.read(1) == b""
+            assert harness.context.statistics.dropped["address"] == 1
+        finally:
+            listener.close()
+            await listener.wait_closed()
+            await harness.close()

@@ -217,8 +217,10 @@ def _explain_failure(commands: Commands, error: Exception) -> Report:
         remedy = f"If it has been running since before an upgrade or a rollback, {commands.restart}"
         return Report(State.UNKNOWN, [Finding(text, remedy, Cause.VERSION_MISMATCH)])
     remedy = f"Check {commands.log} for details"
-    if code in (CsError.ACCESS, CsError.SECURITY) or isinstance(error, PermissionError):
+    if code is CsError.ACCESS or isinstance(error, PermissionError):
         remedy = _NEEDS_PRIVILEGES
+    elif code is CsError.SECURITY:
+        remedy = f"If that user should not be running {commands.name}, stop its process"
     return Report(
         State.UNKNOWN,
         [Finding(f"{commands.name} cannot be checked: {error}", remedy, Cause.UNKNOWN)],

@@ -24,13 +24,16 @@ PROBE_NAME: Final = "unisono-hook-test"
 _NO_DAEMON: Final = 3
 
 _PROGRAM: Final = f"""
-import json, socket, sys
+import json, os, socket, struct, sys
 path, name = sys.argv[1:]
 uuid = sys.stdin.buffer.read().partition(b"<uuid>")[2].partition(b"</uuid>")[0].decode()
 try:
     with socket.socket(socket.AF_UNIX) as stream:
         stream.settimeout({FENCING_CONTROL_SECONDS_MAX + 1})
         stream.connect(path)
+        uid = struct.unpack("iII", stream.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[1]
+        if uid not in (0, os.geteuid()):
+            raise OSError("%s is served by uid %d: run the daemon as root" % (path, uid))
         request = dict({json.dumps(make_header())}, command="admit", name=name, uuid=uuid)
         stream.sendall(json.dumps(request).encode())
         reply = json.load(stream.makefile())

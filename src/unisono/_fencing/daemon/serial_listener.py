@@ -10,6 +10,7 @@ import socket
 from collections.abc import Collection
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from unisono._fencing.core.access import Source
@@ -20,6 +21,7 @@ from unisono._fencing.core.serial_frames import SerialFrames
 from unisono._fencing.core.settings import SerialSettings
 from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError
 from unisono._fencing.daemon.hypervisors.libvirt_hypervisor import LibvirtHypervisor
+from unisono._fencing.daemon.hypervisors.qemu_processes import explain_impostor
 from unisono._fencing.daemon.listener import ListenerContext
 from unisono._fencing.limits import FENCING_SEND_SECONDS_MAX
 from unisono._fencing.wire.protocol import (
@@ -28,6 +30,7 @@ from unisono._fencing.wire.protocol import (
     decode_serial_request,
     encode_serial_response,
 )
+from unisono._linux.credentials import peer_credentials
 
 POLL_INTERVAL_SECONDS: Final = 5.0
 """Interval between scans for new ports. Lifecycle events trigger a scan immediately."""
@@ -113,6 +116,11 @@ class SerialListener:
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as port:
             try:
                 await loop.sock_connect(port, path)
+                # The socket is the VM's only proof of identity.
+                if problem := explain_impostor(peer_credentials(port).uid, Path(path).parent):
+                    text = f"cannot trust {path}: {problem}"
+                    self._context.drop(self.settings.name, str(source), DropReason.ADDRESS, text)
+                    return
                 while data := await loop.sock_recv(port, READ_BYTES):
                     for frame in frames.feed(data, self._context.clock()):
                         if (request := self._admit(frame, source)) is None:

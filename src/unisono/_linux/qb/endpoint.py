@@ -17,9 +17,9 @@ from struct import Struct
 from typing import Final
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
-from unisono._linux.credentials import pass_credentials
+from unisono._linux.credentials import pass_credentials, peer_credentials
 from unisono._linux.listen_socket import PathSocket
-from unisono._os.trusted_path import Role, check_path
+from unisono._os.trusted_path import Role, check_path, is_trusted_server
 
 BACKLOG: Final = 128
 _TIMEVAL: Final = Struct("@ll")
@@ -43,6 +43,8 @@ class Endpoint:
 
     name: str
     path: Path | None = None
+    has_account: bool = False
+    """Whether the server may run as a user for whom root has reserved `path`."""
 
     @property
     def address(self) -> bytes | str:
@@ -56,10 +58,15 @@ class Endpoint:
         daemon = self.name if self.name.startswith("unisono-") else "unisonod"
         return ConnectionLost(f"Cannot connect to {daemon}: is it running? (instance: {instance})")
 
-    def untrusted_server_error(self, uid: int) -> ClusterError:
-        """Return the error for a client to raise if the server runs as an untrusted user."""
+    def check_server(self, uid: int) -> None:
+        """Raise ClusterError with code SECURITY unless a client may trust a server of this user."""
+        if is_trusted_server(uid, self.path if self.has_account else None):
+            return
+        remedy = "if that is the right server, run the client as that user"
+        if self.has_account:
+            remedy += ", or have root create its directory where no other user can write"
         text = f"Refused to connect: {self} is served by uid {uid}, not by root or this user"
-        return ClusterError(CsError.SECURITY, text)
+        raise ClusterError(CsError.SECURITY, f"{text}: {remedy}")
 
     def __str__(self) -> str:
         return f"@{self.name}" if self.path is None else str(self.path)
@@ -92,15 +99,22 @@ class Endpoint:
                 self._remove_stale(self.path)
 
     def connect(self, timeout_seconds: float) -> socket.socket:
-        """Return a connected blocking socket with a timeout, or raise OSError."""
+        """Return a connected blocking socket with a timeout.
+
+        Raises:
+            OSError: If the connection fails.
+            ClusterError: With code SECURITY, if the server runs as an untrusted user.
+        """
         stream = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
             # With a Python-level timeout, connect() would fail immediately if the backlog is full.
             stream.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, _timeval(timeout_seconds))
-            stream.connect(self.address)
+            with shorten_path(self.path) if self.path else contextlib.nullcontext() as short:
+                stream.connect(str(short) if short else self.address)
+            self.check_server(peer_credentials(stream).uid)
             stream.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, _timeval(0))
             stream.settimeout(timeout_seconds)
-        except OSError:
+        except BaseException:
             stream.close()
             raise
         return stream

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from unisono._fencing.core.backend import Machine
 from unisono._os.exhaustion import suppress_unless_exhausted
+from unisono._os.trusted_path import is_trusted_server
 
 
 class CommandLine(NamedTuple):
@@ -72,8 +73,25 @@ def qemu_processes() -> Iterator[CommandLine]:
                     yield command
 
 
+def explain_impostor(uid: int, directory: Path) -> str:
+    """Return why a process of `uid` with a socket in `directory` may not pass for a VM, or "".
+
+    VMs often run as many users, so a group may share a directory that root has set aside for them.
+    """
+    if is_trusted_server(uid):
+        return ""
+    with suppress_unless_exhausted():
+        status = directory.stat()
+        if not status.st_mode & stat.S_IWOTH and is_trusted_server(status.st_uid, directory):
+            return ""
+    return (
+        f"it is served by uid {uid}, and other users could have put it there: have root create "
+        "a directory for the sockets where only the users of the VMs can write"
+    )
+
+
 def is_authorised(pid: int, users: Collection[int], directory: Path) -> bool:
-    """Return True if the process belongs to one of `users` or may create files in `directory`.
+    """Return True if the process belongs to one of `users` or is meant to write `directory`.
 
     Any user can choose any command line, so a command line alone says nothing about a VM.
     """
@@ -82,8 +100,10 @@ def is_authorised(pid: int, users: Collection[int], directory: Path) -> bool:
         if uid in users:  # even if the directory has been removed
             return True
         status = directory.stat()
-        writers = stat.S_IWOTH | (stat.S_IWGRP if status.st_gid in groups else 0)
-        return uid == status.st_uid or bool(status.st_mode & writers)
+        is_writer = uid == status.st_uid or (
+            status.st_gid in groups and status.st_mode & stat.S_IWGRP
+        )
+        return bool(is_writer) and not explain_impostor(uid, directory)
     return False
 
 

@@ -6,23 +6,26 @@ The peer is not trusted: at most one line is buffered, and every wait has a time
 import asyncio
 import json
 import os
-import socket
-import struct
 from collections import deque
 from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Final
 
+from unisono._base.ipc_interface import Credentials
 from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError
-from unisono._fencing.daemon.hypervisors.qemu_processes import CommandLine, read_command_line
+from unisono._fencing.daemon.hypervisors.qemu_processes import (
+    CommandLine,
+    explain_impostor,
+    read_command_line,
+)
+from unisono._linux.credentials import peer_credentials
 from unisono._linux.syscalls import pidfd_open
 
 LINE_BYTES_MAX: Final = 64 * 1024
 ANSWER_SECONDS_MAX: Final = 2.0
 EVENTS_MAX: Final = 1_000
 """Maximum number of lines to read while waiting for a response or event."""
-_CREDENTIALS: Final = struct.Struct("3i")
 
 
 class MonitorAbsent(HypervisorError):
@@ -58,6 +61,7 @@ class Qmp:
             reason = getattr(error, "strerror", None) or "connection timed out"
             raise HypervisorError(f"{self._path}: {reason}") from error
         try:
+            self._check_peer()
             await self._read_message()  # the QMP greeting
             self.pidfd = self._open_process()
             await self.execute("qmp_capabilities")
@@ -123,17 +127,22 @@ class Qmp:
             self._events.append(message["event"])
         return message
 
+    def _check_peer(self) -> Credentials:
+        """Return the peer's credentials, unless any local user could be posing as a VM."""
+        try:
+            peer = peer_credentials(self._writer.get_extra_info("socket"))
+        except OSError as error:  # asyncio closes the socket if an exiting QEMU resets it
+            raise HypervisorError(f"{self._path}: QEMU closed the connection") from error
+        if problem := explain_impostor(peer.uid, self._path.parent):
+            raise HypervisorError(f"{self._path}: {problem}")
+        return peer
+
     def _open_process(self) -> int:
         """Return a pidfd for the peer, after checking that it is QEMU.
 
         If the peer responds both before and after this call, its pid cannot have been reused.
         """
-        connection: socket.socket = self._writer.get_extra_info("socket")
-        try:
-            raw = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-        except OSError as error:  # asyncio closes the socket if an exiting QEMU resets it
-            raise HypervisorError(f"{self._path}: QEMU closed the connection") from error
-        pid = _CREDENTIALS.unpack(raw)[0]
+        pid = self._check_peer().pid
         try:
             if pid > 0:
                 self.command = read_command_line(pid)

@@ -18,7 +18,7 @@ from unisono._base.errors import ClusterTimeout
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
 from unisono._client.aio.clock import now, sleep
 from unisono._client.aio.retry import is_try_again, retry
-from unisono._client.discovery import connect_ais
+from unisono._client.discovery import ais_endpoint, connect_stream
 from unisono._os.leaks import call
 from unisono._os.lease_host import lease_host
 from unisono._os.socket_driver import SocketDriver
@@ -196,6 +196,7 @@ async def open_connection(directory: Path | None, deadline: float) -> Connection
 
     async def attempt() -> Connection:
         connect = opener.get()
-        return Connection(await connect(directory) if connect else connect_ais(directory))
+        stream = await connect(directory) if connect else connect_stream(ais_endpoint(directory))
+        return Connection(stream)
 
     return await retry(attempt, is_try_again, deadline)

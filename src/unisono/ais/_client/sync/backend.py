@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from unisono._base.errors import ClusterError, ClusterTimeout, CsError
-from unisono._client.discovery import connect_ais
+from unisono._client.discovery import ais_endpoint, connect_stream
 from unisono._client.sync.clock import now, sleep
 from unisono._client.sync.driver import SocketDriver
 from unisono._client.sync.retry import is_try_again, retry
@@ -232,4 +232,5 @@ def open_connection(directory: Path | None, deadline: float) -> Connection:
     Raises:
         ClusterError: As raised by `connect_stream`.
     """
-    return retry(lambda: Connection(connect_ais(directory)), is_try_again, deadline)
+    endpoint = ais_endpoint(directory)
+    return retry(lambda: Connection(connect_stream(endpoint)), is_try_again, deadline)

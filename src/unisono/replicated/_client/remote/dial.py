@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import socket
-import stat
 import sys
 import time
 from collections.abc import Awaitable, Callable, Generator, Sequence
@@ -21,11 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from unisono._base.errors import ConfigError, PermissionDenied, UsageError
 from unisono._os import forks, native
-from unisono._os.trusted_path import (
-    Role,
-    UntrustedPath,
-    check_path,
-)
+from unisono._os.trusted_path import is_trusted_server
 from unisono.replicated._wire.addresses import TcpAddress, parse_address
 
 if TYPE_CHECKING:
@@ -261,17 +256,17 @@ class BaseDialer:
         except PermissionError as error:
             remedy = "the member has to admit this user, and its directory must be accessible"
             raise PermissionDenied(f"permission denied: {remedy}") from error
-        self._check_owner(_find_owner(stream, Path(path)), Path(path).parent)
+        self._check_owner(_find_owner(stream, Path(path)), path)
         return PlainStream(stream)
 
-    def _check_owner(self, uid: int, directory: Path) -> None:
+    def _check_owner(self, uid: int, path: str) -> None:
         """Refuse a socket that any local user could have put in the member's place."""
         if self._member_uid is not None:
             is_trusted = uid == self._member_uid
         else:
-            is_trusted = uid in {0, os.geteuid()} or _is_reserved_for(uid, directory)
+            is_trusted = is_trusted_server(uid, path)
         if not is_trusted:
-            remedy = f"pass member_uid={uid} if that is the member's user"
+            remedy = f"if that is the member's user, pass member_uid={uid}, or put it in the URL"
             raise PermissionDenied(f"the socket belongs to user {uid}: {remedy}")
 
 
@@ -283,15 +278,6 @@ def _find_family(host: str) -> int | None:
     except OSError:
         return None
     return family
-
-
-def _is_reserved_for(uid: int, directory: Path) -> bool:
-    """Return True if no user but `uid` and the trusted ones can put a socket in the directory."""
-    try:
-        check_path(directory, Role.DIRECTORY, owner=uid)
-    except UntrustedPath:
-        return False
-    return not directory.stat().st_mode & stat.S_IWOTH  # not even in a volume
 
 
 def _find_owner(stream: socket.socket, path: Path) -> int:

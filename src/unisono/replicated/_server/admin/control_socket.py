@@ -26,7 +26,8 @@ ADMIN_LEVELS: Final = Levels(2, 2)
 
 def admin_endpoint(directory: Path) -> Endpoint:
     """Return the control socket of the member in a directory."""
-    return Endpoint(f"the member in {directory}", directory.absolute() / SOCKET_NAME)
+    path = directory.absolute() / SOCKET_NAME
+    return Endpoint(f"the member in {directory}", path, has_account=True)
 
 
 @asynccontextmanager
