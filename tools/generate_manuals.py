@@ -44,6 +44,8 @@ FILES: Final = {
         "/etc/fence_virt.conf": "Configuration, in the format of fence_virt.conf(5).",
         "/etc/cluster/fence_xvm.key": "Key shared between this host and its virtual machines.",
         "/var/lib/unisono-fenced/": "Record of served requests, for replay protection.",
+        "/etc/fence_virt.d/NAME.conf": "Configuration of unisono-fenced@NAME.service.",
+        "/var/lib/unisono-fenced-NAME/": "State and sockets of a further daemon.",
     },
     "unisono-aisd": {
         "/etc/unisono-aisd.conf": "Configuration.",

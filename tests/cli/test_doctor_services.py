@@ -164,18 +164,32 @@ def test_unknown_status_format_is_a_finding(
     assert check_daemon(daemon, tmp_path).state is State.UNKNOWN
 
 
-def test_file_of_fence_virtd_counts_only_once_our_daemon_has_run(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("virtd", ["fence_virtd", "fence-virtd.list"], ids=["installed", "removed"])
+@pytest.mark.parametrize(
+    ("file", "text", "state"),
+    [
+        ("fence_virt.conf", 'key_file = "/etc/cluster/key";\n# cluster { }', State.NOT_CONFIGURED),
+        ("fence_virt.conf", "cluster {\n}", State.NOT_RUNNING),
+        ("fence_virt.conf", 'fence_virtd { single_host = "no"; }', State.NOT_RUNNING),
+        ("state/format.json", "", State.NOT_RUNNING),
+        ("state/unisono-fenced.service", "", State.NOT_RUNNING),
+    ],
+    ids=["stock", "cluster", "generated", "has run", "enabled"],
+)
+def test_file_of_fence_virtd_counts_only_if_it_is_meant_for_our_daemon(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, virtd: str, file: str, text: str, state: State
 ) -> None:
     (config := tmp_path / "fence_virt.conf").touch()
-    (tmp_path / "fence_virtd").touch(0o755)
-    monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.setattr(daemons, "FENCING_STATE_DIR", tmp_path / "state")
+    (tmp_path / virtd).touch()
+    (tmp_path / "state").mkdir()
+    (tmp_path / file).write_text(text)
+    monkeypatch.setattr(daemons, "find_tool", lambda name: (tmp_path / name).exists())
+    monkeypatch.setattr(daemons, "VIRTD_PACKAGE", tmp_path / "fence-virtd.list")
+    monkeypatch.setattr(daemons, "FENCED_STATE_DIR", tmp_path / "state")
+    monkeypatch.setattr(daemons, "UNITS_DIRECTORY", tmp_path)
     monkeypatch.setattr(daemons, "check_file", lambda *_: [])
     daemon = FENCING._replace(config_file=lambda: config, pid_files=())
-    assert daemons._check_absent(daemon, FENCED, None).state is State.NOT_CONFIGURED
-    (tmp_path / "state").mkdir()
-    assert daemons._check_absent(daemon, FENCED, None).state is State.NOT_RUNNING
+    assert daemons._check_absent(daemon, FENCED, None).state is state
 
 
 @pytest.mark.long

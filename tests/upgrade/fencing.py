@@ -39,7 +39,9 @@ class Fencing(OnRing):
         for n in NODES:
             hosts.path(n, "/run/hosts_key").touch(0o600)
             hosts.path(n, "/run/hosts_key").write_bytes(hosts_key)
-            hosts.path(n, "/run/fenced.conf").write_text(CONFIGURATION.format(key=KEY_FILE, n=n))
+            hosts.path(n, "/run/fence_virt.conf").write_text(
+                CONFIGURATION.format(key=KEY_FILE, n=n)
+            )
             hosts.path(n, "/run/machines").mkdir()
             self._start_machine(f"web{n}", n)
 
@@ -51,7 +53,7 @@ class Fencing(OnRing):
         return name
 
     def arguments(self, n: int) -> tuple[str, ...]:
-        return "-F", "-f", "/run/fenced.conf", "--instance", "/run/fenced"
+        return "-F", "-f", "/run/fence_virt.conf", "--instance", "/run/fenced"
 
     def outage_of(self, *nodes: int) -> tuple[int, ...]:
         return (*nodes, CLIENT_HOST)

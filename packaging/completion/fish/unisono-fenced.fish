@@ -60,7 +60,7 @@ complete -c unisono-fenced -n _shtab_unisono_fenced_using -s h -l help -d 'show 
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -s F -d 'stay in the foreground'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -s f -xka "(__fish_complete_path (commandline -ct))" -d 'configuration file (default /etc/fence_virt.conf)'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -s d -x -d 'enable debug logging if LEVEL is not 0'
-complete -c unisono-fenced -n _shtab_unisono_fenced_using -s p -xka "(__fish_complete_path (commandline -ct))" -d 'pid file (default /run/unisono-fenced.pid)'
+complete -c unisono-fenced -n _shtab_unisono_fenced_using -s p -xka "(__fish_complete_path (commandline -ct))" -d 'pid file (default /run/unisono-fenced.pid); another one, together with -f NAME.conf, starts a further daemon on this host'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -s w -d 'ignored: the daemon always waits for hypervisors'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -s l -d 'list the available listener and backend types'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -s t -d 'check the configuration and exit'

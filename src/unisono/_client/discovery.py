@@ -4,7 +4,9 @@ A client asks the kernel for the listener's user before it sends anything, and a
 `Endpoint.check_server`.
 """
 
+import os
 import socket
+import zlib
 from dataclasses import replace
 from enum import Enum
 from pathlib import Path
@@ -16,6 +18,9 @@ from unisono._linux.qb.endpoint import Endpoint, default_endpoint, instance_endp
 
 FENCED_RUN_DIR: Final = Path("/run/unisono-fenced")
 """The runtime directory of the system-wide unisono-fenced."""
+FENCED_PID_FILES: Final = (f"{FENCED_RUN_DIR}/pid", "/run/unisono-fenced.pid")
+"""Its PID file with and without systemd."""
+FENCED_STATE_DIR: Final = Path("/var/lib/unisono-fenced")
 AIS_RUN_DIR: Final = Path("/run/unisono-aisd")
 """The runtime directory of the system-wide unisono-aisd."""
 AIS_STATUS_SOCKET: Final = "ais-status.sock"
@@ -64,10 +69,27 @@ def fenced_control_path(directory: Path | None) -> Path:
     return (directory or FENCED_RUN_DIR) / "fenced-control.sock"
 
 
+def fenced_suffix(directory: Path | None) -> str:
+    """Return what distinguishes the file names of one unisono-fenced from those of the others."""
+    return f".{zlib.crc32(bytes(directory.resolve())):08x}" if directory else ""
+
+
+def fenced_link_path(directory: Path) -> Path:
+    """Return the link to the instance directory of a unisono-fenced on the system-wide ring."""
+    return FENCED_RUN_DIR / f"instance{fenced_suffix(directory)}"
+
+
+def find_fenced_instances() -> list[Path]:
+    """Return the directories of this host's further unisono-fenced daemons, running or not."""
+    named = FENCED_STATE_DIR.parent.glob(f"{FENCED_STATE_DIR.name}-*")
+    paths = (*named, *FENCED_RUN_DIR.glob("instance.*"))
+    return sorted({path.resolve() for path in paths if os.access(f"{path}/", os.F_OK)})
+
+
 def unused_hook_path(control_socket: Path) -> Path:
     """Return the file that exists only while no host relies on that daemon's libvirt hook."""
     is_system_wide = control_socket.parent == FENCED_RUN_DIR
-    directory = Path("/var/lib/unisono-fenced") if is_system_wide else control_socket.parent
+    directory = FENCED_STATE_DIR if is_system_wide else control_socket.parent
     return directory / "hook-unused"
 
 

@@ -209,6 +209,24 @@ def test_fenced_unit_matches_the_daemon():
     assert statuses_without_restart(service) == PERMANENT_FAILURE_STATUSES
 
 
+def test_template_differs_from_the_fenced_unit_only_in_its_paths():
+    def read(name):
+        lines = (PACKAGING / "systemd" / name).read_text().splitlines()
+        return [line for line in lines if not line.startswith(("#", "Description="))]
+
+    config = "-f /etc/fence_virt.d/%i.conf"
+    pairs = zip(read("unisono-fenced.service"), read("unisono-fenced@.service"), strict=True)
+    assert [ours for main, ours in pairs if main != ours] == [
+        "ConditionPathExists=/etc/fence_virt.d/%i.conf",
+        f"ExecStartPre=-+unisono-fenced --protect-keys {config}",
+        f"ExecStart=unisono-fenced -F {config} --instance /var/lib/unisono-fenced-%i",
+        f"ExecReload=unisono-fenced -t {config}",
+        "StateDirectory=unisono-fenced-%i",
+        "StateDirectoryMode=0755",
+        "RuntimeDirectory=unisono-fenced unisono-fenced@%i",
+    ]
+
+
 def test_ais_unit_matches_the_daemon_and_its_user():
     service = read_unit("unisono-aisd.service")["Service"]
     program, *options = service["ExecStart"].split()

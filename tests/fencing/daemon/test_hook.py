@@ -88,7 +88,7 @@ def test_hook_that_no_daemon_has_used_is_removed_without_the_cluster(
 async def test_hook_is_never_both_active_and_marked_as_unused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(hook_monitor, "_probe", lambda uri, token: "")
+    monkeypatch.setattr(hook_monitor, "_probe", lambda uri, count: "")
     monitor = HookMonitor(print, unused := tmp_path / "unused", Path(sys.executable))
     monitor.backends = [("libvirt", "")]
     unused.mkdir()
@@ -120,6 +120,10 @@ def test_stop_is_final_unless_the_hook_can_be_withdrawn_later(
     (tmp_path / "multi-user.target.wants").mkdir()
     (tmp_path / "multi-user.target.wants" / "unisono-fenced.service").touch()
     assert not is_final()
+    monkeypatch.setenv("RUNTIME_DIRECTORY", "/run/unisono-fenced:/run/unisono-fenced@db")
+    assert is_final()
+    (tmp_path / "multi-user.target.wants" / "unisono-fenced@db.service").touch()
+    assert not is_final()
     assert is_final(SYSTEM_STATE=["/nonexistent"])
     assert is_final(SYSTEM_STATE=["echo", "running"])
     assert not is_final(DEBIAN_DIRECTORY=Path("/"))
@@ -135,14 +139,27 @@ def test_hook_status_ignores_keys_of_a_later_release(
     assert hook.status(None).is_active
 
 
+def test_each_daemon_has_a_hook_of_its_own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(hook, "HOOK", tmp_path / "qemu.d" / "hook")
+    monkeypatch.setattr(hook, "LIBVIRT_DAEMONS", ())
+    (tmp_path / "link").symlink_to("web")
+    for name in ("web", "db"):
+        hook.install(tmp_path / name)
+    hook.remove(tmp_path / "link", is_forced=False)
+    (script,) = (tmp_path / "qemu.d").iterdir()
+    argv = [str(script), "vm", "prepare"]
+    refusal = subprocess.run(argv, input="", capture_output=True, text=True, check=False).stderr
+    assert f"`unisono fence hook status --instance {tmp_path}/db`" in refusal
+
+
 def test_hook_is_not_removed_behind_the_clusters_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    path = tmp_path / "qemu.d" / "hook"
-    monkeypatch.setattr(hook, "HOOK", path)
+    monkeypatch.setattr(hook, "HOOK", tmp_path / "qemu.d" / "hook")
     monkeypatch.setattr(hook, "LIBVIRT_DAEMONS", ())
     instance = ["--instance", str(tmp_path)]
     assert run(["hook", "install", *instance]) == 0
+    (path,) = (tmp_path / "qemu.d").iterdir()
     assert os.access(path, os.X_OK)
     assert run(["hook", "status", *instance]) == 1
     (tmp_path / "hook-unused").unlink()  # as a daemon does before it announces the hook
@@ -156,7 +173,7 @@ async def test_hook_is_active_only_while_the_tested_file_is_in_place(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     problems = ["not called", "", ""]
-    monkeypatch.setattr(hook_monitor, "_probe", lambda uri, token: problems.pop(0))
+    monkeypatch.setattr(hook_monitor, "_probe", lambda uri, count: problems.pop(0))
     monitor = HookMonitor(print, tmp_path / "unused", path := tmp_path / "hook")
     path.touch()
     results = []

@@ -28,6 +28,7 @@ from unisono._cli.doctor.ring_rules import RECENT_MINUTES
 from unisono._cli.local_config import state_directory
 from unisono._cli.target import Reading, Target, add_target
 from unisono._cli.watch.store_panel import format_panel, summarize_store
+from unisono._client.discovery import find_fenced_instances
 from unisono._linux.command import between
 from unisono._runtime.cli_arguments import CommandParser, report_error
 from unisono._runtime.printable import printable
@@ -76,11 +77,20 @@ def diagnose(
     config: Path | None, instance: Path | None, minutes: float = RECENT_MINUTES
 ) -> dict[str, Report]:
     """Return the report of each daemon, by name."""
+    further = [] if instance else find_fenced_instances()
     return {
         RING.name: check_ring(instance, config, minutes),
         AIS.name: check_daemon(AIS, instance),
         FENCING.name: check_daemon(FENCING, instance),
+        **{f"{FENCING.name} in {each}": _check_further(each) for each in further},
     }
+
+
+def _check_further(directory: Path) -> Report:
+    """Check a further unisono-fenced, and name it in each finding."""
+    report = check_daemon(FENCING, directory)
+    findings = [each._replace(text=f"{directory}: {each.text}") for each in report.findings]
+    return report._replace(findings=findings)
 
 
 def _check_all(
@@ -128,7 +138,7 @@ def _format_text(
     reports: Mapping[str, Report], saved: Sequence[LastMinute], store: Overview | None
 ) -> Iterator[str]:
     for name, report in reports.items():
-        yield f"{name:<16}{report.state}"
+        yield f"{name:<15} {report.state}"
     yield ""
     if store:
         yield from format_panel(

@@ -2,6 +2,7 @@
 
 import os
 import pwd
+import re
 import subprocess
 import time
 from collections.abc import Callable, Sequence
@@ -24,6 +25,8 @@ from unisono._cli.local_config import configuration_file
 from unisono._cli.main import find_program
 from unisono._client.daemon_status import find_process, read_status
 from unisono._client.discovery import (
+    FENCED_PID_FILES,
+    FENCED_STATE_DIR,
     ais_status_endpoint,
     connect_stream,
     cpg_endpoint,
@@ -44,8 +47,9 @@ CHECK_TIMEOUT_SECONDS: Final = 60
 """Time limit for checking a configuration file, which may block on name resolution."""
 NON_ERROR_SUFFIXES: Final = (" (warning)", ": the daemon would wait for this to be resolved")
 """Suffixes of the lines that a daemon's `-t` option prints and that are not errors."""
-FENCING_STATE_DIR: Final = Path("/var/lib/unisono-fenced")
-"""Exists once the unit has been started, even if that failed."""
+UNITS_DIRECTORY: Final = Path("/etc/systemd/system")
+VIRTD_PACKAGE: Final = Path("/var/lib/dpkg/info/fence-virtd.list")
+"""Exists for as long as the package's configuration file does, even after `apt remove`."""
 _NEEDS_PRIVILEGES: Final = "Run `unisono doctor` as root, or as the user that started the daemon"
 
 
@@ -141,7 +145,7 @@ FENCING: Final = Daemon(
     "unisono-fenced",
     "-f",
     lambda: Path("/etc/fence_virt.conf"),
-    ("/run/unisono-fenced/pid", "/run/unisono-fenced.pid"),
+    FENCED_PID_FILES,
     _examine_fencing,
 )
 
@@ -231,8 +235,8 @@ def _check_absent(daemon: Daemon, commands: Commands, config: Path | None) -> Re
     """Examine a daemon whose socket accepts no connections."""
     instance = commands.instance
     is_shared = daemon.name == FENCING.name and not (instance or config)
-    if is_shared and find_tool("fence_virtd") and not FENCING_STATE_DIR.exists():
-        return Report(State.NOT_CONFIGURED)  # the file came with the package of fence_virtd
+    if is_shared and _belongs_to_fence_virtd(daemon.config_file()):
+        return Report(State.NOT_CONFIGURED)
     if finding := _find_other_program(daemon, instance):
         return Report(State.UNKNOWN, [finding])
     pid_files = [str(instance / f"{daemon.name}.pid")] if instance else daemon.pid_files
@@ -250,6 +254,18 @@ def _check_absent(daemon: Daemon, commands: Commands, config: Path | None) -> Re
         text, cause = f"{text}: it crashed or was killed, and left its PID file", Cause.CRASHED
     remedy = f"Run {commands.start}; if it exits again, check {commands.log}"
     return Report(State.NOT_RUNNING, [*findings, Finding(text, remedy, cause)])
+
+
+def _belongs_to_fence_virtd(config: Path) -> bool:
+    """Return True if fence_virtd explains the file, and nothing shows that it is meant for us."""
+    if not (find_tool("fence_virtd") or VIRTD_PACKAGE.exists()):
+        return False
+    is_enabled = any(UNITS_DIRECTORY.glob(f"*/{FENCING.unit}.service"))
+    # An empty directory is left by a start that failed, for example for want of the stock key.
+    has_run = os.access(FENCED_STATE_DIR / "format.json", os.F_OK)
+    text = config.read_bytes() if os.access(config, os.R_OK) else b""
+    has_own_keys = re.search(rb"(?m)^[^#\n]*\b(single_host\s*=|cluster\s*\{)", text)
+    return not (is_enabled or has_run or has_own_keys)
 
 
 def _has_run_in(daemon: Daemon, instance: Path) -> bool:

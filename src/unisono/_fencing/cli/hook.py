@@ -12,7 +12,7 @@ from tempfile import TemporaryFile
 from typing import Final, NamedTuple
 
 from unisono._client.control import ControlError, NotRunning
-from unisono._client.discovery import fenced_control_path, unused_hook_path
+from unisono._client.discovery import fenced_control_path, fenced_suffix, unused_hook_path
 from unisono._fencing.cli.confirm import send_command
 from unisono._fencing.core.hook_script import HOOK_PATH, render_hook
 from unisono._linux.atomic_file import write_atomically
@@ -49,9 +49,15 @@ class HookState(NamedTuple):
         return f"The libvirt hook is installed, but not active yet: {self.problem}"
 
 
+def _locate(directory: Path | None) -> Path:
+    """Return a daemon's hook. libvirt calls all of them, and each one can refuse a VM."""
+    return HOOK.with_name(HOOK.name + fenced_suffix(directory))
+
+
 def status(directory: Path | None) -> HookState:
     """Ask the daemon whether libvirtd calls the hook."""
-    if not HOOK.exists():
+    path = _locate(directory)
+    if not path.exists():
         return HookState(False, False, "it is not installed")
     try:
         reply = send_command(directory, "hook status")
@@ -63,18 +69,19 @@ def status(directory: Path | None) -> HookState:
 def install(directory: Path | None) -> HookState:
     """Write the hook and make libvirtd load it; raise ControlError on failure."""
     directory = directory and directory.absolute()
+    path = _locate(directory)
     socket = fenced_control_path(directory)
     unused = unused_hook_path(socket)
     text = render_hook(sys.executable, socket, unused=unused, package=PACKAGE, instance=directory)
     with suppress(OSError):  # without the file, removing the hook needs the cluster
-        if not (HOOK.exists() or socket.exists()):
+        if not (path.exists() or socket.exists()):
             unused.parent.mkdir(mode=0o700, exist_ok=True)
             unused.touch(0o600)
     try:
-        HOOK.parent.mkdir(parents=True, exist_ok=True)
-        write_atomically(HOOK, text.encode(), mode=0o755)
+        path.parent.mkdir(parents=True, exist_ok=True)
+        write_atomically(path, text.encode(), mode=0o755)
     except OSError as reason:
-        raise ControlError(f"cannot write {HOOK}: {reason.strerror}; run this as root") from reason
+        raise ControlError(f"cannot write {path}: {reason.strerror}; run this as root") from reason
     if _reload_libvirt() and socket.exists():
         for _ in range(TESTS_MAX - 1):
             time.sleep(RELOAD_SECONDS)
@@ -85,15 +92,17 @@ def install(directory: Path | None) -> HookState:
 
 def remove(directory: Path | None, *, is_forced: bool) -> HookState:
     """Tell the cluster and then delete the hook; raise ControlError on failure."""
+    path = _locate(directory)
     try:
-        if HOOK.exists():
+        if path.exists():
             _remove(directory, is_forced=is_forced)
     except OSError as reason:
-        raise ControlError(f"cannot remove {HOOK}: {reason.strerror}") from reason
+        raise ControlError(f"cannot remove {path}: {reason.strerror}") from reason
     return status(directory)
 
 
 def _remove(directory: Path | None, *, is_forced: bool) -> None:
+    path = _locate(directory)
     socket = fenced_control_path(directory)
     with suppress(FileExistsError):
         socket.parent.mkdir(mode=0o755)
@@ -101,7 +110,7 @@ def _remove(directory: Path | None, *, is_forced: bool) -> None:
     with os.fdopen(os.open(socket.with_name("hook.lock"), os.O_RDWR | os.O_CREAT, 0o600)) as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         try:
-            if HOOK.exists():
+            if path.exists():
                 _release(directory)
         except ControlError as reason:
             if not is_forced:
@@ -111,7 +120,7 @@ def _remove(directory: Path | None, *, is_forced: bool) -> None:
                     "`unisono fence retire` on one that does, run `unisono fence hook remove --yes`"
                 ) from reason
             print(UNTOLD.format(reason), file=sys.stderr)
-        HOOK.unlink(missing_ok=True)
+        path.unlink(missing_ok=True)
         with suppress(OSError):
             unused_hook_path(socket).unlink()
 

@@ -61,11 +61,16 @@ class Loaded(NamedTuple):
     warnings: list[str]
 
 
-def load(text: str, file: str, resolve: Resolve = lambda name, _version: name) -> Loaded:
-    """Parse and validate a configuration; raise ConfigErrors with one line per error."""
+def load(
+    text: str, file: str, resolve: Resolve = lambda name, _version: name, name: str = ""
+) -> Loaded:
+    """Parse and validate a configuration; raise ConfigErrors with one line per error.
+
+    `name` is that of a further daemon, which has its own default group and state directory.
+    """
     root = parse(text, file)
     report = Diagnostics(file)
-    settings = _Reader(root, report, resolve).read()
+    settings = _Reader(root, report, resolve, name).read()
     if report.errors:
         report.raise_errors()
     return Loaded(settings, report.warnings)
@@ -93,7 +98,8 @@ def _read_block(path: str, node: Node | None, report: Diagnostics) -> Block:
 class _Reader:
     """Converts the syntax tree of one file to settings."""
 
-    def __init__(self, root: Node, report: Diagnostics, resolve: Resolve) -> None:
+    def __init__(self, root: Node, report: Diagnostics, resolve: Resolve, name: str) -> None:
+        self._name = f"unisono-fenced-{name}" if name else "unisono-fenced"
         self._root = root
         self._resolve = resolve
         self._report = report
@@ -119,7 +125,7 @@ class _Reader:
             unknown=daemon.text("unknown"),
             single_host=daemon.text("single_host") == "yes",
             start_on_reboot=daemon.text("start_on_reboot") == "yes",
-            state_dir=daemon.text("state_dir"),
+            state_dir=daemon.text("state_dir") or f"/var/lib/{self._name}",
             requests_max=daemon.number("requests_max"),
             source_requests_max=daemon.number("source_requests_max"),
             source_rate=daemon.number("source_rate"),
@@ -242,7 +248,7 @@ class _Reader:
         return ClusterSettings(
             host_name=block.text("host_name"),
             hosts=block.number("hosts"),
-            group=block.text("group"),
+            group=block.text("group") or self._name,
             key_file=block.text("key_file"),
             instance=block.text("instance"),
             uses_pacemaker=block.text("pacemaker") == "yes",

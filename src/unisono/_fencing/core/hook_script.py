@@ -25,7 +25,7 @@ _NO_DAEMON: Final = 3
 
 _PROGRAM: Final = f"""
 import json, os, socket, struct, sys
-path, name = sys.argv[1:]
+path, name, options = sys.argv[1:]
 uuid = sys.stdin.buffer.read().partition(b"<uuid>")[2].partition(b"</uuid>")[0].decode()
 try:
     with socket.socket(socket.AF_UNIX) as stream:
@@ -43,7 +43,7 @@ except (OSError, ValueError) as error:
     reply = dict(error="unisono-fenced is not responding (%s)" % error)
 if "error" in reply:
     sys.exit("%s may not run on this host, because it could not be fenced: %s. "
-             "See `unisono fence hook status`." % (name, reply["error"]))
+             "See `unisono fence hook status%s`." % (name, reply["error"], options))
 """
 _SCRIPT: Final = r"""#!/bin/sh
 # Lets a VM run here only after unisono-fenced has told the other hosts about it.
@@ -51,7 +51,7 @@ _SCRIPT: Final = r"""#!/bin/sh
 [ "$2" = prepare ] || exit 0
 python={python}
 [ -x "$python" ] || python=python3
-"$python" -I -S -c {program} {socket} "$1"
+"$python" -I -S -c {program} {socket} "$1" {hint}
 case $? in
     0) exit 0 ;;
     {no_daemon} | 127) ;;
@@ -73,7 +73,7 @@ if [ ! -e {package} ] || runs_fence_virtd; then
     exit 0
 fi
 echo "$1 may not run on this host, because it could not be fenced: unisono-fenced is not running" \
-    'in cluster mode. See `unisono fence hook status`.' >&2
+    'in cluster mode. See `unisono fence hook status'{hint}'`.' >&2
 exit 1
 """
 
@@ -98,6 +98,7 @@ def render_hook(
     words = {
         "python": python, "program": _PROGRAM, "socket": control_socket, "unused": unused,
         "package": package, "no_daemon": _NO_DAEMON,
+        "hint": f" --instance {instance}" if instance else "",
     }  # fmt: skip
     quoted = {name: shlex.quote(str(word)) for name, word in words.items()}
     return _SCRIPT.format(

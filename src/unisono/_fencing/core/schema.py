@@ -74,7 +74,7 @@ SECTIONS: Final[dict[str, SectionSchema]] = {row.path: row for row in (
         keyword("insecure", "no", "yes no",
             "Allow `none` for hash and auth, and cluster.fence_virtd_group."),
         text("state_dir", "Directory in which the replay cache is stored.",
-            default="/var/lib/unisono-fenced"),
+            derived_default="/var/lib/unisono-fenced, plus -NAME for a further daemon"),
         number("requests_max", 2048,
             "Maximum number of concurrent requests. Further requests are dropped, and agents "
             "retransmit them.", low=1, high=FENCING_REQUESTS_MAX),
@@ -194,7 +194,8 @@ SECTIONS: Final[dict[str, SectionSchema]] = {row.path: row for row in (
             "node without unisono-fenced counts as a host that is not responding."),
         text("instance", "Instance directory of the unisonod to connect to.",
             derived_default="the system-wide daemon"),
-        text("group", "Name of the hosts' process group.", default="unisono-fenced"),
+        text("group", "Name of the hosts' process group.",
+            derived_default="unisono-fenced, plus -NAME for a further daemon"),
         text("fence_virtd_group",
             "Process group of hosts that still run fence_virtd with the cpg backend, such as "
             "fence-agents. Their lists of VMs are trusted, although they omit saved images and "

@@ -8,9 +8,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from unisono._base.errors import UnisonoError
-from unisono._client.discovery import unused_hook_path
+from unisono._client.discovery import FENCED_RUN_DIR, fenced_suffix, unused_hook_path
 from unisono._client.url import find_instance
 from unisono._fencing.core.decision import Presence
+from unisono._fencing.core.hook_script import HOOK_PATH
 from unisono._fencing.core.settings import ClusterSettings
 from unisono._fencing.daemon.acquisition import keep_current
 from unisono._fencing.daemon.cluster import ClusterBackend
@@ -55,7 +56,9 @@ class ClusterMode:
         self._instance = settings.instance or None
         self._log_message = log
         self._socket = control_socket
-        self.hook = HookMonitor(log, unused_hook_path(control_socket))
+        directory = None if control_socket.parent == FENCED_RUN_DIR else control_socket.parent
+        hook_path = Path(HOOK_PATH + fenced_suffix(directory))
+        self.hook = HookMonitor(log, unused_hook_path(control_socket), hook_path)
         disk = StateDirectory(state_dir, control_socket.parent)
         self._group = HostGroup(local, settings, keys, disk, log, hook=self.hook.active_version)
         self.hook.on_change = self._group.local.is_stale.set
@@ -129,7 +132,7 @@ class ClusterMode:
             self._log_message("the other hosts no longer rely on this host's libvirt hook")
 
     def status(self) -> dict[str, Any]:
-        """Return availability and host counts for the status report, without any names."""
+        """Return availability and host counts for the status report, without any VM's name."""
         hosts = self._group.cluster.records.hosts.values()
         known = self.backend.known_hosts().values()
         blocking = {host.node for each in self.backend.find_blocked().values() for host in each}

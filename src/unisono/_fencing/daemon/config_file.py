@@ -55,10 +55,13 @@ class Configuration(NamedTuple):
     """The keys of cluster mode, or None for a standalone host."""
 
 
-def read_configuration(path: Path, directory: Path, *, dry_run: bool = False) -> Configuration:
+def read_configuration(
+    path: Path, directory: Path, name: str = "", *, dry_run: bool = False
+) -> Configuration:
     """Read and validate the configuration and its keys; raise ConfigErrors on failure.
 
-    With `dry_run`, the permissions of key files are reported but not changed.
+    With `dry_run`, the permissions of key files are reported but not changed. For `name`, see
+    `load`.
     """
     try:
         with path.open("rb") as stream:
@@ -68,7 +71,7 @@ def read_configuration(path: Path, directory: Path, *, dry_run: bool = False) ->
             "; run `unisono-fenced -c` to create it" if isinstance(error, FileNotFoundError) else ""
         )
         raise ConfigErrors([f"cannot read {path}: {error.strerror}{hint}"]) from error
-    settings, warnings = load(text, str(path), _resolve)
+    settings, warnings = load(text, str(path), _resolve, name)
     warnings += warn_of_untrusted(path)
     errors = _check_confirm_command(settings, path)
     machines = [

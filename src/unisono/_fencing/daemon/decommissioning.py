@@ -26,10 +26,11 @@ async def is_final_stop() -> bool:
 
 
 def _is_final_stop() -> bool:
-    is_service = Path(os.environ.get("RUNTIME_DIRECTORY", "")).name == UNIT
+    unit = Path(os.environ.get("RUNTIME_DIRECTORY", "").rpartition(":")[2]).name
+    is_service = unit.partition("@")[0] == UNIT
     if not Path(__file__).exists():
         return True
-    if is_service and not any(UNITS_DIRECTORY.glob(f"*/{UNIT}.service")):
+    if is_service and not any(UNITS_DIRECTORY.glob(f"*/{unit}.service")):
         return True
     if not is_service or Path(__file__).is_relative_to(DEBIAN_DIRECTORY):
         return False

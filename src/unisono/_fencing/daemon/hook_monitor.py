@@ -1,19 +1,19 @@
 """Verifies that libvirtd calls the hook, and notices when that may have changed.
 
 A file proves nothing, because libvirtd looks for hooks only at start-up and on SIGHUP. The monitor
-therefore asks libvirtd to start a test VM. This daemon refuses it with a random token, and the hook
-is active if the token comes back in libvirt's error message.
+therefore asks libvirtd to start a test VM. This daemon refuses it, and the hook is active if the
+daemon was asked and libvirt reports a failed hook. The text of that error proves nothing, because
+libvirt quotes only one refusal if several daemons have a hook.
 """
 
 import asyncio
-import secrets
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
 
-from unisono._fencing.core.hook_script import HOOK_PATH, PROBE_NAME, PROBE_UUID
+from unisono._fencing.core.hook_script import PROBE_NAME, PROBE_UUID
 from unisono._fencing.daemon.hypervisors.libvirt_events import load_libvirt
 from unisono._linux.atomic_file import sync_directory, write_atomically
 from unisono._runtime.blocking_calls import BlockingCalls, TooManyCalls
@@ -33,14 +33,13 @@ NOT_INSTALLED: Final = "it is not installed: run `unisono fence hook install`"
 class HookMonitor:
     """The state of this host's libvirt hook."""
 
-    def __init__(
-        self, log: Callable[[str], None], unused: Path, path: Path = Path(HOOK_PATH)
-    ) -> None:
+    def __init__(self, log: Callable[[str], None], unused: Path, path: Path) -> None:
         """Create the monitor. The file `unused` may exist only while no host relies on the hook."""
         self._unused = unused
         self.backends: Sequence[tuple[str, str]] = ()
         """The kind and location of each hypervisor. The hook must guard all of them."""
-        self.token = secrets.token_hex(8)
+        self.refused_probes = 0
+        """How often the hook has asked this daemon about the test VM."""
         self.problem = NOT_INSTALLED
         """The reason why the latest test failed, or ""."""
         self.on_change: Callable[[], None] = lambda: None
@@ -126,7 +125,7 @@ class HookMonitor:
         for _, uri in self.backends:
             try:
                 async with asyncio.timeout(PROBE_SECONDS_MAX):
-                    if problem := await self._calls.run(_probe, uri, self.token):
+                    if problem := await self._calls.run(_probe, uri, lambda: self.refused_probes):
                         return f"{uri}: {problem}"
             except (TimeoutError, TooManyCalls):
                 return f"{uri} is not responding"
@@ -139,8 +138,8 @@ def _delete(path: Path) -> None:
         sync_directory(path.parent)
 
 
-def _probe(uri: str, token: str) -> str:
-    """Return "" if the hook refuses the test VM with `token`, or else the reason. This blocks."""
+def _probe(uri: str, count_refusals: Callable[[], int]) -> str:
+    """Return "" if this daemon's hook refuses the test VM, or else the reason. This blocks."""
     libvirt = load_libvirt()
     try:
         connection = libvirt.open(uri or None)
@@ -150,12 +149,13 @@ def _probe(uri: str, token: str) -> str:
     errors = []
     try:
         for kind in ("qemu", "kvm"):
+            before = count_refusals()
             try:
                 connection.createXML(PROBE_XML.format(kind), flags)
             except libvirt.libvirtError as error:
-                if token in str(error):
-                    return ""
                 if error.get_error_code() == libvirt.VIR_ERR_HOOK_SCRIPT_FAILED:
+                    if count_refusals() > before:
+                        return ""
                     errors.append(str(error))
     finally:
         with suppress(libvirt.libvirtError):

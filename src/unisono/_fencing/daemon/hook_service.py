@@ -23,7 +23,8 @@ class HookService:
     async def admit(self, name: str, uuid: str) -> None:
         """Acquire a VM that is starting here; raise UsageError if it must not start."""
         if uuid == PROBE_UUID:
-            raise UsageError(f"this is only a test of the hook ({self._monitor.token})")
+            self._monitor.refused_probes += 1
+            raise UsageError("this is only a test of the hook")
         self._group.local.admit(name, identity := str(UUID(uuid)))
         await Acquisition(self._group, identity).run()
 

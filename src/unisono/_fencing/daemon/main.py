@@ -18,6 +18,7 @@ from unisono._base.version import VERSION
 from unisono._client.discovery import fenced_endpoint
 from unisono._fencing.core.schema import BACKENDS, LISTENERS
 from unisono._fencing.daemon.config_file import DEFAULT_FILE, Configuration, read_configuration
+from unisono._fencing.daemon.host_claim import choose_name, claim
 from unisono._fencing.daemon.initial_config import add_config_options, write_initial_config
 from unisono._fencing.daemon.service import FencingService
 from unisono._fencing.daemon.state_format import STATE_FILES, check_state_format
@@ -47,7 +48,9 @@ def build_parser() -> argparse.ArgumentParser:
     add(
         "-d", dest="debug", type=int, metavar="LEVEL", help="enable debug logging if LEVEL is not 0"
     )
-    add("-p", dest="pid_file", metavar="PATH", help=f"pid file (default /run/{NAME}.pid)")
+    add("-p", dest="pid_file", metavar="PATH",
+        help=f"pid file (default /run/{NAME}.pid); another one, together with -f NAME.conf, starts "
+        "a further daemon on this host")  # fmt: skip
     add(
         "-w",
         dest="wait",
@@ -94,8 +97,9 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
         print(write_initial_config(options))
         return 0
     path = daemon.start_directory / (options.config or DEFAULT_FILE)
+    name = choose_name(path, daemon.instance)
     read = partial(
-        _read, path, daemon.start_directory, options.debug, listens=not options.no_listeners
+        _read, path, daemon.start_directory, name, options.debug, listens=not options.no_listeners
     )
     configuration = read(dry_run=options.test)
     if options.test or options.protect_keys:
@@ -109,18 +113,26 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
     daemon.foreground = daemon.foreground or settings.foreground
     state_dir = daemon.instance.directory or daemon.start_directory / settings.state_dir
     daemon.detach(str(state_dir), option="fence_virtd.state_dir", files=STATE_FILES)
-    try:
-        check_state_format(state_dir, is_shared=daemon.instance.directory is not None)
-    except StorageError as error:
-        raise StartupError(str(error)) from error
-    serve = partial(_serve, configuration, read, state_dir, daemon.instance.directory)
-    return daemon.serve(serve, settings.logging, state_dir=state_dir)
+    instance = state_dir if name else daemon.instance.directory
+    with claim(instance, state_dir, settings.cluster):
+        try:
+            check_state_format(state_dir, is_shared=instance is not None)
+        except StorageError as error:
+            raise StartupError(str(error)) from error
+        serve = partial(_serve, configuration, read, state_dir, instance)
+        return daemon.serve(serve, settings.logging, state_dir=state_dir)
 
 
 def _read(
-    path: Path, directory: Path, debug: int | None, *, listens: bool = True, dry_run: bool = False
+    path: Path,
+    directory: Path,
+    name: str,
+    debug: int | None,
+    *,
+    listens: bool = True,
+    dry_run: bool = False,
 ) -> Configuration:
-    configuration = read_configuration(path, directory, dry_run=dry_run)
+    configuration = read_configuration(path, directory, name, dry_run=dry_run)
     if not listens:
         silent = replace(configuration.settings, listeners=())
         configuration = configuration._replace(settings=silent)

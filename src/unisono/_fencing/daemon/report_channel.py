@@ -34,6 +34,7 @@ class ReportChannel:
         self.error_message = ""
         """Why other hosts cannot be heard, or "" if they can."""
         self._sockets: dict[tuple[str, int], socket.socket] = {}
+        self._own_addresses: set[str] = set()
 
     def refresh(self) -> bool:
         """Open a socket for each link that has an address; return True if there is a new one."""
@@ -57,8 +58,11 @@ class ReportChannel:
             send(data)
 
     def received(self, data: bytes, source: str) -> None:
-        """Pass on a datagram, unless this host takes no part."""
-        if self.receiver is not None:
+        """Pass on a datagram, unless this host takes no part or has sent it.
+
+        Another daemon on this host reports the same runs, which must not count as runs elsewhere.
+        """
+        if self.receiver is not None and source.partition("%")[0] not in self._own_addresses:
             self.receiver(data, source)
 
     def close(self) -> None:
@@ -68,9 +72,11 @@ class ReportChannel:
 
     def _find_links(self) -> set[tuple[str, int]]:
         is_private = all(map(_is_loopback, self.listeners))
+        addresses = local_addresses()
+        self._own_addresses = {each.address for each in addresses if not each.is_loopback}
         return {
             (ALL_NODES if ":" in each.address else ALL_HOSTS, each.interface_index)
-            for each in local_addresses()
+            for each in addresses
             if each.is_loopback == is_private and not each.address.startswith(("fe80:", "::1"))
         }
 

@@ -15,12 +15,14 @@ from unisono._linux.atomic_file import write_atomically
 from unisono._linux.unknown_files import refuse_unknown_files
 
 FILE_NAME: Final = "format.json"
+LOCK_NAME: Final = "fenced.lock"
 _DATA_FILES: Final = (
     "owners.json", "served-requests",
     "other-hosts", "saved-domains-*", "discarded-images-*",
     "hook-unused",
     "owners-copy.json",
     "last-runs.json",
+    LOCK_NAME,
 )  # fmt: skip
 """What a daemon may have stored after it had failed to write `FILE_NAME`."""
 STATE_FILES: Final = (FILE_NAME, *_DATA_FILES)
