@@ -9,8 +9,10 @@ import pytest
 import unisono
 from tests.fencing.core.machines import Hypervisor, World
 from tests.fencing.core.simulation import Disk, Simulation
+from tests.fencing.daemon.test_guest_keys import MULTICAST
 from unisono._base.errors import UsageError
 from unisono._base.version import VERSION
+from unisono._fencing.core.auth import Key
 from unisono._fencing.core.backend import Outcome
 from unisono._fencing.core.operations import HostInventory
 from unisono._fencing.core.settings import ClusterSettings
@@ -63,6 +65,26 @@ class Site(Simulation):
         await asyncio.sleep(4)
         assert group.is_available
         return group
+
+
+def test_hosts_compare_their_guest_keys() -> None:
+    async def test(site: Site) -> None:
+        async def configure(*secrets: bytes) -> set[str]:
+            for number, secret in enumerate(secrets, 1):
+                site.group(number).guest_keys.configure([MULTICAST], {"": [Key("", secret)]})
+            await asyncio.sleep(0.5)
+            return {site.group(number).guest_keys_warning for number in site.hosts}
+
+        assert await configure(b"a", b"a", b"a") == {""}
+        (warning,) = await configure(b"b")
+        assert "dies: host1 (multicast" in warning and "host2" not in warning
+        await site.stop_daemon(3)
+        site.start_daemon(3)
+        await asyncio.sleep(3)
+        assert "host1 (" in site.group(3).guest_keys_warning
+        assert await configure(b"b", b"b", b"b") == {""}
+
+    Site().run(test)
 
 
 def test_daemon_without_the_key_cannot_power_off_and_is_reported() -> None:

@@ -77,6 +77,16 @@ async def test_monitor_fails_only_if_none_of_the_devices_vms_can_be_fenced(
     assert capsys.readouterr().err.partition("\n")[0] == text
 
 
+@pytest.mark.parametrize(
+    ("lost", "text"), [("", "keys differ"), ("b", f"{B_IS_LOST}; keys differ")]
+)
+async def test_warning_of_the_backend_does_not_fail_the_device(lost: str, text: str) -> None:
+    backend = make_backend(lost)
+    backend.execute.return_value = Result(Outcome.DONE, "keys differ")
+    response = await make_responder(backend).respond(Request(DEVSTATUS, ""), AGENT, "tcp", 0)
+    assert (response.result, response.warning) == (SUCCESS, f"{text}\n".encode())
+
+
 async def test_monitor_outlasts_a_brief_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(device_monitor, "GRACE_SECONDS", 600)
     backend = make_backend("")

@@ -137,6 +137,12 @@ def _check_authentication(cluster: dict[str, Any]) -> Iterator[Finding]:
             "Compare `sha256sum` of the hosts' cluster.key_file (by default the ring's authkey), "
             "and restart the daemon whose key you replace",
         )
+    if warning := cluster.get("guest_keys"):
+        yield Finding(
+            f"Fencing would not survive the loss of a host, because {warning}",
+            "Compare `sha256sum` of the key files on the hosts and in the VMs; a host that needs a "
+            "key of its own can accept the other's as second_key_file",
+        )
     if cluster.get("trusts_fence_virtd"):
         yield Finding(
             "Any user of the cluster daemon can fence VMs, because fence_virtd cannot authenticate",

@@ -233,7 +233,11 @@ class ClusterBackend:
         await self._group.commit(cluster.start_query(inquiry))
         if not cluster.records.is_coordinator(inquiry.key, cluster.node):
             return Result(Outcome.SILENT)
-        return HANDLING if is_preview else await self._group.local.backend.execute(DEVSTATUS, "")
+        if is_preview:
+            return HANDLING
+        result = await self._group.local.backend.execute(DEVSTATUS, "")
+        reasons = result.reason, self._group.guest_keys_warning
+        return result._replace(reason="; ".join(filter(None, reasons)))
 
     async def _query(self, inquiry: Inquiry) -> bool:
         """Query all hosts and wait for replies; return False if another host is the coordinator."""

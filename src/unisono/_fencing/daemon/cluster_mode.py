@@ -61,6 +61,7 @@ class ClusterMode:
         self.hook = HookMonitor(log, unused_hook_path(control_socket), hook_path)
         disk = StateDirectory(state_dir, control_socket.parent)
         self._group = HostGroup(local, settings, keys, disk, log, hook=self.hook.active_version)
+        self.guest_keys = self._group.guest_keys
         self.hook.on_change = self._group.local.is_stale.set
         self._confirmer = Confirmer(
             self._group, _make_sources(settings), settings.confirmation_seconds, self._is_reachable
@@ -151,6 +152,7 @@ class ClusterMode:
             ),
             "sources": self._source_check.status(),
             "unauthenticated": self._group.authentication_warning,
+            "guest_keys": self._group.guest_keys_warning,
             "trusts_fence_virtd": self._virtd is not None,
             "hook": {"is_installed": self.hook.is_installed, "problem": self.hook.problem},
             "versions": self._describe_versions(),

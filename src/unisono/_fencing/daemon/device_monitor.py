@@ -54,6 +54,8 @@ async def assess(
     # A VM that seems to be off may be running on the hypervisor that does not respond.
     is_useful = any(vm.name not in reasons and (vm.is_on or not errors) for vm in served)
     outcome = Outcome.DONE if is_useful or not problems else Outcome.FAILED
+    if is_healthy and local.reason:  # a warning, which must not fail the device
+        problems.append(local.reason)
     return Result(outcome, "; ".join(problems))
 
 

@@ -42,6 +42,7 @@ from unisono._fencing.core.operations import (
 from unisono._fencing.core.records import Records
 from unisono._fencing.core.settings import ClusterSettings
 from unisono._fencing.core.versions import HostVersion, UnsupportedLevel
+from unisono._fencing.daemon.guest_keys import GuestKeys
 from unisono._fencing.daemon.host_keys import HostKeys
 from unisono._fencing.daemon.local_backend import LocalBackend
 from unisono._fencing.daemon.local_host import LocalHost, Scan
@@ -111,6 +112,7 @@ class HostGroup:
         self.cluster.is_strict = settings.is_strict
         self.log = log
         self.local = LocalHost(local, hook)
+        self.guest_keys = GuestKeys()
         self.file = OwnersFile(disk, self.cluster, Nanos(clock()), log)
         self._table: list[StoredTable] = []
         """What this daemon knew before it joined, until the group's records include that."""
@@ -178,6 +180,12 @@ class HostGroup:
     def authentication_warning(self) -> str:
         """A description of the processes in the group that have not authenticated, or ""."""
         return self._sealed.warning if self._sealed else ""
+
+    @property
+    def guest_keys_warning(self) -> str:
+        """A description of the requests that only one host accepts, or ""."""
+        names = {node: host.name for node, host in self.cluster.records.hosts.items()}
+        return self.guest_keys.describe_difference(names)
 
     # -- Interface for request handlers ------------------------------------------------------------
 
@@ -274,7 +282,9 @@ class HostGroup:
     async def _join(self, node: Node, instance: Any) -> None:
         roster = self.cluster.roster
         sealed = self._sealed = SealedHosts(node, self._keys, self.log)
-        async with exchange_versions(sealed, self._settings.group, roster, self._on_versions):
+        async with exchange_versions(
+            sealed, self._settings.group, roster, self.guest_keys, self._on_versions
+        ):
             while (refusal := roster.refusal) and not self._is_stopping.is_set():
                 await self._pause(refusal, CONNECT_SECONDS)
             if not self._is_stopping.is_set():

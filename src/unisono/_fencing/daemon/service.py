@@ -236,6 +236,8 @@ class FencingService:
         for listener in previous.values():
             listener.close()
         self._change_hypervisors(settings)
+        if self._cluster is not None:
+            self._cluster.guest_keys.configure(settings.listeners, configuration.keys)
         context, sessions = self._context, self._context.sessions
         if settings.source_rate != self._configuration.settings.source_rate:
             context.admission.rates = RateLimiter(settings.source_rate)

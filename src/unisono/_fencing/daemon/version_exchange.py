@@ -2,6 +2,8 @@
 
 The announcement that counts is the claim in a daemon's proof. Each daemon also sends it in the
 clear, so that releases which cannot authenticate each other can still name the mismatch.
+
+The group's sealed messages are the announcements of `GuestKeys`, which older releases ignore.
 """
 
 import asyncio
@@ -11,9 +13,11 @@ from contextlib import asynccontextmanager, suppress
 from typing import Final
 
 import unisono
+from unisono._base.errors import ClusterError, UsageError
 from unisono._base.levels import common
 from unisono._base.values import Batch
 from unisono._fencing.core.versions import HostVersion, Roster
+from unisono._fencing.daemon.guest_keys import GuestKeys
 from unisono._fencing.daemon.sealed_hosts import HostsGroup, SealedHosts
 from unisono._os.entropy import random_bytes
 from unisono._runtime.limits import SEALED_AUTH_TIMEOUT_SECONDS
@@ -66,18 +70,32 @@ class _VersionsGroup(HostsGroup):
 
 @asynccontextmanager
 async def exchange_versions(
-    hosts: SealedHosts, name: str, roster: Roster, on_change: Callable[[], None]
+    hosts: SealedHosts,
+    name: str,
+    roster: Roster,
+    guest_keys: GuestKeys,
+    on_change: Callable[[], None],
 ) -> AsyncGenerator[None, None]:
-    """Keep `roster` current during the block. `name` is the records' group."""
+    """Keep `roster` and `guest_keys` current during the block. `name` is the records' group."""
     is_settled = asyncio.Event()
+
+    async def announce(group: _VersionsGroup) -> None:
+        while await guest_keys.is_stale.wait():
+            guest_keys.is_stale.clear()
+            with suppress(ClusterError, UsageError):  # the view after a reconnection repeats it
+                await group.send_many([guest_keys.encode()])
 
     async def receive(group: _VersionsGroup) -> None:
         async for event in group.batches():
             match event:
                 case unisono.View(members=members):
                     roster.on_view(members)
+                    guest_keys.on_view([each.node_id for each in members], hosts.keys.secrets)
                     for member in members:
                         roster.on_announcement(member.node_id, group.versions[member])
+                case Batch(sender=sender, payloads=[*_, latest]):
+                    guest_keys.on_announcement(sender.node_id, bytes(latest))
+                    continue
                 case unisono.Gap():
                     roster.on_view(())
             if roster.is_settled:
@@ -87,11 +105,12 @@ async def exchange_versions(
     roster.on_view(())
     try:
         async with _VersionsGroup(hosts, name, roster.own) as group, asyncio.TaskGroup() as tasks:
-            receiving = tasks.create_task(receive(group))
+            running = [tasks.create_task(each(group)) for each in (receive, announce)]
             with suppress(TimeoutError):
                 async with asyncio.timeout(SETTLE_SECONDS_MAX):
                     await is_settled.wait()
             yield
-            receiving.cancel()
+            for task in running:
+                task.cancel()
     except BaseExceptionGroup as errors:
         raise errors.exceptions[0] from None
