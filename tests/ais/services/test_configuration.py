@@ -5,7 +5,8 @@ import pytest
 from tests.support.cases import in_one_test
 from unisono._base.errors import ConfigError
 from unisono.ais._services.configuration import load
-from unisono.ais._wire.identity import ALL_RIGHTS, Entry, NodeRule, Right, Trust
+from unisono.ais._services.policy import admits
+from unisono.ais._wire.identity import ALL_RIGHTS, Entry, NodeRule, Principal, Right, Trust
 from unisono.ais._wire.objects import LIMITS, Limit, Namespace, Quota, Settings
 
 GOOD = """\
@@ -49,9 +50,17 @@ class Accounts:
         return {"staff": 50}.get(name)
 
 
+def test_root_is_admitted_unless_an_entry_denies_it() -> None:
+    root = Principal(1, 0, 0)
+    for entry, is_admitted in (("gid=staff", True), ("not uid=0", False)):
+        settings, _ = load(f"ais {{\n admit: {entry}\n}}", "x", Accounts())
+        assert admits(settings.admitted, root, root) == is_admitted
+        assert not admits(settings.admitted, Principal(1, 1001, 0), root)
+
+
 def test_valid_configuration_is_parsed() -> None:
     settings, warnings = load(GOOD, "x", Accounts())
-    assert settings.admitted == (Entry(0, uid=1002, denies=True), Entry(0, gid=50))
+    assert settings.admitted == (Entry(0, uid=1002, denies=True), Entry(0, gid=50), Entry(0, uid=0))
     policy = Entry(Right.OPEN | Right.READ, gid=50), Entry(ALL_RIGHTS, is_owner=True)
     assert settings.common.namespaces == (
         Namespace(b"shop/", (Entry(0, uid=1001, node=2),), policy, True),

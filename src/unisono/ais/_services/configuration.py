@@ -19,7 +19,8 @@ from unisono.ais._wire.identity import Entry, NodeRule, Trust
 from unisono.ais._wire.objects import Limit, Namespace, Quota, Settings
 
 LOGGING: Final = "logging"
-ROOT_ONLY: Final = (Entry(0, uid=0),)
+_ROOT: Final = Entry(0, uid=0)
+"""Follows the `admit` entries, so that admitting an application does not lock the operator out."""
 _REPEATABLE: Final = frozenset(("admit", "create", "policy"))
 _EVERYBODY: Final = (Entry(0, everybody=True),)
 
@@ -166,7 +167,7 @@ class _Reader:
         )
         return DaemonSettings(
             common,
-            self._entries(ais, "admit", _read_admitted) or ROOT_ONLY,
+            (*self._entries(ais, "admit", _read_admitted), _ROOT),
             ais.text("key_file"),
             ais.text("allow_insecure_ring") == "yes",
             ais.text("instance"),

@@ -57,7 +57,8 @@ SECTIONS: Final[dict[str, SectionSchema]] = {
             text(
                 "admit",
                 "Clients that may connect, given as `uid=` and `gid=` conditions. May be "
-                "repeated; the first matching entry decides.",
+                "repeated; the first matching entry decides. If none matches, only root may "
+                "connect.",
                 derived_default="uid=0",
             ),
             text(
