@@ -21,7 +21,7 @@ from unisono._cli.doctor import daemons
 from unisono._cli.doctor.command import diagnose
 from unisono._cli.doctor.daemons import AIS, FENCING, Daemon, check_daemon
 from unisono._cli.doctor.report import Commands, State
-from unisono._cli.doctor.service_rules import examine_fencing
+from unisono._cli.doctor.service_rules import examine_ais, examine_fencing
 from unisono._cli.local_cluster import (
     await_members,
     await_service,
@@ -34,6 +34,7 @@ from unisono._cli.main import main
 from unisono._client.daemon_status import read_status
 from unisono._client.discovery import ais_status_endpoint, fenced_endpoint
 from unisono._linux.process import lock_holder
+from unisono.replicated._log.protocol.pair import BOTH_WROTE
 
 HOW_TO = Path(__file__).parents[2] / "docs" / "how-to" / "fence-virtual-machines.md"
 FENCED = Commands("unisono-fenced", "unisono-fenced")
@@ -154,6 +155,19 @@ def test_lack_of_permission_is_a_finding(
     state, (finding,), _ = check_daemon(daemon, tmp_path)
     assert state is State.UNKNOWN
     assert remedy in finding.remedy
+
+
+def test_split_of_the_ais_daemons_is_reported_before_the_absent_voter() -> None:
+    ais = {
+        "serves": True,
+        "warnings": [BOTH_WROTE],
+        "storage": {"error": ""},
+        "versions": {"mismatches": []},
+        "voters": {"missing": ["host2"]},
+    }
+    first, second = examine_ais({"ais": ais}, FENCED).findings
+    assert BOTH_WROTE in first.text
+    assert "host2" in second.text
 
 
 @both_daemons

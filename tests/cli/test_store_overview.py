@@ -21,6 +21,7 @@ from unisono._cli.target import Reading
 from unisono._cli.watch.store_panel import format_panel, summarize_store
 from unisono._client.metrics.store_table import WAIT_KINDS
 from unisono.replicated._log.latency import LatencyMeter
+from unisono.replicated._log.protocol.pair import BOTH_WROTE
 from unisono.replicated._log.status import StoreWait
 from unisono.replicated._server.admin.overview import ClientSummary, Overview
 from unisono.replicated._server.queries.monitoring import summarize_member
@@ -141,6 +142,7 @@ def test_each_problem_has_a_cause_and_a_verdict() -> None:
         ({"waits": (StoreWait("lock-delay", "x", 7),)}, Cause.WAITING, "degraded", "(7 s left)"),
         ({"used_bytes": healthy.quota_bytes}, Cause.QUOTA, "degraded", "100%"),
         ({"used_bytes": 0.95 * healthy.quota_bytes}, Cause.QUOTA, "healthy", "95%"),
+        ({"warning": BOTH_WROTE}, Cause.UNSAFE_FENCING, "degraded", "both nodes"),
         ({"size": 3}, Cause.VOTER_ABSENT, "degraded", "1 of 3 voters"),
         ({"disk_latency": slow, "commit_latency": slow}, Cause.SLOW_DISK, "healthy", "0.7 s"),
         ({"commit_latency": slow}, Cause.LATENCY, "healthy", "0.7 s"),

@@ -14,6 +14,7 @@ import pytest
 
 from tests.interop.device_lab import PROGRAMS, DeviceLab
 from tests.interop.lab import Lab
+from unisono.replicated._log.protocol.pair import BOTH_WROTE
 
 pytestmark = [
     pytest.mark.slow,
@@ -242,6 +243,28 @@ def test_two_node_continues_after_fencing(
     site.expect_refusal(1, "to be fenced")  # the first confirmation no longer counts
     site.spawn(1, "watch", UNISONO, "admin", "pair", "watch", "--command", "sh -c 'date +%s'")
     site.expect_service(1)
+
+
+def test_false_fencing_is_reported_on_both_nodes(make_site: MakeSite) -> None:
+    site = make_site("uu")
+    site.lab.network.partition(2)
+    for n in site.lab.nodes:
+        site.expect_refusal(n, "to be fenced")
+        site.spawn(n, "watch", UNISONO, "admin", "pair", "watch", "--command", "sh -c 'date +%s'")
+        site.wait(f"a write on {n}", lambda n=n: site._count(n, "written", "LOST") == 2)  # type: ignore[misc]  # a default argument
+    site.lab.network.heal()
+    for n in site.lab.nodes:
+        site.await_log(n, BOTH_WROTE)
+    for name, service, status in (
+        ("member", "the store", ("admin", "status", "/run/store")),
+        ("aisd", "AIS", ("ais", "status")),
+    ):
+        processes = {n: site.processes[n, name] for n in site.lab.nodes}
+        site.wait("an exit", lambda each=processes: any(x.poll() for x in each.values()))  # type: ignore[misc]  # a default argument
+        (winner,) = (n for n, process in processes.items() if process.poll() is None)
+        assert f"members lack: {BOTH_WROTE}" in site.path(3 - winner, f"{name}.log").read_text()
+        assert BOTH_WROTE in site.run(winner, UNISONO, *status)
+        assert f"In {service}, {BOTH_WROTE}" in site.run(winner, UNISONO, "doctor", "--json")
 
 
 @pytest.mark.parametrize("kinds", ["uu", "cc"])

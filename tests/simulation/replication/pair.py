@@ -53,6 +53,7 @@ class PairRun:
         self.winner = 0
         """The node for which the device votes, or will vote, while both ask it alone."""
         self.confirms_fencing = True
+        self.is_fencing_false = False
         self._numbers = count(1)
         self._connections: dict[int, int] = {}
         self._frozen: set[int] = set()
@@ -98,6 +99,8 @@ class PairRun:
         for host in NODES:
             if (member := self.cluster.hosts[host].member) and host not in self._frozen:
                 pair = member.core.pair
+                if member.core.state.has_split and not self.is_fencing_false:
+                    raise self.history.fail("alarm", f"member {host} says that both took over")
                 before = pair.setup, pair.evidence, pair.may_win_vote
                 pair.setup = Setup(self.authority, frozenset({self._connections[host]}))
                 self._vote(host)

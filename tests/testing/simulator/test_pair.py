@@ -1,14 +1,16 @@
 """Two voters in the replication simulator: scenarios, random runs and mutants."""
 
 from collections.abc import Callable
+from unittest.mock import Mock
 
 import pytest
 
 from tests.mutants.mutant import Mutant
 from tests.mutants.pair import PAIR
 from tests.simulation.replication.pair import NODES, PairRun, run_pair_seed
-from tests.simulation.replication.pair_scenarios import SCENARIOS, start
+from tests.simulation.replication.pair_scenarios import SCENARIOS, lose_both, start
 from unisono.replicated._log.protocol.configuration import Authority
+from unisono.replicated._log.protocol.pair import BOTH_WROTE
 from unisono.testing._simulator.checkers.checker import Violation
 
 each_authority = pytest.mark.parametrize(
@@ -47,6 +49,42 @@ def test_spare_replaces_the_lost_voter() -> None:
     view = run.core(1).view
     assert view is not None
     assert [host for host, _ in view.voters] == [1, 3]
+
+
+@pytest.mark.parametrize("seed", [0, 1])
+def test_both_nodes_report_that_both_have_taken_over(seed: int) -> None:
+    run = start(Authority.FENCING, seed)
+    run.is_fencing_false = True
+    refusals: dict[int, str] = {}
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(run, "history", Mock(invoke=run.history.invoke))  # it would see the split
+        patch.setattr(run, "on_refused", refusals.__setitem__)
+        run.do("cut", 1, 2)
+        for host in NODES:
+            pair = run.core(host).pair
+            assert pair.right is not None
+            pair.on_fenced(pair.right)
+            run.core(host).on_pair_changed()
+        run.expect_service(*NODES)
+        assert not any(run.core(host).state.has_split for host in NODES)
+        run.do("heal", 1, 5)
+        ((loser, reason),) = refusals.items()
+        assert BOTH_WROTE in reason
+        assert "rolled back" not in reason
+        run.expect_service(3 - loser)
+        assert run.core(3 - loser).state.has_split
+        run.do("wipe", loser)
+        run.recover()
+        assert not run.core(3 - loser).state.has_split
+
+
+def test_stale_replica_does_not_ask_to_start_a_peer_that_runs_without_its_data() -> None:
+    run = lose_both(Authority.FENCING, "power_off")
+    run.do("boot", 2)
+    run.expect_refusal(2, "Start 1,")
+    run.do("wipe", 1)
+    run.do("boot", 1)
+    run.expect_refusal(2, "The replica on 1 is running without its data")
 
 
 @pytest.mark.slow

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from unisono._cli.doctor.report import Commands, Finding, Report, report_running
+from unisono._cli.doctor.store_rules import check_split
 
 _RECOVER_HOSTS: Final = (
     "Start unisono-fenced on those hosts, or power them off and run `unisono fence confirm HOST`"
@@ -37,6 +38,8 @@ def _ais_remedy(reason: str, commands: Commands) -> str:
             "Bring the other node back, or fence it; if it has been fenced, check "
             "`journalctl -u unisono-pair`, or run `unisono admin pair confirm`"
         )
+    if "without its data" in reason or "without their own intact data" in reason:
+        return "Bring back the missing state directory, or force a new cluster if it is lost"
     if "ring daemon" in reason or "no quorum" in reason:
         return "Fix the ring first: run `unisono doctor` on each node"
     if "ais.state_id" in reason:
@@ -51,6 +54,7 @@ def _ais_remedy(reason: str, commands: Commands) -> str:
 
 
 def _check_ais_cluster(ais: dict[str, Any], commands: Commands) -> Iterator[Finding]:
+    yield from check_split("AIS", ais["warnings"])
     if error := ais["storage"]["error"]:
         yield Finding(
             f"The AIS state cannot be written: {error}",

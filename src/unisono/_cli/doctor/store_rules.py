@@ -1,12 +1,13 @@
 """The problems that a member's status reveals. `status` and `view` show them too."""
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import Final
 
 from unisono._base.limits import MIB
 from unisono._cli.doctor.report import Cause, Finding
 from unisono._cli.health import format_duration
 from unisono.replicated._log.latency import Latency
+from unisono.replicated._log.protocol.pair import BOTH_WROTE
 from unisono.replicated._log.status import StoreWait
 from unisono.replicated._server.admin.overview import STALL_SECONDS, Overview
 
@@ -36,6 +37,7 @@ def format_wait(wait: StoreWait) -> str:
 
 def find_faults(store: Overview) -> Iterator[Finding]:
     """Yield what makes calls fail or wait, or has cost the cluster a voter. Causes come first."""
+    yield from check_split("the store", [store.warning])
     yield from _check_voters(store)
     if (seconds := store.disk_latency.pending_seconds) >= STALL_SECONDS:
         text = f"A disk write on {store.name} has been pending for {seconds:.0f} s"
@@ -49,6 +51,17 @@ def find_faults(store: Overview) -> Iterator[Finding]:
         yield Finding(text, "Run `unisono doctor` for each voter", Cause.WAITING)
     if store.used_bytes >= store.quota_bytes:
         yield _describe_quota(store)
+
+
+def check_split(service: str, warnings: Collection[str]) -> Iterator[Finding]:
+    """Yield a finding if a replica warns that both of two voters have taken over."""
+    if BOTH_WROTE in warnings:
+        yield Finding(
+            f"In {service}, {BOTH_WROTE}",
+            "Find and repair the source of that report. The other node's replica has stopped with "
+            "writes that this one lacks: back its directory up before you clear it",
+            Cause.UNSAFE_FENCING,
+        )
 
 
 def find_risks(store: Overview) -> Iterator[Finding]:
@@ -76,7 +89,7 @@ def find_risks(store: Overview) -> Iterator[Finding]:
 
 def list_notes(store: Overview) -> Iterator[str]:
     """Yield the limitations of a cluster that works as configured."""
-    if store.warning:
+    if store.warning not in {"", BOTH_WROTE}:
         yield store.warning
     if len(store.keys) > 1:
         yield "a key rotation is in progress; see `unisono auth keyring show`"

@@ -28,6 +28,7 @@ from unisono.replicated._log.protocol.configuration import ProcessId
 from unisono.replicated._log.protocol.executor import StateMachine
 from unisono.replicated._log.protocol.log import Position, ViewRecord
 from unisono.replicated._log.protocol.negotiation import check_level
+from unisono.replicated._log.protocol.pair import BOTH_WROTE
 from unisono.replicated._log.protocol.replica import Established, Mismatch, ReplicaCore
 from unisono.replicated._log.protocol.settings import TICK_SECONDS, ReplicaSettings
 from unisono.replicated._log.protocol.storage import Contents, Metadata, Transaction
@@ -103,7 +104,7 @@ class ReplicaDriver:
         self._is_disconnected = False
         self._has_warned_of_no_store = False
         self._has_two_voters = asyncio.Event()
-        self._is_sole = False
+        self._is_sole = self._has_split = False
         self._may_multicast = asyncio.Event()
         self._has_space: asyncio.Event | None = None
         self._has_sent_last = True
@@ -381,6 +382,9 @@ class ReplicaDriver:
         if self._is_paused and self._members and (core.view is None or core.settings.is_mergeable):
             self._members = ()
             core.on_members(self.me, ())
+        if core.state.has_split and not self._has_split:
+            LOG.error("The replicas have diverged: %s", BOTH_WROTE)
+        self._has_split = core.state.has_split
         while core.events:
             event = core.events.popleft()
             if isinstance(event, Established):

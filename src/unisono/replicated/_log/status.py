@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Literal, TypeAlias
 
 from unisono._base.levels import clean_release
+from unisono.replicated._log.protocol.pair import BOTH_WROTE
 
 if TYPE_CHECKING:
     from unisono.replicated._log.driver import ReplicaDriver
@@ -111,7 +112,7 @@ class StoreStatus:
     It is "device" for a quorum device, "fencing", or empty if nothing does or there are not two.
     """
     warning: str = ""
-    """Why two voters would not survive a failure at the moment, or an empty string."""
+    """Why two voters would not survive a failure, or that both have taken over; else empty."""
     waits: tuple[StoreWait, ...] = ()
     """Everything that requests to this member have to wait for."""
 
@@ -133,6 +134,7 @@ def describe_cluster(driver: ReplicaDriver, expected_index: int = 0) -> StoreSta
     state = core.state
     configuration = state.executor.configuration
     authority = configuration.authority if configuration else None
+    weakness = core.pair.find_weakness(configuration) if configuration else ""
     return StoreStatus(
         cluster=configuration.cluster.hex() if configuration else "",
         member=state.member.hex(),
@@ -147,7 +149,7 @@ def describe_cluster(driver: ReplicaDriver, expected_index: int = 0) -> StoreSta
         level=configuration.level if configuration else 0,
         mismatches=tuple(core.mismatches.values()),
         failover=authority.name.lower() if authority else "",
-        warning=core.pair.find_weakness(configuration) if configuration else "",
+        warning=BOTH_WROTE if state.has_split else weakness,
         waits=list_waits(driver),
     )
 

@@ -24,6 +24,7 @@ from unisono.replicated._log.protocol.log import (
 )
 from unisono.replicated._log.protocol.messages import MEMBER_ID_BYTES
 from unisono.replicated._log.protocol.negotiation import check_level
+from unisono.replicated._log.protocol.pair import BOTH_WROTE
 from unisono.replicated._log.protocol.settings import ReplicaSettings, Tuning
 from unisono.replicated._log.protocol.snapshot import (
     ClientRow,
@@ -85,6 +86,8 @@ class LocalState:
         self.log = Log()
         self.commit = 0
         self.executor = Executor(machine)
+        self.has_split = False
+        """Whether this replica has found that the other of two voters took over when it did."""
         self.should_yield = False
         """Whether an expensive entry has been executed, so that the next should wait a turn."""
         self.is_damaged = False
@@ -182,7 +185,7 @@ class LocalState:
                 format level that this replica does not support.
         """
         if entry.index <= self.commit:
-            raise _conflict(self.commit)
+            raise self._conflict()
         if not entry.client:
             configuration = decode_view_record(entry.data).configuration
             self.check_configuration(configuration)
@@ -259,6 +262,14 @@ class LocalState:
         while self.can_execute:
             self.execute()
 
+    def _conflict(self) -> StorageError:
+        cause = BOTH_WROTE if self.has_split else "their disks may have been rolled back"
+        return StorageError(
+            f"this replica has committed entries (up to index {self.commit}) that the other "
+            f"members lack: {cause}. Its data is unchanged. Keep a backup of it, then either clear "
+            "its data directory or force a new cluster from it"
+        )
+
     # -- snapshots ---------------------------------------------------------------------------------
 
     def install(self, header: SnapshotHeader, receiver: SnapshotReceiver, chunks: int) -> None:
@@ -268,7 +279,7 @@ class LocalState:
             StorageError: If the snapshot lacks operations that were committed here.
         """
         if not (self.is_damaged or self.executor.is_covered_by(header)):
-            raise _conflict(self.commit)
+            raise self._conflict()
         self.writes.install(InstallSnapshot(header, chunks, discards_log=True))
         self.is_damaged = False
         self.normal_view = max(self.normal_view, header.view)
@@ -465,14 +476,6 @@ class LocalState:
         if (old_one := before.configuration) and (new_one := executor.configuration):
             assert new_one.token_base >= old_one.token_base, "a fencing token may be issued again"
             assert new_one.level >= old_one.level, "data may be newer than its format level"
-
-
-def _conflict(commit: int) -> StorageError:
-    return StorageError(
-        f"this replica has committed entries (up to index {commit}) that the other members lack, "
-        "which happens if their disks were rolled back. Its data is unchanged. Keep a backup of "
-        "it, then either clear its data directory or force a new cluster from it"
-    )
 
 
 class WriteQueue:

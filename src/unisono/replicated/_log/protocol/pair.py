@@ -24,6 +24,10 @@ EXITED: Final = "its replica has stopped"
 UNRESPONSIVE: Final = "its replica or its disk is not responding"
 FENCED: Final = "its host has been fenced"
 OUTVOTED: Final = "the quorum device has chosen this node"
+BOTH_WROTE: Final = (
+    "both nodes continued alone and accepted writes, so fencing is unsafe: a running node was "
+    "reported as off, or the quorum device chose both"
+)
 
 
 class Setup(NamedTuple):
@@ -185,8 +189,11 @@ class Pair:
 
     # -- for operators -----------------------------------------------------------------------------
 
-    def explain(self, peer: str) -> str:
-        """Return why this replica does not continue without the voter named `peer`."""
+    def explain(self, peer: str, *, has_lost_data: bool) -> str:
+        """Return why this replica does not continue without the voter named `peer`.
+
+        `has_lost_data` says that a replica is running there, but not with that voter's data.
+        """
         if self.awaits(Authority.FENCING):
             return (
                 f"waiting for {peer} to return or to be fenced: if its power is off, run "
@@ -203,9 +210,12 @@ class Pair:
             cause = "has lost the quorum device's vote or connection"
         elif self.right:
             cause = "has not met it since the ring changed"
+        remedy = f"Start {peer}"
+        if has_lost_data:
+            remedy = f"The replica on {peer} is running without its data: put its directory back"
         return (
             f"this replica may be stale: {peer} may have continued alone, and this one {cause}. "
-            f"Start {peer}, or use `unisono admin force-new-cluster` if its data is lost"
+            f"{remedy}, or use `unisono admin force-new-cluster` if its data is lost"
         )
 
     def find_weakness(self, configuration: Configuration) -> str:

@@ -266,6 +266,7 @@ class ReplicaCore:
             case DoViewChange() if self._view_change and message.view_id == self._view_change.id:
                 # The report for an earlier attempt would lack what has been committed since.
                 self._view_change.reports[sender] = self.peers[sender] = message
+                self._note_rival_takeover(message)
                 self._try_to_start_view()
             case StartView():
                 self._on_start_view(message, sender)
@@ -443,6 +444,7 @@ class ReplicaCore:
         )
         self._catch_up.reset()
         self.pair.on_view_committed()
+        self.state.has_split &= not self.pair.right  # the pair has formed again
         self.on_pair_changed()
         if evidence and len(record.participants) > 1:
             self.propose_view()  # a spare may be able to take the lost voter's place
@@ -665,6 +667,13 @@ class ReplicaCore:
             self._outbox.append(message)
         self.on_pair_changed()
 
+    def _note_rival_takeover(self, report: DoViewChange) -> None:
+        """Remember that both voters have taken over. This affects only what operators are told."""
+        state = self.state
+        is_peer = report.cluster == state.cluster and report.member != state.member
+        if is_peer and is_sole(report.configurations, report.member):
+            state.has_split |= is_sole(state.configurations, state.member)
+
     def on_pair_changed(self) -> None:
         """Act on new evidence, or renew the right to take over under a new setup."""
         pair, view = self.pair, self.view
@@ -680,9 +689,13 @@ class ReplicaCore:
         """Return why this replica cannot do without the other of two voters, if it is one."""
         member = self.state.member
         for latest in self.state.configurations[-1:]:
-            peers = [voter.name for voter in latest.voters if voter.id != member]
+            peers = [voter for voter in latest.voters if voter.id != member]
             if latest.authority and len(peers) == 1 and latest.sole != member:
-                return "" if self.pair.evidence else self.pair.explain(peers[0])
+                (peer,) = peers
+                there = [x for x in self.peers.values() if x.name == peer.name]
+                is_lost = bool(there) and all(x.member != peer.id or x.is_damaged for x in there)
+                reason = self.pair.explain(peer.name, has_lost_data=is_lost)
+                return "" if self.pair.evidence else reason
         return ""
 
     # -- state transfer ----------------------------------------------------------------------------
