@@ -52,6 +52,24 @@ def test_shutdown_without_voters_is_clean(nodes: int) -> None:
     assert all(node.logged(LogEvent.NODE_SHUT_DOWN) for node in bus.nodes.values())
 
 
+@in_one_test("answer", ["veto", "disconnect", "silence", "second signal"])
+def test_signal_waits_for_voters_but_cannot_be_vetoed(answer: str) -> None:
+    bus, signal = cluster(2), ShutDown(reason="signal", clean=True, status=0)
+    voter = Voter(bus)
+    bus.nodes[NodeId(1)].tell(signal)
+    assert stopped(bus) is None
+    assert voter.asked == [(CsError.OK, ShutdownFlag.REGARDLESS)]
+    if answer == "veto":
+        voter.vote(0)
+    elif answer == "disconnect":
+        voter.die()
+    elif answer == "silence":
+        bus.wait(6 * SECOND)
+    else:
+        bus.nodes[NodeId(1)].tell(signal)
+    assert stopped(bus) == signal
+
+
 @in_one_test(
     ("flag", "answers", "outcome"),
     [

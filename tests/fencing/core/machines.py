@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from random import Random
 
 from unisono._fencing.core.backend import DISCARD, Inventory, Machine, Outcome, Result, find
+from unisono._fencing.core.hook_script import REFUSAL
 from unisono._fencing.wire.protocol import DEVSTATUS, ON, REBOOT
 
 SWITCH_SECONDS = (0.001, 0.3)
@@ -256,7 +257,7 @@ class Hypervisor:
                 if other.booted_at < world.now() - 30:  # a more recent one may have raced
                     world.violations.append(("one place", f"{machine.name}: on {other.host}"))
         is_started = await world.start(machine, self._host)
-        return Result(Outcome.DONE) if is_started else Result(Outcome.FAILED, "refused")
+        return Result(Outcome.DONE) if is_started else Result(Outcome.FAILED, REFUSAL)
 
     async def _stop(self, machine: VirtualMachine) -> Result:
         world = self._world

@@ -136,7 +136,7 @@ class Run(Simulation):
                 if number in self.world.hooks:
                     self.world.firewalled.add(number)
             elif self.hosts[number].group is not None and self.random.random() < 0.3:
-                await self.stop_daemon(number)
+                await self._stop_cleanly(number)
             else:
                 self.cluster.heal()
                 self.random.choice((self.fence, self.isolate, self._kill_daemon))(number)
@@ -205,11 +205,17 @@ class Run(Simulation):
         self.cluster.heal()
         await self._pause(1.0, 5.0)
 
+    async def _stop_cleanly(self, number: int) -> None:
+        if self.random.random() < 0.5:
+            await self.stop_daemon(number)
+        else:
+            await self.stop_ring(number, is_vetoed=self.random.random() < 0.3)
+
     async def _leave(self, tasks: asyncio.TaskGroup) -> None:
-        """Stop a daemon cleanly, and then migrate a VM to its host."""
+        """Stop a daemon or its ring cleanly, and then migrate a VM to its host."""
         machine, source = self._choose()
         target = self._other_than(source)
-        await self.stop_daemon(target)
+        await self._stop_cleanly(target)
         await self.world.move(machine, target, 0.1)
         self._ask(tasks, machine)
         await self._pause(1.0, 5.0)

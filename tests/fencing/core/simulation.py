@@ -219,6 +219,17 @@ class Simulation:
             await asyncio.sleep(0.5)
         host.kill()
 
+    async def stop_ring(self, number: int, *, is_vetoed: bool = False) -> None:
+        """Ask a cluster daemon to stop, which it does after the host daemon has had its vote."""
+        self.log("fault", f"the ring of host{number} is asked to stop, vetoed: {is_vetoed}")
+        if (group := self.hosts[number].group) is not None:
+            await group.suspend()
+        if not is_vetoed:
+            self.cluster.stop(number)
+        await asyncio.sleep(0.5)
+        if group is not None:
+            group.resume()
+
     def install_hooks(self, numbers: Collection[int]) -> None:
         """Give some hosts the libvirt hook."""
         for number in numbers:

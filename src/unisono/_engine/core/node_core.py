@@ -32,6 +32,7 @@ from unisono._base.ipc_interface import (
     ReadersBehind,
     ResumeClients,
     ResumeControlClients,
+    ShutDown,
 )
 from unisono._base.log_events import LogEvent
 from unisono._base.quorum import Electorate
@@ -82,6 +83,7 @@ _SERVICE_REQUESTS: Final = frozenset(
         ConfigurationRead,
         NamesResolvable,
         ReloadRequested,
+        ShutDown,
         ReadersBehind,
         Leave,
     )

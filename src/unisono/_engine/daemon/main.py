@@ -189,7 +189,7 @@ async def _serve(
     node.status_line.on_change = running.readiness.update
     node.status_line.on_stopping = running.readiness.stopping
     try:
-        with running.handle_signals(node.stop, node.on_sighup):
+        with running.handle_signals(node.request_stop, node.on_sighup):
             await await_addresses(settings, node.stopped)
             if not node.stopped.done():
                 node.blackbox.open()  # the crash dumper must not inherit our priority

@@ -259,6 +259,13 @@ class Node:
         self.formed.add_done_callback(self._on_formed)
         self._driver.submit(Start())
 
+    def request_stop(self, reason: str, *, status: int = 0, clean: bool = True) -> None:
+        """Call `stop`, if `clean` is set only after the clients that track shutdowns are ready."""
+        if clean and self._network.transport is not None:
+            self._driver.submit(ShutDown(reason=reason, clean=True, status=status))
+        else:
+            self.stop(reason, status=status, clean=clean)
+
     def stop(self, reason: str, *, status: int = 0, clean: bool = True) -> None:
         """Leave the ring if `clean` is set, then resolve `stopped` with `status`."""
         if self.stopped.done() or (clean and self._leaving):

@@ -30,6 +30,7 @@ from unisono._base.ipc_interface import (
     KeysChanged,
     ReadersBehind,
     Reply,
+    ShutDown,
 )
 from unisono._base.limits import REPLICA_GROUP_PREFIX
 from unisono._base.log_events import LogEvent
@@ -73,6 +74,7 @@ Request: TypeAlias = (
     | ConfigurationRead
     | NamesResolvable
     | ReloadRequested
+    | ShutDown
     | LeaseChanged
     | LeasesRefused
     | Leave

@@ -21,6 +21,8 @@ HOOK_PATH: Final = "/etc/libvirt/hooks/qemu.d/unisono-fenced"
 PROBE_UUID: Final = "756e6973-6f6e-4f2d-886f-6f6b2d74657a"
 """UUID of the VM that the daemon tries to start, and then refuses, to see that the hook works."""
 PROBE_NAME: Final = "unisono-hook-test"
+REFUSAL: Final = "may not run on this host"
+"""The words by which a refusal is recognised in libvirt's error message."""
 _NO_DAEMON: Final = 3
 
 _PROGRAM: Final = f"""
@@ -42,7 +44,7 @@ except (FileNotFoundError, ConnectionRefusedError):
 except (OSError, ValueError) as error:
     reply = dict(error="unisono-fenced is not responding (%s)" % error)
 if "error" in reply:
-    sys.exit("%s may not run on this host, because it could not be fenced: %s. "
+    sys.exit("%s {REFUSAL}, because it could not be fenced: %s. "
              "See `unisono fence hook status%s`." % (name, reply["error"], options))
 """
 _SCRIPT: Final = r"""#!/bin/sh

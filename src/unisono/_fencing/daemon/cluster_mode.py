@@ -14,6 +14,7 @@ from unisono._fencing.core.decision import Presence
 from unisono._fencing.core.hook_script import HOOK_PATH
 from unisono._fencing.core.settings import ClusterSettings
 from unisono._fencing.daemon.acquisition import keep_current
+from unisono._fencing.daemon.autostart import Autostart
 from unisono._fencing.daemon.cluster import ClusterBackend
 from unisono._fencing.daemon.commands import serve_commands
 from unisono._fencing.daemon.confirmation import Confirmer
@@ -27,6 +28,7 @@ from unisono._fencing.daemon.local_backend import LocalBackend
 from unisono._fencing.daemon.node_list import read_addresses
 from unisono._fencing.daemon.owners_file import StateDirectory
 from unisono._fencing.daemon.reachability import is_reachable
+from unisono._fencing.daemon.ring_shutdown import follow_shutdowns
 from unisono._fencing.daemon.source_check import Peer, SourceCheck
 from unisono._fencing.daemon.virtd_peer import VirtdPeer
 from unisono._linux.control_server import ControlServer
@@ -72,6 +74,10 @@ class ClusterMode:
         name = settings.fence_virtd_group
         self._virtd = VirtdPeer(self._group, name) if name else None
         self.backend = ClusterBackend(self._group, self._confirmer, self._virtd)
+        self._autostart = Autostart(
+            self._group, self.backend, StateDirectory(control_socket.parent)
+        )
+        self._hook_service = HookService(self._group, self.hook, self._autostart)
 
     async def _is_reachable(self, node: int) -> bool:
         return await is_reachable(await read_addresses(node, self._instance))
@@ -93,12 +99,13 @@ class ClusterMode:
             )
         coroutines = [self._group.run(self._instance), self._confirmer.run()]
         coroutines += [self.hook.run(), self._source_check.run(), keep_current(self._group)]
+        coroutines.append(follow_shutdowns(self._group, self._instance))
+        coroutines.append(self._autostart.run(self.hook.list_failed_autostarts))
         if self._virtd is not None:
             coroutines.append(self._virtd.run(self._instance, self.backend))
         try:
             self._socket.parent.mkdir(mode=0o755, exist_ok=True)
-            hook_service = HookService(self._group, self.hook)
-            self._server = serve_commands(self._socket, self._confirmer, hook_service)
+            self._server = serve_commands(self._socket, self._confirmer, self._hook_service)
         except (OSError, ListenError) as reason:
             self._log_message(
                 "cannot open the control socket; `unisono fence confirm` and the libvirt hook will "
@@ -125,7 +132,7 @@ class ClusterMode:
     async def _withdraw_hook(self) -> None:
         try:
             async with asyncio.timeout(2 * CLOSE_SECONDS_MAX):
-                await HookService(self._group, self.hook).release()
+                await self._hook_service.release()
                 await self.hook.mark_unused()
         except (UnisonoError, OSError, TooManyCalls) as reason:
             self._log_message(f"cannot withdraw the libvirt hook: {str(reason) or 'timed out'}")

@@ -8,12 +8,13 @@ libvirt quotes only one refusal if several daemons have a hook.
 
 import asyncio
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from unisono._fencing.core.hook_script import PROBE_NAME, PROBE_UUID
+from unisono._fencing.daemon.hypervisors.libvirt_domains import has_failed
 from unisono._fencing.daemon.hypervisors.libvirt_events import load_libvirt
 from unisono._linux.atomic_file import sync_directory, write_atomically
 from unisono._runtime.blocking_calls import BlockingCalls, TooManyCalls
@@ -69,6 +70,15 @@ class HookMonitor:
         async with self._lock:
             if self._released == self._version():
                 await self._files.run(partial(write_atomically, self._unused, b"", mode=0o600))
+
+    async def list_failed_autostarts(self) -> dict[str, str]:
+        """Return the names by UUID of the autostart VMs that the hook may have refused.
+
+        Raises:
+            OSError: If libvirtd is not running.
+        """
+        uris = [uri for kind, uri in self.backends if kind == "libvirt" and self.is_installed]
+        return {k: v for uri in uris for k, v in await self._calls.run(_list_failed, uri)}
 
     def _version(self) -> object:
         try:
@@ -136,6 +146,17 @@ def _delete(path: Path) -> None:
     if path.exists():  # a read-only file system refuses even to delete a missing file
         path.unlink()
         sync_directory(path.parent)
+
+
+def _list_failed(uri: str) -> list[tuple[str, str]]:
+    libvirt = load_libvirt()
+    flags = libvirt.VIR_CONNECT_LIST_DOMAINS_AUTOSTART | libvirt.VIR_CONNECT_LIST_DOMAINS_INACTIVE
+    try:
+        with closing(libvirt.open(uri or None)) as connection:
+            found = connection.listAllDomains(flags)
+            return [(each.UUIDString(), each.name()) for each in found if has_failed(libvirt, each)]
+    except libvirt.libvirtError as error:
+        raise OSError(str(error)) from error
 
 
 def _probe(uri: str, count_refusals: Callable[[], int]) -> str:

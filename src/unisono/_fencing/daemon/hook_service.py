@@ -9,6 +9,7 @@ from uuid import UUID
 from unisono._base.errors import UsageError
 from unisono._fencing.core.hook_script import PROBE_UUID
 from unisono._fencing.daemon.acquisition import ACQUIRE_SECONDS_MAX, Acquisition
+from unisono._fencing.daemon.autostart import Autostart
 from unisono._fencing.daemon.hook_monitor import HookMonitor
 from unisono._fencing.daemon.host_group import HostGroup
 
@@ -16,9 +17,10 @@ from unisono._fencing.daemon.host_group import HostGroup
 class HookService:
     """Admits VMs to this host, and reports and changes the state of the hook."""
 
-    def __init__(self, group: HostGroup, monitor: HookMonitor) -> None:
+    def __init__(self, group: HostGroup, monitor: HookMonitor, autostart: Autostart) -> None:
         self._group = group
         self._monitor = monitor
+        self._autostart = autostart
 
     async def admit(self, name: str, uuid: str) -> None:
         """Acquire a VM that is starting here; raise UsageError if it must not start."""
@@ -27,6 +29,7 @@ class HookService:
             raise UsageError("this is only a test of the hook")
         self._group.local.admit(name, identity := str(UUID(uuid)))
         await Acquisition(self._group, identity).run()
+        self._autostart.admit(name, identity)
 
     async def status(self) -> dict[str, object]:
         """Test the hook if necessary, and return its state after the cluster has learned it."""

@@ -74,6 +74,7 @@ NODE_LIST_SECONDS: Final = 10.0
 """Interval between readings of the ring's node list, which a reload can change."""
 CONNECT_SECONDS: Final = 1.0
 """Delay between attempts to connect to the cluster daemon."""
+RESUME_SECONDS: Final = 0.25
 REJOIN_SECONDS: Final = 5.0
 """Delay before joining again after the replica has failed."""
 SILENT_SECONDS: Final = 5.0
@@ -84,6 +85,7 @@ SAVE_SECONDS: Final = 0.2
 VERSION_GAP: Final = 2**32
 """More inventories than a daemon can have announced without storing them."""
 SHUTTING_DOWN: Final = "unisono-fenced is shutting down"
+RING_STOPPING: Final = "the cluster daemon has been asked to stop"
 SYNCHRONIZING: Final = "the hosts are synchronising their state"
 NO_QUORUM: Final = "this partition has no quorum"
 NO_PROVIDER: Final = (
@@ -140,14 +142,17 @@ class HostGroup:
         self._message = asyncio.Event()
         self._change = asyncio.Event()
         self._is_stopping = asyncio.Event()
+        self._is_leaving = asyncio.Event()
+        """Set from `stop` or `suspend` until the replica has ended and may be replaced."""
+        self._is_suspended = False
         self._watchers: list[Callable[[], None]] = []
         self._last_message_at = float("-inf")
 
     @property
     def unavailable_reason(self) -> str:
         """The reason why this host cannot answer requests, or "" if it is in sync and quorate."""
-        if self._is_stopping.is_set():
-            return SHUTTING_DOWN
+        if self._is_leaving.is_set():  # no VM may be acquired while this host gives up others
+            return SHUTTING_DOWN if self._is_stopping.is_set() else RING_STOPPING
         if self._error or self._replica is None:
             return self._error or SYNCHRONIZING
         if self._has_quorum is False:
@@ -239,6 +244,21 @@ class HostGroup:
     def stop(self) -> None:
         """Make `run` announce the shutdown to the other hosts and return."""
         self._is_stopping.set()
+        self._is_leaving.set()
+
+    async def suspend(self) -> None:
+        """Resign as `stop` does, and stay out of the group until `resume`."""
+        self._is_suspended = True
+        self._is_leaving.set()
+        self._notify(is_change=True)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LEAVE_SECONDS_MAX):
+                while self._replica is not None:
+                    await self.next_change()
+
+    def resume(self) -> None:
+        """Let `run` join again, like a daemon that has restarted."""
+        self._is_suspended = False
 
     def _notify(self, *, is_change: bool) -> None:
         unavailable_reason = self.unavailable_reason
@@ -270,6 +290,10 @@ class HostGroup:
     async def run(self, instance: Any = None) -> None:
         """Participate in the group until `stop` is called, reconnecting when necessary."""
         while not self._is_stopping.is_set():
+            if self._is_suspended:
+                await self._pause(RING_STOPPING, RESUME_SECONDS)
+                continue
+            self._is_leaving.clear()
             try:
                 async with connect(instance, reconnect=True) as node:
                     await self._join(node, instance)
@@ -285,9 +309,9 @@ class HostGroup:
         async with exchange_versions(
             sealed, self._settings.group, roster, self.guest_keys, self._on_versions
         ):
-            while (refusal := roster.refusal) and not self._is_stopping.is_set():
+            while (refusal := roster.refusal) and not self._is_leaving.is_set():
                 await self._pause(refusal, CONNECT_SECONDS)
-            if not self._is_stopping.is_set():
+            if not self._is_leaving.is_set():
                 await self._participate(sealed, instance)
 
     def _on_versions(self) -> None:
@@ -356,13 +380,14 @@ class HostGroup:
                         self._quorum = QuorumWatch(instance, self._on_quorum_change)
                         running.append(self._quorum.run())
                     started = [tasks.create_task(coroutine) for coroutine in running]
-                    await self._is_stopping.wait()
+                    await self._is_leaving.wait()
                     for task in started:
                         task.cancel()
                     await self._resign()
             finally:
                 sealed.barrier.close()
                 self._replica = self._tasks = self._quorum = None
+                self._notify(is_change=True)
 
     def _set_table_aside(self) -> None:
         """Empty the records for a new replica. Their table returns to them through the log."""
@@ -371,7 +396,7 @@ class HostGroup:
         if own := records.hosts.get(cluster.node):  # the clock may have been set back
             self._version = max(self._version, own.version + VERSION_GAP)
         self._table = self._table or records.split_table()
-        self._announced, self._has_sent_table = None, False
+        self._announced, self._has_sent_table, self._has_resigned = None, False, False
 
     async def _read_node_list(self, node: Node, instance: Any) -> None:
         configuration = await read_voters(node, instance)
@@ -533,7 +558,7 @@ class HostGroup:
             scan = await self._scan()
             state, changes = scan.state_of(job.identity), (scan.changes_before, scan.changes_after)
             reply = StatusReply(job.node, job.query_id, state, *changes)
-            if not self._is_stopping.is_set():
+            if not self._is_leaving.is_set():
                 await self.commit(*self._announcement(), reply, checks_ring=False)
             return
         if isinstance(job, StoreRequest):

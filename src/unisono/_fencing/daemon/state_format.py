@@ -20,7 +20,7 @@ _DATA_FILES: Final = (
     "owners.json", "served-requests",
     "other-hosts", "saved-domains-*", "discarded-images-*",
     "hook-unused",
-    "owners-copy.json",
+    "owners-copy.json", "autostart.json",
     "last-runs.json",
     LOCK_NAME,
 )  # fmt: skip

@@ -86,6 +86,7 @@ class Cfg(Service):
             ConfigurationRead: self.reload.on_configuration_read,
             NamesResolvable: lambda _: self.reload.resolve_names(),
             ReloadRequested: lambda _: self.reload.start(self._log_reload),
+            ShutDown: self._shutdown.on_signal,
         }
 
     def status(self) -> "Status":

@@ -1,7 +1,8 @@
 """The shutdown vote, in which local clients may veto a request to stop the daemon.
 
 Only one vote runs at a time, and it always ends: a client that does not answer in time vetoes, and
-one that disconnects consents. An immediate shutdown skips the vote.
+one that disconnects consents. An immediate shutdown skips the vote. Unlike Corosync, the daemon
+also holds one after a signal, without a veto, so that clients can hand over their work.
 
 This implements the CFG requests TRYSHUTDOWN, REPLYTOSHUTDOWN, TRACKSTART and TRACKSTOP and the
 TESTSHUTDOWN event. See message_handler_req_lib_cfg_tryshutdown and check_shutdown_status in
@@ -13,6 +14,7 @@ from typing import Final
 
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, Nanos
+from unisono._base.ipc_interface import ShutDown
 from unisono._base.wire.ipc import cfg as ipc
 from unisono._base.wire.ipc.cfg import Response, ShutdownFlag
 from unisono._base.wire.ipc.qb import encode_status
@@ -29,7 +31,7 @@ class _Vote:
     __slots__ = ("client", "deadline", "flags", "pending")
 
     def __init__(
-        self, client: Connection, flags: int, pending: list[Connection], deadline: Nanos
+        self, client: Connection | ShutDown, flags: int, pending: list[Connection], deadline: Nanos
     ) -> None:
         self.client = client
         self.flags = flags
@@ -84,6 +86,17 @@ class Shutdown:
         if flags == ShutdownFlag.IMMEDIATE or not voters:
             self._stop()
             return CsError.OK
+        self._ask(client, flags, voters)
+        return None
+
+    def on_signal(self, effect: ShutDown) -> None:
+        """Emit `effect` after a vote, or at once if there are no voters or one is under way."""
+        if self._voters and self._vote is None:
+            self._ask(effect, ShutdownFlag.REGARDLESS, [*self._voters])
+        else:
+            self._context.effects.append(effect)
+
+    def _ask(self, client: Connection | ShutDown, flags: int, voters: list[Connection]) -> None:
         timeout_ms = self._context.key(_TIMEOUT_KEY)
         if not isinstance(timeout_ms, int):
             timeout_ms = TIMEOUT_MS
@@ -91,7 +104,6 @@ class Shutdown:
         self._vote = _Vote(client, flags, voters, deadline)
         for voter in voters:
             self._context.notify(voter.client, ipc.encode_testshutdown(flags))
-        return None
 
     def record_vote(self, client: Connection, *, agrees: bool) -> CsError:
         """Record a client's vote. Return ACCESS if no vote is expected from it."""
@@ -108,6 +120,9 @@ class Shutdown:
     def _finish(self, *, is_approved: bool) -> None:
         vote, self._vote = self._vote, None
         assert vote is not None
+        if isinstance(vote.client, ShutDown):
+            self._context.effects.append(vote.client)
+            return
         is_approved = is_approved or vote.flags == ShutdownFlag.REGARDLESS
         if is_approved:
             self._stop()

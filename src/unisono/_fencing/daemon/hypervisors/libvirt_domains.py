@@ -270,15 +270,26 @@ def _name_reason(
     return read_logged_reason(LOG_DIRECTORY / f"{name}.log", uuid) if is_local else ""
 
 
+def has_failed(libvirt: ModuleType, domain: Any) -> bool:
+    """Return True if an inactive domain's latest start failed, even under an earlier libvirtd."""
+    if (reason := domain.state()[1]) != libvirt.VIR_DOMAIN_SHUTOFF_UNKNOWN:
+        return bool(reason == libvirt.VIR_DOMAIN_SHUTOFF_FAILED)
+    return _read_tail(LOG_DIRECTORY / f"{domain.name()}.log").endswith(b"reason=failed\n")
+
+
+def _read_tail(path: Path) -> bytes:
+    with suppress_unless_exhausted(), path.open("rb") as log:
+        log.seek(max(0, log.seek(0, os.SEEK_END) - LOG_TAIL_BYTES))
+        return log.read(LOG_TAIL_BYTES)
+    return b""
+
+
 def read_logged_reason(path: Path, uuid: str) -> str:
     """Return why a domain has no process according to libvirt's log of it, or "".
 
     libvirtd forgets the reason when it restarts, and a transient domain takes its reason with it.
     """
-    tail = b""
-    with suppress_unless_exhausted(), path.open("rb") as log:
-        log.seek(max(0, log.seek(0, os.SEEK_END) - LOG_TAIL_BYTES))
-        tail = log.read(LOG_TAIL_BYTES)
+    tail = _read_tail(path)
     tail = tail[tail.rfind(b"\n", 0, max(0, tail.rfind(b": starting up"))) + 1 :]
     if b"-uuid " in tail and uuid.encode() not in tail:  # another domain had the name
         return ""
