@@ -15,7 +15,7 @@ from tests.support.cases import in_one_test
 from unisono._base.errors import ClusterError, CsError
 from unisono._cli.doctor import daemons
 from unisono._cli.doctor.daemons import RING, check_daemon
-from unisono._cli.doctor.report import Commands, Finding
+from unisono._cli.doctor.report import Commands, Finding, Report, State
 from unisono._cli.doctor.ring_rules import examine
 from unisono._cli.main import main
 from unisono._client.discovery import cpg_endpoint
@@ -154,6 +154,19 @@ def test_running_corosync_is_detected(
         (finding,) = check_daemon(RING, tmp_path).findings
     assert "running Corosync" in finding.text
     assert "systemctl" not in finding.remedy
+
+
+def test_corosync_is_no_problem_under_another_of_our_daemons(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(cpg_endpoint(tmp_path).address)
+        listener.listen()
+        assert main(["doctor", "--instance", str(tmp_path)]) == 1
+        fencing = daemons.FENCING._replace(examine=lambda *_: Report(State.HEALTHY))
+        monkeypatch.setattr("unisono._cli.doctor.command.FENCING", fencing)
+        assert main(["doctor", "--instance", str(tmp_path)]) == 0
+    assert "Note on unisonod: This node is running Corosync" in capsys.readouterr().out
 
 
 def test_unfinished_membership_change_is_not_taken_for_a_frozen_daemon() -> None:

@@ -17,6 +17,7 @@ from unisono._cli.doctor.daemons import (
     AIS,
     FENCING,
     RING,
+    RUNS_COROSYNC,
     check_daemon,
     check_ring,
     find_ring_process,
@@ -108,6 +109,11 @@ def _check_all(
             note = "it does not use unisonod, which has a configuration file but is not running"
             member = member._replace(notes=[*member.notes, note])
         return {MEMBER: member, **used}, ()
+    ring = reports[RING.name]
+    findings = [each for each in ring.findings if each.text != RUNS_COROSYNC.text]
+    if len(findings) < len(ring.findings) and (member or len(used) > 1):  # they run on either ring
+        note = f"{RUNS_COROSYNC.text}. {RUNS_COROSYNC.remedy}"
+        reports[RING.name] = Report(State.NOT_CONFIGURED, findings, [*ring.notes, note])
     if member:
         reports[MEMBER] = member
     elif not used:

@@ -50,6 +50,10 @@ NON_ERROR_SUFFIXES: Final = (" (warning)", ": the daemon would wait for this to 
 UNITS_DIRECTORY: Final = Path("/etc/systemd/system")
 VIRTD_PACKAGE: Final = Path("/var/lib/dpkg/info/fence-virtd.list")
 """Exists for as long as the package's configuration file does, even after `apt remove`."""
+RUNS_COROSYNC: Final = Finding(
+    "This node is running Corosync, not unisonod",
+    "Use Corosync's tools instead: `corosync-quorumtool`, `corosync-cfgtool -s`",
+)
 _NEEDS_PRIVILEGES: Final = "Run `unisono doctor` as root, or as the user that started the daemon"
 
 
@@ -327,10 +331,7 @@ def _switch_user(name: str) -> list[str]:
 def _find_other_program(daemon: Daemon, instance: Path | None) -> Finding | None:
     """Report that the program which a daemon replaces is running in its place."""
     if daemon.name == RING.name and _is_corosync(instance):
-        return Finding(
-            "This node is running Corosync, not unisonod",
-            "Use Corosync's tools instead: `corosync-quorumtool`, `corosync-cfgtool -s`",
-        )
+        return RUNS_COROSYNC
     if daemon is FENCING and instance is None and Path("/run/fence_virtd.pid").exists():
         return Finding(
             "This host seems to run fence_virtd (/run/fence_virtd.pid), not unisono-fenced",
