@@ -75,7 +75,7 @@ complete -c unisono-fenced -n _shtab_unisono_fenced_using -l interface -x -d 'wi
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -l port -x -d 'with -c: port'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -l family -xka "ipv4 ipv6" -d 'with -c: address family'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -l key-file -xka "(__fish_complete_path (commandline -ct))" -d 'with -c: key file, created if missing (default /etc/cluster/fence_xvm.key)'
-complete -c unisono-fenced -n _shtab_unisono_fenced_using -l backend -xka "libvirt qmp null" -d 'with -c: backend type (default libvirt)'
+complete -c unisono-fenced -n _shtab_unisono_fenced_using -l backend -xka "libvirt cpg qmp null" -d 'with -c: backend type; cpg is libvirt in cluster mode (default libvirt)'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -l uri -x -d 'with -c: hypervisor URI or directory of QMP sockets (default qemu:///system)'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -l single-host -d 'with -c: declare that no other host can run this host'"'"'s VMs'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -l replace -d 'with -c: overwrite an existing configuration file'

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.file_tree import read_tree
+from unisono._fencing.core.configuration import load
 from unisono._fencing.daemon.main import main
 from unisono._linux.key_file import restrict_key_file
 from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
@@ -41,6 +42,15 @@ def test_initial_config_is_valid_and_not_overwritten(
     assert 'single_host = "yes";' in file.read_text()
     assert main([*write, "--replace", "--address", "nowhere"]) == 1
     assert "listeners.tcp.address: found nowhere" in capsys.readouterr().err
+
+
+def test_initial_config_with_cpg_is_in_cluster_mode(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    file, key = tmp_path / "conf", tmp_path / "key"
+    assert main(["-c", "--backend", "cpg", "-f", str(file), "--key-file", str(key)]) == 0
+    assert "single_host" not in capsys.readouterr().out
+    assert load(file.read_text(), str(file)).settings.cluster
 
 
 def test_missing_config_suggests_creating_one(

@@ -19,7 +19,7 @@ from unisono._linux.key_file import write_key_file
 from unisono._runtime.daemon import StartupError
 from unisono._runtime.errno_hints import errno_hint
 
-_LOCATION_KEYS: Final = {"libvirt": "uri", "qmp": "path", "null": "machines"}
+_LOCATION_KEYS: Final = {"libvirt": "uri", "cpg": "uri", "qmp": "path", "null": "machines"}
 _DEFAULT_URI: Final = "qemu:///system"
 
 
@@ -50,7 +50,7 @@ def add_config_options(parser: argparse.ArgumentParser) -> None:
         "--backend",
         choices=tuple(_LOCATION_KEYS),
         default="libvirt",
-        help="with -c: backend type (default libvirt)",
+        help="with -c: backend type; cpg is libvirt in cluster mode (default libvirt)",
     )
     add(
         "--uri",
@@ -73,7 +73,7 @@ def write_initial_config(options: argparse.Namespace) -> str:
         StartupError: If an option is missing, or the file exists or cannot be written.
     """
     file, key_file = Path(options.config or DEFAULT_FILE), Path(options.key_file).absolute()
-    if options.backend != "libvirt" and not options.uri:
+    if _LOCATION_KEYS[options.backend] != "uri" and not options.uri:
         raise StartupError(f"--backend {options.backend} requires --uri")
     text = _text(options, key_file)
     load(text, str(file))  # validate the options before writing anything
@@ -88,7 +88,7 @@ def write_initial_config(options: argparse.Namespace) -> str:
     except OSError as error:
         raise StartupError(f"cannot write {error.filename}: {errno_hint(error)}") from error
     verb = "using" if has_key else "wrote"
-    advice = "" if options.single_host else f"\n{ADVICE}"
+    advice = "" if options.single_host or options.backend == "cpg" else f"\n{ADVICE}"
     return f"wrote {file}\n{verb} the key {key_file}: copy it to each VM{advice}"
 
 
