@@ -100,7 +100,7 @@ Knowledge known[6];
 #define DISK(n)   known[3 + n]
 
 byte rivals[3];       /* Cluster._rivals, or 0 for None */
-byte history[3];      /* the hosts whose last fencing is later than Cluster.last_alive */
+byte history[3];      /* the hosts whose last fencing satisfies Cluster.is_ended_by */
 
 /* Sets of hosts */
 byte powered, daemons, hung, stalled, lapsed;

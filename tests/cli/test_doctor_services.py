@@ -273,10 +273,7 @@ def test_host_whose_fencing_daemon_has_stopped_is_reported_by_the_others(
     for node in nodes:
         node.start()
     await_members(nodes)
-    section = (
-        'cluster {{ instance = "{0.directory}"; host_name = "h{0.node_id}"; pacemaker = "no"; '
-        'key_file = "{1}"; }}'
-    )
+    section = 'cluster {{ instance = "{0.directory}"; pacemaker = "no"; key_file = "{1}"; }}'
     key = make_key(tmp_path, "hosts.key")
     first, second = (
         start_fenced(stack, node.directory, extra=section.format(node, key)) for node in nodes
@@ -299,7 +296,7 @@ def test_host_whose_fencing_daemon_has_stopped_is_reported_by_the_others(
         ({"hook": {"is_installed": True, "problem": "reload it"}}, State.DEGRADED, "reload it"),
         ({"unauthenticated": "process 7 on node 2"}, State.DEGRADED, "process 7 on node 2"),
         ({"trusts_fence_virtd": True}, State.DEGRADED, "fence_virtd cannot authenticate"),
-        ({"sources": {"the fence agent": False}}, State.DEGRADED, "from the fence agent"),
+        ({"source_warnings": ["in maintenance mode"]}, State.DEGRADED, "in maintenance mode"),
         ({"sources": {"Pacemaker": False}}, State.HEALTHY, ""),
         ({"storage_error": "disk full"}, State.DEGRADED, "disk full"),
         ({"answers": False}, State.NOT_SERVING, "receives no messages"),

@@ -3,7 +3,6 @@
 import asyncio
 import os
 import socket
-import time
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext
 from pathlib import Path
@@ -11,14 +10,16 @@ from pathlib import Path
 import pytest
 
 from tests.simulation.replication.ledger import Ledger
-from unisono._base.ids import NodeId, Pid
+from unisono._base import fencing_evidence
+from unisono._base.ids import Nanos, NodeId, Pid
 from unisono._base.values import BatchEvent, Gap, GroupMember, Reason, View
 from unisono._cli import pair as command
 from unisono._client import pair_monitor, pair_setup
 from unisono._client.cmap_client import CmapClient
-from unisono._client.pair_setup import FencingQuery, FencingRecord, PairSettings
-from unisono._linux.fencing_sources import Command
-from unisono._os import wall_clock
+from unisono._client.pair_setup import CONFIRMED, WATCHED, FencingReport, PairSettings, ReportFile
+from unisono._linux import source_watch
+from unisono._linux.fencing_sources import Command, Host
+from unisono._linux.source_watch import loop_time
 from unisono.replicated._log.driver import ReplicaDriver
 from unisono.replicated._log.protocol.configuration import Authority, Configuration, Voter
 from unisono.replicated._log.protocol.log import Participant, ViewRecord
@@ -75,7 +76,7 @@ def test_authority_follows_the_ring(
 
 def test_settings_name_the_peer_and_the_arbiter(monkeypatch: pytest.MonkeyPatch) -> None:
     settings = read_settings(monkeypatch, DEVICE | {"quorum.device.net.port": "6000"})
-    assert settings == (Authority.DEVICE, "seven", 7, 6000, 3)
+    assert settings == (Authority.DEVICE, Host(7, "seven"), 6000, 3)
 
 
 def test_only_open_outgoing_connections_are_listed() -> None:
@@ -86,40 +87,32 @@ def test_only_open_outgoing_connections_are_listed() -> None:
         assert not pair_setup.list_connections(address[1])
 
 
-@pytest.mark.parametrize(
-    ("text", "mode", "expected"), [("5", 0o644, 5), ("5", 0o666, 0), ("x", 0o644, 0)]
-)
-def test_only_a_protected_record_counts(
-    tmp_path: Path, text: str, mode: int, expected: int
-) -> None:
-    record = FencingRecord(tmp_path)
-    Path(record.name).write_text(text)
-    Path(record.name).chmod(mode)
-    assert asyncio.run(FencingQuery(record).find_last(PairSettings())) == expected
+def test_only_a_protected_report_of_this_boot_counts(tmp_path: Path) -> None:
+    file, path = ReportFile(tmp_path, CONFIRMED), tmp_path / CONFIRMED
+    file.write(report := FencingReport(Nanos(5)))
+    assert file.read() == report
+    text = path.read_text()
+    path.write_text("0" + text)
+    assert file.read() == FencingReport()
+    path.write_text(text[:-1])
+    with pytest.raises(OSError, match="invalid"):
+        file.read()
+    path.write_text(text)
+    path.chmod(0o666)
+    with pytest.raises(OSError, match=CONFIRMED):
+        file.read()
 
 
-def test_fencing_in_the_future_never_counts(tmp_path: Path) -> None:
-    async def check() -> None:
-        record = FencingRecord(tmp_path)
-        record.write(time.time() + 3_600)
-        query = FencingQuery(record)
-        assert not await query.find_last(PairSettings())
-        wall_clock.clock.set(lambda: 2 * time.time_ns())
-        assert not await query.find_last(PairSettings())
-
-    asyncio.run(check())
-
-
-@pytest.mark.parametrize("option", ["--command='", "--command=/missing", "--agents-file=/missing"])
+@pytest.mark.parametrize("option", ["--command='", "--command=/missing"])
 def test_watch_rejects_an_unusable_source(option: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert command.run(["watch", option]) == 1
     assert option.partition("=")[2] in capsys.readouterr().err
 
 
-def enter_joint_view(pair: Pair, number: int) -> None:
+def enter_joint_view(pair: Pair, number: int, client: bytes = b"1") -> None:
     voters = Voter(b"1", "node1"), Voter(b"2", "node2")
     configuration = Configuration(b"c", voters, 2, 2, True, 0, authority=Authority.FENCING)
-    both = Participant(ME, b"", *voters[0], False), Participant(PEER, b"", *voters[1], False)
+    both = Participant(ME, b"", *voters[0], False), Participant(PEER, client, *voters[1], False)
     pair.on_view_entered(ViewRecord(number, configuration, both, (), False), ME, was_sole=False)
 
 
@@ -177,7 +170,7 @@ def lose_peer(pair: Pair) -> None:
 def test_current_replica_is_not_called_stale_when_its_peers_node_returns() -> None:
     lose_peer(pair := Pair())
     pair.on_ring(3, 2)
-    assert "without a working replica" in pair.explain("node2")
+    assert "without a working replica" in pair.explain("node2", has_lost_data=False)
 
 
 @pytest.fixture
@@ -196,33 +189,69 @@ async def wait_until(is_met: Callable[[], object]) -> None:
             await asyncio.sleep(0.001)
 
 
-async def test_fencing_in_whole_seconds_may_follow_an_answer_in_that_second(
-    monitor: pair_monitor.PairMonitor, tmp_path: Path
+def report_fencing(earliest: Nanos, ring: int = 9, since: int = 0) -> FencingReport:
+    evidence = fencing_evidence.Evidence(earliest, Nanos(loop_time() + 1))
+    ledgers = {7: {"a": fencing_evidence.Ledger(evidence=evidence)}}
+    return FencingReport(loop_time(), ledgers, {}, ring, Nanos(since))
+
+
+@pytest.mark.parametrize(("client", "counts"), [(b"1", True), (b"2", False)])
+async def test_fencing_from_before_a_rejoin_counts_only_for_the_same_incarnation(
+    monitor: pair_monitor.PairMonitor, client: bytes, counts: bool
+) -> None:
+    """The peer has the same process ID in both views."""
+    lose_peer(pair := monitor._pair)
+    monitor._is_probing = True
+    monitor._probe_peer()
+    requested_after = loop_time()
+    pair.on_ring(3, 2)
+    enter_joint_view(pair, 2, client)
+    pair.on_view_committed()
+    monitor._probe_peer()
+    pair.on_ring(4, 1)
+    monitor._on_report(report_fencing(requested_after))
+    assert bool(pair.evidence) == counts
+
+
+@pytest.mark.parametrize(("ring", "counts"), [(0, True), (9, False)])
+async def test_reading_from_before_the_pair_formed_counts_in_the_same_ring(
+    monitor: pair_monitor.PairMonitor, ring: int, counts: bool
 ) -> None:
     lose_peer(pair := monitor._pair)
-    wall_clock.clock.set(lambda: 1_010 * 10**9)
-    monitor._now, monitor._contact = lambda: 10, (pair.right, 0.5)
-    (record := FencingRecord(tmp_path)).write(1_000)
-    async with asyncio.TaskGroup() as tasks:
-        watching = tasks.create_task(monitor._watch_fencing(record))
-        await wait_until(lambda: pair.evidence)
-        watching.cancel()
+    monitor._is_probing = True
+    monitor._probe_peer()
+    monitor._on_report(report_fencing(Nanos(2), ring, since=1))
+    assert bool(pair.evidence) == counts
 
 
 async def test_status_warns_unless_a_source_of_fencing_answers(
-    monitor: pair_monitor.PairMonitor, tmp_path: Path
+    monitor: pair_monitor.PairMonitor, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     voters = Voter(b"1", "node1"), Voter(b"2", "node2")
     configuration = Configuration(b"c", voters, 2, 2, True, 0, authority=Authority.FENCING)
+    monkeypatch.setattr(source_watch, "TICK_SECONDS", 0.001)
 
-    def warns() -> bool:
-        return "unisono-pair" in monitor._pair.find_weakness(configuration)
+    def warning() -> str:
+        return monitor._pair.find_weakness(configuration)
 
     async with asyncio.TaskGroup() as tasks:
-        watching = tasks.create_task(monitor._watch_source_checks())
-        await wait_until(warns)
-        for program, is_met in (("true", lambda: not warns()), ("false", warns)):
-            checking = tasks.create_task(command._Watcher(tmp_path)._check([Command(program)]))
+        watching = tasks.create_task(monitor._watch_fencing())
+        await wait_until(lambda: "unisono-pair is not running" in warning())
+        for program, is_met in (
+            ("false", lambda: "false cannot report a fencing of seven" in warning()),
+            ("true", lambda: not warning()),
+        ):
+            watcher = await asyncio.to_thread(command._Watcher, tmp_path, [Command(program)])
+            running = tasks.create_task(watcher.run())
             await wait_until(is_met)
-            checking.cancel()
+            running.cancel()
+        monkeypatch.setattr(pair_monitor, "REPORT_AGE_NS_MAX", 0)
+        await wait_until(lambda: "unisono-pair is not running" in warning())
         watching.cancel()
+
+
+async def test_restarted_watcher_continues_from_its_readings(tmp_path: Path) -> None:
+    report = report_fencing(Nanos(2))
+    await asyncio.to_thread(ReportFile(tmp_path, WATCHED).write, report)
+    watcher = await asyncio.to_thread(command._Watcher, tmp_path, [])
+    assert watcher._report == FencingReport(ledgers=report.ledgers)

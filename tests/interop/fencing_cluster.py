@@ -21,11 +21,11 @@ FENCED: Final = str(Path(sys.executable).with_name("unisono-fenced"))
 UNISONO: Final = str(Path(sys.executable).with_name("unisono"))
 AGENT: Final = str(Path(sys.executable).with_name("unisono-fence-virt"))
 CONFIGURATION: Final = """
-fence_virtd {{ listener = "multicast"; backend = "qmp"; insecure = "{2}"; }}
+fence_virtd {{ listener = "multicast"; backend = "qmp"; insecure = "{1}"; }}
 listeners {{ multicast {{ key_file = "/run/key"; interface = "eth0"; }} }}
 backends {{ qmp {{ path = "/run/machines"; }} }}
 cluster {{
-    host_name = "host{0}"; key_file = "/run/hosts_key"; {1}
+    key_file = "/run/hosts_key"; {0}
     pacemaker = "no"; confirm_command = "sh /run/last_fenced";
 }}
 """
@@ -64,7 +64,7 @@ class FencingCluster:
                 file.chmod(0o600)
         for n in self.lab.nodes:
             host = self.network.host(n)
-            text = CONFIGURATION.format(n, more, "yes" if virtd else "no")
+            text = CONFIGURATION.format(more, "yes" if virtd else "no")
             host.path("/run/fence_virt.conf").write_text(text)
             host.path("/run/machines").mkdir()
             host.path("/run/last_fenced").write_text("")

@@ -50,10 +50,10 @@ def follow_pacemaker_recipe(site: TwoHypervisors) -> None:
 
 
 def follow_agent_recipe(site: TwoHypervisors, password: str = "secret") -> None:
-    agents, section = read_blocks(GUIDE, "If the hosts have a fence agent")
+    (agents,) = read_blocks(GUIDE, "If the hosts have a fence agent")
     for host in site.hosts:
         write(host, "/etc/cluster/fence-agents", agents.replace("secret", password))
-    site.start_fencing(section)
+    site.start_fencing("cluster { }")
 
 
 @pytest.mark.timeout(600)
@@ -91,7 +91,7 @@ def test_unfenceable_guest_is_reported_without_disabling_the_device(site: TwoHyp
     site.start_guest_cluster()
     follow_agent_recipe(site, "mistyped")
     site.add_guest_device()
-    site.wait_for(one, f"grep 'fence agent could not confirm' {one.log(FENCED)}")
+    site.wait_for(one, f"grep 'fence agent cannot report' {one.log(FENCED)}")
     assert "the fence agent" in shell(one, "! unisono doctor")
     assert "mistyped" not in one.log(FENCED).read_text()
 

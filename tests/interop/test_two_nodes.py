@@ -192,7 +192,7 @@ def test_either_node_survives_with_a_device(
     site.power_off(1)
     site.boot(2)
     site.expect_refusal(2, "may be stale")
-    assert "the quorum device decides" in site.run(2, UNISONO, "admin", "pair", "confirm", "--yes")
+    assert "the quorum device decides" in site.run(2, UNISONO, "fence", "confirm", "host1", "--yes")
     site.boot(1)
     site.expect_pair(2)
     site.power_off(1)
@@ -230,10 +230,10 @@ def test_two_node_continues_after_fencing(
     make_site: MakeSite, kinds: str, is_durable: bool
 ) -> None:
     site = make_site(kinds, is_durable=is_durable)
-    assert "still on the ring" in site.run(1, UNISONO, "admin", "pair", "confirm", "--yes")
+    assert "still on the ring" in site.run(1, UNISONO, "fence", "confirm", "host2", "--yes")
     site.power_off(2)
     site.expect_refusal(1, "to be fenced")
-    assert "confirmed as off" in site.run(1, UNISONO, "admin", "pair", "confirm", "--yes")
+    assert "confirmed as off" in site.run(1, UNISONO, "fence", "confirm", "host2", "--yes")
     site.expect_service(1)
     for directory in ("state", "store") if is_durable else ("store",):
         shutil.rmtree(site.path(2, directory))

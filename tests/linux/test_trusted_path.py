@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from unisono._base.errors import ConfigError, StorageError
-from unisono._linux.fencing_sources import Command
+from unisono._linux.fencing_sources import Command, Host
 from unisono._linux.key_file import read_key_file
 from unisono._linux.listen_socket import Listener, ListenError
 from unisono._linux.qb.endpoint import check_instance_directory
@@ -45,7 +45,7 @@ def test_every_kind_of_path_is_checked_with_its_parents(file: Path, tmp_path: Pa
         lambda: read_revoked(file.with_name("deleted")),
         lambda: load_credentials(file),
         lambda: Listener(f"unix:{file}.sock"),
-        lambda: asyncio.run(Command(str(file)).find_last("host", 1)),
+        lambda: asyncio.run(Command(str(file)).read(Host(1))),
     ):
         with pytest.raises((ConfigError, ListenError, OSError), match=f"chmod go-w {tmp_path}/a$"):
             use()

@@ -3,7 +3,8 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono._fencing.core import decision, heartbeats, inquiry
+from unisono._base.fencing_evidence import Evidence
+from unisono._fencing.core import decision, inquiry
 from unisono._fencing.core.cluster import Cluster
 from unisono._fencing.core.decision import HostState
 from unisono._fencing.core.records import Records
@@ -63,9 +64,9 @@ FENCING: Final = (
     Mutant(
         "old-fencing-confirms",
         "A fencing counts even if it predates the last heartbeat.",
-        heartbeats,
-        "is_after_heartbeat",
-        "fenced_seconds * SECOND > heartbeat",
+        Evidence,
+        "ends",
+        "self.earliest - self.pending_ns > born_at and self.latest > alive_at",
         "True",
     ),
     Mutant(

@@ -545,7 +545,8 @@ def test_packaged_units_survive_the_fencing_of_one_of_two_nodes(layer: Path) -> 
         one.wait_until("unisono ais status 2>&1 | grep 'to be fenced'")
         one.check("stonith_admin --confirm two")
         one.wait_until("journalctl -u unisono-pair | grep 'by disk leaves the host running'")
-        one.check("test ! -e /run/unisono-pair/peer-fenced")
         one.check(f"cibadmin --delete {disk}")
+        one.wait_until("journalctl -u unisono-pair | tail -n 1 | grep -v 'leaves the host running'")
+        one.check("unisono ais status 2>&1 | grep 'to be fenced'; stonith_admin --confirm two")
         one.wait_until("unisono ais list && unisono data set prices milk 1")
         assert one.check("unisono data get prices tea").strip('"') == "3"

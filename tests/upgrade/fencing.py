@@ -19,7 +19,7 @@ CONFIGURATION: Final = """
 fence_virtd {{ listener = "multicast"; backend = "qmp"; }}
 listeners {{ multicast {{ key_file = "{key}"; interface = "eth0"; }} }}
 backends {{ qmp {{ path = "/run/machines"; }} }}
-cluster {{ host_name = "host{n}"; pacemaker = "no"; key_file = "/run/hosts_key"; }}
+cluster {{ pacemaker = "no"; key_file = "/run/hosts_key"; }}
 """
 AGENT: Final = "unisono-fence-virt"
 QEMU: Final = ("qemu-system-x86_64", "-m", "16", "-S", "-nodefaults", "-display", "none")
@@ -39,9 +39,7 @@ class Fencing(OnRing):
         for n in NODES:
             hosts.path(n, "/run/hosts_key").touch(0o600)
             hosts.path(n, "/run/hosts_key").write_bytes(hosts_key)
-            hosts.path(n, "/run/fence_virt.conf").write_text(
-                CONFIGURATION.format(key=KEY_FILE, n=n)
-            )
+            hosts.path(n, "/run/fence_virt.conf").write_text(CONFIGURATION.format(key=KEY_FILE))
             hosts.path(n, "/run/machines").mkdir()
             self._start_machine(f"web{n}", n)
 

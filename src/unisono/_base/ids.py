@@ -33,6 +33,11 @@ MS: Final = 1_000_000
 SECOND: Final = 1_000 * MS
 
 
+def default_host_name(node: int) -> str:
+    """Return the name of a node that has none in the node list. Every host derives the same one."""
+    return f"node{node}"
+
+
 class RingId(NamedTuple):
     """The identifier of a ring (a regular configuration).
 

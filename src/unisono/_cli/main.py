@@ -47,7 +47,7 @@ COMMANDS: Final[dict[str, Command]] = {
     "admin locks": Command("list locks, or break one", ".lock.listing"),
     "admin ready": Command("check that a member can commit", ".member.ready"),
     "admin reload": Command("reload the configuration of all daemons", ".reload"),
-    "admin pair": Command("report that the other of two nodes has been fenced", ".pair"),
+    "admin pair": Command("watch for the fencing of the other of two nodes", ".pair"),
     "dev": Command("watch a demonstration, or start a local cluster"),
     "dev demo": Command("watch a cluster handle a failure", ".demo.command"),
     "dev run": Command("start a local cluster for experiments and tests", ".run"),

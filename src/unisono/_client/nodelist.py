@@ -5,6 +5,7 @@ See corosync_cfg_get_node_addrs in lib/cfg.c, and the nodelist keys in cmap_keys
 
 import socket
 
+from unisono._base.ids import default_host_name
 from unisono._base.wire.ipc import cfg
 from unisono._client.cmap_client import CmapClient
 from unisono._client.service import Service
@@ -31,3 +32,8 @@ def node_name(keys: CmapClient, node: int) -> str | None:
         if key.endswith(".nodeid") and keys.number(key) == node:
             return keys.text(key.removesuffix("nodeid") + "name")
     return None
+
+
+def host_name(keys: CmapClient, node: int) -> str:
+    """Return the name by which fencing, the pair and AIS know a node."""
+    return node_name(keys, node) or default_host_name(node)

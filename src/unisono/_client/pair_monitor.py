@@ -5,28 +5,27 @@ that the same code works with Corosync.
 """
 
 import asyncio
-import os
 from contextlib import suppress
 from math import inf
 from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import UnisonoError
-from unisono._base.ids import SECOND
+from unisono._base.fencing_evidence import NEVER
+from unisono._base.ids import SECOND, Nanos
 from unisono._client.pair_setup import (
+    CONFIRMED,
     LOG,
-    SOURCE_CHECK_SECONDS,
-    SOURCE_CHECKED,
-    FencingQuery,
-    FencingRecord,
+    WATCHED,
+    FencingReport,
     PairSettings,
+    ReportFile,
     is_device_voting,
     list_connections,
     read_pair_settings,
 )
 from unisono._client.quorum_watch import QuorumWatch
-from unisono._linux.fencing_sources import Source, make_sources
-from unisono._os.wall_clock import wall_time
+from unisono._linux.source_watch import loop_time
 from unisono.replicated._log.interfaces import PairedReplica
 from unisono.replicated._log.protocol.configuration import Authority
 from unisono.replicated._log.protocol.pair import Right, Setup
@@ -34,6 +33,8 @@ from unisono.replicated._log.protocol.pair import Right, Setup
 POLL_SECONDS: Final = 1.0
 SETTINGS_SECONDS: Final = 30.0
 """How long a reload may go unnoticed. The settings are always read before a vote counts."""
+REPORT_AGE_NS_MAX: Final = 6 * SECOND
+"""The age of its report at which `unisono admin pair watch` is presumed dead."""
 
 
 class PairMonitor:
@@ -50,8 +51,10 @@ class PairMonitor:
         self._error = ""
         self._vote = 0, inf
         """The ring in which this node has quorum alone, and since when."""
-        self._contact: tuple[Right | None, float] = None, inf
+        self._contact: tuple[Right | None, Nanos] = None, NEVER
         """The replica's right, and the last time at which its peer was certainly running."""
+        self._birth = b"", NEVER
+        """The peer's incarnation, and a time by which its host had booted."""
         self._is_probing = False
 
     async def run(self) -> None:
@@ -60,15 +63,9 @@ class PairMonitor:
         while not self._settings.authority:
             await asyncio.sleep(POLL_SECONDS)
             await self._poll()
-        history = make_sources(
-            pacemaker=os.geteuid() == 0, is_system_ring=self._instance is None, needs_power_off=True
-        )
-        sources = FencingRecord(self._instance), *history
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._quorum.run())
-            tasks.create_task(self._watch_source_checks())
-            for source in sources:
-                tasks.create_task(self._watch_fencing(source))
+            tasks.create_task(self._watch_fencing())
             while True:
                 remaining = self._vote[1] + self._settings.hold_seconds - self._now()
                 await asyncio.sleep(remaining if 0 < remaining < POLL_SECONDS else POLL_SECONDS)
@@ -116,10 +113,12 @@ class PairMonitor:
         self._driver.on_pair_changed()
 
     def _probe_peer(self) -> None:
-        """Date the peer's last answer, since a fencing can be reported after it has rebooted."""
-        right, began = self._pair.right, self._now()
+        """Date the peer's incarnation and its last answer, with which a fencing is compared."""
+        right, began = self._pair.right, loop_time()
         if right is not self._contact[0]:
             self._contact = right, began
+        if right and right.incarnation != self._birth[0]:
+            self._birth = right.incarnation, began
 
         def on_answer(_unknown: object) -> None:
             self._is_probing = False
@@ -131,23 +130,39 @@ class PairMonitor:
             with suppress(UnisonoError):  # the replica has stopped
                 self._driver.read(on_answer)
 
-    async def _watch_source_checks(self) -> None:
-        query = FencingQuery(FencingRecord(self._instance, SOURCE_CHECKED))
+    async def _watch_fencing(self) -> None:
         while True:
             if self._settings.authority is Authority.FENCING:
-                age = wall_time() / SECOND - await query.find_last(self._settings)
-                self._pair.lacks_source = age > 2 * SOURCE_CHECK_SECONDS
+                for name in (WATCHED, CONFIRMED):
+                    try:
+                        report = await asyncio.to_thread(ReportFile(self._instance, name).read)
+                    except (OSError, RuntimeError) as error:  # RuntimeError: no thread can start
+                        self._pair.source_problem = f"a report of fencing cannot be read: {error}"
+                        continue
+                    self._on_report(report)
+                    if name == WATCHED:
+                        self._pair.source_problem = self._find_problem(report)
             await asyncio.sleep(POLL_SECONDS)
 
-    async def _watch_fencing(self, source: Source) -> None:
-        query = FencingQuery(source)
-        while True:
-            await asyncio.sleep(POLL_SECONDS)
-            if self._pair.awaits(Authority.FENCING):
-                fenced_at = await query.find_last(self._settings)
-                if fenced_at and not fenced_at % 1:
-                    fenced_at += 1  # the peer may have answered earlier in the same whole second
-                right, alive_at = self._contact
-                if right and wall_time() / SECOND - fenced_at < self._now() - alive_at:
-                    self._pair.on_fenced(right)
-                    self._driver.on_pair_changed()
+    def _on_report(self, report: FencingReport) -> None:
+        (right, alive_at), (incarnation, born_at) = self._contact, self._birth
+        if right is None:
+            return
+        if report.ring == right.ring and report.ring_since != NEVER:
+            born_at = min(born_at, report.ring_since)
+            self._birth = incarnation, born_at
+        ledgers = report.ledgers.get(self._settings.peer.node, {}).values()
+        is_fenced = any(each.evidence.ends(born_at, alive_at) for each in ledgers)
+        if is_fenced and self._pair.awaits(Authority.FENCING):
+            self._pair.on_fenced(right)
+            self._driver.on_pair_changed()
+
+    def _find_problem(self, report: FencingReport) -> str:
+        """Return why no source would report the peer's fencing now, or "" if one would."""
+        if report.written_at == NEVER or loop_time() > report.written_at + REPORT_AGE_NS_MAX:
+            return "unisono-pair is not running, or has neither Pacemaker nor a fence agent to ask"
+        for name, ledger in report.ledgers.get(self._settings.peer.node, {}).items():
+            if report.problems.get(name) == "" and ledger.read_at > self._birth[1]:
+                return ""
+        problems = "; ".join(filter(None, report.problems.values()))
+        return problems or "unisono-pair has yet to test its sources"

@@ -3,21 +3,33 @@
 import asyncio
 import logging
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from unisono._base.ids import SECOND
+import msgspec
+
+from unisono._base.errors import UsageError
+from unisono._base.fencing_evidence import NEVER, Evidence, Ledger
+from unisono._base.ids import Nanos
+from unisono._base.limits import MIB
 from unisono._base.wire.ipc import votequorum
 from unisono._client.cmap_client import CmapClient
+from unisono._client.quorum_watch import QuorumWatch
 from unisono._client.service import Service, await_verdict
 from unisono._linux.atomic_file import write_atomically
-from unisono._linux.fencing_sources import Source
+from unisono._linux.fencing_sources import Host
+from unisono._linux.source_watch import Ledgers, loop_time
+from unisono._os.process_identity import boot_id
 from unisono._os.trusted_path import Role, check_path
-from unisono._os.wall_clock import wall_time
 from unisono.replicated._log.protocol.configuration import Authority
 
 LOG: Final = logging.getLogger("unisono")
 PAIR_RUN_DIR: Final = Path("/run/unisono-pair")
+WATCHED: Final = "peer-watched"
+"""The name of the report that `unisono admin pair watch` keeps up to date."""
+CONFIRMED: Final = "peer-confirmed"
+"""The name of the report that `unisono fence confirm` writes."""
 QNETD_PORT: Final = 5403
 DEVICE_TIMEOUT_MS: Final = 10_000
 HOLD_SHARE: Final = 0.3
@@ -25,20 +37,22 @@ HOLD_SHARE: Final = 0.3
 
 With lms, the server may refuse the loser up to 0.2 timeouts after it has answered the winner.
 """
-SOURCE_CHECK_SECONDS: Final = 60.0
-"""How often a source of fencing is tried while the peer is present."""
-SOURCE_CHECKED: Final = "source-checked"
-"""The name of the record of when a source last answered."""
+NOT_BY_FENCING: Final = {
+    Authority.NONE: "this is not a ring of two nodes with quorum.two_node",
+    Authority.DEVICE: "the quorum device decides which node continues, and may have chosen the "
+    "other before it failed. If its data is lost, use `unisono admin force-new-cluster`",
+}
+"""Why a confirmation means nothing to the replicas."""
 _TCP_ESTABLISHED: Final = "01"
-_RECORD_BYTES_MAX: Final = 64
+_RECORD_BYTES_MAX: Final = MIB
+QUERY_SECONDS_MAX: Final = 10.0
 
 
 class PairSettings(NamedTuple):
     """The part of the ring's configuration that decides which of two nodes continues."""
 
     authority: Authority = Authority.NONE
-    peer_name: str = ""
-    peer_id: int = 0
+    peer: Host = Host(0)
     device_port: int = 0
     hold_seconds: float = 0.0
 
@@ -55,8 +69,7 @@ def read_pair_settings(instance: Path | None) -> PairSettings:
         peer = min(others, default="nodelist.node.0")
         return PairSettings(
             _choose_authority(cmap, entries),
-            cmap.text(f"{peer}.name") or cmap.text(f"{peer}.ring0_addr") or "",
-            _read_number(cmap, f"{peer}.nodeid", 0),
+            Host(_read_number(cmap, f"{peer}.nodeid", 0), cmap.text(f"{peer}.name") or ""),
             _read_number(cmap, "quorum.device.net.port", QNETD_PORT),
             _read_number(cmap, "quorum.device.timeout", DEVICE_TIMEOUT_MS) * HOLD_SHARE / 1_000,
         )
@@ -106,61 +119,60 @@ def is_device_voting(instance: Path | None) -> bool:
     return info is not None and bool(info.flags & votequorum.InfoFlag.QDEVICE_CAST_VOTE)
 
 
-class FencingRecord:
-    """A file through which `unisono admin pair` passes a time to unprivileged replicas."""
+class FencingReport(msgspec.Struct):
+    """What root knows about the fencing of the peer. Times are those of the monotonic clock."""
 
-    def __init__(self, instance: Path | None, name: str = "peer-fenced") -> None:
+    written_at: Nanos = NEVER
+    ledgers: Ledgers = {}
+    problems: dict[str, str] = {}
+    """The result of each source's latest test: a reason, or ""."""
+    ring: int = 0
+    ring_since: Nanos = NEVER
+    """A time by which that ring had formed, and so the peer had booted if it is in that ring."""
+
+
+class ReportFile:
+    """A file through which root passes a report to unprivileged replicas."""
+
+    def __init__(self, instance: Path | None, name: str) -> None:
         self._path = (instance or PAIR_RUN_DIR) / name
-        self.name = str(self._path)
+        self._boot = boot_id().hex().encode()
 
-    def write(self, unix_time: float) -> None:
-        """Replace the record. Raises OSError."""
+    def write(self, report: FencingReport) -> None:
+        """Replace the report. The call blocks, and raises OSError if it fails."""
         if not self._path.parent.is_dir():
             self._path.parent.mkdir(0o755, exist_ok=True)
             self._path.parent.chmod(0o755)  # whatever the umask
-        write_atomically(self._path, b"%r\n" % unix_time, mode=0o644, sync=False)
+        data = self._boot + b"\n" + msgspec.json.encode(report)
+        write_atomically(self._path, data, mode=0o644, sync=False)
 
-    async def find_last(self, host: str, node: int) -> float | None:
-        """Return the recorded time, if any. Raises OSError if the file cannot be trusted."""
-        return await asyncio.to_thread(self._read)
-
-    def _read(self) -> float | None:
+    def read(self) -> FencingReport:
+        """Return the report of this boot, or an empty one. Raises OSError if it is untrusted."""
         try:
             check_path(self._path, Role.FILE)
             descriptor = os.open(self._path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
         except FileNotFoundError:
-            return None
+            return FencingReport()
         try:
-            return float(os.read(descriptor, _RECORD_BYTES_MAX))
-        except ValueError:
-            raise OSError("it does not hold a Unix time") from None
+            boot, _, data = os.read(descriptor, _RECORD_BYTES_MAX).partition(b"\n")
+            is_current = boot == self._boot
+            return msgspec.json.decode(data, type=FencingReport) if is_current else FencingReport()
+        except msgspec.DecodeError as reason:
+            raise OSError(f"{self._path} is invalid: {reason}") from None
         finally:
             os.close(descriptor)
 
 
-class FencingQuery:
-    """Asks one source about the peer, and logs each new error."""
-
-    def __init__(self, source: Source) -> None:
-        self._source = source
-        self._error = ""
-        self._misdated: float | None = None
-
-    @property
-    def has_failed(self) -> bool:
-        """Whether the last query failed."""
-        return bool(self._error)
-
-    async def find_last(self, settings: PairSettings) -> float:
-        """Return the Unix time of the peer's last fencing, or 0 if none is known."""
-        try:
-            found = await self._source.find_last(settings.peer_name, settings.peer_id)
-        except (OSError, RuntimeError) as error:  # RuntimeError: no thread can start
-            if self._error != str(error):
-                LOG.warning("Cannot read the fencing history from %s: %s", self._source.name, error)
-            self._error = str(error)
-            return 0
-        self._error = ""
-        if found and found > wall_time() / SECOND:
-            self._misdated = found  # it must not start to count when the clock passes it
-        return found if found and found != self._misdated else 0
+async def prepare_confirmation(instance: Path | None, peer: Host) -> FencingReport:
+    """Return the report that the peer is off now; raise UsageError if it is on the ring."""
+    now, changed = loop_time(), asyncio.Event()
+    watch = QuorumWatch(None if instance is None else str(instance), changed.set)
+    task = asyncio.create_task(watch.run())
+    with suppress(TimeoutError):
+        await asyncio.wait_for(changed.wait(), QUERY_SECONDS_MAX)
+    task.cancel()
+    if watch.latest is None:
+        raise UsageError("the daemon has not reported its ring: try again")
+    if len(watch.latest.nodes) != 1:
+        raise UsageError(f"{peer.name} is still on the ring")
+    return FencingReport(now, {peer.node: {"root": Ledger(evidence=Evidence(now, now))}})

@@ -10,17 +10,20 @@ import os
 import re
 import shlex
 import signal
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime
 from math import isfinite
 from pathlib import Path
 from shutil import which
+from time import monotonic
 from typing import Final, NamedTuple, Protocol
 from xml.etree import ElementTree
 
 from unisono._base.errors import ConfigError
-from unisono._base.ids import SECOND
+from unisono._base.fencing_evidence import NEVER, Reading
+from unisono._base.ids import SECOND, Nanos, default_host_name
 from unisono._base.limits import KIB, MIB
 from unisono._linux.key_file import read_key_file
 from unisono._os.trusted_path import Role, check_path, explain_distrust
@@ -29,15 +32,39 @@ from unisono._os.wall_clock import wall_time
 FENCING_SOURCE_SECONDS_MAX: Final = 10
 """Timeout for a program that reports when a host was fenced."""
 FENCING_SOURCE_BYTES_MAX: Final = MIB
-"""Maximum output size of such a program. Pacemaker keeps 500 entries."""
+"""Maximum output size of such a program. Pacemaker cuts its history to 250 entries at 501."""
 FENCE_AGENT_SECONDS_MAX: Final = 30
 """Timeout for a fence agent, which has to log in to its device."""
 FENCE_AGENTS_FILE_BYTES_MAX: Final = 64 * KIB
+FENCE_AGENTS_FILE: Final = Path("/etc/cluster/fence-agents")
+DEVICE_SECONDS: Final = 60.0
+"""Interval between tests that may have to log in to a device."""
+HISTORY_SECONDS: Final = 5.0
+"""Interval between readings of a history while the host is running."""
 STONITH_ADMIN: Final = "stonith_admin"
 CIBADMIN: Final = "cibadmin"
-_NO_DEVICES_IN_CIB: Final = (102, 105)
-"""The exit statuses of cibadmin if the fencer runs without a CIB, and if nothing matches."""
-_FABRIC_AGENTS: Final = re.compile("fence_(scsi|mpath|brocade|cisco_mds|ifmib|sanbox2)")
+_NOT_CONNECTED: Final = 102
+"""The exit status of Pacemaker's tools if their daemon is not running."""
+_CIB_PARTS: Final = (
+    "/cib",
+    "/cib/configuration/crm_config//nvpair",
+    "/cib/configuration/nodes/node",
+    "/cib/configuration/nodes//nvpair[@name='maintenance']",
+    "/cib/configuration/rsc_defaults//nvpair",
+    "/cib/configuration/resources//*[@class='stonith' or @name='provides']",
+    "/cib/configuration/fencing-topology/fencing-level",
+    "/cib/status/node_state",
+)
+_TRUE: Final = ("true", "on", "yes", "y", "1")
+_OBSTACLES: Final = {
+    ("stonith-enabled", False): "fencing is disabled (stonith-enabled)",
+    ("fencing-enabled", False): "fencing is disabled (fencing-enabled)",
+    ("maintenance-mode", True): "the cluster is in maintenance mode",
+    ("maintenance", True): "maintenance mode is on for a node or by default",
+    ("is-managed", False): "resources are unmanaged by default",
+}
+"""The settings that can prevent fencing. Pacemaker fences only while it manages some resource."""
+_FABRIC_AGENTS: Final = re.compile("fence_(scsi|mpath|brocade|cisco_mds|ifmib|sanbox2|aws_vpc_net)")
 _FENCING_ACTIONS: Final = ("off", "reboot")
 _AGENT_STATUS_OFF: Final = 2
 _FORBIDDEN_PARAMETERS: Final = {
@@ -47,127 +74,169 @@ _FORBIDDEN_PARAMETERS: Final = {
 }
 
 
+class NotInUse(OSError):
+    """A source that needs no set-up is installed, but is not running."""
+
+
+class Host(NamedTuple):
+    """Another node of the ring, as the caller currently sees it."""
+
+    node: int
+    listed_name: str = ""
+    """Its name in the node list, if it has one."""
+    born_at: Nanos = NEVER
+    """Changes whenever it may have rebooted."""
+    is_present: bool = False
+    is_lost: bool = False
+    """Whether the caller is waiting for its fencing."""
+
+    @property
+    def name(self) -> str:
+        """The name by which administrators and their programs know it."""
+        return self.listed_name or default_host_name(self.node)
+
+
 class Source(Protocol):
-    """A source of information about when hosts were fenced."""
+    """A source of information about the fencing of hosts."""
 
     name: str
+    interval_seconds: float
+    """How often it may be read about a running host."""
 
-    async def find_last(self, host: str, node: int) -> float | None:
-        """Return the latest Unix time at which the host is known to have been fenced, or None.
+    async def read(self, host: Host) -> Reading:
+        """Return what is known about the host.
 
         Raises:
             OSError: If the source is unavailable. The message can be logged.
         """
 
 
-def make_sources(
-    *,
-    pacemaker: bool,
-    is_system_ring: bool,
-    command: str = "",
-    agents_file: str = "",
-    needs_power_off: bool = False,
-) -> list[Source]:
-    """Return the configured sources, leaving out Pacemaker if it is not installed.
+def find_agents_file(instance: Path | None) -> Path | None:
+    """Return the agents file of a ring, if it exists. Each ring has its own names and IDs."""
+    path = instance / FENCE_AGENTS_FILE.name if instance else FENCE_AGENTS_FILE
+    return path if os.path.lexists(path) else None
 
-    `is_system_ring` tells whether the caller's node IDs are those of the ring that Pacemaker uses.
-    """
+
+def make_sources(instance: Path | None, command: str, *, pacemaker: bool = True) -> list[Source]:
+    """Return the sources that exist for the ring with this instance directory."""
     sources: list[Source] = []
-    if pacemaker and PacemakerHistory.is_installed():
-        history = PacemakerPowerHistory if needs_power_off else PacemakerHistory
-        sources.append(history(is_system_ring=is_system_ring))
+    if pacemaker and which(STONITH_ADMIN):
+        sources.append(Pacemaker(is_system_ring=instance is None))
     if command:
         sources.append(Command(command))
-    if agents_file:
-        sources.append(FenceAgents(Path(agents_file)))
+    if path := find_agents_file(instance):
+        sources.append(FenceAgents(path))
     return sources
 
 
-class PacemakerHistory:
-    """Reads Pacemaker's fencing history, which every cluster node keeps.
+class Pacemaker:
+    """Reads Pacemaker's fencing history, and whether it would fence a host.
 
-    An entry is dated by this host's clock, at the moment the local fencer learned of the
-    completion. Only entries from before the fencer started carry the timestamps of other hosts.
+    An entry does not name its device, so none counts if any device may leave the host running. An
+    "off" may have been carried out as a reboot, so no entry shows that the host is still off.
     """
 
     name = "Pacemaker"
+    interval_seconds = HISTORY_SECONDS
 
-    def __init__(self, *, is_system_ring: bool = False) -> None:
+    def __init__(self, *, is_system_ring: bool) -> None:
         self._is_system_ring = is_system_ring
+        self._had_device: dict[str, tuple[str, float]] = {}
+        """For each node, the CIB's epoch and the time at which it last had a device."""
 
-    @staticmethod
-    def is_installed() -> bool:
-        """Return True if stonith_admin is installed."""
-        return which(STONITH_ADMIN) is not None
-
-    async def find_last(self, host: str, node: int) -> float | None:
-        """Return the Unix time of the host's latest successful fencing, or None."""
-        # The same ID in another ring may be another host, whose fencing would prove nothing.
-        if self._is_system_ring:
-            host = await find_pacemaker_name(node) or host
+    async def read(self, host: Host) -> Reading:
+        """Return the host's history and state. The CIB is read last, so that it is not older."""
         # Without --verbose, only the oldest of several fencings by the same host is listed.
-        output = await _run([STONITH_ADMIN, "--history", host, "--verbose", "--output-as=xml"])
-        try:
-            return max(_read_history(output, host), default=None)
-        except (ElementTree.ParseError, ValueError) as reason:
-            raise OSError(f"cannot parse the output of {STONITH_ADMIN}: {reason}") from reason
+        history = await _run_xml(STONITH_ADMIN, "--history", "*", "--verbose", "--output-as=xml")
+        cib = await _run_xml(CIBADMIN, "--query", "--no-children", "--xpath", "|".join(_CIB_PARTS))
+        name = self._find_name(cib, host)
+        events = [
+            (each.get("status"), f"{each.get('client')}@{each.get('origin')}")
+            for each in history.iter("fence_event")
+            if each.get("target") == name and each.get("action") in _FENCING_ACTIONS
+        ]
+        states = (each for each in cib.iter("node_state") if each.get("uname") == name)
+        is_member = any(each.get("expected") == "member" for each in states)
+        flaw = next(_find_flaws(cib, name), "")
+        problem = flaw or next(_find_obstacles(cib), "") or await self._check_device(cib, name)
+        if host.is_present and not (is_member or problem):
+            problem = f"{name} has not joined its cluster"
+        return Reading(
+            Counter(requester for status, requester in events if status == "success"),
+            {requester for status, requester in events if status == "pending"},
+            is_member=is_member,
+            proves_power_loss=not flaw,
+            problem=problem,
+        )
 
+    def _find_name(self, cib: ElementTree.Element, host: Host) -> str:
+        """Return Pacemaker's name of a node, which is its `uname -n` if the node list has none.
 
-class PacemakerPowerHistory(PacemakerHistory):
-    """The same, for users that need the host's processes to have ended.
+        In another ring, the same ID or default name may be another host, whose fencing would prove
+        nothing.
+        """
+        key, value = ("id", str(host.node)) if self._is_system_ring else ("uname", host.listed_name)
+        for node in cib.iter("node"):
+            if node.get(key) == value and (name := node.get("uname")):
+                return name
+        if self._is_system_ring:
+            raise OSError(f"it has no node with the ID {host.node}")
+        raise OSError("on a separate ring, the node list must give the host Pacemaker's name")
 
-    An entry does not name its device, so none counts if any device may leave the host running.
-    """
+    async def _check_device(self, cib: ElementTree.Element, name: str) -> str:
+        """Ask the fencer for a device, since the topology in the CIB does not predict its choice.
 
-    async def find_last(self, host: str, node: int) -> float | None:
-        """Return the Unix time at which the host last lost power or was reset, or None."""
-        fenced_at = await super().find_last(host, node)
-        query = [CIBADMIN, "--query", "--xpath", "//primitive[@class='stonith']"]
-        result = await _execute(query, FENCING_SOURCE_SECONDS_MAX)
-        if result.status in _NO_DEVICES_IN_CIB:
-            return fenced_at
-        if result.status:
-            raise OSError(f"{CIBADMIN}: {result.describe()}")
-        if devices := _list_fabric_devices(result.output):
-            raise OSError(
-                f"fencing by {', '.join(devices)} leaves the host running: ask a fence agent that "
-                "controls the power instead"
-            )
-        return fenced_at
-
-
-async def find_pacemaker_name(node: int) -> str:
-    """Return the name by which Pacemaker knows a node of its ring, or "" if it cannot tell.
-
-    Without a `name` in corosync.conf, that is the node's host name. The CIB remembers it while the
-    node is down, also across a restart of Pacemaker.
-    """
-    query = [CIBADMIN, "--query", "--xpath", f"/cib/configuration/nodes/node[@id='{node}']"]
-    try:
-        return ElementTree.fromstring(await _run(query)).get("uname", "")
-    except (OSError, ElementTree.ParseError):
+        The fencer may log in to a device to answer. It applies a new configuration with a delay, so
+        its answer is reused only once it has stood for two readings.
+        """
+        epoch, now = next(cib.iter("cib"), cib).get("epoch", ""), monotonic()
+        known, until = self._had_device.pop(name, (None, now))
+        if known != epoch or now >= until:
+            try:
+                found = await _run_xml(STONITH_ADMIN, "--list", name, "--output-as=xml")
+            except OSError as reason:  # the history still counts
+                return str(reason)
+            if found.find(".//item") is None:
+                return f"no fence device on this node can fence {name}"
+            until = now + DEVICE_SECONDS if known == epoch else now
+        self._had_device[name] = epoch, until
         return ""
 
 
-def _list_fabric_devices(output: bytes) -> list[str]:
+def _find_flaws(cib: ElementTree.Element, name: str) -> Iterator[str]:
+    """Yield the reasons why Pacemaker could report a running host as fenced."""
+    for each in cib.iter():
+        if _FABRIC_AGENTS.fullmatch(each.get("type", "")) or each.get("value") == "unfencing":
+            yield (
+                f"fencing by {each.get('id')} leaves the host running: list an agent that reads "
+                f"the power state in {FENCE_AGENTS_FILE}"
+            )
+    keys = "index", "target", "target-pattern", "target-attribute", "target-value"
+    levels = (each for each in cib.iter("fencing-level") if each.get("target", name) == name)
+    for (index, *_), count in Counter(tuple(map(each.get, keys)) for each in levels).items():
+        if count > 1:
+            yield (
+                f"fencing level {index} has duplicate entries, of which only the last is used: "
+                "list all its devices in one"
+            )
+
+
+def _find_obstacles(cib: ElementTree.Element) -> Iterator[str]:
+    for each in cib.iter("nvpair"):
+        if text := _OBSTACLES.get((each.get("name", ""), each.get("value", "").lower() in _TRUE)):
+            yield text
+
+
+async def _run_xml(*arguments: str) -> ElementTree.Element:
+    result = await _execute(arguments, FENCING_SOURCE_SECONDS_MAX)
+    if result.status == _NOT_CONNECTED:
+        raise NotInUse("it is not running on this node")
+    if result.status:
+        raise OSError(f"{arguments[0]}: {result.describe()}")
     try:
-        devices = ElementTree.fromstring(output).iter("primitive")
+        return ElementTree.fromstring(result.output)
     except ElementTree.ParseError as reason:
-        raise OSError(f"cannot parse the output of {CIBADMIN}: {reason}") from reason
-    return [
-        each.get("id", "")
-        for each in devices
-        if _FABRIC_AGENTS.fullmatch(each.get("type", ""))
-        or each.find(".//nvpair[@name='provides'][@value='unfencing']") is not None
-    ]
-
-
-def _read_history(output: bytes, host: str) -> Iterator[float]:
-    """Yield the completion time of each successful off or reboot action against `host`."""
-    for event in ElementTree.fromstring(output).iter("fence_event"):
-        is_done = event.get("status") == "success" and event.get("action") in _FENCING_ACTIONS
-        if is_done and event.get("target") == host:
-            yield _read_time(event.get("completed", ""))
+        raise OSError(f"cannot parse the output of {arguments[0]}: {reason}") from reason
 
 
 class Command:
@@ -176,22 +245,34 @@ class Command:
     The command receives the host's name and node ID. It prints when the host was last fenced, as
     Unix time or as an ISO 8601 date with a time zone, or nothing if it never was. A non-zero exit
     status means that the history is unavailable.
+
+    The time identifies the fencing. It is also its age, because the command may learn of a fencing
+    only after the host has come back, and nothing else would show that.
     """
+
+    interval_seconds = HISTORY_SECONDS
 
     def __init__(self, command: str) -> None:
         """Split the command line; raise ValueError if its quoting is invalid."""
         self._arguments = shlex.split(command)
         self.name = self._arguments[0]
 
-    async def find_last(self, host: str, node: int) -> float | None:
-        """Run the command and return the time that it prints, or None if it prints nothing."""
-        output = (await _run([*self._arguments, host, str(node)])).decode(errors="replace").strip()
+    async def read(self, host: Host) -> Reading:
+        """Run the command and return the fencing that it prints, if any."""
+        arguments = [*self._arguments, host.name, str(host.node)]
+        result = await _execute(arguments, FENCING_SOURCE_SECONDS_MAX)
+        if result.status:
+            raise OSError(result.describe())
+        if not (output := result.output.decode(errors="replace").strip()):
+            return Reading()
         try:
-            return _read_time(output) if output else None
+            seconds = _read_time(output)
         except ValueError as reason:
             raise OSError(
                 f"invalid output {output[:80]!r}: expected Unix time or a date with a time zone"
             ) from reason
+        age_ns = wall_time() - int(seconds) * SECOND - int(seconds % 1 * SECOND)
+        return Reading({repr(seconds): 1}, age_ns=max(age_ns, 0))
 
 
 class FenceAgents:
@@ -202,29 +283,29 @@ class FenceAgents:
     """
 
     name = "the fence agent"
+    interval_seconds = DEVICE_SECONDS
 
     def __init__(self, path: Path) -> None:
         self._path = path
 
-    async def find_last(self, host: str, node: int) -> float | None:
-        """Return the time of this call if the host is off, or None if it is on."""
+    async def read(self, host: Host) -> Reading:
+        """Return whether the host is off."""
         try:
             agents = await asyncio.to_thread(read_fence_agents, self._path)
         except ConfigError as reason:
             raise OSError(str(reason)) from reason
-        parameters = agents.get(host) or agents.get(str(node))
+        parameters = agents.get(host.name) or agents.get(str(host.node))
         if parameters is None:
-            raise OSError(f"{self._path} has no section [{host}] or [{node}]")
+            raise OSError(f"{self._path} has no section [{host.name}] or [{host.node}]")
         agent = parameters.pop("agent")
         lines = [f"{name}={value}\n" for name, value in {**parameters, "action": "status"}.items()]
-        asked_at = wall_time() / SECOND  # the host may be back by the time the agent exits
         result = await _execute([agent], FENCE_AGENT_SECONDS_MAX, os.fsencode("".join(lines)))
         # Status 2 alone proves nothing: shells and argument parsers use it for their own errors.
         if result.status == _AGENT_STATUS_OFF and b"Status: OFF" in result.output.splitlines():
-            return asked_at
+            return Reading(is_off=True)
         if result.status:
             raise OSError(f"{agent}: {_hide_secrets(result.describe(line=-1), parameters)}")
-        return None
+        return Reading()
 
 
 def read_fence_agents(path: Path) -> dict[str, dict[str, str]]:
@@ -302,14 +383,6 @@ class _Exit(NamedTuple):
     def describe(self, line: int = 0) -> str:
         text = self.error_output.decode(errors="replace").strip().split("\n")[line]
         return f"exit status {self.status}: {text or 'no error output'}"
-
-
-async def _run(arguments: Sequence[str]) -> bytes:
-    """Run a program and return its output; raise OSError if it fails or times out."""
-    result = await _execute(arguments, FENCING_SOURCE_SECONDS_MAX)
-    if result.status:
-        raise OSError(result.describe())
-    return result.output
 
 
 def _find_program(name: str) -> str:

@@ -17,6 +17,8 @@ from unittest.mock import patch
 from tests.fencing.core.machines import Hypervisor, VirtualMachine, World
 from tests.simulation.model_cluster import ModelCluster
 from unisono._base.errors import CommitUnknown, UsageError
+from unisono._base.fencing_evidence import Reading
+from unisono._base.ids import SECOND
 from unisono._fencing.core.backend import Outcome, Result
 from unisono._fencing.core.settings import ClusterSettings
 from unisono._fencing.core.versions import HostVersion, Roster
@@ -27,6 +29,8 @@ from unisono._fencing.daemon.host_group import HostGroup
 from unisono._fencing.daemon.host_keys import HostKeys
 from unisono._fencing.daemon.owners_file import COPY_NAME
 from unisono._fencing.wire.protocol import EXPLAIN, OFF, ON, REBOOT, STATUS
+from unisono._linux import fencing_sources
+from unisono._linux.fencing_sources import HISTORY_SECONDS
 from unisono.testing import Cluster, Process
 from unisono.testing import cluster as cluster_module
 from unisono.testing._simulator.checkers import group_checkers
@@ -65,18 +69,19 @@ class Violation(AssertionError):
 
 
 class History:
-    """A cluster manager's fencing history, dated by the clock of the host `reader`."""
+    """A source that, like `confirm_command`, knows only the last fencing of each host."""
 
     name = "history"
+    interval_seconds = HISTORY_SECONDS
 
-    def __init__(self, world: World, reader: int) -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
-        self._reader = reader
 
-    async def find_last(self, host: str, node: int) -> float | None:
+    async def read(self, host: fencing_sources.Host) -> Reading:
         await asyncio.sleep(self._world.random.uniform(0, 0.1))
-        fenced = self._world.fencings.get(node)
-        return None if fenced is None else 2e9 + fenced + self._world.offsets[self._reader]
+        if (fenced := self._world.fencings.get(host.node)) is None:
+            return Reading()
+        return Reading({repr(fenced): 1}, age_ns=int((self._world.now() - fenced) * SECOND))
 
 
 class Disk:
@@ -191,13 +196,14 @@ class Simulation:
 
     async def _run_daemon(self, instance: Process, host: Host) -> None:
         hypervisor = Hypervisor(self.world, host.number)
-        settings = ClusterSettings(host_name=f"host{host.number}", is_strict=self.is_strict)
+        settings = ClusterSettings(is_strict=self.is_strict)
         clock = partial(self.world.clock, host.number)
         log = partial(self.log, f"host{host.number}")
         hook = partial(self.world.hooks.get, host.number)
         group = HostGroup(hypervisor, settings, host.keys, host.disk.open(), log, clock, hook)
         group.cluster.roster = Roster(host.version)
-        history = History(self.world, host.number)
+        group.cluster.names = {number: f"host{number}" for number in self.hosts}
+        history = History(self.world)
         host.confirmer = Confirmer(group, [history], CONFIRMATION_SECONDS, self._is_reachable)
         host.group, host.backend = group, ClusterBackend(group, host.confirmer)
         async with asyncio.TaskGroup() as tasks:

@@ -59,7 +59,7 @@ class Site(Simulation):
     async def start_impostor(self, number: int) -> HostGroup:
         """Start a daemon that has another key and no VMs, and that waits for no other host."""
         hypervisor = Hypervisor(World(3, 0, self.random, self.world.now), number)
-        settings = ClusterSettings(host_name=f"host{number}", hosts=1)
+        settings = ClusterSettings(hosts=1)
         group = HostGroup(hypervisor, settings, HostKeys([b"guess"]), Disk(), print)
         self.cluster.spawn(number, group.run)
         await asyncio.sleep(4)
@@ -125,7 +125,7 @@ def test_hook_of_host_with_wrong_key_lets_no_vm_start() -> None:
     async def test(site: Site) -> None:
         await site.stop_daemon(3)
         misconfigured = await site.start_impostor(3)
-        with pytest.raises(UsageError, match=r"node-id-1 .* the same cluster\.key_file"):
+        with pytest.raises(UsageError, match=r"node1 .* the same cluster\.key_file"):
             await Acquisition(misconfigured, site.vm.uuid).run()
 
     Site().run(test)

@@ -6,12 +6,12 @@ import pytest
 
 from tests.mutants.fencing import RULES
 from tests.support.cases import in_one_test
+from unisono._base.fencing_evidence import Evidence
 from unisono._base.ids import SECOND, Nanos
 from unisono._fencing.core import cluster as cluster_module
 from unisono._fencing.core.backend import Outcome
 from unisono._fencing.core.cluster import COMMAND_AGE_NS_MAX, Cluster, PowerJob, QueryJob, RejectJob
 from unisono._fencing.core.decision import Decision, PowerState, Presence, Step
-from unisono._fencing.core.heartbeats import Heartbeats, is_after_heartbeat
 from unisono._fencing.core.inquiry import Inquiry
 from unisono._fencing.core.operations import (
     CommandResult,
@@ -46,7 +46,13 @@ def make_state() -> Cluster:
 
 
 def deliver(cluster: Cluster, node: int, operation: Operation, at: float = 0) -> bool:
-    return cluster.apply(encode_operation(operation), node, seconds(at), seconds(at))
+    return cluster.apply(encode_operation(operation), node, seconds(at))
+
+
+def is_ended(cluster: Cluster, earliest: float, latest: float) -> bool:
+    """Return True if a fencing of host 2 between these times counts."""
+    evidence = Evidence(seconds(earliest), seconds(latest))
+    return cluster.is_ended_by(cluster.records.hosts[2], evidence)
 
 
 def test_command_after_query_is_executed_once() -> None:
@@ -103,7 +109,7 @@ def test_oldest_query_is_evicted_at_limit(
 
 def test_malformed_message_is_counted() -> None:
     cluster = make_state()
-    assert not cluster.apply(b"nonsense", 2, seconds(0), seconds(0))
+    assert not cluster.apply(b"nonsense", 2, seconds(0))
     assert cluster.malformed == 1
 
 
@@ -161,7 +167,7 @@ def test_lapse_of_quorum_puts_a_fencing_in_doubt_if_a_majority_is_absent(
     cluster.on_available(seconds(9))
     deliver(cluster, 3, Heartbeat(1, [2]))  # it was in flight
     assert cluster.known_hosts()[2].presence is presence
-    assert is_after_heartbeat(8, cluster.last_alive(cluster.records.hosts[2])) == (size == 2)
+    assert is_ended(cluster, 8, 8) == (size == 2)
 
 
 def test_host_that_was_out_is_doubted_once_its_daemon_has_been_in_the_group() -> None:
@@ -282,28 +288,34 @@ def test_same_name_on_two_hosts_is_ambiguous(
 
 def test_host_is_alive_when_a_ring_forms_and_until_its_last_heartbeat() -> None:
     cluster = make_state()
-    cluster.heartbeats.on_heartbeat((1, 2), seconds(6.5))
+    cluster.heartbeats.on_heartbeat((1, 2), (1, 2), seconds(5.5))
     cluster.on_ring(2, (1,), seconds(11))
     deliver(cluster, 2, Heartbeat(1, []), 11)  # recovered from the old ring
-    assert is_after_heartbeat(6, cluster.heartbeats.get(2))
-    assert not is_after_heartbeat(5, cluster.heartbeats.get(2))
+    assert is_ended(cluster, 1, 6)
+    assert not is_ended(cluster, 1, 5)
     cluster.on_ring(3, (1, 2), seconds(20))
-    assert cluster.heartbeats.get(2) == seconds(20)
+    assert not is_ended(cluster, 19, 30)
+
+
+@pytest.mark.parametrize("has_daemon", [False, True])
+def test_returning_host_may_have_rebooted_unless_its_daemon_has_survived(has_daemon: bool) -> None:
+    """Pacemaker completes a pending fencing even if the ring has healed meanwhile."""
+    cluster = make_state()
+    cluster.on_ring(2, (1,), seconds(10))
+    cluster.on_ring(3, (1, 2), seconds(12))
+    cluster.heartbeats.on_heartbeat((1, 2), (1, 2) if has_daemon else (1,), seconds(13))
+    assert is_ended(cluster, 9, 20) == has_daemon
 
 
 def test_unfamiliar_daemon_may_have_been_alive_until_now() -> None:
-    heartbeats = Heartbeats(seconds(100))
-    heartbeats.resume(2, 20, seconds(5))
-    for incarnation, expected in ((20, 5), (21, 101)):
-        heartbeats.on_incarnation(2, incarnation, seconds(101))
-        assert heartbeats.get(2) == seconds(expected)
+    cluster = make_state()
+    for incarnation in (20, 21):
+        deliver(cluster, 2, HostInventory(incarnation, 2, 1, "host2", []), 100)
+        assert is_ended(cluster, 99, 200) == (incarnation == 20)
 
 
-def test_heartbeat_times_never_decrease() -> None:
-    heartbeats = Heartbeats(seconds(100))
-    heartbeats.record(2, seconds(200))
-    heartbeats.record(2, seconds(50))
-    assert heartbeats.get(2) == seconds(200)
-    heartbeats.record_past_fencing(3, 400.5)
-    heartbeats.record_past_fencing(3, None)
-    assert heartbeats.get(3) == seconds(400.5)
+def test_node_list_overrides_the_recorded_name() -> None:
+    cluster = make_state()
+    for names, expected in ({}, "host2"), ({2: "kvm2"}, "kvm2"), ({2: ""}, "node2"):
+        cluster.names = names
+        assert cluster.known_hosts()[2].record.name == expected

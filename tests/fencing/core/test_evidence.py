@@ -16,7 +16,7 @@ from unisono._base.errors import UsageError
 from unisono._fencing.core.backend import Outcome, Result
 from unisono._fencing.daemon.cluster import ClusterBackend
 from unisono._fencing.daemon.confirmation import CHECK_SECONDS, Confirmer
-from unisono._fencing.daemon.host_group import HEARTBEAT_INTERVAL_SECONDS
+from unisono._fencing.daemon.host_group import HEARTBEAT_INTERVAL_SECONDS, SAVE_SECONDS
 from unisono._fencing.wire.protocol import OFF, ON, REBOOT, STATUS
 from unisono.testing import Cluster
 from unisono.testing._simulator.cluster import engine_settings
@@ -410,6 +410,7 @@ def test_on_uses_the_last_host_even_after_all_daemons_restart() -> None:
             await s.world.move(s.vm, target, 0.1)
             s.vm.defined = {*ALL}
             assert await s.ask(OFF) is Outcome.DONE
+            await asyncio.sleep(2 * SAVE_SECONDS)  # a request does not wait for the disk
             for host in s.hosts.values():
                 host.kill()
             s.repair()

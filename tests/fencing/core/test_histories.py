@@ -9,11 +9,11 @@ from typing import Final
 
 import pytest
 
+from unisono._base.fencing_evidence import Evidence
 from unisono._base.ids import SECOND, Nanos
 from unisono._fencing.core.backend import Outcome
 from unisono._fencing.core.cluster import Cluster
 from unisono._fencing.core.decision import PowerState, Presence, Step
-from unisono._fencing.core.heartbeats import is_after_heartbeat
 from unisono._fencing.core.inquiry import Inquiry
 from unisono._fencing.core.operations import (
     HostFenced,
@@ -126,7 +126,8 @@ class History:
         """Poll the fencing history as `Confirmer` does."""
         host = self.observer.records.hosts[HOST]
         if self.observer.find_presence(host) is Presence.LOST:
-            if is_after_heartbeat(self.fenced_at, self.observer.last_alive(host)):
+            fenced_at = Nanos(self.fenced_at * SECOND)
+            if self.observer.is_ended_by(host, Evidence(fenced_at, self._now())):
                 remaining_ms = max(0, self.fenced_at + VALID_SECONDS - self.time) * 1000
                 self.deliver(OBSERVER, HostFenced(HOST, host.stamp, self.ring, remaining_ms))
                 self._announce_returns()
@@ -135,7 +136,7 @@ class History:
 
     def deliver(self, node: int, operation: Operation) -> None:
         now = self._now()
-        self.observer.apply(encode_operation(operation), node, now, now)
+        self.observer.apply(encode_operation(operation), node, now)
 
     def _now(self) -> Nanos:
         return Nanos(self.time * SECOND)

@@ -92,7 +92,10 @@ def test_confirmation_fails_if_its_probe_spans_a_lapse() -> None:
             return False
 
         await s.lose(2)
-        with patch.multiple(s.confirmer, _probe=probe, _sources=()):
+        with (
+            patch.object(s.confirmer, "_probe", probe),
+            patch.object(s.confirmer._watch, "sources", ()),
+        ):
             with pytest.raises(UsageError, match="may have returned"):
                 await s.confirmer.confirm("host2")
         assert await s.status() is Outcome.FAILED

@@ -1,11 +1,10 @@
-"""Tests for fencing history sources, manual confirmation and cluster mode settings."""
+"""Tests for manual confirmation and cluster mode settings."""
 
 import asyncio
 import json
 import os
 import socket
 from collections.abc import AsyncIterator
-from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -17,10 +16,12 @@ from tests.fencing.core.simulation import Disk
 from unisono._base.config.diagnostics import ConfigErrors
 from unisono._base.control import make_header
 from unisono._base.errors import StorageError, UsageError
-from unisono._base.ids import SECOND, Nanos, Pid
+from unisono._base.fencing_evidence import Reading
+from unisono._base.ids import Nanos, Pid
 from unisono._base.ipc_interface import Credentials
 from unisono._base.values import View
 from unisono._base.version import VERSION
+from unisono._client import pair_setup
 from unisono._client.discovery import fenced_control_path
 from unisono._fencing.cli.command import run
 from unisono._fencing.core.backend import Outcome, Result
@@ -35,7 +36,6 @@ from unisono._fencing.core.operations import (
 )
 from unisono._fencing.core.settings import BackendSettings, ClusterSettings
 from unisono._fencing.daemon import (
-    confirmation,
     host_group,
 )
 from unisono._fencing.daemon.cluster import ClusterBackend
@@ -46,152 +46,12 @@ from unisono._fencing.daemon.host_group import HostGroup
 from unisono._fencing.daemon.host_keys import HostKeys
 from unisono._fencing.daemon.local_backend import LocalBackend
 from unisono._fencing.wire.protocol import OFF
-from unisono._linux import control_server, fencing_sources
-from unisono._linux.fencing_sources import Command, PacemakerHistory
+from unisono._linux import control_server, source_watch
+from unisono._linux.fencing_sources import Host
+from unisono.replicated._log.protocol.configuration import Authority
 from unisono.replicated._log.protocol.log import ORIGIN, make_entry
 
 KEYS = HostKeys([b"key"])
-HISTORY = """\
-<pacemaker-result api-version="2.25" request="stonith_admin --history node2 --output-as=xml">
-  <list name="fencing history" count="5">
-    <fence_event action="reboot" target="node2" client="pacemaker-controld.38" origin="node3"
-      status="success" delegate="node1" completed="2026-12-23 13:27:23Z"/>
-    <fence_event action="off" target="node2" status="success" completed="{newest}"/>
-    <fence_event action="reboot" target="node2" status="failed" completed="2026-12-24 13:27:23Z"/>
-    <fence_event action="on" target="node2" status="success" completed="2026-12-24 13:27:23Z"/>
-    <fence_event action="reboot" target="node2" status="pending"/>
-  </list>
-  <status code="0" message="OK"/>
-</pacemaker-result>
-"""
-"""History output of Pacemaker 2.1.5, extended with more entries."""
-
-
-def program(directory: Path, text: str) -> Path:
-    file = directory / "program"
-    file.write_text(f"#!/bin/sh\n{text}\n")
-    file.chmod(0o755)
-    return file
-
-
-@pytest.mark.parametrize(
-    ("newest", "seconds"),
-    [
-        ("2026-12-23 13:27:24Z", 1798032444.0),
-        ("2026-12-23 14:27:24.250000+01:00", 1798032444.25),
-        ("2026-12-23 13:27:22Z", 1798032443.0),
-    ],
-)
-@pytest.mark.usefixtures("frozen_time")
-async def test_pacemaker_history_returns_latest_successful_fencing(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, newest: str, seconds: float
-) -> None:
-    (tmp_path / "history").write_text(HISTORY.format(newest=newest))
-    file = program(tmp_path, f'[ "$2 $3" = "node2 --verbose" ] && cat {tmp_path}/history')
-    monkeypatch.setattr(fencing_sources, "STONITH_ADMIN", str(file))
-    assert PacemakerHistory.is_installed()
-    assert await PacemakerHistory().find_last("node2", 2) == seconds
-
-
-@pytest.mark.parametrize(
-    ("devices", "status", "error"),
-    [
-        ('<primitive id="a" type="fence_ipmilan"/>', 0, ""),
-        ("", 105, ""),
-        ('<xpath-query><primitive id="a" type="fence_scsi"/></xpath-query>', 0, "by a leaves"),
-        ('<primitive id="b"><nvpair name="provides" value="unfencing"/></primitive>', 0, "by b"),
-        ("", 0, "cannot parse"),
-        ("", 4, "exit status 4"),
-    ],
-)
-@pytest.mark.usefixtures("frozen_time")
-async def test_history_proves_a_loss_of_power_only_without_fabric_devices(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, devices: str, status: int, error: str
-) -> None:
-    (tmp_path / "--history").write_text(HISTORY.format(newest="2026-12-23 13:27:24Z"))
-    (tmp_path / "--query").write_text(devices)
-    file = program(tmp_path, f'cat {tmp_path}/$1; [ "$1" = --history ] || exit {status}')
-    for name in ("STONITH_ADMIN", "CIBADMIN"):
-        monkeypatch.setattr(fencing_sources, name, str(file))
-    (source,) = fencing_sources.make_sources(
-        pacemaker=True, is_system_ring=False, needs_power_off=True
-    )
-    with pytest.raises(OSError, match=error) if error else nullcontext():
-        assert await source.find_last("node2", 2) == 1798032444.0
-
-
-@pytest.mark.parametrize(
-    ("host", "node", "is_system_ring", "is_found"),
-    [("192.0.2.2", 2, True, True), ("node2", 7, True, True), ("other", 2, False, False)],
-    ids=["nameless", "unknown to the CIB", "another ring"],
-)
-@pytest.mark.usefixtures("frozen_time")
-async def test_pacemaker_is_asked_for_the_name_of_a_node_of_its_ring(
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    host: str,
-    node: int,
-    is_system_ring: bool,
-    is_found: bool,
-) -> None:
-    (tmp_path / "history").write_text(HISTORY.format(newest="2026-12-23 13:27:24Z"))
-    (tmp_path / "node").write_text('<node id="2" uname="node2"/>')
-    cases = f"*@id=?2?]) cat {tmp_path}/node;; --history*) cat {tmp_path}/history;;"
-    file = program(tmp_path, f'case "$*" in {cases} *) exit 105;; esac')
-    for name in ("STONITH_ADMIN", "CIBADMIN"):
-        monkeypatch.setattr(fencing_sources, name, str(file))
-    found = await PacemakerHistory(is_system_ring=is_system_ring).find_last(host, node)
-    assert found == (1798032444.0 if is_found else None)
-
-
-@pytest.mark.usefixtures("frozen_time")
-async def test_empty_pacemaker_history_returns_none(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    text = '<pacemaker-result><list name="fencing history" count="0"/></pacemaker-result>'
-    monkeypatch.setattr(fencing_sources, "STONITH_ADMIN", str(program(tmp_path, f"echo '{text}'")))
-    assert await PacemakerHistory().find_last("node2", 2) is None
-
-
-@pytest.mark.usefixtures("frozen_time")
-@pytest.mark.parametrize(
-    "history", [HISTORY[:400], HISTORY.format(newest="yesterday")], ids=["truncated", "date"]
-)
-async def test_invalid_pacemaker_history_confirms_nothing(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, history: str
-) -> None:
-    """The error also discards the valid entries that precede it."""
-    file = program(tmp_path, f"echo '{history}'")
-    monkeypatch.setattr(fencing_sources, "STONITH_ADMIN", str(file))
-    with pytest.raises(OSError, match="cannot parse the output"):
-        await PacemakerHistory().find_last("node2", 2)
-
-
-@pytest.mark.parametrize(
-    ("script", "found"),
-    [
-        ('echo "$1 $2" >&2; echo 1798032444.5', 1798032444.5),
-        ("echo 2026-12-23T13:27:24Z", 1798032444.0), ("true", None),
-        ("echo yesterday", "invalid output 'yesterday'"),
-        ("echo inf", "invalid output 'inf'"),
-        ("echo 2026-12-23T13:27:24", "invalid output '2026-12-23T13:27:24'"),
-        ("echo no rights >&2; exit 3", "exit status 3: no rights"), ("exit 1", "no error output"),
-        ("while :; do echo 12345678901234567890; done", "output exceeds 1000 bytes"),
-        ("exec sleep 100", "timed out after 0.001 s"),
-    ],
-)  # fmt: skip
-async def test_confirm_command_returns_time_or_raises(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, script: str, found: float | str | None
-) -> None:
-    monkeypatch.setattr(fencing_sources, "FENCING_SOURCE_BYTES_MAX", 1000)
-    timeout = 0.001 if "sleep" in script else 60
-    monkeypatch.setattr(fencing_sources, "FENCING_SOURCE_SECONDS_MAX", timeout)
-    command = Command(f"'{program(tmp_path, script)}'")
-    if isinstance(found, str):
-        with pytest.raises(OSError, match=found):
-            await command.find_last("host2", 2)
-    else:
-        assert await command.find_last("host2", 2) == found
 
 
 # -- Confirmations ---------------------------------------------------------------------------------
@@ -279,7 +139,7 @@ async def test_confirmation_from_other_user_is_rejected(
 
 
 class Group:
-    """A fake `HostGroup` that applies operations immediately. `wall` is its clock in seconds."""
+    """A fake `HostGroup` that applies operations immediately."""
 
     unavailable_reason = ""
     is_available = True
@@ -289,18 +149,11 @@ class Group:
         self.cluster.node = 1
         self.cluster.start_view(0, {1}, is_participant=True)
         self.local = SimpleNamespace(is_stale=asyncio.Event())
-        self.wall = 0
+        self.is_unsaved = asyncio.Event()
         self.last_logged: list[str] = []
 
     def deliver(self, node: int, operation: Operation) -> None:
-        self.cluster.apply(encode_operation(operation), node, Nanos(0), self.now)
-
-    @property
-    def now(self) -> Nanos:
-        return Nanos(self.wall * SECOND)
-
-    def wall_time(self) -> Nanos:
-        return self.now
+        self.cluster.apply(encode_operation(operation), node, Nanos(0))
 
     def lose(self, node: int) -> None:
         self.cluster.on_view((1,), (node,))
@@ -325,38 +178,43 @@ class Manager:
     """A history source whose first call fails."""
 
     name = "manager"
+    interval_seconds = 0.0
 
     def __init__(self) -> None:
-        self.fenced = 0.0
+        self.fencings = 1
         self.calls = 0
 
-    async def find_last(self, host: str, node: int) -> float | None:
+    async def read(self, host: Host) -> Reading:
         self.calls += 1
         if self.calls == 1:
             raise OSError("busy")
-        return self.fenced
+        return Reading({"controller": self.fencings})
 
 
-async def test_old_fencing_is_ignored_after_clock_is_set_back(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(confirmation, "CHECK_SECONDS", 0)
+async def test_fencing_in_the_first_reading_is_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("TICK_SECONDS", "LOST_SECONDS"):
+        monkeypatch.setattr(source_watch, name, 0)
     group: Any = Group()
     manager = Manager()
-    manager.fenced, group.wall = 500, 100  # the clock was set back and the host has restarted
     group.deliver(2, HostInventory(7, 0, 0, "host2", []))
+    group.cluster.names = {2: "host2"}
     group.cluster.on_view((1, 2), ())
-    checking = asyncio.create_task(Confirmer(group, [manager], 60, is_unreachable).run())
+    confirmer = Confirmer(group, [manager], 60, is_unreachable)
+    checking = asyncio.create_task(confirmer.run())
     while manager.calls < 1:
         await asyncio.sleep(0)
+    warning = "manager cannot report a fencing of host2: busy"
+    assert confirmer.status() == {"sources": {"manager": False}, "source_warnings": [warning]}
     group.lose(2)
-    while manager.calls < 5 and not group.cluster.records.hosts[2].confirmation:
+    while manager.calls < 5:
         await asyncio.sleep(0)
     assert not group.cluster.records.hosts[2].confirmation
+    assert confirmer.status() == {"sources": {"manager": True}, "source_warnings": []}
+    assert group.is_unsaved.is_set()
     unreadable, ignored = group.last_logged
-    assert unreadable == "cannot read the fencing history of host2 from manager: busy"
+    assert unreadable == warning
     assert ignored.startswith("ignoring the last fencing of host2 in manager")
-    manager.fenced = group.wall = 501
+    manager.fencings = 2
     while not group.cluster.records.hosts[2].confirmation:
         assert not checking.done(), checking.exception()
         await asyncio.sleep(0)
@@ -379,7 +237,7 @@ async def test_released_request_is_left_to_other_hosts() -> None:
 
 
 async def test_unreadable_snapshot_or_operation_stops_the_replica() -> None:
-    group = HostGroup(LocalBackend(()), ClusterSettings(host_name="host1"), KEYS, Disk(), print)
+    group = HostGroup(LocalBackend(()), ClusterSettings(), KEYS, Disk(), print)
     for record, words in (b'["machine", "web"]', "malformed"), (b'["records", 99]', "level 99"):
         receiver = group.begin_restore()
         receiver.add(record)
@@ -393,7 +251,7 @@ async def test_unreadable_snapshot_or_operation_stops_the_replica() -> None:
 async def test_host_is_unavailable_if_cluster_daemon_goes_silent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    group = HostGroup(LocalBackend(()), ClusterSettings(host_name="host1"), KEYS, Disk(), print)
+    group = HostGroup(LocalBackend(()), ClusterSettings(), KEYS, Disk(), print)
     group._watch(View((), {}, {}, quorate=True))
     replica: Any = SimpleNamespace(is_synced=True)
     group._replica = replica
@@ -413,7 +271,7 @@ async def test_failed_component_is_reported_to_the_event_loop(
     monkeypatch.setattr(Confirmer, "run", AsyncMock(side_effect=KeyError("injected")))
     reports: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
     monkeypatch.setattr(asyncio.get_running_loop(), "call_exception_handler", reports.put_nowait)
-    settings = ClusterSettings(host_name="host1")
+    settings = ClusterSettings()
     mode = ClusterMode(LocalBackend(()), settings, KEYS, tmp_path / "control", tmp_path, print)
     mode.start()
     try:
@@ -431,15 +289,23 @@ FILE = 'fence_virtd {{ listener = "serial"; backend = "{}"; }} {}'
 def test_cluster_section_or_cpg_backend_enables_cluster_mode() -> None:
     alone = load(FILE.format("null", ""), "x").settings
     assert alone.cluster is None
-    section = 'cluster { host_name = "a"; hosts = "3"; pacemaker = "no"; confirm_command = "b c"; }'
+    section = 'cluster { hosts = "3"; pacemaker = "no"; confirm_command = "b c"; }'
     with_section = load(FILE.format("null", section), "x").settings
     assert with_section.cluster == ClusterSettings(
-        host_name="a", hosts=3, uses_pacemaker=False, confirm_command="b c"
+        hosts=3, uses_pacemaker=False, confirm_command="b c"
     )
     text = 'backends { cpg { uri = "qemu:///system"; name_mode = "uuid"; } }'
     settings = load(FILE.format("cpg", text), "x").settings
-    assert settings.cluster == ClusterSettings(host_name="", uses_pacemaker=True)
+    assert settings.cluster == ClusterSettings(uses_pacemaker=True)
     assert settings.backends == (BackendSettings("cpg", "libvirt", ("qemu:///system",)),)
+
+
+@pytest.mark.parametrize(
+    ("key", "advice"), [("host_name", "node list"), ("fence_agents_file", "Move the file")]
+)
+def test_removed_key_names_its_replacement(key: str, advice: str) -> None:
+    *_, warning = load(FILE.format("null", f'cluster {{ {key} = "/a"; }}'), "x").warnings
+    assert f"cluster.{key}: has no effect" in warning and advice in warning
 
 
 def test_confirmation_seconds_needs_strict() -> None:
@@ -477,11 +343,49 @@ async def test_confirm_cli_explains_and_requires_yes(
     assert (status, confirmations.created) == (1, [])
     assert "the consequences" in output
     assert "use --yes to confirm" in output
-    assert await command("host2", "--yes") == (0, "host2 is confirmed as off\n", "")
+    status, output, errors = await command("host2", "--yes")
+    assert (status, errors) == (0, "")
+    assert f"{path.parent}: host2 is confirmed as off\nNot told: replicas" in output
     assert confirmations.created == ["host2"]
     assert "is an active member" in (await command("host1"))[2]
     arguments = ["retire", "host2", "--yes", "--instance", str(path.parent)]
     assert await asyncio.to_thread(run, arguments) == 0
-    assert capsys.readouterr().out == "host2 is retired\n"
+    assert ": host2 is retired\n" in capsys.readouterr().out
     path.rename(path.with_name("other"))
     assert "cannot reach unisono-fenced" in (await command("host2"))[2]
+
+
+@pytest.mark.parametrize(
+    ("host", "peer", "has_daemon", "status", "told"),
+    [
+        ("host2", "host2", True, 0, ["unisono-fenced", "replicas"]),
+        ("host2", "host2", False, 0, ["replicas"]),
+        ("host3", "host3", True, 1, ["replicas"]),
+        ("host2", "host3", True, 1, ["unisono-fenced"]),
+    ],
+)
+async def test_confirm_tells_each_part_and_fails_if_one_refuses(
+    server: tuple[Path, Confirmations],
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    host: str,
+    peer: str,
+    has_daemon: bool,
+    status: int,
+    told: list[str],
+) -> None:
+    path, confirmations = server
+    settings = pair_setup.PairSettings(Authority.FENCING, Host(2, peer))
+    report = pair_setup.FencingReport(Nanos(5))
+    monkeypatch.setattr(pair_setup, "read_pair_settings", lambda _: settings)
+    monkeypatch.setattr(pair_setup, "prepare_confirmation", AsyncMock(return_value=report))
+    if not has_daemon:
+        path.rename(path.with_name("other"))
+    arguments = ["confirm", host, "--yes", "--json", "--instance", str(path.parent)]
+    assert await asyncio.to_thread(run, arguments) == status
+    answers = json.loads(capsys.readouterr().out)
+    assert [each.split()[0].rstrip(":") for each in answers["done"]] == told
+    assert len(answers["refused"]) == status
+    assert bool(confirmations.created) == ("unisono-fenced" in told)
+    file = pair_setup.ReportFile(path.parent, pair_setup.CONFIRMED)
+    assert (await asyncio.to_thread(file.read) == report) == ("replicas" in told)

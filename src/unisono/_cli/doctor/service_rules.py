@@ -16,9 +16,13 @@ _NO_HOOK: Final = (
     "a VM that is started here while this daemon is stopped or partitioned may be reported as off; "
     "with libvirt, `unisono fence hook install` prevents that"
 )
+_REPAIR_SOURCE: Final = (
+    "Correct that, or the VMs of a host that dies may wait for `unisono fence confirm`. To rely on "
+    'other sources than Pacemaker, set cluster.pacemaker = "no"'
+)
 _NO_SOURCE: Final = (
     "the VMs of a host that dies cannot be fenced until you run `unisono fence confirm`; Pacemaker "
-    "on the hosts or cluster.fence_agents_file avoids that"
+    "on the hosts or /etc/cluster/fence-agents avoids that"
 )
 
 
@@ -36,7 +40,7 @@ def _ais_remedy(reason: str, commands: Commands) -> str:
     if "to be fenced" in reason:
         return (
             "Bring the other node back, or fence it; if it has been fenced, check "
-            "`journalctl -u unisono-pair`, or run `unisono admin pair confirm`"
+            "`journalctl -u unisono-pair`, or run `unisono fence confirm HOST`"
         )
     if "without its data" in reason or "without their own intact data" in reason:
         return "Bring back the missing state directory, or force a new cluster if it is lost"
@@ -98,18 +102,9 @@ def examine_fencing(status: dict[str, Any], commands: Commands) -> Report:
         problems.append(Finding(text, "Check the free space and permissions of its state_dir"))
     if cluster["answers"]:
         problems += _check_other_hosts(cluster)
-    sources = dict(cluster.get("sources", {}))
-    if sources.get("Pacemaker") is False:  # it is used by default, and may merely be installed
-        del sources["Pacemaker"]
-    problems += (
-        Finding(
-            f"unisono-fenced cannot learn from {name} that a host is fenced",
-            f"Check {commands.log}",
-        )
-        for name, is_working in sources.items()
-        if not is_working
-    )
-    notes = [] if sources else [_NO_SOURCE]
+    warnings = cluster.get("source_warnings", ())
+    problems += (Finding(text, _REPAIR_SOURCE) for text in warnings)
+    notes = [] if warnings or any(cluster.get("sources", {}).values()) else [_NO_SOURCE]
     hook = cluster["hook"]
     if not hook["is_installed"]:
         notes.insert(0, _NO_HOOK)

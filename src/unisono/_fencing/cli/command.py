@@ -45,8 +45,9 @@ ACTIONS: Final = {
     "on": "power a VM on",
     "reboot": "power-cycle a VM",
     "check": "diagnose the path to the hosts without affecting any VM",
-    "confirm": "confirm that a lost host is powered off (as root, on a host in cluster mode)",
-    "retire": "declare that a lost host will stay powered off (likewise)",
+    "confirm": "confirm that a lost host is powered off, for the fencing daemons and the replicas "
+    "on this host (as root)",
+    "retire": "declare that a lost host will stay powered off (as root, on a host in cluster mode)",
     "hook": "install, remove or show the status of the libvirt hook (likewise)",
     "versions": "show the release of each host's daemon (on a host in cluster mode)",
 }
@@ -82,7 +83,7 @@ def parser() -> CommandParser:
         "--instance",
         type=Path,
         metavar="DIR",
-        help="with confirm, retire, hook and versions: instance directory of unisono-fenced",
+        help="with confirm, retire, hook and versions: instance directory of the daemons",
     )
     parser.add_argument("--json", action="store_true", help="print the result as JSON")
     letters = {key: flag for flag, key in FLAGS.items()}
@@ -131,11 +132,7 @@ def run(arguments: Sequence[str]) -> int:
         if namespace.action == "versions":
             return _show_versions(namespace)
         if namespace.action in QUESTIONS:
-            text = vouch(
-                namespace.action, namespace.machine, namespace.instance, is_sure=namespace.yes
-            )
-            print(json.dumps({"text": text}, indent=2) if namespace.json else printable(text))
-            return 0
+            return _vouch(namespace)
         options = read_options(namespace)
         transport = select_transport(options, ALL_KEYS)
         if namespace.action == "check":
@@ -144,6 +141,18 @@ def run(arguments: Sequence[str]) -> int:
         return _ACTIONS[namespace.action](Hosts(options, transport, key), namespace)
     except (UnisonoError, OptionError) as error:
         return report_error("fence", error, as_json=namespace.json)
+
+
+def _vouch(namespace: argparse.Namespace) -> int:
+    answers = vouch(namespace.action, namespace.machine, namespace.instance, is_sure=namespace.yes)
+    if namespace.json:
+        print(json.dumps(answers._asdict(), indent=2))
+    else:
+        lines = [*answers.done, *(f"Not told: {each}" for each in answers.absent)]
+        print(*map(printable, lines), sep="\n")
+        for each in answers.refused:
+            print(f"unisono fence: refused by {printable(each)}", file=sys.stderr)
+    return EXIT_FAILED if answers.refused else 0
 
 
 def _manage_hook(namespace: argparse.Namespace) -> int:

@@ -17,7 +17,8 @@ from itertools import count
 from typing import Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import WireError
-from unisono._base.ids import MS, SECOND, Nanos
+from unisono._base.fencing_evidence import NEVER, Evidence, Ledger
+from unisono._base.ids import MS, SECOND, Nanos, default_host_name
 from unisono._fencing.core.decision import PowerState, Presence
 from unisono._fencing.core.heartbeats import Heartbeats
 from unisono._fencing.core.inquiry import Inquiry, KnownHost
@@ -38,7 +39,7 @@ from unisono._fencing.core.operations import (
     StoreRequest,
     decode_operation,
 )
-from unisono._fencing.core.records import HostRecord, Records, unannounced_name
+from unisono._fencing.core.records import HostRecord, Records
 from unisono._fencing.core.tenure import Tenure, is_majority
 from unisono._fencing.core.versions import HostVersion, Roster
 from unisono._fencing.limits import FENCING_PENDING_QUERIES_MAX
@@ -87,16 +88,18 @@ Job: TypeAlias = QueryJob | PowerJob | RejectJob | StoreRequest
 class Cluster:
     """One host daemon's view of the cluster, and its pending jobs.
 
-    In all methods, `now` is monotonic time and `wall` is wall-clock time.
+    In all methods, `now` is monotonic time.
     """
 
-    def __init__(self, incarnation: int, wall: Nanos) -> None:
+    def __init__(self, incarnation: int, now: Nanos) -> None:
         """Initialise the state; `incarnation` must be unique to this run of the daemon."""
         self.node = 0
         """Node ID of this host, or 0 until it is known."""
         self.incarnation = incarnation
         self.records = Records()
-        self.heartbeats = Heartbeats(wall)
+        self.heartbeats = Heartbeats(now)
+        self.ledgers: dict[int, dict[str, Ledger]] = {}
+        """What each source of host fencing has shown, by node ID and name of the source."""
         self.jobs: deque[Job] = deque()
         self.inquiries: dict[int, Inquiry] = {}
         """Requests coordinated by this host, keyed by the ID of their latest query."""
@@ -105,7 +108,7 @@ class Cluster:
         self.roster = Roster(HostVersion())
         self.logged_levels: set[int] = set()
         """The levels of the applied entries that the log may still hold."""
-        self.tenure = Tenure(doubted_at=wall)
+        self.tenure = Tenure(doubted_at=now)
         self.seen_in_view: set[str] = set()
         """The local VMs that still existed after the others last could have met unobserved."""
         self.stored_by: dict[int, set[int]] = {}
@@ -115,6 +118,8 @@ class Cluster:
         """The nodes in fence_virtd's process group."""
         self.configured: frozenset[int] = frozenset()
         """The nodes in the ring's node list."""
+        self.names: dict[int, str] = {}
+        """Their names there, or ""."""
         self.may_have_quorum_device = False
         self.ignored: frozenset[int] = frozenset()
         """Nodes that run no VMs, according to the configuration."""
@@ -153,11 +158,13 @@ class Cluster:
             self._rivals |= self.members
         self._queries.clear()
 
-    def on_ring(self, ring: int, nodes: Iterable[int], wall: Nanos) -> None:
+    def on_ring(self, ring: int, nodes: Iterable[int], now: Nanos) -> None:
         """Record a new ring."""
         previous, self.ring, self.ring_nodes = self.ring_nodes, ring, frozenset(nodes)
         for node in self.ring_nodes:
-            self.heartbeats.record(node, wall)
+            self.heartbeats.record(node, now)
+            if node not in (previous & self.members) - self._failed:
+                self.heartbeats.on_return(node, now)
             self._last_ring[node] = ring
         # Quorum also lapses while a ring is slow to form. That hides nothing if the ring only
         # shrinks, unless a quorum device was voting for a node that had left earlier.
@@ -170,17 +177,17 @@ class Cluster:
         """Record that the current ring has no quorum, so another partition may have it."""
         self._lacked_quorum = True
 
-    def on_available(self, wall: Nanos) -> None:
+    def on_available(self, now: Nanos) -> None:
         """Record that this daemon is quorate, in sync and present."""
         voters = self.voters
         if self._lacked_quorum or self._has_lapsed:
             self._lacked_quorum, self._has_lapsed, self._rivals = False, False, None
             self.seen_in_view = set()
-            self.tenure.on_lapse({node: voters[node] for node in voters.keys() - {self.node}}, wall)
+            self.tenure.on_lapse({node: voters[node] for node in voters.keys() - {self.node}}, now)
             for node, host in voters.items():
                 if self.is_strict and not host.is_guarded:  # it needs no write to start a VM
                     self._expiry.pop(node, None)
-                    self.heartbeats.record(node, wall)
+                    self.heartbeats.on_return(node, now)
         if self.tenure.is_read_quorum(self.present, voters):
             self.tenure.doubted_at, self._rivals = None, self.members
 
@@ -218,7 +225,7 @@ class Cluster:
         """The daemons that receive and understand what is being committed, including this one."""
         return (self.members & self._participants).difference(self.roster.incompatible)
 
-    def apply(self, data: bytes, node: int, now: Nanos, wall: Nanos) -> bool:
+    def apply(self, data: bytes, node: int, now: Nanos) -> bool:
         """Apply a message from `node`; return True if it concerns host state or inventories.
 
         Raises:
@@ -235,7 +242,7 @@ class Cluster:
             self._observe(operation, node, now)
         match operation:
             case ConfirmationEnded(other, is_up=True):
-                self.heartbeats.record(other, wall)  # the same fencing must not confirm it again
+                self.heartbeats.on_return(other, now)  # the same fencing must not confirm it again
             case PowerCommand(query_id, other, action, target) if other == self.node:
                 received_at = self._queries.pop((node, query_id), None)
                 if received_at is not None and now - received_at <= COMMAND_AGE_NS_MAX:
@@ -251,16 +258,16 @@ class Cluster:
                     inquiry.on_reply(node, host.incarnation, operation)
         is_change = isinstance(operation, _CHANGES)
         if is_change and self.is_recorded:
-            self._follow_records(wall)
+            self._follow_records(now)
         return is_change
 
-    def _follow_records(self, wall: Nanos) -> None:
+    def _follow_records(self, now: Nanos) -> None:
         machines = self.records.machines
         self.tenure.held &= machines.find_held(self.node)
         if self.records.hosts[self.node].is_complete:  # otherwise it may predate a reboot
             self.tenure.held |= machines.find_held(self.node, [PowerState.ON])
         for node, host in self.records.hosts.items():
-            self.heartbeats.on_incarnation(node, host.incarnation, wall)
+            self.heartbeats.on_incarnation(node, host.incarnation, now)
 
     def _observe(self, operation: Operation, node: int, now: Nanos) -> None:
         """Draw the conclusions that hold only for an operation that is not being replayed."""
@@ -305,7 +312,15 @@ class Cluster:
         return {node: self._find_host(node) for node in nodes - self.ignored - self.virtd_nodes}
 
     def _find_host(self, node: int) -> HostRecord:
-        return self.records.hosts.get(node) or HostRecord(node, unannounced_name(node))
+        name = self.name_of(node)
+        host = self.records.hosts.get(node) or HostRecord(node, name)
+        return host if host.name == name else replace(host, name=name)
+
+    def name_of(self, node: int) -> str:
+        """Return a host's name. One that is not in the node list keeps its last announced one."""
+        if node not in self.names and (host := self.records.hosts.get(node)):
+            return host.name
+        return self.names.get(node) or default_host_name(node)
 
     @property
     def present(self) -> frozenset[int]:
@@ -367,10 +382,16 @@ class Cluster:
         is_off = host.confirmation and not self.tenure.doubts(host)
         return Presence.CONFIRMED if is_off else Presence.LOST
 
-    def last_alive(self, host: HostRecord) -> Nanos:
-        """Return the wall-clock time after which a fencing of the host must have completed."""
-        doubted_at = self.tenure.doubted_at if self.tenure.doubts(host) else None
-        return max(self.heartbeats.get(host.node), doubted_at or Nanos(0))
+    def find_doubt(self, node: int) -> Nanos:
+        """Return the last time at which a host may have returned unobserved, or NEVER."""
+        doubted_at = self.tenure.doubted_at if self.tenure.doubts(self._find_host(node)) else None
+        return NEVER if doubted_at is None else doubted_at
+
+    def is_ended_by(self, host: HostRecord, evidence: Evidence) -> bool:
+        """Return True if the host has lost power, and cannot have returned since."""
+        life = self.heartbeats.get(host.node)
+        is_after_doubt = min(evidence.earliest, evidence.latest) > self.find_doubt(host.node)
+        return is_after_doubt and evidence.ends(life.born_at, life.alive_at)
 
     def _find_reusable(self) -> set[str]:
         """Return the vanished VMs whose names an absent majority may have given to new ones."""

@@ -237,23 +237,18 @@ class _Reader:
             is_command = False
         if not is_command:
             block.error("confirm_command", f"found {printable(command)}; allowed: a command line")
-        if (agents := block.text("fence_agents_file")) and not agents.startswith("/"):
-            reason = f"found {printable(agents)}; allowed: an absolute path"
-            block.error("fence_agents_file", reason)
         ignored = block.text("ignore_nodes").replace(",", " ").split()
         if not all(word.isdecimal() and len(word) <= len(str(2**32)) for word in ignored):
             found = printable(block.text("ignore_nodes"))
             block.error("ignore_nodes", f"found {found}; allowed: a list of node IDs")
             ignored = []
         return ClusterSettings(
-            host_name=block.text("host_name"),
             hosts=block.number("hosts"),
             group=block.text("group") or self._name,
             key_file=block.text("key_file"),
             instance=block.text("instance"),
             uses_pacemaker=block.text("pacemaker") == "yes",
             confirm_command=command,
-            fence_agents_file=agents,
             is_strict=self._is_strict(block),
             confirmation_seconds=block.number("confirmation_seconds"),
             ignore_nodes=frozenset(map(int, ignored)),

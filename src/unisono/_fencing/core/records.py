@@ -15,6 +15,7 @@ from typing import Final
 from msgspec import convert, to_builtins
 
 from unisono._base.errors import WireError
+from unisono._base.ids import default_host_name
 from unisono._base.levels import Levels
 from unisono._fencing.core.decision import PowerState
 from unisono._fencing.core.machine_records import MachineRecord, MachineRecords
@@ -110,7 +111,7 @@ class Records:
                 self._on_inventory(operation, node)
             case VirtdInventory(other, machines):
                 checked = self.machines.find_suspected(other)
-                name = unannounced_name(other)
+                name = default_host_name(other)
                 self._on_inventory(HostInventory(0, 0, -1, name, machines, checked=checked), other)
             case StoredTable(records, is_last):
                 self._merge_table(parse_table(records), is_last=is_last)
@@ -154,7 +155,7 @@ class Records:
     def _on_inventory(self, inventory: HostInventory, node: int) -> None:
         for other in (*inventory.nodes, node):
             if other not in self.hosts:
-                self._add_host(HostRecord(other, unannounced_name(other)))
+                self._add_host(HostRecord(other, default_host_name(other)))
         if inventory.view == self.view and not self.hosts[node].is_present:
             self.machines.limit_claims(node, inventory.held)  # no acquisition is under way yet
         version = max(inventory.version, self.hosts[node].version + 1)
@@ -287,11 +288,6 @@ def parse_table(table: Iterable[str]) -> Records:
     records = Records()
     records.restore(map(str.encode, table))
     return records
-
-
-def unannounced_name(node: int) -> str:
-    """Return the name of a host whose daemon has never announced itself."""
-    return f"node-id-{node}"
 
 
 def _dump(*values: object) -> str:

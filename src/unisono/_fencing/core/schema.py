@@ -164,7 +164,9 @@ SECTIONS: Final[dict[str, SectionSchema]] = {row.path: row for row in (
             "Enables cluster mode, in which the hosts respond jointly. A VM on a lost host is "
             "reported as off once that host is confirmed as fenced. Requires unisonod or "
             "Corosync with quorum on the hosts.",
-        text("host_name", "Name of this host in its cluster manager.", derived_default="uname -n"),
+        text("host_name",
+            "A host has its name from the ring's node list, or else is called nodeID. Use that "
+            "name in confirm_command and /etc/cluster/fence-agents.", _OBSOLETE),
         text("key_file",
             "Path of the key with which the hosts authenticate each other. It must be the same on "
             "all hosts, and no VM or unprivileged user may have it. During a rotation, the files "
@@ -177,11 +179,11 @@ SECTIONS: Final[dict[str, SectionSchema]] = {row.path: row for row in (
             "host was fenced."),
         text("confirm_command",
             "Program that confirms fencing. It is called with a host's name and node ID, and "
-            "prints the Unix time at which the host was last fenced, or nothing."),
+            "prints the Unix time at which the host was last fenced, or nothing. Do not use "
+            "`stonith_admin --last`, which also counts switching a host on."),
         text("fence_agents_file",
-            "Absolute path of a private file with a [name] section for each host, which contains "
-            "agent=PROGRAM and that fence agent's parameters as name=value lines. A lost host "
-            "counts as fenced once its agent reports that the power is off."),
+            "Fence agents are read from /etc/cluster/fence-agents, or with `instance` from "
+            "fence-agents in that directory. Move the file there.", _OBSOLETE),
         keyword("strict", "off", "on off yes no",
             "Whether a request needs evidence from every host that the libvirt hook does not "
             "guard, rather than only from the VM's owner and the target of its migration."),

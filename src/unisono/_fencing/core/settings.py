@@ -105,7 +105,6 @@ class GroupSettings:
 class ClusterSettings:
     """Settings of cluster mode, from the `cluster` section."""
 
-    host_name: str
     hosts: int = 0
     """Number of daemons that a new cluster waits for."""
     group: str = "unisono-fenced"
@@ -115,7 +114,6 @@ class ClusterSettings:
     """Instance directory of unisonod; empty for the system-wide daemon."""
     uses_pacemaker: bool = False
     confirm_command: str = ""
-    fence_agents_file: str = ""
     is_strict: bool = False
     """Whether every host that the libvirt hook does not guard must give evidence."""
     confirmation_seconds: int = 60

@@ -31,21 +31,21 @@ class Tenure:
     held: set[str] = field(default_factory=set)
     """The VMs that it has run or acquired in this boot, and has been a holder of ever since."""
     doubted_at: Nanos | None = None
-    """The last wall-clock time at which hosts that are out may have returned unobserved, or None
+    """The last time at which hosts that are out may have returned unobserved, or None
     if this host has been informed since.
     """
     reconfirmed: set[int] = field(default_factory=set)
     """The hosts that are known to have been out since that time."""
 
-    def after_reboot(self, wall: Nanos) -> "Tenure":
+    def after_reboot(self, now: Nanos) -> "Tenure":
         """Return what remains if the host may have been fenced."""
         is_blank = self.standing is Standing.BLANK
-        return Tenure(Standing.BLANK if is_blank else Standing.STALE, doubted_at=wall)
+        return Tenure(Standing.BLANK if is_blank else Standing.STALE, doubted_at=now)
 
-    def on_lapse(self, others: Mapping[int, HostRecord], wall: Nanos) -> None:
+    def on_lapse(self, others: Mapping[int, HostRecord], now: Nanos) -> None:
         """Record that the other hosts may have had quorum without this one."""
         if len(others) >= PAIR and self.find_out(others) != others.keys():
-            self.doubted_at, self.reconfirmed = wall, set()
+            self.doubted_at, self.reconfirmed = now, set()
 
     def doubts(self, host: HostRecord) -> bool:
         """Return True if the host may have returned without this one's knowledge."""

@@ -1,9 +1,7 @@
 """Assembles and runs the components of cluster mode."""
 
 import asyncio
-import os
 from collections.abc import Callable
-from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -29,10 +27,9 @@ from unisono._fencing.daemon.node_list import read_addresses
 from unisono._fencing.daemon.owners_file import StateDirectory
 from unisono._fencing.daemon.reachability import is_reachable
 from unisono._fencing.daemon.ring_shutdown import follow_shutdowns
-from unisono._fencing.daemon.source_check import Peer, SourceCheck
 from unisono._fencing.daemon.virtd_peer import VirtdPeer
 from unisono._linux.control_server import ControlServer
-from unisono._linux.fencing_sources import Source, make_sources
+from unisono._linux.fencing_sources import make_sources
 from unisono._linux.listen_socket import ListenError
 from unisono._runtime.blocking_calls import TooManyCalls
 
@@ -53,8 +50,6 @@ class ClusterMode:
         warn: Callable[[str], None] | None = None,
     ) -> None:
         """Create the components. `log` takes log lines, and `warn` those not to rate-limit."""
-        name = settings.host_name or os.uname().nodename
-        settings = replace(settings, host_name=name)
         self._instance = settings.instance or None
         self._log_message = log
         self._socket = control_socket
@@ -65,10 +60,14 @@ class ClusterMode:
         self._group = HostGroup(local, settings, keys, disk, log, hook=self.hook.active_version)
         self.guest_keys = self._group.guest_keys
         self.hook.on_change = self._group.local.is_stale.set
-        self._confirmer = Confirmer(
-            self._group, _make_sources(settings), settings.confirmation_seconds, self._is_reachable
+        sources = make_sources(
+            find_instance(self._instance),
+            settings.confirm_command,
+            pacemaker=settings.uses_pacemaker,
         )
-        self._source_check = SourceCheck(_make_sources(settings), self._other_hosts, warn or log)
+        self._confirmer = Confirmer(
+            self._group, sources, settings.confirmation_seconds, self._is_reachable, warn
+        )
         self._tasks: list[asyncio.Task[None]] = []
         self._server: ControlServer | None = None
         name = settings.fence_virtd_group
@@ -82,14 +81,6 @@ class ClusterMode:
     async def _is_reachable(self, node: int) -> bool:
         return await is_reachable(await read_addresses(node, self._instance))
 
-    def _other_hosts(self) -> dict[int, Peer]:
-        cluster = self._group.cluster
-        return {
-            node: Peer(host.name, self._group.is_available and node in cluster.present)
-            for node, host in cluster.records.hosts.items()
-            if node != cluster.node and host.incarnation and not host.is_retired
-        }
-
     def start(self) -> None:
         """Start the background tasks, which keep trying until they can join the group."""
         if not may_probe():
@@ -98,7 +89,7 @@ class ClusterMode:
                 "allow CAP_NET_RAW and AF_PACKET, or run `unisono fence hook install` on all hosts"
             )
         coroutines = [self._group.run(self._instance), self._confirmer.run()]
-        coroutines += [self.hook.run(), self._source_check.run(), keep_current(self._group)]
+        coroutines += [self.hook.run(), keep_current(self._group)]
         coroutines.append(follow_shutdowns(self._group, self._instance))
         coroutines.append(self._autostart.run(self.hook.list_failed_autostarts))
         if self._virtd is not None:
@@ -157,7 +148,7 @@ class ClusterMode:
             "hosts_unaccounted": sum(
                 host.is_strict and not (host.is_known and host.record.is_guarded) for host in absent
             ),
-            "sources": self._source_check.status(),
+            **self._confirmer.status(),
             "unauthenticated": self._group.authentication_warning,
             "guest_keys": self._group.guest_keys_warning,
             "trusts_fence_virtd": self._virtd is not None,
@@ -181,12 +172,3 @@ class ClusterMode:
         if not task.cancelled() and (error := task.exception()) is not None:
             context = {"message": "cluster mode failed", "exception": error}
             task.get_loop().call_exception_handler(context)
-
-
-def _make_sources(settings: ClusterSettings) -> list[Source]:
-    return make_sources(
-        pacemaker=settings.uses_pacemaker,
-        is_system_ring=find_instance(settings.instance or None) is None,
-        command=settings.confirm_command,
-        agents_file=settings.fence_agents_file,
-    )

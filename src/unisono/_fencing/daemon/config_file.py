@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 from unisono._base.config.diagnostics import ConfigErrors
 from unisono._base.errors import ConfigError
 from unisono._base.limits import CONFIG_BYTES_MAX
+from unisono._client.url import find_instance
 from unisono._fencing.core.auth import Key
 from unisono._fencing.core.configuration import load
 from unisono._fencing.core.settings import (
@@ -27,7 +28,7 @@ from unisono._fencing.core.settings import (
 )
 from unisono._fencing.daemon.host_keys import HostKeys
 from unisono._fencing.wire.protocol import KEY_BYTES_MAX
-from unisono._linux.fencing_sources import Command, read_fence_agents
+from unisono._linux.fencing_sources import Command, find_agents_file, read_fence_agents
 from unisono._linux.key_file import MissingKeyFile, read_key_file, restrict_key_file
 from unisono._os.trusted_path import (
     Role,
@@ -123,10 +124,12 @@ def _check_confirm_command(settings: FencingSettings, config_file: Path) -> list
 
 def _check_fence_agents(settings: FencingSettings) -> list[str]:
     try:
-        if settings.cluster and settings.cluster.fence_agents_file:
-            read_fence_agents(Path(settings.cluster.fence_agents_file))
+        if settings.cluster and (
+            path := find_agents_file(find_instance(settings.cluster.instance))
+        ):
+            read_fence_agents(path)
     except ConfigError as error:
-        return [f"cluster.fence_agents_file: {error}"]
+        return [str(error)]
     return []
 
 

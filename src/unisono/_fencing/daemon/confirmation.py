@@ -1,8 +1,8 @@
 """Obtains and announces confirmations that a lost host has been fenced.
 
 Confirmations come from the configured history sources or from an administrator, and are never
-accepted for a host that is present. A source's timestamp is compared only with this host's clock;
-see `unisono._fencing.core.heartbeats`.
+accepted for a host that is present. `unisono._base.fencing_evidence` has the rule for which
+fencings count.
 
 A confirmation ends the host's recorded runs for good. The host also counts as off, until it is in
 the ring again or its address responds.
@@ -11,23 +11,21 @@ the ring again or its address responds.
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
-from itertools import product
 from typing import Final
 
 from unisono._base.errors import CommitUnknown, UnisonoError, UsageError
-from unisono._base.ids import MS, SECOND
+from unisono._base.fencing_evidence import Evidence, Ledger
+from unisono._base.ids import MS, SECOND, Nanos
 from unisono._fencing.core.decision import Presence
-from unisono._fencing.core.heartbeats import is_after_heartbeat
 from unisono._fencing.core.operations import ConfirmationEnded, HostFenced
 from unisono._fencing.core.records import HostRecord
 from unisono._fencing.daemon.host_group import HostGroup
-from unisono._linux.fencing_sources import FenceAgents, Source
+from unisono._linux.fencing_sources import Host, Source
+from unisono._linux.source_watch import SourceWatch, loop_time
 
 CHECK_SECONDS: Final = 2.0
-"""Interval between polls of the history sources."""
+"""Interval between probes of the lost and the confirmed hosts."""
 CONFIRM_SECONDS_MAX: Final = 10.0
-SKEW_SECONDS_MAX: Final = 5.0
-"""A fencing that lies further in the future was dated before the clock was set back."""
 
 
 class Confirmer:
@@ -39,34 +37,45 @@ class Confirmer:
         sources: Sequence[Source],
         seconds: int,
         is_reachable: Callable[[int], Awaitable[bool]],
+        warn: Callable[[str], None] | None = None,
     ) -> None:
         """Create a confirmer. `seconds` is for the strict rule; `is_reachable` takes a node ID."""
         self._seconds = seconds
         self._probe = is_reachable
         self._group = group
-        self._sources = sources
-        self._known: dict[tuple[str, int], int] = {}
-        """For each (source, node), the incarnation for which earlier fencings have been
-        invalidated.
-        """
-        self._outdated: dict[tuple[str, int], float] = {}
-        """For each (source, node), the time of the fencing that was last logged as too early."""
+        self._watch = SourceWatch(sources, group.cluster.ledgers, warn or group.log)
+        self._saved: dict[tuple[str, int], object] = {}
+        """For each (source, node), the readings that a restarted daemon would continue from."""
+        self._ignored: dict[tuple[str, int], str] = {}
+        """For each (source, node), the reason why its last fencing was logged as not counting."""
         self._was_silent: dict[int, tuple[int, int]] = {}
         """The stamp with which each host last failed to answer a probe."""
-        self._errors: dict[tuple[str, int], str] = {}
         self._probe_errors: dict[int, str] = {}
 
     async def run(self) -> None:
         """Poll the sources and the confirmed hosts until cancelled. No poll delays another."""
-        polls: dict[tuple[int, Source | None], asyncio.Task[None]] = {}
+        probes: dict[int, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._watch.run(self._list_hosts, self._on_reading))
             while True:
                 while self._group.unavailable_reason:
                     await self._group.next_change(CHECK_SECONDS)
-                polls = {key: task for key, task in polls.items() if not task.done()}
-                for key in product(self._group.cluster.records.hosts, (None, *self._sources)):
-                    polls[key] = polls.get(key) or tasks.create_task(self._poll(*key))
+                probes = {node: task for node, task in probes.items() if not task.done()}
+                for node, host in self._group.cluster.records.hosts.items():
+                    if host.confirmation or (self._is_lost(host) and self._watch.sources):
+                        probes[node] = probes.get(node) or tasks.create_task(self._poll(host))
                 await asyncio.sleep(CHECK_SECONDS)
+
+    def status(self) -> dict[str, object]:
+        """Return whether each source passed its latest test for every host, and why not."""
+        watch, nodes = self._watch, {host.node for host in self._list_hosts()}
+        failed = [
+            (key[0], text) for key, text in watch.problems.items() if text and key[1] in nodes
+        ]
+        return {
+            "sources": {each.name: each.name not in dict(failed) for each in watch.sources},
+            "source_warnings": [text for name, text in failed if name not in watch.unused],
+        }
 
     def explain(self, name: str, *, is_retiring: bool = False) -> str:
         """Describe the consequences of confirming a host; raise UsageError if ineligible."""
@@ -104,35 +113,34 @@ class Confirmer:
     async def _vouch(self, host: HostRecord, *, is_retired: bool) -> str:
         """Commit and store an administrator's word, and return a warning to append."""
         group, node, version = self._group, host.node, host.version
-        ring, last_alive = group.cluster.ring, group.cluster.last_alive(host)
-        off_at = (
-            max(group.wall_time(), last_alive + MS) / SECOND
-        )  # the clock may have been set back
+        ring, name = group.cluster.ring, group.cluster.name_of(node)
+        off_at = Nanos(max(loop_time(), group.cluster.heartbeats.get(node).alive_at) + 1)
         is_up = await self._is_reachable(node)
         async with asyncio.timeout(CONFIRM_SECONDS_MAX):
-            stamp = version, self._find(host.name).changes  # a source may have been faster
-            await self._commit(HostFenced(node, stamp, ring, 0, is_up, is_retired), off_at)
+            stamp = version, self._find(name).changes  # a source may have been faster
+            confirmation = HostFenced(node, stamp, ring, 0, is_up, is_retired)
+            await self._commit(confirmation, Evidence(off_at, off_at))
             await group.file.save()
         warnings = "its address still responds" if is_up else "", group.file.error
         return "".join(f". Warning: {each}" for each in warnings if each)
 
-    async def _commit(self, confirmation: HostFenced, off_at: float) -> None:
-        """Commit that a host was off at a Unix time; raise UsageError if it may be back."""
+    async def _commit(self, confirmation: HostFenced, evidence: Evidence) -> None:
+        """Commit that a host was off; raise UsageError if it may be back."""
         group, cluster = self._group, self._group.cluster
 
         def check() -> HostRecord:
             host = cluster.records.hosts.get(confirmation.node)
-            if host is None or not is_after_heartbeat(off_at, cluster.last_alive(host)):
+            if host is None or not cluster.is_ended_by(host, evidence):
                 raise UsageError("the host may have returned meanwhile: check it and try again")
             return host
 
         check()
-        remaining = self._seconds - max(0, group.wall_time() / SECOND - off_at)
-        await group.commit(confirmation._replace(milliseconds=max(0, round(remaining * 1000))))
+        remaining = self._seconds * SECOND - max(0, loop_time() - evidence.earliest)
+        await group.commit(confirmation._replace(milliseconds=max(0, remaining // MS)))
         await group.announce()  # the commit may have spanned a lapse of quorum
         host = check()
         if host.confirmation is None or (confirmation.is_retired and not host.is_retired):
-            raise UsageError(f"the state of {host.name} changed meanwhile: check it and try again")
+            raise UsageError("the state of the host changed meanwhile: check it and try again")
         cluster.tenure.reconfirmed.add(host.node)
         group.local.is_stale.set()  # a heartbeat tells the others
 
@@ -190,9 +198,11 @@ class Confirmer:
             raise UsageError(
                 f"cannot confirm on this host at the moment: {self._group.unavailable_reason}"
             )
-        hosts = [host for host in cluster.records.hosts.values() if host.name == name]
+        hosts = [
+            host for node, host in cluster.records.hosts.items() if cluster.name_of(node) == name
+        ]
         if len(hosts) != 1:
-            names = ", ".join(sorted(host.name for host in cluster.records.hosts.values()))
+            names = ", ".join(sorted(map(cluster.name_of, cluster.records.hosts)))
             raise UsageError(
                 f"expected one host named {name}, found {len(hosts)}; known hosts: {names}"
             )
@@ -207,65 +217,59 @@ class Confirmer:
             raise UsageError(f"the loss of {name} has not been recorded yet: try again")
         return host
 
-    async def _poll(self, node: int, source: Source | None) -> None:
-        """Ask a source about a host, or probe the host if `source` is None."""
-        cluster = self._group.cluster
-        if (host := cluster.records.hosts.get(node)) is None:
-            return
-        is_lost = cluster.find_presence(host) is Presence.LOST and not host.is_retired
+    def _is_lost(self, host: HostRecord) -> bool:
+        return self._group.cluster.find_presence(host) is Presence.LOST and not host.is_retired
+
+    def _list_hosts(self) -> list[Host]:
+        """Return the other hosts, even before the table is merged, unless they are retired."""
+        cluster, is_available = self._group.cluster, self._group.is_available
+        hosts = cluster.records.hosts
+        retired = {node for node, host in hosts.items() if host.is_retired}
+        others = (cluster.configured | hosts.keys()) - cluster.ignored - retired - {cluster.node}
+        return [
+            Host(
+                node,
+                cluster.names.get(node, ""),
+                max(cluster.heartbeats.get(node).born_at, cluster.find_doubt(node)),
+                is_present=is_available and node in cluster.ring_nodes,
+                is_lost=node not in cluster.ring_nodes
+                and (node not in hosts or self._is_lost(hosts[node])),
+            )
+            for node in sorted(others)
+        ]
+
+    async def _poll(self, host: HostRecord) -> None:
         with suppress(CommitUnknown, UsageError):
-            if source is None:
-                if host.confirmation or (is_lost and self._sources):
-                    await self._check_return(host)
-            elif is_lost:
-                await self._confirm_from(source, host)
-            elif host.is_present and self._known.get((source.name, node)) != host.incarnation:
-                await self._invalidate_old_fencing(source, host)
+            await self._check_return(host)
 
-    async def _confirm_from(self, source: Source, host: HostRecord) -> None:
-        """Confirm a host if the source has fenced it since its last heartbeat."""
-        group, cluster = self._group, self._group.cluster
+    async def _on_reading(self, source: str, read: Host) -> None:
+        """Keep a reading for the next daemon, and confirm the host if it is lost and fenced."""
+        group, key = self._group, (source, read.node)
+        ledger = group.cluster.ledgers.get(read.node, {}).get(source, Ledger())
+        state = ledger.read_at > read.born_at, read.born_at, {**ledger.counts}, ledger.unconfirmed
+        if self._saved.get(key) != state:
+            self._saved[key] = state
+            group.is_unsaved.set()
+        host = group.cluster.records.hosts.get(read.node)
+        if host and self._is_lost(host) and not group.unavailable_reason:
+            with suppress(CommitUnknown, UsageError):
+                reason = await self._confirm_from(source, host, ledger)
+                if reason and reason != self._ignored.get(key):
+                    group.log(f"ignoring the last fencing of {read.name} in {source}: {reason}")
+                self._ignored[key] = reason
+
+    async def _confirm_from(self, source: str, host: HostRecord, ledger: Ledger) -> str:
+        """Confirm a host if the source has ended its life; return why a fencing does not count."""
+        cluster, evidence = self._group.cluster, ledger.evidence
         confirmation = HostFenced(host.node, host.stamp, cluster.ring)
-        fenced = await self._query(source, host)
-        if fenced is None:
-            return
-        age = group.wall_time() / SECOND - fenced
-        if age < -SKEW_SECONDS_MAX:
-            cluster.heartbeats.record_past_fencing(host.node, fenced)
-        if not is_after_heartbeat(fenced, cluster.last_alive(host)):
-            self._ignore(source, host, fenced, "the host has been up since then, or may have been")
-        elif self._was_silent.get(host.node) != host.stamp and await self._is_reachable(host.node):
+        if not cluster.is_ended_by(host, evidence):
+            return "the host has been up since then, or may have been" if ledger.counts else ""
+        if self._was_silent.get(host.node) != host.stamp and await self._is_reachable(host.node):
             # It never went down, so perhaps only its storage was cut off.
-            self._ignore(source, host, fenced, "its address still responds")
-            cluster.heartbeats.record_past_fencing(host.node, fenced + 1)
-        elif age < self._seconds or host.is_guarded or not cluster.is_strict:
-            await self._commit(confirmation, fenced)
-            group.log(f"{source.name} confirms that {host.name} was fenced")
-
-    def _ignore(self, source: Source, host: HostRecord, fenced: float, reason: str) -> None:
-        if self._outdated.get((source.name, host.node)) != fenced:
-            self._outdated[source.name, host.node] = fenced
-            self._group.log(f"ignoring the last fencing of {host.name} in {source.name}: {reason}")
-
-    async def _invalidate_old_fencing(self, source: Source, host: HostRecord) -> None:
-        """Invalidate a fencing that predates the host's daemon, whichever clock dated it."""
-        if isinstance(source, FenceAgents):  # it has no history
-            return
-        fenced, cluster = await self._query(source, host), self._group.cluster
-        await self._group.commit()  # proves that the host was not fenced just now
-        if (source.name, host.node) not in self._errors and host.node in cluster.present:
-            self._known[source.name, host.node] = host.incarnation
-            cluster.heartbeats.record_past_fencing(host.node, fenced)
-
-    async def _query(self, source: Source, host: HostRecord) -> float | None:
-        try:
-            found = await source.find_last(host.name, host.node)
-        except (OSError, RuntimeError) as reason:  # on Python 3.11, a subprocess needs a thread
-            if self._errors.get((source.name, host.node)) != str(reason):
-                self._group.log(
-                    f"cannot read the fencing history of {host.name} from {source.name}: {reason}"
-                )
-            self._errors[source.name, host.node] = str(reason)
-            return None
-        self._errors.pop((source.name, host.node), None)
-        return found
+            cluster.heartbeats.record(host.node, evidence.latest)
+            return "its address still responds"
+        is_recent = loop_time() - evidence.earliest < self._seconds * SECOND
+        if is_recent or host.is_guarded or not cluster.is_strict:
+            await self._commit(confirmation, evidence)
+            self._group.log(f"{source} confirms that {cluster.name_of(host.node)} was fenced")
+        return ""

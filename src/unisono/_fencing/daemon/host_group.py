@@ -18,7 +18,6 @@ from typing import Any, Final
 
 import unisono
 from unisono._base.errors import ClusterError, CommitUnknown, StorageError, UsageError, WireError
-from unisono._base.ids import SECOND, Nanos
 from unisono._base.levels import Levels
 from unisono._base.values import Reason
 from unisono._client.aio.node import Node, connect
@@ -46,12 +45,13 @@ from unisono._fencing.daemon.guest_keys import GuestKeys
 from unisono._fencing.daemon.host_keys import HostKeys
 from unisono._fencing.daemon.local_backend import LocalBackend
 from unisono._fencing.daemon.local_host import LocalHost, Scan
-from unisono._fencing.daemon.node_list import read_voters
+from unisono._fencing.daemon.node_list import read_names, read_voters
 from unisono._fencing.daemon.owners_file import Disk, OwnersFile
 from unisono._fencing.daemon.sealed_hosts import SealedHosts
 from unisono._fencing.daemon.version_exchange import exchange_versions
 from unisono._fencing.limits import FENCING_HOST_MACHINES_MAX
 from unisono._fencing.wire.protocol import OFF, ON, REBOOT
+from unisono._linux.source_watch import loop_time
 from unisono.replicated._log import (
     BufferedReceiver,
     LogEntry,
@@ -109,18 +109,18 @@ class HostGroup:
         hook: Callable[[], object] = lambda: None,
     ) -> None:
         """Create the member. `clock` returns wall-clock nanoseconds; for `hook`, see LocalHost."""
-        self.cluster = Cluster(1 + secrets.randbits(62), Nanos(clock()))
+        self.cluster = Cluster(1 + secrets.randbits(62), loop_time())
         self.cluster.ignored = settings.ignore_nodes
         self.cluster.is_strict = settings.is_strict
         self.log = log
         self.local = LocalHost(local, hook)
         self.guest_keys = GuestKeys()
-        self.file = OwnersFile(disk, self.cluster, Nanos(clock()), log)
+        self.file = OwnersFile(disk, self.cluster, loop_time(), log)
         self._table: list[StoredTable] = []
         """What this daemon knew before it joined, until the group's records include that."""
         self._has_sent_table = self._has_resigned = False
         self._version = clock()
-        self._is_unsaved = asyncio.Event()
+        self.is_unsaved = asyncio.Event()
         self._missing = 0
         """The number of daemons that the replica is waiting for, until that has been explained."""
         self._announced: HostInventory | None = None
@@ -135,7 +135,6 @@ class HostGroup:
         self._settings = settings
         self._keys = keys
         self._sealed: SealedHosts | None = None
-        self._clock = clock
         self._replica: ReplicaDriver | None = None
         self._client_id = b""
         self._tasks: asyncio.TaskGroup | None = None
@@ -227,7 +226,7 @@ class HostGroup:
 
     def find_returns(self) -> list[Operation]:
         """Return the ends of confirmations that must be committed before anything is decided."""
-        return [*self.cluster.find_returns(_now())]
+        return [*self.cluster.find_returns(loop_time())]
 
     async def next_message(self, seconds: float) -> None:
         """Wait for the next message or group event, for at most `seconds`."""
@@ -265,7 +264,7 @@ class HostGroup:
         if self._has_quorum is False:
             self.cluster.on_quorum_loss()
         elif is_change and not unavailable_reason:
-            self.cluster.on_available(self.wall_time())
+            self.cluster.on_available(loop_time())
         if unavailable_reason not in (SYNCHRONIZING, SHUTTING_DOWN, self._last_logged):
             self.log(
                 f"not answering requests: {unavailable_reason}"
@@ -277,7 +276,7 @@ class HostGroup:
         self._message = asyncio.Event()
         if is_change:
             if not unavailable_reason:
-                self._is_unsaved.set()
+                self.is_unsaved.set()
                 others = self.cluster.members - {self.cluster.node}
                 self.local.supersede_saved(self.cluster.records.machines, others)
             self._change.set()
@@ -400,6 +399,7 @@ class HostGroup:
 
     async def _read_node_list(self, node: Node, instance: Any) -> None:
         configuration = await read_voters(node, instance)
+        self.cluster.names |= await read_names(configuration[0], instance)
         self.cluster.configured, self.cluster.may_have_quorum_device = configuration
         self.cluster.roster.expect(self.cluster.expected_nodes)
 
@@ -442,7 +442,7 @@ class HostGroup:
         self._last_message_at = asyncio.get_running_loop().time()
         node = entry.sender[0]
         try:
-            is_change = self.cluster.apply(entry.data, node, _now(), self.wall_time())
+            is_change = self.cluster.apply(entry.data, node, loop_time())
         except UnsupportedLevel as error:
             raise self._refuse(f"an operation from node {node}", error.level, node) from error
         if is_change and self.cluster.is_recorded and self.cluster.is_participant:
@@ -512,7 +512,7 @@ class HostGroup:
                 self._quorate = quorate
                 self._error = ""
             case unisono.Ring(ring_id=ring_id, members=nodes):
-                self.cluster.on_ring(ring_id.seq, nodes, self.wall_time())
+                self.cluster.on_ring(ring_id.seq, nodes, loop_time())
             case unisono.Gap():
                 self.cluster.on_gap()
                 self._error = "the connection to the cluster daemon was lost"
@@ -526,10 +526,6 @@ class HostGroup:
             case Synced():
                 self._error, self._missing = "", 0
         self._notify(is_change=True)
-
-    def wall_time(self) -> Nanos:
-        """Return the time by which heartbeats and fencings are dated."""
-        return Nanos(self._clock())
 
     # -- Local work --------------------------------------------------------------------------------
 
@@ -601,9 +597,9 @@ class HostGroup:
                 if (await self._scan()).is_complete:
                     checked = suspected[:FENCING_HOST_MACHINES_MAX]
             out = () if self.unavailable_reason else cluster.tenure.find_out(cluster.records.hosts)
-            heartbeat, sent_at = Heartbeat(cluster.records.view, sorted(out)), self.wall_time()
+            heartbeat, sent_at = Heartbeat(cluster.records.view, sorted(out)), loop_time()
             await self.commit(*self._announcement(checked), heartbeat)
-            cluster.heartbeats.on_heartbeat(cluster.ring_nodes, sent_at)
+            cluster.heartbeats.on_heartbeat(cluster.ring_nodes, cluster.present, sent_at)
             await _wait(local.is_stale, HEARTBEAT_INTERVAL_SECONDS)
 
     def _announcement(self, checked: tuple[str, ...] = ()) -> list[Operation]:
@@ -613,7 +609,7 @@ class HostGroup:
             vm.identity for vm in report.machines if vm.power_state is PowerState.ON
         )
         inventory = HostInventory(
-            cluster.incarnation, 0, cluster.records.view, self._settings.host_name, *report,
+            cluster.incarnation, 0, cluster.records.view, cluster.name_of(cluster.node), *report,
             standing=tenure.standing, held=tuple(sorted(held)),
             nodes=tuple(sorted(cluster.expected_nodes)),
         )  # fmt: skip
@@ -635,8 +631,8 @@ class HostGroup:
     async def _keep_saved(self) -> None:
         """Save every change, without making any request wait for the disk."""
         while True:
-            await _wait(self._is_unsaved, REJOIN_SECONDS if self.file.error else None)
-            self._is_unsaved.clear()
+            await _wait(self.is_unsaved, REJOIN_SECONDS if self.file.error else None)
+            self.is_unsaved.clear()
             if not self._table:
                 await self.file.save()
             await asyncio.sleep(SAVE_SECONDS)
@@ -661,10 +657,6 @@ class HostGroup:
                     if cluster.ring == ring and not cluster.records.hosts[cluster.node].is_out:
                         cluster.tenure.standing = Standing.CURRENT  # the others are leaving too
                 await self.file.save()
-
-
-def _now() -> Nanos:
-    return Nanos(int(asyncio.get_running_loop().time() * SECOND))
 
 
 async def _wait(event: asyncio.Event, seconds: float | None) -> None:

@@ -1,14 +1,16 @@
 """Reads the configured nodes of the ring, any of which may be a host that runs VMs."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, TypeVar
 
 from unisono._base.errors import ClusterError, CsError
+from unisono._base.inline_calls import run_inline
 from unisono._client.aio.node import Node
+from unisono._client.cmap_client import CmapClient
 from unisono._client.cmap_settings import read_node_addresses
-from unisono._client.nodelist import node_addresses
+from unisono._client.nodelist import node_addresses, node_name
 from unisono._client.service import Service, ServiceError
 
 _Result = TypeVar("_Result")
@@ -26,6 +28,16 @@ async def read_voters(node: Node, instance: Any) -> tuple[frozenset[int], bool]:
         return frozenset(await _in_thread(read_node_addresses, instance)), True
     status = await node.status()
     return frozenset(status["nodes"]), "quorum_device" in status
+
+
+async def read_names(nodes: Iterable[int], instance: Any) -> dict[int, str]:
+    """Return each node's name in the node list, or ""; raise ClusterError if that fails."""
+
+    def read() -> dict[int, str]:
+        with CmapClient(instance) as keys:
+            return {node: node_name(keys, node) or "" for node in nodes}
+
+    return {} if run_inline.get() else await _in_thread(read)  # simulations have no CMAP
 
 
 async def read_addresses(node_id: int, instance: str | None) -> list[str]:

@@ -8,7 +8,7 @@ import asyncio
 import json
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -17,9 +17,11 @@ from msgspec import convert, to_builtins
 from unisono._base.errors import StorageError, WireError
 from unisono._base.ids import Nanos
 from unisono._fencing.core.cluster import Cluster
+from unisono._fencing.core.heartbeats import Life
 from unisono._fencing.core.records import Records, parse_table
 from unisono._fencing.core.tenure import Tenure
 from unisono._linux.atomic_file import sync_directory, write_atomically
+from unisono._linux.source_watch import Ledgers
 from unisono._os.process_identity import boot_id, start_ticks
 
 FILE_NAME: Final = "owners.json"
@@ -75,15 +77,16 @@ class StateDirectory:
 class _Contents:
     boot: str
     tenure: Tenure
-    alive_at: dict[int, Nanos]
     table: list[str]
+    lives: dict[int, Life] = field(default_factory=dict)
+    ledgers: Ledgers = field(default_factory=dict)
 
 
 class OwnersFile:
     """Loads a `Cluster` from disk when it is created, and saves it on request."""
 
     def __init__(
-        self, disk: Disk, cluster: Cluster, wall: Nanos, log: Callable[[str], None]
+        self, disk: Disk, cluster: Cluster, now: Nanos, log: Callable[[str], None]
     ) -> None:
         self.error = ""
         """The reason why the latest write failed, or ""."""
@@ -94,7 +97,7 @@ class OwnersFile:
         self._pending: bytes | None = None
         try:
             with suppress(FileNotFoundError):
-                self._load(wall)
+                self._load(now)
         except _READ_ERRORS as reason:
             log(f"cannot read {FILE_NAME}, so this host relies on the others' tables: {reason}")
 
@@ -109,16 +112,20 @@ class OwnersFile:
                 return found, records
         return self._read(FILE_NAME)
 
-    def _load(self, wall: Nanos) -> None:
+    def _load(self, now: Nanos) -> None:
         cluster = self._cluster
         found, cluster.records = self._read_latest()
         is_same_boot = found.boot == self._disk.boot != ""
-        cluster.tenure = found.tenure if is_same_boot else found.tenure.after_reboot(wall)
+        cluster.tenure = found.tenure if is_same_boot else found.tenure.after_reboot(now)
         for identity, record in cluster.records.machines.records.items():
             if [*record.holders] != [record.owner]:  # it may have let go after the last write
                 cluster.tenure.held.discard(identity)
+        if is_same_boot:  # the monotonic clock starts again with the host
+            cluster.heartbeats.lives, cluster.ledgers = found.lives, found.ledgers
         for node, host in cluster.records.hosts.items():
-            cluster.heartbeats.resume(node, host.incarnation, found.alive_at.get(node, wall))
+            cluster.heartbeats.on_incarnation(node, host.incarnation, now)
+        if cluster.tenure.doubted_at is not None:  # a time from another clock might never come
+            cluster.tenure.doubted_at = min(cluster.tenure.doubted_at, now)
 
     async def save(self) -> bool:
         """Store the current state; return False if a restart could still load an older one.
@@ -126,9 +133,8 @@ class OwnersFile:
         Cancellation does not affect the write, and concurrent calls share one.
         """
         cluster = self._cluster
-        alive_at = {node: cluster.heartbeats.get(node) for node in cluster.records.hosts}
-        table = cluster.records.dump_table()
-        contents = _Contents(self._disk.boot, cluster.tenure, alive_at, table)
+        table, lives = cluster.records.dump_table(), cluster.heartbeats.lives
+        contents = _Contents(self._disk.boot, cluster.tenure, table, lives, cluster.ledgers)
         if self._pending is None or self._writing is None:
             self._writing = asyncio.create_task(self._write_after(self._writing))
         self._pending = json.dumps(to_builtins(contents)).encode()

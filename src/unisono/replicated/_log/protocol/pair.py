@@ -48,6 +48,8 @@ class Right:
     ring: int
     authority: Authority
     connections: frozenset[int]
+    incarnation: bytes
+    """Identifies the peer's run. Its process ID can recur after a reboot."""
 
 
 class Pair:
@@ -60,8 +62,8 @@ class Pair:
         self.right: Right | None = None
         self.evidence = ""
         """Why the peer cannot continue, once that is certain."""
-        self.lacks_source = False
-        """Whether `unisono admin pair watch` would fail to report the peer's fencing."""
+        self.source_problem = ""
+        """Why a failure of the peer would not be reported as fenced, if it would not."""
         self._pending: Right | None = None
         """The right that the current view grants once both voters have stored its record."""
         self._view = 0
@@ -82,7 +84,8 @@ class Pair:
             self.right = None
             return
         connections = self.reported.connections
-        self._pending = Right(peers[0], record.number, self._ring, authority, connections)
+        client = next(each.client for each in record.participants if each.process == peers[0])
+        self._pending = Right(peers[0], record.number, self._ring, authority, connections, client)
         if is_unrivalled:
             self.right = self._pending  # or a peer that fails while it rejoins would stop both
         elif self.right and (self.right.peer, self.right.authority) != (peers[0], authority):
@@ -197,7 +200,7 @@ class Pair:
         if self.awaits(Authority.FENCING):
             return (
                 f"waiting for {peer} to return or to be fenced: if its power is off, run "
-                "`unisono admin pair confirm` on this node"
+                f"`unisono fence confirm {peer}` on this node"
             )
         if self.may_win_vote:
             return f"waiting for {peer} to return, or for the vote of the quorum device"
@@ -234,10 +237,10 @@ class Pair:
                 "service stops if the other node fails, because corosync-qdevice has no connection "
                 "to its server in this process's network namespace"
             )
-        if configuration.authority is Authority.FENCING and self.lacks_source:
+        if configuration.authority is Authority.FENCING and self.source_problem:
             return (
-                "if the other node fails, service may wait for `unisono admin pair confirm`, "
-                "because unisono-pair is not running or cannot query Pacemaker or a fence agent"
+                "if the other node fails, service may wait for `unisono fence confirm`, "
+                f"because {self.source_problem}"
             )
         return ""
 
