@@ -259,6 +259,15 @@ def test_listener_without_its_interface_is_reported(key: str, expected: State) -
     assert "br0" in finding.text
 
 
+def test_name_conflict_is_reported_with_its_remedy() -> None:
+    fencing = {**HEALTHY_HOST, "name_conflicts": ["a: b refers to different VMs: rename one"]}
+    state, findings, _ = examine_fencing({"fencing": fencing}, FENCED)
+    assert state is State.DEGRADED
+    assert [tuple(each)[:2] for each in findings] == [
+        ("a: b refers to different VMs", "Rename one")
+    ]
+
+
 def test_unfenceable_vms_are_reported() -> None:
     state, (finding,), _ = examine_fencing({"fencing": {**HEALTHY_HOST, "unfenceable": 2}}, FENCED)
     assert (state, finding.text) == (State.DEGRADED, "2 VM(s) cannot be fenced")

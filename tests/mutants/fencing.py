@@ -7,6 +7,7 @@ from unisono._base.fencing_evidence import Evidence
 from unisono._fencing.core import decision, inquiry
 from unisono._fencing.core.cluster import Cluster
 from unisono._fencing.core.decision import HostState
+from unisono._fencing.core.machine_records import MachineRecords
 from unisono._fencing.core.records import Records
 from unisono._fencing.core.tenure import Tenure
 from unisono._fencing.daemon.local_host import LocalHost
@@ -34,7 +35,7 @@ FENCING: Final = (
         "Only hosts last seen running the VM are considered.",
         HostState,
         "is_clear",
-        "(self.is_excluded or self.presence is Presence.CONFIRMED)",
+        "self.is_excluded or self.presence is Presence.CONFIRMED",
         "True",
     ),
     Mutant(
@@ -76,6 +77,22 @@ FENCING: Final = (
         "is_coordinator",
         "self.requests.get(key) == node",
         "True",
+    ),
+    Mutant(
+        "migration-is-an-end",
+        "A VM that has migrated cannot be on a host that was guarded or fenced before.",
+        MachineRecords,
+        "update",
+        "self.records.keys() & inventory.migrated",
+        "()",
+    ),
+    Mutant(
+        "definitions-compete",
+        "An obsolete definition makes the name of a running VM ambiguous.",
+        MachineRecords,
+        "resolve",
+        "any(self.records[each].uuid == uuid for each in current)",
+        "current",
     ),
 )
 RULES: Final = (
@@ -161,8 +178,8 @@ OWNERSHIP: Final = (
         "A run that has vanished is taken to have ended.",
         inquiry,
         "assess",
-        "node in record.suspects",
-        "False",
+        "is_suspect = node in record.suspects",
+        "is_suspect = False",
     ),
 )
 """Mutants that `tests/fencing/core/test_ownership.py` kills."""

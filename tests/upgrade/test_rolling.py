@@ -17,13 +17,13 @@ pytestmark = [pytest.mark.slow, pytest.mark.interop, pytest.mark.timeout(1200)]
 
 RINGS = (SecureRing, KnetRing)
 SERVICES = (Ais, Fencing, EmbeddedMembers, StandaloneMembers)
-"""Only fencing can share a cluster with the pinned release; see test_previous_release.py."""
+"""None can share a cluster with the pinned release; see test_previous_release.py."""
 
 
 @pytest.mark.parametrize(
     ("kind", "old", "new"),
     [
-        *((kind, "pinned", "head") for kind in (*RINGS, Fencing)),
+        *((kind, "pinned", "head") for kind in RINGS),
         *((kind, "head", "next") for kind in (*RINGS, *SERVICES)),
     ],
 )

@@ -7,6 +7,7 @@ fencing must prevent, is recorded in `World.violations`.
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from itertools import count
 from random import Random
 
 from unisono._fencing.core.backend import DISCARD, Inventory, Machine, Outcome, Result, find
@@ -45,6 +46,8 @@ class VirtualMachine:
         """The hosts on which the VM waits for the hook."""
         self.ended_on: set[int] = set()
         """The hosts whose hypervisor knows that its last instance there did not migrate."""
+        self.migrated_from: set[int] = set()
+        """The hosts whose hypervisor knows that its last instance there migrated."""
         self.last_host = host
         self.unguarded_at = -1.0
         """When it last came to a new or fenced host without passing a hook."""
@@ -71,6 +74,7 @@ class World:
         self.machines = [
             VirtualMachine(n, random.randint(1, hosts)) for n in range(1, machines + 1)
         ]
+        self._numbers = count(100)
         self.powered = set(self.hosts)
         self.firewalled: set[int] = set()
         """Hosts whose address does not respond even while they are powered on."""
@@ -120,6 +124,7 @@ class World:
             machine.unguarded_at = self.now()
         machine.last_host = host
         machine.defined.add(host)
+        machine.migrated_from.discard(host)
 
     async def _prepare(self, machine: VirtualMachine, host: int) -> bool:
         if host not in self.hooks:
@@ -137,6 +142,15 @@ class World:
         machine.ended_on.add(instance.host)
         machine.on_at = self.now()
         self.notify(instance.host, instance.target)
+
+    def rebuild(self, old: VirtualMachine, host: int) -> VirtualMachine:
+        """Define a new VM under the name of a stopped one, whose other definitions remain."""
+        new = VirtualMachine(next(self._numbers), host)
+        new.name, new.instances, new.last_host = old.name, [], 0
+        old.defined.discard(host)
+        self.machines.insert(0, new)  # `find` returns the first
+        self.notify(host)
+        return new
 
     def save(self, machine: VirtualMachine) -> None:
         """Suspend a VM to disk, unless it is migrating."""
@@ -177,6 +191,7 @@ class World:
         source, instance.host, instance.target = instance.host, target, None
         self._arrive(machine, target)
         machine.ended_on.discard(source)
+        machine.migrated_from.add(source)
         self.notify(source, target)
 
     def notify(self, *hosts: int | None) -> None:
@@ -213,8 +228,11 @@ class Hypervisor:
             elif instance is not None and instance.is_saved:
                 saved.add(vm.uuid)
         ended = frozenset(vm.uuid for vm in self._world.machines if host in vm.ended_on)
-        ended -= {vm.uuid for vm in machines if vm.is_on}
-        return Inventory(tuple(machines), (), frozenset(saved), frozenset(migrating), ended)
+        migrated = frozenset(vm.uuid for vm in self._world.machines if host in vm.migrated_from)
+        on = {vm.uuid for vm in machines if vm.is_on}
+        return Inventory(
+            tuple(machines), (), frozenset(saved), frozenset(migrating), ended - on, migrated - on
+        )
 
     def _instance(self, machine: VirtualMachine) -> Instance | None:
         return next((each for each in machine.instances if each.host == self._host), None)
@@ -222,7 +240,7 @@ class Hypervisor:
     async def preview(self, action: int, target: str, request: str = "") -> Result:
         return Result(Outcome.DONE)
 
-    async def execute(self, action: int, target: str, request: str = "") -> Result:
+    async def execute(self, action: int, target: str, request: str = "", only: str = "") -> Result:
         if action == DEVSTATUS:
             return Result(Outcome.DONE)
         # An operation that has started completes even if the daemon is killed.

@@ -287,6 +287,15 @@ class Simulation:
         self.world.powered.add(number)
         self.cluster.start(number)
 
+    def reinstall(self, number: int) -> None:
+        """Boot a host that is off with libvirt only: no ring, no daemon, no state and no hook."""
+        self.log("fault", f"host{number} is reinstalled")
+        self.hosts[number].disk.files.clear()
+        self.world.hooks.pop(number, None)
+        for machine in self.world.machines:
+            machine.migrated_from.discard(number)
+        self.world.powered.add(number)
+
     def fence(self, number: int) -> None:
         """Fence a host as the cluster manager would, and record the time."""
         self.power_off(number)

@@ -388,7 +388,7 @@ def test_vm_that_evades_every_query_is_not_off() -> None:
 def test_names_are_resolved_to_one_uuid() -> None:
     async def script(s: Script) -> None:
         other = s.world.machines[1]
-        s.vm.renamed[2], other.renamed[2] = "vm2", "vm1"
+        other.renamed[2] = "vm1"
         assert await s.ask(OFF) is Outcome.FAILED
         other.renamed[2] = s.vm.uuid
         assert await s.explain(s.vm.uuid, 1) is Outcome.FAILED

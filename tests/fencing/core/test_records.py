@@ -38,7 +38,7 @@ WEB = Listing("web", "6695eb01-f6a4-8304-79aa-97f2502e193f", PowerState.ON)
 WEB_OFF = WEB._replace(power_state=PowerState.OFF)
 OPERATIONS: tuple[Operation, ...] = (
     HostInventory(7, 4, 0, "host1", [WEB, Listing("d\udcffb", "", PowerState.SAVED)], False, True,
-                  ("old",), ("db",), Standing.CURRENT, (WEB.uuid,), (1, 2)),
+                  ("old",), ("gone",), ("db",), Standing.CURRENT, (WEB.uuid,), (1, 2)),
     Heartbeat(4, [1]), HostResigned(), HostFenced(2, (0, 0), 30, 60_000),
     StatusQuery(9, "key", "w\udcffb"), StatusReply(1, 9, PowerState.ON, 3, 4),
     PowerCommand(9, 1, 1, "web"),
@@ -57,14 +57,14 @@ def test_operations_round_trip(operation: Operation) -> None:
 @in_one_test(
     "data",
     [
-        b"", b"7", b"[]", b"{}", b'{"Heartbeat": 1}', b"\xff", b'[3, "HostInventory"]',
-        b'[3, "Other"]', b"[[]]", b"[Infinity]", b'["Heartbeat"]',
-        b'[3, "Heartbeat", 1]', b'[3, "StoreReply", "3"]', b'[3, "StoreReply", true]',
+        b"", b"7", b"[]", b"{}", b'{"Heartbeat": 1}', b"\xff", b'[4, "HostInventory"]',
+        b'[4, "Other"]', b"[[]]", b"[Infinity]", b'["Heartbeat"]',
+        b'[4, "Heartbeat", 1]', b'[4, "StoreReply", "3"]', b'[4, "StoreReply", true]',
         b"[" * 100_000,
-        b'[3, "StatusReply", 1, 2, "MAYBE", 0, 0]',
-        b'[3, "StatusReply", 1, 2, [], 0, 0]',
-        b'[3, "HostInventory", 1, 2, 3, "a", [["web", "", 1]], true]',
-        b'[3, "HostInventory", 1, 2, 3, "a", {}, true]',
+        b'[4, "StatusReply", 1, 2, "MAYBE", 0, 0]',
+        b'[4, "StatusReply", 1, 2, [], 0, 0]',
+        b'[4, "HostInventory", 1, 2, 3, "a", [["web", "", 1]], true]',
+        b'[4, "HostInventory", 1, 2, 3, "a", {}, true]',
     ],
 )  # fmt: skip
 def test_malformed_operation_raises_wire_error(data: bytes) -> None:
@@ -235,8 +235,7 @@ def test_recreated_vm_hides_its_predecessor() -> None:
     for uuid in ("old", "new"):
         announce(records, 1, WEB._replace(uuid=uuid))
     announce(records, 1)
-    assert records.machines.list_all(lambda _: True) == (("web", "new", False),)
-    assert records.machines.list_all(lambda _: False) == (("web", "new", True),)
+    assert records.machines.list_all([1]) == [("web", "new", False)]
     assert records.machines.resolve("web", [1]) == ["new"]
     announce(records, 1, Listing("shop", "old", PowerState.ON))  # the name may mean this one
     assert not records.machines.resolve("web", [1])

@@ -36,6 +36,7 @@ def make_backend(lost: str, error: str = "") -> Any:
         execute=AsyncMock(return_value=Result(Outcome.FAILED if error else Outcome.DONE, error)),
         inventory=AsyncMock(return_value=Inventory(MACHINES)),
         find_unfenceable=lambda: dict.fromkeys(lost, "lost"),
+        find_conflicts=dict,
     )
 
 

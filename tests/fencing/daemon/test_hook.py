@@ -201,10 +201,10 @@ async def test_scan_that_began_earlier_covers_neither_the_hook_nor_its_vms() -> 
     hooks.append("active")
     local.admit("web", UUID)
     await scan
-    machines, _, is_guarded, _ = local.report()
+    machines, _, is_guarded, *_ = local.report()
     assert ([vm.name for vm in machines], is_guarded) == (["db", "web"], False)
     await local.scan()
-    machines, _, is_guarded, _ = local.report()
+    machines, _, is_guarded, *_ = local.report()
     assert ([vm.name for vm in machines], is_guarded) == (["db"], True)
 
 

@@ -89,6 +89,9 @@ def examine_fencing(status: dict[str, Any], commands: Commands) -> Report:
         problems.append(
             Finding(f"{count} VM(s) cannot be fenced", f"{_LIST_UNFENCEABLE}. {remedy}")
         )
+    for conflict in fencing.get("name_conflicts", ()):
+        text, _, remedy = conflict.rpartition(": ")
+        problems.append(Finding(text, remedy[:1].upper() + remedy[1:]))
     if cluster is None:
         return report_running(blockers, problems)
     blockers += _check_cluster(cluster)

@@ -13,6 +13,7 @@ DISCARD: Final = 256
 
 Only a coordinator requests it. An agent cannot, because its action has one byte.
 """
+AMBIGUOUS_TEXT: Final = "the target matches several VMs: use a UUID or rename one"
 
 
 class Machine(NamedTuple):
@@ -45,6 +46,8 @@ class Inventory(NamedTuple):
     """UUIDs of the VMs that are paused at either end of a migration, or are about to start."""
     ended: frozenset[str] = frozenset()
     """Identities of the VMs, listed or not, whose last run here ended without a migration."""
+    migrated: frozenset[str] = frozenset()
+    """Identities of the VMs, listed or not, whose last run here is known to have migrated."""
 
 
 class Outcome(Enum):
@@ -91,17 +94,23 @@ class Backend(Protocol):
             if it may respond.
         """
 
-    async def execute(self, action: int, target: str, request: str = "") -> Result:
+    async def execute(self, action: int, target: str, request: str = "", only: str = "") -> Result:
         """Execute an OFF, REBOOT, ON, STATUS or DEVSTATUS request.
 
         `target` is the VM's name or UUID. It is empty for DEVSTATUS, which checks that the
         hypervisors respond. Hypervisor failures are returned as results and never raised. On
         cancellation, an operation that has started runs to completion and one that has not is
         abandoned.
+
+        `only` is the identity of the VM for which access was granted, in case the name passes to
+        another VM in the meantime.
         """
 
     def find_unfenceable(self) -> dict[str, str]:
         """Return the reason, by name, for each VM that could not be fenced right now."""
+
+    def find_conflicts(self) -> dict[str, str]:
+        """Return a warning, by name, for each VM whose name and UUID do not correspond."""
 
     async def release(self, request: str) -> None:
         """Let another host handle the request, because its agent is unreachable from this one."""
@@ -116,11 +125,13 @@ class Backend(Protocol):
 def find(inventory: Inventory, target: str) -> Machine | Result:
     """Return the VM whose name or UUID is `target`, or a `Result` that explains the failure.
 
-    An ambiguous target fails, so that the wrong VM is never powered off.
+    A name means the one running VM that has it. Any other ambiguous target fails, so that the wrong
+    VM is never powered off.
     """
     named = [vm for vm in inventory.machines if vm.name == target]
     uuid = target.lower()
-    listed = named + [vm for vm in inventory.machines if vm.uuid == uuid != ""]
+    running = [vm for vm in named if vm.is_on and vm.uuid not in inventory.saved]
+    listed = (running or named) + [vm for vm in inventory.machines if vm.uuid == uuid != ""]
     matches = {vm.identity: vm for vm in sorted(listed, key=lambda vm: vm.is_on)}.values()
     if len(matches) > 1:
         return Result(

@@ -37,6 +37,8 @@ class Presence(Enum):
     LOST = auto()
     CONFIRMED = auto()
     """The host is fenced or retired, and has not returned."""
+    OUTSIDE = auto()
+    """It stands for all machines that are not hosts of the cluster."""
 
 
 class HostState(NamedTuple):
@@ -51,6 +53,8 @@ class HostState(NamedTuple):
     """Whether the host owns the VM or may have its memory, running or saved."""
     is_excluded: bool = False
     """Whether the host can have the VM only if it is recorded as a holder."""
+    is_target: bool = False
+    """Whether the VM may have migrated to the host since it last looked or was fenced."""
     is_unchanged: bool = False
     """Whether the previous query gave the same evidence, and the host has not changed since."""
 
@@ -68,7 +72,8 @@ class HostState(NamedTuple):
     def is_clear(self) -> bool:
         """Whether there is evidence that the VM cannot continue on this host."""
         if self.power_state is PowerState.NONE:
-            return not self.is_holder and (self.is_excluded or self.presence is Presence.CONFIRMED)
+            is_ruled_out = self.is_excluded or self.presence is Presence.CONFIRMED
+            return not self.is_holder and not self.is_target and is_ruled_out
         return not self.has_memory
 
 
@@ -145,11 +150,12 @@ def decide(situation: Situation) -> Decision:
 
 def _require_evidence(hosts: Sequence[HostState]) -> Decision | None:
     """Return None if, at one instant, the VM was on none of the hosts that do not report it."""
-    if waiting := _wait_for_unknown_host(hosts):
+    inside = [host for host in hosts if host.presence is not Presence.OUTSIDE]
+    if waiting := _wait_for_unknown_host(inside):
         return waiting
-    if not all(host.is_unchanged for host in hosts if not host.is_running_vm):
+    if not all(host.is_unchanged for host in inside if not host.is_running_vm):
         return Decision(Step.QUERY, "the hosts' VMs changed during every query")
-    return None
+    return _wait_for_unknown_host(hosts)
 
 
 def _wait_for_unknown_host(hosts: Sequence[HostState]) -> Decision | None:
@@ -235,7 +241,12 @@ def _locate(hosts: Sequence[HostState]) -> str:
 
 def describe(host: HostState) -> str:
     """Explain why there is no evidence from a host, and name the remedy."""
-    if host.presence is Presence.CONFIRMED:
+    if host.presence is Presence.OUTSIDE:
+        return (
+            "the VM has migrated, and no host of this cluster has received it: migrate it back, "
+            "start it with virsh if it is off, or undefine it if it has moved for good"
+        )
+    if host.presence is Presence.CONFIRMED and host.is_holder:
         return (
             f"the VM can resume from a saved image on {host.name}, which is off: start that host, "
             f"or run `unisono fence retire {host.name}` if it is gone for good"
@@ -247,6 +258,10 @@ def describe(host: HostState) -> str:
         Presence.NO_DAEMON: (
             "is up without a compatible unisono-fenced: start the daemon there, with the same "
             "cluster.key_file"
+        ),
+        Presence.CONFIRMED: (
+            "was confirmed as off before the VM migrated: start unisono-fenced there, or run "
+            f"`unisono fence confirm {host.name}` again if it is still off"
         ),
         Presence.LOST: (
             "is lost and has no current fencing confirmation: "

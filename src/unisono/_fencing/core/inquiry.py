@@ -9,7 +9,7 @@ again after each round, and a round that asked about the wrong VM is discarded.
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
-from unisono._fencing.core.backend import Outcome
+from unisono._fencing.core.backend import AMBIGUOUS_TEXT, Outcome
 from unisono._fencing.core.decision import (
     Decision,
     HostState,
@@ -19,12 +19,12 @@ from unisono._fencing.core.decision import (
     Step,
     decide,
 )
-from unisono._fencing.core.machine_records import MachineRecord, MachineRecords
+from unisono._fencing.core.machine_records import RUNNING, MachineRecord, MachineRecords
 from unisono._fencing.core.operations import CommandResult, PowerCommand, StatusQuery, StatusReply
 from unisono._fencing.core.records import HostRecord
 from unisono._fencing.wire.protocol import ON, REBOOT
 
-AMBIGUOUS_TEXT: Final = "the target matches several VMs: use a UUID or rename one"
+CLONED_TEXT: Final = "VMs with different names have this UUID: give each its own"
 COMMAND_FAILURES_MAX: Final = 2
 """A command can fail because it raced with an administrator, so the hosts get a second attempt."""
 
@@ -54,11 +54,15 @@ def assess(
     for node, host in hosts.items():
         is_known = host.is_known or (is_vouched and not host.is_strict)
         may_start = host.is_strict or record.owner in (0, node)
-        is_hidden = node in record.suspects or (may_start and not host.record.is_guarded)
+        is_suspect = node in record.suspects
+        is_hidden = is_suspect or (may_start and not host.record.is_guarded)
         yield HostState(
             node, host.record.name, PowerState.NONE, host.presence,
             is_holder=node in record.holders, is_excluded=is_known and not is_hidden,
+            is_target=bool(record.migration) and is_suspect,
         )  # fmt: skip
+    if record.has_left:
+        yield HostState(0, "", presence=Presence.OUTSIDE)
 
 
 class Inquiry:
@@ -72,12 +76,15 @@ class Inquiry:
         *,
         unknown_is_off: bool = False,
         start_on_reboot: bool = False,
+        only: str = "",
     ) -> None:
         self.key = key
         self.action = action
         self.target = target
         self.identity = ""
         """The VM that the latest query asks about, or "" if the target matches none."""
+        self.namesakes: Collection[str] = ()
+        """The other VMs that have the name. They are never touched, but must not be running."""
         self.query_id = 0
         """ID of the latest status query."""
         self.failures: list[str] = []
@@ -87,6 +94,7 @@ class Inquiry:
         self.slow: set[int] = set()
         """The hosts that have been late, and are now awaited only if their evidence is needed."""
         self._unknown_is_off = unknown_is_off
+        self._only = only
         self._must_restart = start_on_reboot
         self._started_on = 0
         self._has_commanded = False
@@ -105,6 +113,7 @@ class Inquiry:
         identity = candidates[0] if len(candidates) == 1 else self.identity
         self._previous_evidence = self._evidence if identity == self.identity else {}
         self.query_id, self.identity, self._evidence = query_id, identity, {}
+        self.namesakes = machines.find_namesakes(self.target) - {identity}
         self._replies.clear()
         self._pending_commands.clear()
         return StatusQuery(query_id, self.key, identity)
@@ -130,6 +139,7 @@ class Inquiry:
         self, machines: MachineRecords, hosts: Mapping[int, KnownHost], *, is_quorate: bool
     ) -> Decision:
         """Return the next step, given the replies so far."""
+        self.namesakes = machines.find_namesakes(self.target) - {self.identity}
         states = self.host_states(machines, hosts)
         candidates = self._resolve(machines, self._responsive())
         record = machines.records.get(self.identity)
@@ -141,7 +151,7 @@ class Inquiry:
                 states,
                 is_quorate=is_quorate,
                 is_known=bool(candidates),
-                target_error=self._check_target(machines, candidates, states),
+                target_error=self._check_target(machines, candidates),
                 placement=_find_placement(record, hosts) if record else (),
                 must_restart=self._must_restart,
                 started_on=self._started_on,
@@ -151,13 +161,34 @@ class Inquiry:
         self.wait_reason = decision.reason
         return decision
 
+    def predict(
+        self, machines: MachineRecords, hosts: Mapping[int, KnownHost], responsive: Collection[int]
+    ) -> tuple[str, list[HostState]]:
+        """Return why the target would be refused, or "", and the hosts that would be waited for."""
+        self.start_query(0, machines, responsive)
+        error = self._check_target(machines, self._resolve(machines, responsive))
+        states = self.assess(machines, hosts)
+        return error, [host for host in states if not (host.is_clear or host.node in responsive)]
+
+    def assess(self, machines: MachineRecords, hosts: Mapping[int, KnownHost]) -> list[HostState]:
+        """Return what ownership alone says about the VM and its namesakes on each host."""
+        states: dict[int, HostState] = {}
+        for identity in (self.identity, *self.namesakes):
+            for state in assess(identity, machines, hosts):
+                known = states.setdefault(state.node, state)
+                if known.is_clear and not (state.is_clear and state.is_excluded):
+                    states[state.node] = state
+        return [*states.values()]
+
     def host_states(
         self, machines: MachineRecords, hosts: Mapping[int, KnownHost]
     ) -> tuple[HostState, ...]:
         """Return the state of each host, and keep the evidence for comparison in the next round."""
         self._evidence = {}
-        states = assess(self.identity, machines, hosts)
-        return tuple(self._add_reply(state, hosts[state.node]) for state in states)
+        states = self.assess(machines, hosts)
+        return tuple(
+            self._add_reply(each, hosts[each.node]) if each.node else each for each in states
+        )
 
     def _add_reply(self, state: HostState, host: KnownHost) -> HostState:
         node = state.node
@@ -183,20 +214,25 @@ class Inquiry:
     def _resolve(self, machines: MachineRecords, responsive: Collection[int]) -> list[str]:
         """Return the matching VMs. A VM that has received a command remains one of them."""
         candidates = machines.resolve(self.target, responsive) if self.target else []
-        if self._has_commanded and self.identity not in candidates:
-            candidates.append(self.identity)
+        records = [machines.records[each] for each in candidates]
+        if self._has_commanded:
+            running = (key for key in candidates if machines.records[key].names_in(*RUNNING))
+            return [*{self.identity, *running}]
+        may_start = self.action == ON or (self.action == REBOOT and self._must_restart)
+        if not may_start and all(self.target in x.names.values() and not x.copies for x in records):
+            return candidates[:1]  # there is nothing to do, and the others count as namesakes
         return candidates
 
-    def _check_target(
-        self, machines: MachineRecords, candidates: list[str], states: Iterable[HostState]
-    ) -> str:
+    def _check_target(self, machines: MachineRecords, candidates: list[str]) -> str:
         if not candidates:
             renamed = machines.find_renamed(self.target)
             return f"the VM has been renamed to {renamed.name} ({renamed.uuid})" if renamed else ""
-        record = machines.records.get(self.identity)
+        record = machines.records.get(self.identity) or MachineRecord("")
         # Without UUIDs, two VMs with the same name look like one that is migrating.
-        are_namesakes = record and not record.uuid and sum(host.has_memory for host in states) > 1
-        return AMBIGUOUS_TEXT if len(candidates) > 1 or are_namesakes else ""
+        are_namesakes = not record.uuid and len(record.copies) > 1
+        if len(candidates) > 1 or are_namesakes or self._only not in ("", self.identity):
+            return AMBIGUOUS_TEXT
+        return CLONED_TEXT if len(record.names_in(PowerState.ON, PowerState.SAVED)) > 1 else ""
 
     def start_commands(self, decision: Decision) -> list[PowerCommand]:
         """Return the power commands for an EXECUTE decision and mark them as outstanding."""

@@ -3,8 +3,12 @@
 A VM's identity is its UUID, or its name if the hypervisor provides no UUID. Names are recorded per
 host, because each host may know the same VM under a different one. A VM stays known after the last
 host has stopped listing it.
+
+A run that has migrated goes on until a host accounts for it. No hook, fencing or retirement from
+before the migration excludes a host, because it may have been reinstalled since.
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Final
@@ -16,6 +20,8 @@ from unisono._fencing.limits import FENCING_MACHINES_MAX
 
 FORMER_NAMES_MAX: Final = 4
 RUNNING: Final = (PowerState.ON, PowerState.MIGRATING)
+_ONE_VM: Final = "undefine the obsolete one, or rename one"
+_ONE_NAME: Final = "use one name for one VM, and give a clone its own UUID"
 
 
 def list_states(inventory: Inventory) -> list[Listing]:
@@ -58,6 +64,14 @@ class MachineRecord:
     """The hosts to which the run may have moved unseen, and that have not looked since."""
     claimants: list[int] = field(default_factory=list)
     """The owners in merged tables that disagreed. They stay holders, since none has consented."""
+    migration: int = 0
+    """The version of the inventory in which the owner reported that the run had migrated, or 0."""
+    is_expected: bool = True
+    """Whether a host of the cluster may have received the run: it has reported an arrival, or was
+    unable to report one, since the owner last saw the VM running.
+    """
+    lost_names: list[str] = field(default_factory=list)
+    """The names under which another VM has run more recently than this one."""
 
     @property
     def owner(self) -> int:
@@ -75,6 +89,15 @@ class MachineRecord:
         return bool(self.holders or self.suspects)
 
     @property
+    def has_left(self) -> bool:
+        """Whether the run has migrated, and no host of the cluster is known to be its target."""
+        return bool(self.migration) and not self.is_expected
+
+    def names_in(self, *states: PowerState) -> set[str]:
+        """Return the VM's names on the hosts that hold it in one of `states`."""
+        return {name for node, name in self.names.items() if self.holders.get(node) in states}
+
+    @property
     def name(self) -> str:
         """The VM's name on the host that has its memory, or else its most recent name."""
         nodes = (*self.copies, *self.owners, *self.names)
@@ -89,8 +112,11 @@ class MachineRecord:
             self.holders[node] = state
         elif previous or (node == self.owner and not self.holders):
             self.holders[node] = PowerState.OFF
+        if state is PowerState.MIGRATING:
+            self.expect_on(node)
         if state is PowerState.ON:
-            self.has_ended, self.suspects = False, []
+            self.has_ended, self.suspects, self.migration = False, [], 0
+            self.is_expected = PowerState.MIGRATING in self.holders.values()
             for other in () if self.run else unguarded:  # they have only listed a definition
                 if self.holders.get(other) is PowerState.OFF:
                     del self.holders[other]
@@ -99,12 +125,28 @@ class MachineRecord:
                 self.suspects = sorted({*self.suspects, *unguarded} - {node})
 
     def end_run(self, node: int) -> None:
-        """Record that the VM's process on `node` ended without having migrated."""
-        if node == self.owner and PowerState.ON not in self.holders.values():
+        """Record that the VM's process on `node` ended without having migrated.
+
+        After a migration, that process may only have been a failed attempt to bring the VM back.
+        """
+        if node == self.owner and not self.migration and PowerState.ON not in self.holders.values():
             self.has_ended, self.suspects = True, []
+
+    def migrate_run(self, node: int, version: int, hosts: Iterable[int]) -> None:
+        """Record that the run has left `node` for any other of `hosts`, or for another machine."""
+        self.migration, self.has_ended = version, False
+        if PowerState.ON in self.holders.values():
+            self.is_expected = True
+        else:
+            self.suspects = sorted({*hosts} - {node})
+
+    def expect_on(self, node: int) -> None:
+        """Record that `node` may have received the run, unless it has looked since it migrated."""
+        self.is_expected |= node in self.suspects if self.migration else node != self.owner
 
     def begin_run(self, node: int) -> None:
         """Make `node` the owner."""
+        self.migration = 0
         if node != self.owner or not self.run:
             self.owners = [node, *(other for other in self.owners if other != node)]
             self.run += 1
@@ -120,6 +162,10 @@ class MachineRecord:
             # The last holder stays, because its disk may still say that it needs no consent.
             if is_spare and node in present and len(self.holders) > 1:
                 del self.holders[node]
+        if self.is_expected and self.holders.get(self.owner) is PowerState.ON:
+            if PowerState.MIGRATING not in self.holders.values():
+                # The owner must look again, or an aborted migration would account for the next one.
+                self.suspects = [self.owner]
 
     def clear(self, node: int) -> None:
         """Record that the run has not moved to `node` unseen."""
@@ -135,10 +181,15 @@ class MachineRecord:
         self.holders |= {node: state for node, state in theirs.holders.items() if node in newer}
         self.known_as = [*dict.fromkeys(self.known_as + theirs.known_as)][:FORMER_NAMES_MAX]
         self.uuid = self.uuid or theirs.uuid
+        self.lost_names = sorted({*self.lost_names, *theirs.lost_names})
+        if self.migration == theirs.migration != 0:  # each may have cleared other hosts
+            self.suspects = theirs.suspects = sorted({*self.suspects} & {*theirs.suspects})
+            self.is_expected = theirs.is_expected = self.is_expected or theirs.is_expected
         claimants = {self.owner, theirs.owner, *self.claimants, *theirs.claimants} - {0}
         if not self.owners or (theirs.run, theirs.owner in newer) > (self.run, False):
             self.run, self.owners = theirs.run, theirs.owners
             self.has_ended, self.suspects = theirs.has_ended, theirs.suspects
+            self.migration, self.is_expected = theirs.migration, theirs.is_expected
         self.claimants = sorted(claimants & self.holders.keys()) if len(claimants) > 1 else []
 
 
@@ -150,7 +201,9 @@ class MachineRecords:
 
     # -- Updates -----------------------------------------------------------------------------------
 
-    def update(self, node: int, inventory: HostInventory, unguarded: Collection[int]) -> None:
+    def update(
+        self, node: int, inventory: HostInventory, unguarded: Collection[int], hosts: Iterable[int]
+    ) -> None:
         """Record a host's inventory. An incomplete one can show only that VMs are on."""
         reported: dict[str, list[Listing]] = {}
         for machine in inventory.machines:
@@ -170,6 +223,27 @@ class MachineRecords:
                 self.records[identity].end_run(node)
             for identity in self.records.keys() & inventory.checked:
                 self.records[identity].clear(node)
+            for identity in self.records.keys() & inventory.migrated:
+                record = self.records[identity]
+                if node == record.owner and not record.migration:  # elsewhere it is old news
+                    record.migrate_run(node, inventory.version, hosts)
+        self._pass_on_names()
+
+    def _pass_on_names(self) -> None:
+        """Take each name under which a VM runs away from all other VMs."""
+        running = [(each, each.names_in(PowerState.ON)) for each in self.records.values()]
+        taken = {name for _, names in running for name in names}
+        for record, names in running:
+            lost = (name for name in record.known_as if name in taken or name in record.lost_names)
+            record.lost_names = sorted({*lost} - names)
+
+    def on_return(self, node: int, inventory: HostInventory, hosts: Iterable[int]) -> None:
+        """Record that a host reports again after a time in which it may have received any VM."""
+        for identity, record in self.records.items():
+            if identity not in inventory.migrated:
+                record.expect_on(node)
+            elif record.migration and node in record.suspects:  # it may have passed the VM on
+                record.migrate_run(node, inventory.version, hosts)
 
     def evict(self) -> set[int]:
         """Enforce the size limit, and return the hosts whose running VMs had to be forgotten."""
@@ -190,6 +264,7 @@ class MachineRecords:
     def on_power_off(self, node: int, *, is_retired: bool) -> None:
         """Record that a host was powered off. Its saved images survive unless it is retired."""
         for record in self.records.values():
+            record.expect_on(node)
             record.clear(node)
             if is_retired or record.holders.get(node) is not PowerState.SAVED:
                 record.holders.pop(node, None)
@@ -217,6 +292,9 @@ class MachineRecords:
     def resolve(self, target: str, responsive: Collection[int]) -> list[str]:
         """Return the identities of the VMs that a name or UUID refers to.
 
+        A name means the VMs that run under it. If there are none, it means those that have not lost
+        it to another VM, and any that is saved under it, which cannot be reported as off.
+
         A mere definition on a host that is not `responsive` counts only if nothing else matches.
         After that comes the last VM to have had the name, if no host lists it any longer. It
         supersedes an earlier VM that only a fenced host lists. A VM that is gone from its owner
@@ -240,7 +318,55 @@ class MachineRecords:
                 stale = [each for each in stale if self.records[each].is_located]
             elif target in record.known_as:
                 orphaned.append(identity)
-        return current or stale or ([] if self.find_renamed(target) else vanished + orphaned)
+        if any(self.records[each].uuid == uuid for each in current):
+            return current  # no name takes precedence over a UUID
+        if running := [each for each in current if target in self.records[each].names_in(*RUNNING)]:
+            return running
+        saved = [
+            each for each in current if target in self.records[each].names_in(PowerState.SAVED)
+        ]
+        gone = vanished + orphaned
+        ranks = current, stale, [] if gone and self.find_renamed(target) else gone
+        for rank in ranks:
+            if heirs := [each for each in rank if target not in self.records[each].lost_names]:
+                return sorted({*heirs, *saved})
+        return next(filter(None, ranks), [])
+
+    def find_namesakes(self, name: str) -> set[str]:
+        """Return the identities of all VMs that a silent host could be running under this name."""
+        return {
+            identity
+            for identity, each in self.records.items()
+            if name in each.names.values()
+            or (each.migration and name == each.name and name not in each.lost_names)
+        }
+
+    def split_by_target(self) -> dict[str, "MachineRecords"]:
+        """Return the records that each lower-case target may match, to resolve many of them."""
+        parts: dict[str, MachineRecords] = defaultdict(MachineRecords)
+        for identity, record in self.records.items():
+            for target in (identity, *record.known_as, *record.names.values()):
+                parts[target.lower()].records[identity] = record
+        return parts
+
+    def find_conflicts(self, host_name: Callable[[int], str]) -> dict[str, str]:
+        """Return a warning for each name that does not correspond to exactly one UUID."""
+        parts, found = self.split_by_target(), {}
+        for identity, record in self.records.items():
+            name = record.name
+            if len({*record.names.values()}) > 1:
+                places = (f"{each} on {host_name(node)}" for node, each in record.names.items())
+                found[name] = f"{' and '.join(places)} have the same UUID: {_ONE_NAME}"
+            nodes = {
+                node: key
+                for key, other in parts[name.lower()].records.items()
+                for node, each in other.names.items()
+                if each == name or other.uuid == name.lower()
+            }
+            if record.names and {*nodes.values()} - {identity}:
+                hosts = " and ".join(map(host_name, sorted(nodes)))
+                found[name] = f"{name} refers to different VMs on {hosts}: {_ONE_VM}"
+        return found
 
     def find_renamed(self, name: str) -> MachineRecord | None:
         """Return a VM that has lost this name on its owner, or on a host with its memory."""
@@ -262,16 +388,18 @@ class MachineRecords:
         """Return the identities of the VMs for which a host is a suspect."""
         return tuple(key for key, record in self.records.items() if node in record.suspects)
 
-    def list_all(self, is_certain: Callable[[str], bool]) -> tuple[Machine, ...]:
-        """Return all VMs. One is reported as off only if `is_certain` holds for its identity.
+    def list_all(self, responsive: Collection[int]) -> list[Machine]:
+        """Return all VMs, each under a target that resolves to it. Those with a copy are on.
 
-        A VM that no host lists any longer is omitted if another VM has taken its name.
+        A VM whose name means another one is listed under its UUID. If no host lists it any longer,
+        it is omitted, and so is one that has left the cluster.
         """
-        taken = {name for record in self.records.values() for name in record.names.values()}
-        found = []
-        for identity, record in reversed(self.records.items()):  # most recent first
-            if record.names or (record.known_as and record.name not in taken):
-                taken.add(record.name)
-                is_on = bool(record.copies) or not is_certain(identity)
-                found.append(Machine(record.name, record.uuid, is_on))
-        return tuple(reversed(found))
+        parts, found = self.split_by_target(), []
+        for identity, record in self.records.items():
+            name = record.name
+            has_name = identity in parts[name.lower()].resolve(name, responsive)
+            if record.names or (has_name and not record.has_left):
+                found.append(
+                    Machine(name if has_name else identity, record.uuid, bool(record.copies))
+                )
+        return found

@@ -61,6 +61,8 @@ class HostInventory(NamedTuple):
     """Whether the libvirt hook is active, so that no other VM starts without an announcement."""
     ended: tuple[str, ...] = ()
     """The VMs whose last run on this host is known not to have continued elsewhere."""
+    migrated: tuple[str, ...] = ()
+    """The VMs whose last run on this host is known to have migrated, however long ago."""
     checked: tuple[str, ...] = ()
     """The VMs for which the host was already a suspect when it began the inventory."""
     standing: Standing = Standing.BLANK
@@ -125,6 +127,8 @@ class HostFenced(NamedTuple):
     """Whether the host's address responded nevertheless."""
     is_retired: bool = False
     """Whether an administrator has given up its saved images and promised that it stays off."""
+    is_repeated: bool = False
+    """Whether it only updates `was_reachable`, and so says nothing about later migrations."""
 
 
 class ConfirmationEnded(NamedTuple):

@@ -76,6 +76,12 @@ class HostRecord:
         """Whether an administrator has retired the host."""
         return self.confirmation is not None and self.confirmation.is_retired
 
+    def may_have_missed_runs(self, inventory: HostInventory) -> bool:
+        """Return True if a VM can have come and gone unreported before the next `inventory`."""
+        was_watching = (self.incarnation, self.ring) == (inventory.incarnation, inventory.ring)
+        has_kept_hook = self.is_guarded and inventory.standing is not Standing.BLANK
+        return not (has_kept_hook or (was_watching and self.is_complete))
+
     def is_fenced_by(self, older: "HostRecord") -> bool:
         """Return True if the confirmation in a record with an older inventory covers this one too.
 
@@ -150,7 +156,8 @@ class Records:
         if host := self._change(confirmation.node, confirmation.stamp):
             host.confirmation, host.is_out = confirmation, True
             host.is_guarded &= not confirmation.is_retired  # it may be reinstalled
-            self.machines.on_power_off(host.node, is_retired=confirmation.is_retired)
+            if not confirmation.is_repeated:
+                self.machines.on_power_off(host.node, is_retired=confirmation.is_retired)
 
     def _on_inventory(self, inventory: HostInventory, node: int) -> None:
         for other in (*inventory.nodes, node):
@@ -158,6 +165,8 @@ class Records:
                 self._add_host(HostRecord(other, default_host_name(other)))
         if inventory.view == self.view and not self.hosts[node].is_present:
             self.machines.limit_claims(node, inventory.held)  # no acquisition is under way yet
+        if self.hosts[node].may_have_missed_runs(inventory):
+            self.machines.on_return(node, inventory, self.hosts)
         version = max(inventory.version, self.hosts[node].version + 1)
         self.hosts[node] = HostRecord(
             node, inventory.name, inventory.incarnation, version, inventory.is_complete,
@@ -166,7 +175,7 @@ class Records:
         )  # fmt: skip
         hosts = self.hosts.values()
         unguarded = [host.node for host in hosts if not (host.is_guarded or host.confirmation)]
-        self.machines.update(node, inventory, unguarded)
+        self.machines.update(node, inventory._replace(version=version), unguarded, self.hosts)
         self._settle(self.present | {node})
 
     def _settle(self, present: Collection[int]) -> None:
@@ -279,7 +288,7 @@ class Records:
                 older, latest = latest, theirs
                 self._add_host(replace(theirs, is_present=False, held=()))
             if older.confirmation and latest.is_fenced_by(older):
-                self._on_fencing(older.confirmation._replace(stamp=latest.stamp))
+                self._on_fencing(older.confirmation._replace(stamp=latest.stamp, is_repeated=False))
         self._settle(self.present)
 
 

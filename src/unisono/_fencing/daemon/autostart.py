@@ -86,7 +86,8 @@ class Autostart:
 
     def _find_obstacle(self, uuid: str, name: str) -> str:
         """Return why the VM is not certainly off on all other hosts, or ""."""
-        if reason := self._group.unavailable_reason or self._backend.find_unfenceable().get(name):
+        reasons = self._backend.find_unfenceable()  # a VM that has lost its name is under its UUID
+        if reason := self._group.unavailable_reason or reasons.get(uuid) or reasons.get(name):
             return reason
         if not self._group.cluster.records.hosts[self._group.cluster.node].is_complete:
             return "the hypervisor is not responding"

@@ -6,13 +6,13 @@ confirms that this host still has quorum and has missed no operation.
 
 import asyncio
 import secrets
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from typing import Final
 
 from unisono._base.config.grammar import printable
 from unisono._base.errors import CommitUnknown, UsageError
-from unisono._fencing.core.backend import Inventory, Outcome, Result
+from unisono._fencing.core.backend import Inventory, Machine, Outcome, Result
 from unisono._fencing.core.decision import Decision, HostState, PowerState, Presence, Step, describe
 from unisono._fencing.core.inquiry import COMMAND_FAILURES_MAX, Inquiry, KnownHost, assess
 from unisono._fencing.core.machine_records import combine
@@ -78,12 +78,12 @@ class ClusterBackend:
             return Inventory((), (reason,))
         finally:
             cluster.forget(inquiry)
-        hosts = self.known_hosts()
-
-        def is_certain(identity: str) -> bool:
-            return bool(verified) and not self._find_blocking(identity, hosts, verified)
-
-        return Inventory(cluster.records.machines.list_all(is_certain))
+        return Inventory(
+            tuple(
+                vm._replace(is_on=vm.is_on or not verified or bool(error or blocking))
+                for vm, error, blocking in self._predict(verified)
+            )
+        )
 
     async def _take_snapshot(self, inquiry: Inquiry) -> set[int]:
         """Refresh the records until they are consistent, and return the hosts that replied."""
@@ -100,29 +100,37 @@ class ClusterBackend:
         is_consistent = self._is_current() and all(host.is_unchanged for host in replied)
         return {host.node for host in replied} if is_consistent else None
 
-    def _find_blocking(
-        self, identity: str, hosts: Mapping[int, KnownHost], responsive: Collection[int] = ()
-    ) -> list[HostState]:
-        """Return the hosts whose evidence a VM needs, except those that are `responsive`."""
-        states = assess(identity, self._group.cluster.records.machines, hosts)
-        return [host for host in states if not (host.is_clear or host.node in responsive)]
+    def _predict(
+        self, responsive: Collection[int]
+    ) -> Iterator[tuple[Machine, str, list[HostState]]]:
+        """Yield each VM with the result of `Inquiry.predict` for a request to fence it by name."""
+        machines, hosts = self._group.cluster.records.machines, self.known_hosts()
+        parts = machines.split_by_target()
+        for vm in machines.list_all(responsive):
+            yield vm, *Inquiry("", OFF, vm.name).predict(parts[vm.name.lower()], hosts, responsive)
 
-    def find_blocked(self) -> dict[str, list[HostState]]:
-        """Return the hosts for which a request would have to wait, by the name of each VM."""
-        hosts = self.known_hosts()
+    def find_blocked(self) -> dict[str, tuple[str, list[HostState]]]:
+        """Return the result of `Inquiry.predict` by name, if only the healthy hosts replied."""
         healthy = {
-            node for node, host in hosts.items()
+            node for node, host in self.known_hosts().items()
             if host.presence is Presence.MEMBER and host.is_present and host.record.is_complete
         }  # fmt: skip
-        return {
-            vm.name: self._find_blocking(vm.identity, hosts, healthy)
-            for vm in self._group.cluster.records.machines.list_all(lambda _: False)
-        }
+        return {vm.name: (error, hosts) for vm, error, hosts in self._predict(healthy)}
 
     def find_unfenceable(self) -> dict[str, str]:
         """Return the reason why a request would not succeed now, by the name of each such VM."""
-        reason, blocked = self.unavailable_reason, self.find_blocked().items()
-        return {name: reason or describe(hosts[0]) for name, hosts in blocked if reason or hosts}
+        reason = self.unavailable_reason
+        return {
+            name: reason or error or describe(hosts[0])
+            for name, (error, hosts) in self.find_blocked().items()
+            if reason or error or hosts
+        }
+
+    def find_conflicts(self) -> dict[str, str]:
+        """Return a warning, by name, for each VM whose name and UUID do not correspond."""
+        records = self._group.cluster.records
+        names = {node: host.name for node, host in records.hosts.items()}
+        return records.machines.find_conflicts(lambda node: names.get(node, str(node)))
 
     async def _check_evidence(self, *identities: str) -> None:
         """Probe the hosts that only a confirmation clears of these VMs, and prove quorum."""
@@ -140,9 +148,9 @@ class ClusterBackend:
             return Result(Outcome.SILENT)
         return await self._serve(action, target, request, is_preview=True)
 
-    async def execute(self, action: int, target: str, request: str = "") -> Result:
+    async def execute(self, action: int, target: str, request: str = "", only: str = "") -> Result:
         """Query all hosts, execute the action where the VM runs, and return the verified result."""
-        return await self._serve(action, target, request)
+        return await self._serve(action, target, request, only)
 
     async def release(self, request: str) -> None:
         """Release the request and ignore one retransmission for each other host."""
@@ -169,7 +177,7 @@ class ClusterBackend:
     # -- Request coordination ----------------------------------------------------------------------
 
     async def _serve(
-        self, action: int, target: str, request: str, *, is_preview: bool = False
+        self, action: int, target: str, request: str, only: str = "", *, is_preview: bool = False
     ) -> Result:
         key = request or secrets.token_hex(16)
         inquiry = Inquiry(
@@ -178,6 +186,7 @@ class ClusterBackend:
             target,
             unknown_is_off=self.unknown_is_off,
             start_on_reboot=self.start_on_reboot,
+            only=only,
         )
         try:
             async with asyncio.timeout(PREVIEW_SECONDS_MAX if is_preview else REQUEST_SECONDS_MAX):
@@ -202,7 +211,7 @@ class ClusterBackend:
         while await self._query(inquiry):
             decision = self._decide(inquiry)
             if self._relies_on_evidence(decision, is_preview=is_preview):
-                await self._check_evidence(inquiry.identity)
+                await self._check_evidence(inquiry.identity, *inquiry.namesakes)
                 decision = self._decide(inquiry)
             if is_preview and decision.step is not Step.WAIT:
                 return HANDLING
@@ -251,8 +260,9 @@ class ClusterBackend:
     async def _await_replies(self, inquiry: Inquiry) -> None:
         def has_evidence(peers: frozenset[int]) -> bool:
             silent = inquiry.find_silent(peers)
-            blocking = self._find_blocking(inquiry.identity, self.known_hosts()) if silent else ()
-            return silent.isdisjoint(host.node for host in blocking)
+            machines = self._group.cluster.records.machines
+            states = inquiry.assess(machines, self.known_hosts()) if silent else ()
+            return silent.isdisjoint(host.node for host in states if not host.is_clear)
 
         # A list waits for no host beyond this, because it can show a VM as on instead.
         seconds = BYSTANDER_SECONDS_MAX if inquiry.target else QUERY_SECONDS_MAX / 2

@@ -134,7 +134,7 @@ class ClusterMode:
         """Return availability and host counts for the status report, without any VM's name."""
         hosts = self._group.cluster.records.hosts.values()
         known = self.backend.known_hosts().values()
-        blocking = {host.node for each in self.backend.find_blocked().values() for host in each}
+        blocking = {host.node for _, each in self.backend.find_blocked().values() for host in each}
         absent = [host for host in known if host.presence in (Presence.NO_DAEMON, Presence.LOST)]
         return {
             "answers": self._group.is_available,

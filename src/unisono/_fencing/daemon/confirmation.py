@@ -170,7 +170,8 @@ class Confirmer:
             await self._group.commit(ConfirmationEnded(host.node, stamp))
             self._group.log(f"node {host.node} responds again: its confirmation has ended")
         else:  # from now on, a response does show that it has returned
-            await self._group.commit(confirmation._replace(stamp=stamp, was_reachable=False))
+            update = confirmation._replace(stamp=stamp, was_reachable=False, is_repeated=True)
+            await self._group.commit(update)
 
     def _renew_retirement(self, node: int, stamp: tuple[int, int]) -> None:
         """Trust a retirement again, now that a probe has shown no sign of the host's return."""

@@ -9,7 +9,7 @@ import asyncio
 from typing import Final
 
 from unisono._fencing.core.access import Access, Source
-from unisono._fencing.core.backend import Backend, Machine, Outcome, Result
+from unisono._fencing.core.backend import AMBIGUOUS_TEXT, Backend, Machine, Outcome, Result
 from unisono._fencing.wire.protocol import DEVSTATUS
 
 GRACE_SECONDS: Final = 3.0
@@ -38,21 +38,27 @@ async def assess(
     """Check the VM `target` or, if there is no such VM, all those that `source` may fence."""
     local = await backend.execute(DEVSTATUS, "", request)
     is_healthy = local.outcome is Outcome.DONE
-    if local.outcome is Outcome.SILENT or (is_healthy and not backend.find_unfenceable()):
+    conflicts = backend.find_conflicts()
+    if local.outcome is Outcome.SILENT or (
+        is_healthy and not (conflicts or backend.find_unfenceable())
+    ):
         return local
     inventory = await backend.inventory()
     reasons = backend.find_unfenceable()
     errors = [*inventory.errors] if is_healthy else [local.reason]
     served = access.visible(source, inventory.machines)
     served = [vm for vm in served if target and _is_named(vm, target)] or served
-    blocked = [vm.name for vm in served if vm.name in reasons]
+    blocked = [*dict.fromkeys(vm.name for vm in served if vm.name in reasons)]
     problems = [f"{name} cannot be fenced: {reasons[name]}" for name in blocked[:NAMES_MAX]]
     if len(blocked) > NAMES_MAX:
         problems.insert(0, f"{len(blocked)} VMs cannot be fenced")
+    problems += sorted({conflicts[vm.name] for vm in served if vm.name in conflicts})[:NAMES_MAX]
     if errors:  # they can name the VMs of other groups
         problems += errors if access.allows_all else ["a hypervisor is not responding"]
     # A VM that seems to be off may be running on the hypervisor that does not respond.
-    is_useful = any(vm.name not in reasons and (vm.is_on or not errors) for vm in served)
+    # A device that does not use an ambiguous name as its target may well use UUIDs.
+    stuck = {name for name in blocked if reasons[name] != AMBIGUOUS_TEXT or name == target}
+    is_useful = any(vm.name not in stuck and (vm.is_on or not errors) for vm in served)
     outcome = Outcome.DONE if is_useful or not problems else Outcome.FAILED
     if is_healthy and local.reason:  # a warning, which must not fail the device
         problems.append(local.reason)

@@ -47,6 +47,7 @@ class _Scan(NamedTuple):
     saved: frozenset[str] = frozenset()
     migrating: frozenset[str] = frozenset()
     ended: frozenset[str] = frozenset()
+    migrated: frozenset[str] = frozenset()
 
 
 class LocatedVm(NamedTuple):
@@ -131,8 +132,9 @@ class LocalBackend:
         """Return all VMs. A VM is on if any hypervisor that lists it is running it."""
         return (await self._read()).inventory
 
-    async def execute(self, action: int, target: str, request: str = "") -> Result:
+    async def execute(self, action: int, target: str, request: str = "", only: str = "") -> Result:
         """Locate the VM, execute the action and verify the resulting state."""
+        target = only or target
         if action == DEVSTATUS:
             errors = (await self.inventory()).errors
             return Result(Outcome.FAILED, "; ".join(errors)) if errors else Result(Outcome.DONE)
@@ -392,13 +394,17 @@ def _merge(scans: Sequence[_Scan]) -> Inventory:
     ended = frozenset(identity for scan in scans for identity in scan.ended).difference(
         vm.identity for scan in scans for vm in scan.machines if vm.identity not in scan.ended
     )
-    return Inventory(tuple(machines), errors, saved, migrating, ended)
+    migrated = frozenset(identity for scan in scans for identity in scan.migrated).difference(
+        running,
+        *(scan.ended for scan in scans),  # it may have moved between these hypervisors
+    )
+    return Inventory(tuple(machines), errors, saved, migrating, ended, migrated)
 
 
 async def _scan_hypervisor(hypervisor: Hypervisor) -> _Scan:
     try:
         async with asyncio.timeout(FENCING_INVENTORY_SECONDS_MAX):
-            machines, errors, saved, migrating, ended = await hypervisor.inventory()
+            inventory = await hypervisor.inventory()
     except HypervisorError as error:
         return _Scan(hypervisor, (), (str(error),))
     except TimeoutError:
@@ -406,10 +412,10 @@ async def _scan_hypervisor(hypervisor: Hypervisor) -> _Scan:
             f"{hypervisor.location} did not respond within {FENCING_INVENTORY_SECONDS_MAX} s"
         )
         return _Scan(hypervisor, (), (error_message,))
-    if len(machines) > FENCING_MACHINES_MAX:
+    if len(inventory.machines) > FENCING_MACHINES_MAX:
         error_message = (
-            f"{hypervisor.location} has too many VMs: {len(machines)} "
+            f"{hypervisor.location} has too many VMs: {len(inventory.machines)} "
             f"(maximum {FENCING_MACHINES_MAX})"
         )
         return _Scan(hypervisor, (), (error_message,))
-    return _Scan(hypervisor, machines, errors, saved, migrating, ended)
+    return _Scan(hypervisor, *inventory)

@@ -28,6 +28,7 @@ class Report(NamedTuple):
     is_complete: bool
     is_guarded: bool
     ended: tuple[str, ...]
+    migrated: tuple[str, ...]
 
 
 class Scan(NamedTuple):
@@ -38,6 +39,7 @@ class Scan(NamedTuple):
     changes_before: int
     changes_after: int
     ended: frozenset[str] = frozenset()
+    migrated: frozenset[str] = frozenset()
 
     def state_of(self, identity: str) -> PowerState:
         """Return a VM's state. An incomplete scan can show only that it is on."""
@@ -86,10 +88,11 @@ class LocalHost:
         """Return what the cluster must know about this host."""
         machines = self._latest.machines + [listing for listing, _ in self._admitted.values()]
         is_guarded = self._guarding_hook is not None and self._guarding_hook == self._hook()
-        ended = tuple(sorted(self._latest.ended - self._admitted.keys()))
-        return Report(
-            machines, self._latest.is_complete, is_guarded, ended[:FENCING_HOST_MACHINES_MAX]
+        ended, migrated = (
+            tuple(sorted(each - self._admitted.keys())[:FENCING_HOST_MACHINES_MAX])
+            for each in (self._latest.ended, self._latest.migrated)
         )
+        return Report(machines, self._latest.is_complete, is_guarded, ended, migrated)
 
     async def scan(self) -> Scan:
         """Read the hypervisors, and update the report unless a later scan has already done so."""
@@ -108,6 +111,7 @@ class LocalHost:
             changes,
             self._changes,
             inventory.ended,
+            inventory.migrated,
         )
         if tick > self._latest_tick:
             self._latest, self._latest_tick = scan, tick

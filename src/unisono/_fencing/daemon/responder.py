@@ -157,6 +157,7 @@ class Responder:
             return Result(Outcome.FAILED, f"unsupported action {action}")
         if not target:
             return Result(Outcome.FAILED, "the request does not name a VM")
+        only = ""
         if not self.access.allows_all:
             found = find(await self.backend.inventory(), target)
             machine = found if isinstance(found, Machine) else None
@@ -170,7 +171,9 @@ class Responder:
                 return Result(
                     Outcome.DENIED, "no group contains both the requester and the VM (see groups)"
                 )
-        return await self.backend.execute(action, target, name)
+            if machine and not self.access.may_fence(source, target, None):
+                only = machine.identity
+        return await self.backend.execute(action, target, name, only)
 
     def _log_message(
         self, request: Request, source: Source, listener: str, result: Result, nanoseconds: int

@@ -31,6 +31,7 @@ from unisono._fencing.core.settings import (
     VsockSettings,
 )
 from unisono._fencing.daemon.config_file import Configuration
+from unisono._fencing.daemon.device_monitor import NAMES_MAX
 from unisono._fencing.daemon.health_check import HealthCheck
 from unisono._fencing.daemon.hypervisors.hypervisor import Hypervisor
 from unisono._fencing.daemon.hypervisors.libvirt_hypervisor import LibvirtHypervisor
@@ -203,6 +204,8 @@ class FencingService:
             fencing["unfenceable"] = cluster["unfenceable"]
         if self._standalone is not None:
             fencing["unfenceable"] = len(self._standalone.find_unfenceable())
+        if backend := self._cluster.backend if self._cluster else self._standalone:
+            fencing["name_conflicts"] = sorted({*backend.find_conflicts().values()})[:NAMES_MAX]
         return {"daemon": {"version": VERSION, "uptime_seconds": uptime}, "fencing": fencing}
 
     def work(self) -> int:

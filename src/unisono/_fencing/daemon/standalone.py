@@ -5,12 +5,13 @@ last run ended here and no other host objects, or if it has been told that it is
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from unisono._fencing.core.admission import DropReason
-from unisono._fencing.core.backend import Inventory, Machine, Outcome, Result, find
+from unisono._fencing.core.backend import AMBIGUOUS_TEXT, Inventory, Machine, Outcome, Result, find
 from unisono._fencing.core.last_runs import LastRun, LastRuns, Run, StoredRuns
 from unisono._fencing.daemon.hypervisors.hypervisor import (
     Ending,
@@ -142,7 +143,16 @@ class StandaloneBackend(LocalBackend):
                 objection = self._exchange.known_objection(record) if self._exchange else ""
                 if reason := "; ".join(runs.inventory.errors) or self._judge(record) or objection:
                     found[record.name] = reason
+        for name in self.find_conflicts():
+            if isinstance(find(runs.inventory, name), Result):
+                found[name] = AMBIGUOUS_TEXT
         return found
+
+    def find_conflicts(self) -> dict[str, str]:
+        """Return a warning for each name that several VMs of this host have."""
+        names = Counter(vm.name for vm in self._runs.inventory.machines)
+        text = "{} refers to different VMs on this host: undefine the obsolete one, or rename one"
+        return {name: text.format(name) for name, count in names.items() if count > 1}
 
     def find_vanished(self, target: str) -> Machine | None:
         """Return a VM that has run here and that no hypervisor lists, such as a transient one."""

@@ -289,14 +289,34 @@ def read_logged_reason(path: Path, uuid: str) -> str:
 
     libvirtd forgets the reason when it restarts, and a transient domain takes its reason with it.
     """
-    tail = _read_tail(path)
-    tail = tail[tail.rfind(b"\n", 0, max(0, tail.rfind(b": starting up"))) + 1 :]
+    tail = _read_last_run(path)
     if b"-uuid " in tail and uuid.encode() not in tail:  # another domain had the name
         return ""
     events = (event.decode().rpartition("=")[2] for event in _LOG_EVENT.findall(tail))
     # With these two, a restarted libvirtd only says that it found the process gone or killed it.
     last = ["", *(event for event in events if event not in ("unknown", "daemon"))][-1]
     return "crashed" if last == "starting up" else last if last in _ENDINGS else ""
+
+
+def find_logged_migrations(count_max: int) -> list[str]:
+    """Return the UUIDs of the domains whose latest logs end in a migration, oldest first.
+
+    Nothing else is left of a transient or undefined domain that migrated while nobody listened.
+    """
+    paths: list[Path] = []
+    with suppress_unless_exhausted():
+        paths = sorted(LOG_DIRECTORY.glob("*.log"), key=os.path.getmtime)[-count_max:]
+    return [
+        uuid
+        for path in paths
+        for uuid in map(os.fsdecode, re.findall(rb"-uuid ([-0-9a-f]{36})", _read_last_run(path)))
+        if read_logged_reason(path, uuid) == "migrated"
+    ]
+
+
+def _read_last_run(path: Path) -> bytes:
+    tail = _read_tail(path)
+    return tail[tail.rfind(b"\n", 0, max(0, tail.rfind(b": starting up"))) + 1 :]
 
 
 def create(connection: Any, libvirt: ModuleType, machine: Machine, saved_xml: str | None) -> None:

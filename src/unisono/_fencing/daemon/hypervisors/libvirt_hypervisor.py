@@ -253,6 +253,7 @@ class LibvirtHypervisor:
             saved=frozenset(d.uuid for d in found if d.condition in saved),
             migrating=frozenset(d.uuid for d in found if d.is_migrating) - self._restored,
             ended=frozenset(uuid for uuid, ending in endings.items() if ending is Ending.HERE),
+            migrated=frozenset(uuid for uuid, end in endings.items() if end is Ending.MIGRATED),
         )
 
     async def _examine(self, machine: Machine) -> tuple[str | None, Migration | None]:
@@ -316,8 +317,9 @@ class LibvirtHypervisor:
                 # libvirt alone cannot tell which inactive domains can still be resumed.
                 self._saved_to_file.load()
                 self._discarded.load()
-                self._connection = await self._queries.run(self._open)
-            except (self._libvirt.libvirtError, TooManyCalls, HypervisorError) as error:
+                self._connection, migrated = await self._queries.run(self._open)
+                self._endings = dict.fromkeys(migrated, Ending.MIGRATED) | self._endings
+            except (self._libvirt.libvirtError, TooManyCalls, HypervisorError, OSError) as error:
                 self._error_message = f"cannot connect: {_error_message(error)}"
                 if last_logged != self._error_message:
                     last_logged = self._error_message
@@ -333,8 +335,8 @@ class LibvirtHypervisor:
             self._lost.clear()
             await self._disconnect(connection)
 
-    def _open(self) -> Any:
-        """Open a connection and register its callbacks. Runs in a worker thread."""
+    def _open(self) -> tuple[Any, list[str]]:
+        """Return a new connection, and the domains that migrated before it. Runs in a thread."""
         libvirt = self._libvirt
         connection = libvirt.open(self.location or None)
         self._pid_files = PID_FILES.get(self.location or connection.getURI())
@@ -345,7 +347,7 @@ class LibvirtHypervisor:
         with suppress(libvirt.libvirtError):
             kind = libvirt.VIR_DOMAIN_EVENT_ID_LIFECYCLE
             self._events = connection.domainEventRegisterAny(None, kind, self._on_event, None)
-        return connection
+        return connection, domains.find_logged_migrations(ENDINGS_MAX) if self._pid_files else []
 
     def _on_close(self, connection: Any, reason: int, _opaque: object) -> None:
         """Forward a disconnect from libvirt's event thread to the asyncio loop."""

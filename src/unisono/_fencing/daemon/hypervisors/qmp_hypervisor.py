@@ -99,8 +99,10 @@ class QmpHypervisor:
         """The error for each unresponsive socket. These sockets are retried in the background."""
         self._state_queries: dict[int, asyncio.Task[bool]] = {}
         """The unfinished queries of run states, by pidfd."""
-        self._handed_over: set[int] = set()
-        """The pidfds of the processes that were last seen at the idle end of a migration."""
+        self._handed_over: dict[int, bool] = {}
+        """The pidfds of the processes that were last seen at the idle end of a migration, each with
+        whether it is known to have sent the VM away.
+        """
         self._users = {0, os.geteuid()}
         """The users whose processes can be VMs: these two, and any found behind a socket."""
         self._changed: Callable[[], None] = lambda: None
@@ -144,12 +146,17 @@ class QmpHypervisor:
             for each in self._known.values()
             if not each.is_running and each.descriptor not in self._handed_over
         ) - {machine.identity for machine in machines if machine.is_on}
+        sources = (self._known[each] for each, has_sent in self._handed_over.items() if has_sent)
+        migrated = frozenset(process.machine.identity for process in sources)
         errors = tuple(self._unresponsive.values())
-        return Inventory(machines, errors, migrating=migrating, ended=ended)
+        return Inventory(machines, errors, migrating=migrating, ended=ended, migrated=migrated)
 
     async def stop(self, machine: Machine) -> Stopped:
         """End all of the VM's processes; there are two during a migration within the host."""
         processes = self._find(machine)
+        booted = (each.command for each in processes if "-incoming" not in each.command.arguments)
+        if len(names := sorted({command.machine.name for command in booted})) > 1:
+            raise HypervisorError(f"{' and '.join(names)} have the same UUID: give each its own")
         results = await asyncio.gather(*map(_quit, processes))
         for process, is_local in zip(processes, results, strict=True):
             self._note_handover(process, is_idle=not is_local)
@@ -261,15 +268,18 @@ class QmpHypervisor:
     async def _is_migrating(self, process: _Process) -> bool:
         with suppress(HypervisorError):
             async with _monitor(process) as monitor:
-                is_idle = await _run_state(monitor) in MIGRATED_STATES
-                self._note_handover(process, is_idle=is_idle)
+                state = await _run_state(monitor)
+                is_idle = state in MIGRATED_STATES
+                self._note_handover(process, is_idle=is_idle, has_sent=state == "postmigrate")
                 return is_idle
         return True
 
-    def _note_handover(self, process: _Process, *, is_idle: bool) -> None:
+    def _note_handover(self, process: _Process, *, is_idle: bool, has_sent: bool = False) -> None:
         known = self._known.get(process.descriptor)
         if known is not None and known.command == process.command:  # pidfds are reused
-            (self._handed_over.add if is_idle else self._handed_over.discard)(process.descriptor)
+            has_sent |= self._handed_over.pop(process.descriptor, False)
+            if is_idle:
+                self._handed_over[process.descriptor] = has_sent
 
     def _adopt_processes_without_socket(self) -> None:
         """Watch QEMU processes that run a known VM, or whose socket in `location` is gone."""
@@ -345,7 +355,7 @@ class QmpHypervisor:
 
     def _forget(self, process: _Process) -> None:
         del self._known[process.descriptor]
-        self._handed_over.discard(process.descriptor)
+        self._handed_over.pop(process.descriptor, None)
         self._loop.remove_reader(process.descriptor)
         os.close(process.descriptor)
 

@@ -1,0 +1,172 @@
+"""Runs that end in a migration. Both VMs start on host 2, and host 1 is asked."""
+
+import asyncio
+from collections.abc import Collection
+
+import pytest
+
+from tests.fencing.core.test_evidence import ALL, Script
+from tests.fencing.core.test_ownership import BOTH, move, play, restart, unfenceable
+from unisono._fencing.core.backend import Outcome
+from unisono._fencing.wire.protocol import OFF
+
+pytestmark = pytest.mark.long
+OUTSIDE = 9
+with_and_without_hook = pytest.mark.parametrize("hooks", [(), BOTH])
+
+
+async def move_outside(s: Script) -> None:
+    s.world.powered.add(OUTSIDE)
+    await move(s, OUTSIDE)
+
+
+async def abort_migration(s: Script, target: int) -> None:
+    s.vm.starting.append(target)
+    s.world.notify(target)
+    await asyncio.sleep(0.5)
+    s.vm.starting.clear()
+    s.vm.ended_on.add(target)
+    s.world.notify(target)
+    await asyncio.sleep(0.5)
+
+
+async def empty_and_reinstall(s: Script, number: int, way: str = "stopped") -> None:
+    """Take a host away, and bring it back with libvirt only, where no probe finds it."""
+    await move(s, 1)
+    if way == "stopped":
+        await s.stop_daemon(number)
+    await s.lose(number)
+    if way != "stopped":
+        await {"confirmed": s.confirmer.confirm, "retired": s.confirmer.retire}[way](
+            f"host{number}"
+        )
+    s.world.firewalled.add(number)
+    s.reinstall(number)
+
+
+@pytest.mark.parametrize(
+    ("way", "hooks"),
+    [("stopped", BOTH), ("confirmed", BOTH), ("confirmed", ()), ("retired", BOTH)],
+)
+def test_reinstalled_target_must_be_confirmed_again(way: str, hooks: Collection[int]) -> None:
+    async def script(s: Script) -> None:
+        await empty_and_reinstall(s, 2, way)
+        await move(s, 2)
+        for _ in range(2):
+            assert await s.status() is Outcome.FAILED
+            assert "`unisono fence confirm host2`" in s.lines[-1]
+            await restart(s, 1)
+        s.world.power_off(2)
+        await s.confirmer.confirm("host2")
+        assert await s.status() is Outcome.IS_OFF
+
+    play(script, hooks)
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_reinstalled_target_accounts_for_the_run_when_it_joins(has_ended: bool) -> None:
+    async def script(s: Script) -> None:
+        await empty_and_reinstall(s, 2)
+        s.hosts[1].kill()
+        await move(s, 2)
+        await restart(s, 1)
+        assert await s.status() is Outcome.FAILED
+        if has_ended:
+            s.world.stop(s.vm, *s.vm.instances)
+        s.boot(2)
+        assert await s.ask(OFF) is Outcome.DONE
+
+    play(script)
+
+
+def test_confirmed_target_that_falls_silent_is_not_confirmed_anew() -> None:
+    async def script(s: Script) -> None:
+        await move(s, 1)
+        await s.lose(2)
+        s.reinstall(2)
+        await s.confirmer.confirm("host2")
+        await move(s, 2)
+        s.world.firewalled.add(2)
+        await asyncio.sleep(5)
+        assert await s.status() is Outcome.FAILED
+
+    play(script)
+
+
+def test_chain_of_migrations_is_followed_through_a_silent_host() -> None:
+    async def script(s: Script) -> None:
+        await move(s, 1)
+        s.hosts[2].kill()
+        await move(s, 2)
+        s.hosts[3].kill()
+        await move(s, 3)
+        await restart(s, 2)
+        assert await s.status() is Outcome.FAILED
+        s.start_daemon(3)
+        assert await s.ask(OFF) is Outcome.DONE
+
+    play(script, (), 3)
+
+
+def test_later_confirmation_survives_a_merge_with_an_older_table() -> None:
+    async def script(s: Script) -> None:
+        await empty_and_reinstall(s, 2)
+        await move(s, 2)
+        s.hosts[3].kill()
+        s.world.power_off(2)
+        await asyncio.sleep(1)
+        await s.confirmer.confirm("host2")
+        s.hosts[1].kill()
+        await restart(s, 3)
+        await restart(s, 1)
+        assert await s.status() is Outcome.IS_OFF
+
+    play(script, ALL, 3)
+
+
+@with_and_without_hook
+def test_vm_outside_the_cluster_is_not_off_until_it_has_returned(hooks: Collection[int]) -> None:
+    """Neither an earlier aborted migration nor a later one accounts for it."""
+
+    async def script(s: Script) -> None:
+        await abort_migration(s, 1)
+        await move_outside(s)
+        s.vm.defined.add(2)
+        for number in BOTH:
+            await abort_migration(s, number)
+            await restart(s, number)
+            assert await s.status() is Outcome.FAILED
+            assert "migrate it back" in s.lines[-1]
+        assert unfenceable(s) == ["vm1"]
+        await move(s, 1)
+        assert await s.ask(OFF) is Outcome.DONE
+
+    play(script, hooks)
+
+
+def test_vm_that_has_moved_for_good_is_neither_listed_nor_off() -> None:
+    async def script(s: Script) -> None:
+        s.hosts[2].kill()
+        await move_outside(s)
+        s.vm.defined.clear()
+        await restart(s, 2)
+        assert await s.explain("vm1", 1) is Outcome.FAILED
+        assert await s.list_machines(1) == {"vm2": True}
+        assert not unfenceable(s)
+
+    play(script)
+
+
+@pytest.mark.parametrize("is_clean", [False, True])
+def test_ordinary_migration_leaves_no_doubt(is_clean: bool) -> None:
+    async def script(s: Script) -> None:
+        await move(s, 1)
+        await move(s, 2)
+        if is_clean:
+            s.world.stop(s.vm, *s.vm.instances)
+            await s.stop_daemon(2)
+        else:
+            s.fence(2)
+        assert await s.ask(OFF) is Outcome.DONE
+
+    play(script)
