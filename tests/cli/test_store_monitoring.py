@@ -88,7 +88,7 @@ def test_member_beside_a_daemon(instance: Path) -> None:
         with member("--daemon", "--instance", instance):
             assert "unisono_store_up 1" in client.admin.metrics()
             status = read_status("--instance", instance)
-            assert (status["store"]["name"], status["node_id"]) == ("node1", 1)
+            assert (status["store"]["name"], status["node_id"]) == ("here", 1)
     crashed = await_output("unisono_up 1", "metrics", "--instance", instance)
     assert (crashed.returncode, read_values(crashed.stdout)["unisono_store_up",]) == (1, 0)
 

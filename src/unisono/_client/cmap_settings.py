@@ -6,6 +6,7 @@ from typing import Final
 
 from unisono._base.errors import UsageError
 from unisono._client.cmap_client import CmapClient
+from unisono._client.nodelist import host_name
 
 _NODE_KEY: Final = re.compile(r"nodelist\.node\.(\d+)\.")
 
@@ -35,6 +36,13 @@ def read_node_addresses(instance: str | None) -> dict[int, list[str]]:
                 if node and address:
                     addresses.setdefault(node, []).append(address)
         return addresses
+
+
+def read_host_names(instance: Path | None) -> dict[int, str]:
+    """Return the name of each node in the node list, by node ID. The call blocks."""
+    with CmapClient(None if instance is None else str(instance)) as cmap:
+        keys = [key for key in cmap.keys("nodelist.node.") if key.endswith(".nodeid")]
+        return {node: host_name(cmap, node) for node in map(cmap.number, keys) if node}
 
 
 def read_failure_detection_ms(instance: Path | None) -> int:

@@ -1,5 +1,6 @@
 """End-to-end tests with three ring daemons and three unprivileged AIS daemon processes."""
 
+import json
 import os
 import signal
 import subprocess
@@ -63,6 +64,7 @@ class Cluster:
         self.directory = directory
         key = make_key(directory)
         text = configuration(3, free_network(3), key) + f"uidgid {{\n    uid: {DAEMON}\n}}\n"
+        text = text.replace("name: node", "name: host")
         self.rings = [Daemon(directory / f"ring{index}", index, text) for index in range(3)]
         self.key = directory / "ais.key"
         self.key.write_bytes(os.urandom(256))
@@ -80,7 +82,7 @@ class Cluster:
         await_members(self.rings)
         for index, ring in enumerate(self.rings):
             path = self.path(index)
-            path.mkdir()
+            path.mkdir(exist_ok=True)
             os.chown(path, DAEMON, DAEMON)
             file = path / "aisd.conf"
             facts = {"ring": ring.directory, "key": self.key, "directory": path}
@@ -142,6 +144,40 @@ def test_users_are_isolated_across_nodes(cluster: Cluster) -> None:
         cluster.wait_for(index, f"res=allow uid={ANN}", "audit.log")
     for stranger in (BOB, 1003):
         cluster.wait_for(2, f"res=deny uid={stranger}", "audit.log")
+
+
+def test_operator_sees_objects_and_host_names_that_may_change(cluster: Cluster) -> None:
+    def run(*arguments: str | Path) -> str:
+        argv = [PROGRAM.removesuffix("-aisd"), *arguments]
+        done = subprocess.run(argv, capture_output=True, text=True, user=DAEMON, check=False)
+        return done.stdout + done.stderr
+
+    with cluster.run(0, ANN, WRITER) as writer:
+        assert writer.stdout is not None
+        assert writer.stdout.readline() == "written\n"
+        lister = "from unisono._cli.main import main\nmain(['ais', 'list', '--admin'])"
+        assert "sessions" in cluster.ask(1, 0, lister)
+        writer.communicate("")
+    status = run("ais", "status", "--instance", cluster.path(0))
+    assert "host1, host2, host3" in status
+    assert "node" not in status
+    state = cluster.path(0) / "ais-state"
+    assert "the members are host1, host2, host3" in run("admin", "remove-member", state, "node3")
+    run("admin", "remove-member", state, "host3")
+    report = json.loads(run("admin", "status", state, "--json"))
+    assert report["removed"] == ["host3"]
+    cluster.stop()
+    for ring in cluster.rings:  # the voters swap their names, and the third gets a new one
+        file = ring.directory / "corosync.conf"
+        text = file.read_text().replace("host1", "node2").replace("host2", "node1")
+        file.write_text(text.replace("host3", "spare"))
+    cluster.start()
+    assert cluster.ask(2, ANN, READER) == "b'1'"
+    renamed = json.loads(run("admin", "status", state, "--json"))
+    names = {"host1": "node2", "host2": "node1", "host3": "spare"}
+    assert {each["id"]: (each["name"], each["role"]) for each in renamed["members"]} == {
+        each["id"]: (names[each["name"]], each["role"]) for each in report["members"]
+    }
 
 
 def test_configuration_reload_is_atomic(

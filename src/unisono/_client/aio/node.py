@@ -159,6 +159,14 @@ class Node:
         """Return the name under which replicas on this node appear in the list of voters."""
         return f"node{self.node_id}"
 
+    async def _read_host_names(self) -> dict[int, str]:
+        """Return the names in the node list, by node ID."""
+        if run_inline.get():  # simulated nodes have the default names
+            return {}
+        from unisono._client.cmap_settings import read_host_names
+
+        return await asyncio.to_thread(read_host_names, self._directory)
+
     async def _count_nodes(self) -> int:
         """Return the number of configured nodes."""
         if self.protocol != "qb" and (nodes := (await self.status())["nodes"]):

@@ -93,6 +93,10 @@ class EmbeddedNode(Node):
         """Return this member's entry in the peer list, which outlasts changes of its address."""
         return self._spec.members.local_name or await super()._member_name()
 
+    async def _read_host_names(self) -> dict[int, str]:
+        """Return no names, since those in the peer list need no translation."""
+        return {}
+
     def _open_direct(self, name: bytes, me: ProcessId, receiver: DirectReceiver) -> DirectChannel:
         """Open the channel through which the replicas in a group bypass the ring."""
         return self._running.direct.open(name, me, receiver)

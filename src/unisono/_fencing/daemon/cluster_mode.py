@@ -157,8 +157,8 @@ class ClusterMode:
         }
 
     def _describe_versions(self) -> dict[str, Any]:
-        roster = self._group.cluster.roster
-        versions = {f"node{node}": each for node, each in sorted(roster.versions.items())}
+        roster, name_of = self._group.cluster.roster, self._group.cluster.name_of
+        versions = {name_of(node): each for node, each in sorted(roster.versions.items())}
         return {
             "format_level": roster.level,
             "supported_levels": [*roster.own.levels],

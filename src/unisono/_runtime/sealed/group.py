@@ -37,6 +37,9 @@ class SealedNode:
     async def _member_name(self) -> str:
         return await self.node._member_name()
 
+    async def _read_host_names(self) -> dict[int, str]:
+        return await self.node._read_host_names()
+
     async def _count_nodes(self) -> int:
         return await self.node._count_nodes()
 

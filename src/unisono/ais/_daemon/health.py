@@ -42,6 +42,7 @@ def describe_health(
     reason = problem or (shared.unavailable_reason if shared else "")
     announcements = shared.state.daemons.announcements if shared and driver else {}
     origin = shared.state.origin if shared and driver else Origin()
+    show = shared.driver.names.show if shared and shared.driver else str
     if reason.startswith("no majority") and len(voters) == 2:
         reason = f"{reason}. {ONE_OF_TWO}"
     health: dict[str, Any] = {
@@ -64,8 +65,8 @@ def describe_health(
             "group_protocol": GROUP_PROTOCOL,
             "format_level": shared.state.level if shared else 0,
             "supported_levels": [*levels],
-            "nodes": {f"node{node}": [*each.levels] for node, each in announcements.items()},
-            "releases": {f"node{node}": release for node, release in releases.items()},
+            "nodes": {show(f"node{node}"): [*each.levels] for node, each in announcements.items()},
+            "releases": {show(f"node{node}"): release for node, release in releases.items()},
             "mismatches": mismatches,
         },
     }

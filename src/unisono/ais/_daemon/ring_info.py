@@ -7,6 +7,7 @@ The `nodelist.node.N` and `totem` keys are described in cmap_keys(7) and corosyn
 import time
 from typing import Any, Final
 
+from unisono._base.ids import default_host_name
 from unisono._client.cmap_client import CmapClient
 from unisono.ais._wire.clm import UNKNOWN_TIME, ClusterNode
 
@@ -29,7 +30,7 @@ def read_nodes(instance: str | None) -> dict[int, ClusterNode]:
     for attributes in by_position.values():
         ident = int(attributes.get("nodeid", 0))
         addresses = [attributes[name] for name in sorted(attributes) if name.startswith("ring")]
-        name = str(attributes.get("name") or (addresses[0] if addresses else ""))
+        name = str(attributes.get("name") or default_host_name(ident))
         texts = tuple(str(address).encode(errors="surrogateescape") for address in addresses)
         nodes[ident] = ClusterNode(
             ident, name.encode(errors="surrogateescape"), texts, False, UNKNOWN_TIME, 0

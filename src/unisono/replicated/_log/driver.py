@@ -5,12 +5,19 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from typing import Final
 
-from unisono._base.errors import ClusterError, CommitUnknown, CsError, StorageError, UsageError
+from unisono._base.errors import (
+    ClusterError,
+    CommitUnknown,
+    CsError,
+    StorageError,
+    UnisonoError,
+    UsageError,
+)
 from unisono._base.limits import MIB
 from unisono._base.values import Batch, BatchEvent, Gap, Reason, Ring, View
 from unisono._os import forks
@@ -19,6 +26,7 @@ from unisono._os.wall_clock import wall_time
 from unisono.replicated._limits import READS_MAX
 from unisono.replicated._log.envelope import SEALED_HELLO, unwrap, wrap
 from unisono.replicated._log.events import Synced, Waiting, Watch
+from unisono.replicated._log.host_names import HostNames
 from unisono.replicated._log.interfaces import GroupProvider, OrderedGroup, Store
 from unisono.replicated._log.latency import LatencyMeter
 from unisono.replicated._log.links import MARKER, Links
@@ -38,6 +46,8 @@ from unisono.replicated._log.survey import SURVEY, Survey
 LOG: Final = logging.getLogger("unisono")
 CLOSE_SECONDS_MAX: Final = 30.0
 """How long shutdown waits for the disk. Everything that was acknowledged is already on it."""
+NAMES_SECONDS: Final = 30.0
+"""How long the renaming of a host may go unnoticed."""
 KEY_MISSING: Final = (
     "the members of this namespace have a key, and this replica has none: give a member the same "
     "--key-file, or let the program be a client of its node's member"
@@ -81,6 +91,8 @@ class ReplicaDriver:
         assert settings.is_durable == (store is not None)
         self.core = core_factory.get()(settings, machine, random_bytes, wall_time)
         self.pair = self.core.pair
+        self.names = HostNames({})
+        self._has_new_node = asyncio.Event()
         self.stored_release = ""
         """The release that had last written the store when it was loaded, or ""."""
         self.on_status: Callable[[], object] = lambda: None
@@ -185,7 +197,7 @@ class ReplicaDriver:
     @property
     def mismatches(self) -> tuple[str, ...]:
         """Why each running replica with another version or cluster is left out."""
-        return tuple(self.core.mismatches.values())
+        return tuple(map(self.names.show, self.core.mismatches.values()))
 
     def explain_unavailability(self) -> str:
         """Return why the replica cannot commit operations, or an empty string if it can."""
@@ -207,7 +219,7 @@ class ReplicaDriver:
     def explain_lost_peer(self) -> str:
         """Return why this replica does not continue without the other of two voters, or ""."""
         is_waiting = self.is_blocked or (self._is_paused and len(self._group_members) == 1)
-        return self.core.explain_lost_peer() if is_waiting else ""
+        return self.names.show(self.core.explain_lost_peer()) if is_waiting else ""
 
     def on_pair_changed(self) -> None:
         """Act on what `pair` has been told."""
@@ -215,7 +227,7 @@ class ReplicaDriver:
         self.poll()
 
     def _explain_blockage(self) -> str:
-        reason = self.core.blocked.reason if self.core.blocked else ""
+        reason = self.names.show(self.core.blocked.reason) if self.core.blocked else ""
         mismatches = (each for each in self.mismatches if each not in reason)
         return "; ".join((reason, *mismatches))
 
@@ -396,9 +408,9 @@ class ReplicaDriver:
                 self._follow_pair(event)
                 self._watch(Synced(behind, event.received_bytes))
             elif isinstance(event, Mismatch):
-                LOG.warning("Ignoring another replica: %s", event.reason)
+                LOG.warning("Ignoring another replica: %s", self.names.show(event.reason))
             else:
-                self._watch(Waiting(event.missing, event.reason))
+                self._watch(Waiting(event.missing, self.names.show(event.reason)))
         if self.is_synced != self._was_synced:
             self._was_synced = self.is_synced
             self.on_status()
@@ -406,9 +418,9 @@ class ReplicaDriver:
     def _log_view(self, event: Established) -> None:
         record = event.record
         voters = ", ".join(voter.name for voter in record.configuration.voters)
-        LOG.debug("Joined view %d; voters: %s", record.number, voters)
+        LOG.debug("Joined view %d; voters: %s", record.number, self.names.show(voters))
         if event.warning:
-            LOG.warning("%s", event.warning)
+            LOG.warning("%s", self.names.show(event.warning))
         if self._store is None and record.configuration.is_durable:
             self._warn_of_unused_vote(record)
 
@@ -419,6 +431,7 @@ class ReplicaDriver:
         was_sole, self._is_sole = self._is_sole, bool(configuration.sole)
         if self._is_sole and not was_sole:
             (peer,) = (each.name for each in configuration.voters if each.id != configuration.sole)
+            peer = self.names.show(peer)
             reason = event.evidence or "it has been out of sync since an earlier takeover"
             LOG.warning("Continuing without %s, because %s; writes have one copy", peer, reason)
         elif was_sole and len(configuration.current_ids) > 1:
@@ -434,7 +447,7 @@ class ReplicaDriver:
             LOG.warning(
                 "The voter %s is absent, and this process cannot take its place in a durable "
                 "cluster because it has no `data_dir`",
-                name,
+                self.names.show(name),
             )
 
     def on_daemon_lost(self) -> None:
@@ -456,6 +469,7 @@ class ReplicaDriver:
         try:
             if self._store is not None:
                 await self._store.open(partial(self._load, self._store, defers_replay))
+            await self._read_names(node)
             async with AsyncExitStack() as stack:
                 tasks = await stack.enter_async_context(asyncio.TaskGroup())
                 writer = self._disk and tasks.create_task(self._disk.run())
@@ -470,6 +484,8 @@ class ReplicaDriver:
                         ]
                         if self._store is not None:
                             running.append(tasks.create_task(self._store.watch()))
+                        if self.names.nodes:
+                            running.append(tasks.create_task(self._follow_names(node)))
                         self._is_running = True
                         try:
                             yield
@@ -561,6 +577,18 @@ class ReplicaDriver:
 
     # -- tasks -------------------------------------------------------------------------------------
 
+    async def _read_names(self, node: GroupProvider) -> None:
+        with suppress(UnisonoError, OSError, RuntimeError):  # RuntimeError: no thread can start
+            self.names = HostNames(await node._read_host_names())
+
+    async def _follow_names(self, node: GroupProvider) -> None:
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(NAMES_SECONDS):
+                    await self._has_new_node.wait()
+            self._has_new_node.clear()
+            await self._read_names(node)
+
     async def _watch_pair(self, node: GroupProvider) -> None:
         if not self.core.settings.is_mergeable:
             if self.core.settings.size != 2:
@@ -606,6 +634,8 @@ class ReplicaDriver:
                 self._links.on_members(self.me, self._group_members)
                 self._on_view(tuple(members), quorate)
             case Ring():
+                if not self.names.nodes.issuperset(event.members):
+                    self._has_new_node.set()
                 self.pair.on_ring(event.ring_id.seq, len(event.members))
                 # Members may have delivered different messages even if none has left the group.
                 self._links.on_members(self.me, self._group_members)

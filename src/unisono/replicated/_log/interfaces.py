@@ -108,6 +108,10 @@ class GroupProvider(Protocol):
         """Return the name under which replicas on this node appear in the list of voters."""
         ...
 
+    async def _read_host_names(self) -> dict[int, str]:
+        """Return the names in the daemon's node list, by node ID."""
+        ...
+
     async def _count_nodes(self) -> int:
         """Return the number of configured nodes."""
         ...

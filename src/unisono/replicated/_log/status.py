@@ -30,7 +30,10 @@ class StoreMember:
     id: str
     """The member's random ID, in hexadecimal. A member that may have lost data takes a new one."""
     name: str
-    """The name that operators use, which is an address, or `node` followed by the node ID."""
+    """The name that operators use: an address or, on a daemon's ring, the name in the node list.
+
+    It is `node` followed by the node ID if the node has none, or if the status was read from files.
+    """
     role: Role
     """Only a "voter" counts towards a majority. A "spare" also holds the data, and replaces an
     absent voter automatically. A "removed" member is a spare that is never promoted that way."""
@@ -130,11 +133,13 @@ class StoreStatus:
 
 def describe_cluster(driver: ReplicaDriver, expected_index: int = 0) -> StoreStatus:
     """Return a replica's status, in which members that have not stored `expected_index` lag."""
-    core = driver.core
+    core, show = driver.core, driver.names.show
     state = core.state
     configuration = state.executor.configuration
     authority = configuration.authority if configuration else None
     weakness = core.pair.find_weakness(configuration) if configuration else ""
+    if configuration and configuration.sole:  # the other texts have the hosts' own names
+        weakness = show(weakness)
     return StoreStatus(
         cluster=configuration.cluster.hex() if configuration else "",
         member=state.member.hex(),
@@ -144,10 +149,10 @@ def describe_cluster(driver: ReplicaDriver, expected_index: int = 0) -> StoreSta
         size=configuration.size if configuration and configuration.cluster else core.settings.size,
         is_available=driver.is_synced,
         reason=driver.explain_unavailability(),
-        members=_list_members(core, configuration, expected_index),
-        removed=configuration.removed if configuration else (),
+        members=_list_members(driver, configuration, expected_index),
+        removed=tuple(map(show, configuration.removed)) if configuration else (),
         level=configuration.level if configuration else 0,
-        mismatches=tuple(core.mismatches.values()),
+        mismatches=driver.mismatches,
         failover=authority.name.lower() if authority else "",
         warning=BOTH_WROTE if state.has_split else weakness,
         waits=list_waits(driver),
@@ -164,8 +169,9 @@ def list_waits(driver: ReplicaDriver) -> tuple[StoreWait, ...]:
 
 
 def _list_members(
-    core: ReplicaCore, configuration: Configuration | None, expected_index: int
+    driver: ReplicaDriver, configuration: Configuration | None, expected_index: int
 ) -> tuple[StoreMember, ...]:
+    core = driver.core
     running = {each.member: (each.name, each.is_durable) for each in core.peers.values()}
     running[core.state.member] = core.settings.name, core.settings.is_durable
     versions = {each.member: (each.release, each.levels) for each in core.peers.values()}
@@ -186,7 +192,7 @@ def _list_members(
         bounds = levels and (levels.low, levels.high)
         return StoreMember(
             member.hex(),
-            name,
+            driver.names.show(name),
             role,
             state,
             has_store,

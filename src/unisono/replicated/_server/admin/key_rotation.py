@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from msgspec import DecodeError, Struct, msgpack
+from msgspec.structs import replace
 
 from unisono._base.errors import Unavailable, UsageError
 from unisono._base.limits import KEYRING_SECONDS_MAX
@@ -81,13 +82,14 @@ async def take_census(driver: ReplicaDriver, keyring: Keyring) -> KeyCensus:
     reports, silent = [], []
     for (node, pid), data in (await driver.survey.ask(SURVEY_SECONDS)).items():
         try:
-            reports.append(msgpack.decode(data, type=KeyReport))
+            report = msgpack.decode(data, type=KeyReport)
+            reports.append(replace(report, name=driver.names.show(report.name)))
         except (DecodeError, UnicodeError, RecursionError):
             silent.append(f"process {pid} on node {node}")
     if not reports:
         raise Unavailable("no member has reported its keys, because the ring is not running")
     configurations = driver.core.state.configurations
-    voters = {voter.name for each in configurations for voter in each.voters}
+    voters = {driver.names.show(voter.name) for each in configurations for voter in each.voters}
     absent = sorted(voters - {each.name for each in reports}) or silent
     if not voters and len(reports) < driver.core.settings.size:
         absent = absent or ["those that have yet to join"]

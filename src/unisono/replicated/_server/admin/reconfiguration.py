@@ -72,7 +72,8 @@ async def propose(driver: ReplicaDriver, request: Reconfiguration) -> None:
     """Propose a view with the requested change, and wait until any new view is established."""
     core = driver.core
     promised = core.state.view
-    core.reconfiguration = request
+    add, remove = (tuple(map(driver.names.find_stored, x)) for x in (request.add, request.remove))
+    core.reconfiguration = request._replace(add=add, remove=remove)
     try:
         core.propose_view()
         driver.poll()

@@ -75,7 +75,7 @@ def summarize_member(member: Member, status: StoreStatus, query: Query | None = 
     assert driver.disk_latency is not None
     return Overview(
         **inherited,
-        name=driver.core.settings.name,
+        name=driver.names.show(driver.core.settings.name),
         namespace=member.settings.namespace,
         commit_latency=driver.commit_latency.summarize(now),
         disk_latency=driver.disk_latency.summarize(now),
