@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Final
 
 from unisono._base.errors import CommitUnknown, UnisonoError, UsageError
-from unisono._base.fencing_evidence import Evidence, Ledger
+from unisono._base.fencing_evidence import NEVER, Evidence, Ledger
 from unisono._base.ids import MS, SECOND, Nanos
 from unisono._fencing.core.decision import Presence
 from unisono._fencing.core.operations import ConfirmationEnded, HostFenced
@@ -264,7 +264,9 @@ class Confirmer:
         cluster, evidence = self._group.cluster, ledger.evidence
         confirmation = HostFenced(host.node, host.stamp, cluster.ring)
         if not cluster.is_ended_by(host, evidence):
-            return "the host has been up since then, or may have been" if ledger.counts else ""
+            if not ledger.counts or ledger.read_at == NEVER:  # the source's test has said why
+                return ""
+            return "the host has been up since then, or may have been"
         if self._was_silent.get(host.node) != host.stamp and await self._is_reachable(host.node):
             # It never went down, so perhaps only its storage was cut off.
             cluster.heartbeats.record(host.node, evidence.latest)
