@@ -17,6 +17,7 @@ import pytest
 
 from unisono._base.errors import ClusterError, CsError
 from unisono._cli.child_process import ChildProcess, stop_all
+from unisono._cli.doctor import command as doctor
 from unisono._cli.doctor import daemons
 from unisono._cli.doctor.command import diagnose
 from unisono._cli.doctor.daemons import AIS, FENCING, Daemon, check_daemon
@@ -102,6 +103,16 @@ def crash_and_read_dump(
     assert (dump["pid"], dump["signal"]) == (pid, "SIGSEGV")
     assert re.fullmatch(f"{name} .* starting up", dump["entries"][0]["text"])
     assert "blackbox_dumped" in [entry["function"] for entry in dump["entries"]]  # a log event
+
+
+def test_further_fencing_daemons_are_checked_and_named(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "unisono-fenced.blackbox").mkdir()
+    monkeypatch.setattr(doctor, "find_fenced_instances", lambda: [tmp_path])
+    monkeypatch.setattr(doctor, "check_ring", lambda *_: None)
+    (finding,) = diagnose(None, None)[f"unisono-fenced in {tmp_path}"].findings
+    assert finding.text == f"{tmp_path}: unisono-fenced is configured but not running"
 
 
 def test_host_without_any_daemon_is_not_healthy(

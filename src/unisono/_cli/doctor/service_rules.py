@@ -14,7 +14,7 @@ _LIST_UNFENCEABLE: Final = "`unisono fence check` in a VM names them and their h
 _DECLARE_SINGLE_HOST: Final = 'If no other host can run them, set single_host = "yes"'
 _NO_HOOK: Final = (
     "a VM that is started here while this daemon is stopped or partitioned may be reported as off; "
-    "with libvirt, `unisono fence hook install` prevents that"
+    "with libvirt, `{}` prevents that"
 )
 _REPAIR_SOURCE: Final = (
     "Correct that, or the VMs of a host that dies may wait for `unisono fence confirm`. To rely on "
@@ -108,12 +108,13 @@ def examine_fencing(status: dict[str, Any], commands: Commands) -> Report:
     warnings = cluster.get("source_warnings", ())
     problems += (Finding(text, _REPAIR_SOURCE) for text in warnings)
     notes = [] if warnings or any(cluster.get("sources", {}).values()) else [_NO_SOURCE]
-    hook = cluster["hook"]
+    hook, install = cluster["hook"], "unisono fence hook install"
+    install += f" --instance {commands.instance}" if commands.instance else ""
     if not hook["is_installed"]:
-        notes.insert(0, _NO_HOOK)
+        notes.insert(0, _NO_HOOK.format(install))
     elif hook["problem"]:
         text = f"The libvirt hook is installed but not active: {hook['problem']}"
-        problems.append(Finding(text, "Run `unisono fence hook install` again"))
+        problems.append(Finding(text, f"Run `{install}` again"))
     return report_running(blockers, problems, notes)
 
 
