@@ -89,6 +89,13 @@ def test_each_guest_cluster_fences_through_its_own_daemons(site: TwoHypervisors)
     one.start(FENCED)
     site.wait_for(one, "virsh start web1")
 
+    shell(two, "virsh destroy web2")
+    two.stop("unisonod", signal.SIGTERM)
+    for options in ("", DB):
+        shell(observer, f"fence_xvm {options} -o off -n web2")
+    two.start("unisonod")
+    site.wait_for(two, "virsh start web2")
+
     site.kill(2)
     site.wait_until(lambda: site.cluster_status()["hosts"] == 1, "host2 is lost")
     for options in ("", DB):

@@ -11,6 +11,7 @@ from typing import Final
 
 import msgspec
 
+from unisono._base.ids import default_host_name
 from unisono._fencing.core.auth import Key
 from unisono._fencing.core.settings import (
     ListenerSettings,
@@ -72,7 +73,7 @@ class GuestKeys:
         found = []
         for node, rows in hosts.items():
             others = {x for other in hosts.keys() - {node} for _, row in hosts[other] for x in row}
-            name = names.get(node) or f"node {node}"
+            name = names.get(node) or default_host_name(node)
             found += [f"{name} ({listener})" for listener, row in rows if others.isdisjoint(row)]
         if not found:
             return ""
