@@ -2,7 +2,8 @@
 
 `run(seed)` raises `Violation`, or an invariant failure of the underlying cluster. At the end of a
 run every host is repaired, fenced or manually confirmed, after which every request must be
-answered. Half of the runs then lose one more host, and check the liveness rule.
+answered. Half of the runs then lose one more host, and check the liveness rule. Half end with the
+reinstallation of a host or the rebuilding of a VM.
 """
 
 import asyncio
@@ -55,8 +56,6 @@ class Run(Simulation):
             self._restart_all,
             self._return_unseen,
             self._alternate,
-            self._reinstall,
-            self._rebuild,
         )
         async with asyncio.TaskGroup() as tasks:
             first = scenarios[self.seed % len(scenarios)]  # consecutive seeds cover them all
@@ -66,9 +65,13 @@ class Run(Simulation):
                     self.repair()
                     await self._pause(0.1, 5.0)
         await self._recover()
-        await self._check_liveness(self._current(), STATUS, OFF, STATUS)
+        await self._check_liveness(self.world.machines, STATUS, OFF, STATUS)
         if not self.is_strict and self.random.random() < 0.7:
             await self._survive()
+        for number, task in enumerate((self._reinstall, self._rebuild)):
+            if self.seed % 4 == number:
+                await self._calm_down()
+                await task()
         for name, text in self.world.violations:
             raise Violation(name, text)
 
@@ -222,40 +225,37 @@ class Run(Simulation):
         self._ask(tasks, machine)
         await self._pause(1.0, 5.0)
 
-    async def _reinstall(self, tasks: asyncio.TaskGroup) -> None:
+    async def _reinstall(self) -> None:
         """Migrate a VM to a host that has left in some way, and has been reinstalled since."""
-        await self._calm_down()
         machine, source = self._choose()
+        await self.world.start(machine, source)
+        await asyncio.sleep(1)
         target = self._other_than(source)
         if self.random.random() < 0.5:
             await self.stop_daemon(target)
         self.random.choice((self.power_off, self.fence))(target)
         await asyncio.sleep(6)
-        if self.random.random() < 0.3 and not self._holds_image(target):
+        if self.random.random() < 0.3:
             await self._vouch_for(target, is_retiring=True)
         self.reinstall(target)
         if self.random.random() < 0.5:
             self.world.firewalled.add(target)
         if self.random.random() < 0.3:
             self._kill_daemon(source)
-        was_running = [each.host for each in machine.instances] == [source] == [machine.host]
         await self.world.move(machine, target, 0.1)
         if self.random.random() < 0.3:
             self._kill_daemon(source)
         self.start_daemon(source)
         await asyncio.sleep(3)
         outcome = await self.explain(machine.name, source)
-        if was_running and machine.host == target and outcome is Outcome.IS_OFF:
+        if machine.host == target and outcome is Outcome.IS_OFF:
             raise Violation("off is true", f"{machine.name} has migrated to host{target}")
         await self._calm_down()
+        await self._check_liveness([machine], OFF)
 
-    async def _rebuild(self, tasks: asyncio.TaskGroup) -> None:
+    async def _rebuild(self) -> None:
         """Replace a VM by another of the same name, while other hosts keep the old definition."""
-        await self._calm_down()
-        number = self.random.choice([*self.hosts])
-        template = VirtualMachine(0, number)
-        template.name = f"spare{len(self.world.machines)}"
-        old = self.world.rebuild(template, number)
+        old, number = self._choose()
         old.defined |= {*self.hosts}
         await self.world.start(old, self.random.choice([*self.hosts]))
         await self._check_liveness([old], OFF)
@@ -265,8 +265,6 @@ class Run(Simulation):
         await self._check_liveness([new], STATUS, REBOOT, OFF, STATUS, ON, OFF)
         if old.instances:
             raise Violation("no other VM", f"the obsolete {old.name} was started")
-        old.defined.clear()
-        await asyncio.sleep(3)
 
     async def _autostart(self, tasks: asyncio.TaskGroup) -> None:
         """Boot a fenced host outside the ring, and let it start a VM."""
@@ -381,12 +379,8 @@ class Run(Simulation):
 
     def _choose(self) -> tuple[VirtualMachine, int]:
         """Return a random VM and its host, or a random host if the VM is off."""
-        machine = self.random.choice(self._current())
+        machine = self.random.choice(self.world.machines)
         return machine, machine.host or self.random.choice([*self.hosts])
-
-    def _current(self) -> list[VirtualMachine]:
-        """Return the VMs that have not been replaced."""
-        return [vm for vm in self.world.machines if self.world.find(vm.name) is vm]
 
     def _other_than(self, number: int) -> int:
         return self.random.choice([host for host in self.hosts if host != number])
@@ -458,15 +452,13 @@ class Run(Simulation):
         self.repair_except(off)
         await asyncio.sleep(5)
         for number in self.hosts.keys() - self.world.powered:
-            await self._vouch_for(number, is_retiring=self._holds_image(number))
-
-    def _holds_image(self, number: int) -> bool:
-        return any(
-            PowerState.SAVED is record.holders.get(number)
-            for host in self.hosts.values()
-            if host.group is not None
-            for record in host.group.cluster.records.machines.records.values()
-        )
+            is_holding_image = any(
+                PowerState.SAVED is record.holders.get(number)
+                for host in self.hosts.values()
+                if host.group is not None
+                for record in host.group.cluster.records.machines.records.values()
+            )
+            await self._vouch_for(number, is_retiring=is_holding_image)
 
     async def _vouch_for(self, number: int, *, is_retiring: bool) -> None:
         """Confirm as an administrator that the host is off, or retire it."""
@@ -485,12 +477,12 @@ class Run(Simulation):
         self.repair()
         await asyncio.sleep(4)
         self.world.reported_until = float("inf")
-        for machine in self._current():
+        for machine in self.world.machines:
             if not await self.world.start(machine, self.random.choice([*self.hosts])):
                 raise Violation("a start in the end", f"{machine.name} was refused")
         await asyncio.sleep(1)
         _, victim = self._choose()
-        others = [machine for machine in self._current() if machine.host != victim]
+        others = [machine for machine in self.world.machines if machine.host != victim]
         if self.random.random() < 0.2:
             await self.stop_daemon(victim)
         Run._break(self, victim)
@@ -500,7 +492,7 @@ class Run(Simulation):
         if self.random.random() < 0.5:
             self._kill_daemon(survivor := self._other_than(victim))
             self.start_daemon(survivor)
-        await self._check_liveness(self._current(), OFF)
+        await self._check_liveness(self.world.machines, OFF)
 
     async def _check_liveness(
         self, machines: list[VirtualMachine], *actions: int, without: int = 0

@@ -52,6 +52,7 @@ def test_reinstalled_target_must_be_confirmed_again(way: str, hooks: Collection[
     async def script(s: Script) -> None:
         await empty_and_reinstall(s, 2, way)
         await move(s, 2)
+        s.vm.defined.discard(1)
         for _ in range(2):
             assert await s.status() is Outcome.FAILED
             assert "`unisono fence confirm host2`" in s.lines[-1]

@@ -12,9 +12,9 @@ from tests.fencing.core.test_ownership import move, play, restart, unfenceable
 from tests.fencing.core.test_records import announce
 from tests.support.cases import in_one_test
 from unisono._fencing.core.access import Access, Source
-from unisono._fencing.core.backend import AMBIGUOUS_TEXT, Inventory, Outcome
+from unisono._fencing.core.backend import AMBIGUOUS_TEXT, CLONED_TEXT, Inventory, Outcome
 from unisono._fencing.core.decision import PowerState
-from unisono._fencing.core.inquiry import CLONED_TEXT, Inquiry
+from unisono._fencing.core.inquiry import Inquiry
 from unisono._fencing.core.operations import Listing
 from unisono._fencing.core.records import Records
 from unisono._fencing.core.settings import GroupSettings

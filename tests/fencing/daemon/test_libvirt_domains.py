@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.descriptors import descriptors_left
+from unisono._fencing.daemon.hypervisors import libvirt_domains
 from unisono._fencing.daemon.hypervisors.domain_set import DomainSet
 from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError
 from unisono._fencing.daemon.hypervisors.libvirt_domains import _has_process
@@ -21,6 +22,17 @@ def test_unreadable_pid_file_does_not_show_that_qemu_has_exited(tmp_path: Path) 
     pid_file.write_text(str(os.getpid()))
     with pytest.raises(OSError, match=os.strerror(errno.EMFILE)), descriptors_left(0):
         _has_process(pid_file, UUID)
+
+
+@pytest.mark.parametrize(("last", "found"), [("migrated", [UUID]), ("destroyed", [])])
+def test_migration_of_a_forgotten_domain_is_found_in_its_log(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, last: str, found: list[str]
+) -> None:
+    monkeypatch.setattr(libvirt_domains, "LOG_DIRECTORY", tmp_path)
+    at = "2026-01-01 10:00:00.000+0000"
+    run = f"{at}: starting up libvirt\n-uuid {UUID} \\\n{at}: shutting down, reason="
+    (tmp_path / "web.log").write_text(f"{run}migrated\n{run}{last}\n")
+    assert libvirt_domains.find_logged_migrations(10) == found
 
 
 def load(directory: Path, log: Callable[[str], None] = pytest.fail) -> DomainSet:

@@ -258,6 +258,23 @@ async def test_renamed_vm_is_stopped_under_any_identifier(backend: Factory, targ
     assert not running.vms["renamed"].is_on
 
 
+async def test_name_means_the_vm_that_runs_under_it(backend: Factory) -> None:
+    obsolete = FakeHypervisor(OFFLINE._replace(uuid="old"), location="old")
+    local = backend(obsolete, FakeHypervisor(TEST))
+    await local.inventory()
+    assert [*local.find_conflicts()] == ["test"] and not local.find_unfenceable()
+    assert await local.execute(OFF, "test") == ENDED
+    assert (await local.execute(ON, "test")).outcome is Outcome.FAILED
+    assert [*local.find_unfenceable()] == ["test"]
+    assert not obsolete.operations
+
+
+async def test_clone_with_the_same_uuid_is_left_alone(backend: Factory) -> None:
+    clone = FakeHypervisor(TEST._replace(name="clone"), location="clone")
+    result = await backend(clone, FakeHypervisor(TEST)).execute(OFF, "test")
+    assert result.outcome is Outcome.FAILED and not clone.operations
+
+
 async def test_vm_that_migrated_between_uris_restarts_where_it_ran(backend: Factory) -> None:
     source, destination = FakeHypervisor(OFFLINE, location="source"), FakeHypervisor(TEST)
     source.left.add("test")

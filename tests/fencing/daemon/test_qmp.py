@@ -449,6 +449,27 @@ async def test_concurrent_scans_both_see_a_migration(
     assert [scan.migrating for scan in scans] == [{UUID}, {UUID}]
 
 
+@pytest.mark.parametrize(("mode", "migrated"), [("postmigrate", {UUID}), ("inmigrate", set())])
+async def test_only_the_source_of_a_migration_reports_it(
+    start: Start, backend: StandaloneBackend, mode: str, migrated: set[str]
+) -> None:
+    start("web.sock", mode)
+    await backend.execute(OFF, "web")
+    assert (await backend.inventory()).migrated == migrated
+
+
+@pytest.mark.parametrize("action", [OFF, REBOOT])
+async def test_clone_with_the_same_uuid_is_left_alone(
+    start: Start, backend: StandaloneBackend, action: int
+) -> None:
+    start("web.sock", "", "-name", "web")
+    clone = start("db.sock", "", "-name", "db")
+    clone.name = "db"
+    result = await backend.execute(action, "web")
+    assert result.outcome is Outcome.FAILED and "UUID" in result.reason
+    assert clone.process.poll() is None
+
+
 async def test_stale_socket_is_ignored(start: Start, backend: StandaloneBackend) -> None:
     start("web.sock").close()
     assert (await backend.execute(STATUS, "web")).outcome is Outcome.UNKNOWN

@@ -14,6 +14,7 @@ DISCARD: Final = 256
 Only a coordinator requests it. An agent cannot, because its action has one byte.
 """
 AMBIGUOUS_TEXT: Final = "the target matches several VMs: use a UUID or rename one"
+CLONED_TEXT: Final = "VMs with different names have this UUID: give each its own"
 
 
 class Machine(NamedTuple):

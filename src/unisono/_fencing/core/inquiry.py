@@ -9,7 +9,7 @@ again after each round, and a round that asked about the wrong VM is discarded.
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
-from unisono._fencing.core.backend import AMBIGUOUS_TEXT, Outcome
+from unisono._fencing.core.backend import AMBIGUOUS_TEXT, CLONED_TEXT, Outcome
 from unisono._fencing.core.decision import (
     Decision,
     HostState,
@@ -24,7 +24,6 @@ from unisono._fencing.core.operations import CommandResult, PowerCommand, Status
 from unisono._fencing.core.records import HostRecord
 from unisono._fencing.wire.protocol import ON, REBOOT
 
-CLONED_TEXT: Final = "VMs with different names have this UUID: give each its own"
 COMMAND_FAILURES_MAX: Final = 2
 """A command can fail because it raced with an administrator, so the hosts get a second attempt."""
 

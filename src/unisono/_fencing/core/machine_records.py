@@ -398,7 +398,7 @@ class MachineRecords:
         for identity, record in self.records.items():
             name = record.name
             has_name = identity in parts[name.lower()].resolve(name, responsive)
-            if record.names or (has_name and not record.has_left):
+            if record.names or (has_name and (record.suspects or not record.has_left)):
                 found.append(
                     Machine(name if has_name else identity, record.uuid, bool(record.copies))
                 )

@@ -128,9 +128,8 @@ class ClusterBackend:
 
     def find_conflicts(self) -> dict[str, str]:
         """Return a warning, by name, for each VM whose name and UUID do not correspond."""
-        records = self._group.cluster.records
-        names = {node: host.name for node, host in records.hosts.items()}
-        return records.machines.find_conflicts(lambda node: names.get(node, str(node)))
+        cluster = self._group.cluster
+        return cluster.records.machines.find_conflicts(cluster.name_of)
 
     async def _check_evidence(self, *identities: str) -> None:
         """Probe the hosts that only a confirmation clears of these VMs, and prove quorum."""

@@ -12,7 +12,15 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
-from unisono._fencing.core.backend import DISCARD, Inventory, Machine, Outcome, Result, find
+from unisono._fencing.core.backend import (
+    CLONED_TEXT,
+    DISCARD,
+    Inventory,
+    Machine,
+    Outcome,
+    Result,
+    find,
+)
 from unisono._fencing.daemon.hypervisors.hypervisor import (
     Ending,
     Hypervisor,
@@ -99,6 +107,11 @@ class Reading:
         if len(running) > 1 and not machine.uuid:  # with a UUID, it is one migrating VM
             text = f"{len(running)} running VMs have this name and no UUID: assign UUIDs to them"
             return Result(Outcome.FAILED, text)
+        names = {listed.name for _, listed in copies if listed.is_on}
+        # One qmp directory can list both ends of a migration under the names of their sockets.
+        is_spread = len({scan.hypervisor for scan in running}) > 1
+        if len(names) > 1 and is_spread and machine.uuid not in self.inventory.migrating:
+            return Result(Outcome.FAILED, CLONED_TEXT)
         return LocatedVm(
             machine,
             tuple(dict.fromkeys(scan.hypervisor for scan, _ in copies)),

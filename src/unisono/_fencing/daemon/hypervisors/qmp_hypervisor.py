@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from unisono._fencing.core.backend import Inventory, Machine
+from unisono._fencing.core.backend import CLONED_TEXT, Inventory, Machine
 from unisono._fencing.daemon.hypervisors.hypervisor import Ending, HypervisorError, Stopped
 from unisono._fencing.daemon.hypervisors.qemu_processes import (
     CommandLine,
@@ -155,8 +155,8 @@ class QmpHypervisor:
         """End all of the VM's processes; there are two during a migration within the host."""
         processes = self._find(machine)
         booted = (each.command for each in processes if "-incoming" not in each.command.arguments)
-        if len(names := sorted({command.machine.name for command in booted})) > 1:
-            raise HypervisorError(f"{' and '.join(names)} have the same UUID: give each its own")
+        if len({command.machine.name for command in booted}) > 1:
+            raise HypervisorError(CLONED_TEXT)
         results = await asyncio.gather(*map(_quit, processes))
         for process, is_local in zip(processes, results, strict=True):
             self._note_handover(process, is_idle=not is_local)
