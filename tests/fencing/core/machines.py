@@ -76,6 +76,8 @@ class World:
         ]
         self._numbers = count(100)
         self.powered = set(self.hosts)
+        self.records_migrations = True
+        """Whether the hypervisors can tell that a run has migrated, which QEMU alone may not."""
         self.firewalled: set[int] = set()
         """Hosts whose address does not respond even while they are powered on."""
         self.hooks: dict[int, Callable[[VirtualMachine], Awaitable[bool]]] = {}
@@ -191,7 +193,8 @@ class World:
         source, instance.host, instance.target = instance.host, target, None
         self._arrive(machine, target)
         machine.ended_on.discard(source)
-        machine.migrated_from.add(source)
+        if self.records_migrations:
+            machine.migrated_from.add(source)
         self.notify(source, target)
 
     def notify(self, *hosts: int | None) -> None:

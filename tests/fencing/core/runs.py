@@ -31,6 +31,7 @@ class Run(Simulation):
         """Play a few random scenarios, recover, and check safety and liveness."""
         self.install_hooks(self.random.choice(([], [], [*self.hosts], [*self.hosts], [1, 2])))
         self.is_strict = self.random.random() < 0.3
+        self.world.records_migrations = self.seed % 3 != 2
         self.log(
             "layout", f"{len(self.hosts)} hosts, hooks {[*self.world.hooks]}, {self.is_strict=}"
         )
@@ -228,6 +229,7 @@ class Run(Simulation):
     async def _reinstall(self) -> None:
         """Migrate a VM to a host that has left in some way, and has been reinstalled since."""
         machine, source = self._choose()
+        self.world.records_migrations = True
         await self.world.start(machine, source)
         await asyncio.sleep(1)
         target = self._other_than(source)
