@@ -119,7 +119,7 @@ class Libvirt:
         self._s.start_daemon(host.number)
         await asyncio.sleep(0.01)
         assert host.group is not None and host.backend is not None
-        starts = Autostart(host.group, host.backend, host.disk.open())
+        starts = Autostart(host.group, host.backend, host.disk.open(), host.group.log)
         monitor: Any = SimpleNamespace()
         self._service = HookService(host.group, monitor, starts)
         host.requests.add(asyncio.create_task(starts.run(self._list_failed)))

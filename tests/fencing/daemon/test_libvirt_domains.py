@@ -4,6 +4,8 @@ import errno
 import os
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
@@ -11,7 +13,7 @@ from tests.support.descriptors import descriptors_left
 from unisono._fencing.daemon.hypervisors import libvirt_domains
 from unisono._fencing.daemon.hypervisors.domain_set import DomainSet
 from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError
-from unisono._fencing.daemon.hypervisors.libvirt_domains import _has_process
+from unisono._fencing.daemon.hypervisors.libvirt_domains import _has_process, has_failed
 
 UUID = "6f1d0e0c-3a55-4d0b-9b0e-0d6a4c1f2b77"
 
@@ -33,6 +35,23 @@ def test_migration_of_a_forgotten_domain_is_found_in_its_log(
     run = f"{at}: starting up libvirt\n-uuid {UUID} \\\n{at}: shutting down, reason="
     (tmp_path / "web.log").write_text(f"{run}migrated\n{run}{last}\n")
     assert libvirt_domains.find_logged_migrations(10) == found
+
+
+def test_failed_start_is_found_in_the_log_after_a_restart_of_libvirtd(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(libvirt_domains, "LOG_DIRECTORY", tmp_path)
+    libvirt: Any = SimpleNamespace(VIR_DOMAIN_SHUTOFF_UNKNOWN=0, VIR_DOMAIN_SHUTOFF_FAILED=6)
+
+    def find(reason: int) -> bool:
+        return has_failed(libvirt, SimpleNamespace(state=lambda: (5, reason), name=lambda: "web"))
+
+    assert find(6) and not find(0)
+    failed = "2027-01-01 20:45:55.646+0000: shutting down, reason=failed\n"
+    (tmp_path / "web.log").write_text(failed)
+    assert find(0) and not find(2)
+    (tmp_path / "web.log").write_text(failed + failed.replace("failed", "destroyed"))
+    assert not find(0)
 
 
 def load(directory: Path, log: Callable[[str], None] = pytest.fail) -> DomainSet:

@@ -36,10 +36,17 @@ RETRY_SECONDS: Final = (0.5, 1.5)
 class Autostart:
     """The autostarts that this host still owes in its current boot."""
 
-    def __init__(self, group: HostGroup, backend: ClusterBackend, runtime_dir: Disk) -> None:
+    def __init__(
+        self,
+        group: HostGroup,
+        backend: ClusterBackend,
+        runtime_dir: Disk,
+        log: Callable[[str], None],
+    ) -> None:
         self._group = group
         self._backend = backend
         self._disk = runtime_dir
+        self._log_message = log
         self._pending: dict[str, str] | None = None
         """The VMs' names by UUID, or None while libvirtd may still be making its own attempts."""
         self._stored: dict[str, str] | None = None
@@ -132,4 +139,4 @@ class Autostart:
     def _log(self, name: str, text: str) -> None:
         if self._logged.get(name) != text:
             self._logged[name] = text
-            self._group.log(f"the autostart of {name} {text}")
+            self._log_message(f"the autostart of {name} {text}")

@@ -74,7 +74,7 @@ class ClusterMode:
         self._virtd = VirtdPeer(self._group, name) if name else None
         self.backend = ClusterBackend(self._group, self._confirmer, self._virtd)
         self._autostart = Autostart(
-            self._group, self.backend, StateDirectory(control_socket.parent)
+            self._group, self.backend, StateDirectory(control_socket.parent), warn or log
         )
         self._hook_service = HookService(self._group, self.hook, self._autostart)
 
