@@ -13,7 +13,8 @@ import pytest
 from tests.interop.fencing_chaos import managers, oracle
 from tests.interop.fencing_chaos.__main__ import main
 from tests.interop.fencing_chaos.agents import FENCE_XVM, Answer
-from tests.interop.fencing_chaos.evidence import Evidence, File, Process
+from tests.interop.fencing_chaos.autostart import GRACE_SECONDS, Autostart
+from tests.interop.fencing_chaos.evidence import TICKS_PER_SECOND, Evidence, File, Process
 from tests.interop.fencing_chaos.host import wait_until
 from tests.interop.fencing_chaos.installation import FENCED
 from tests.interop.fencing_chaos.knowledge import REPORT_SECONDS, Conditions, Knowledge
@@ -22,6 +23,7 @@ from tests.interop.fencing_chaos.managers import QmpManager
 from tests.interop.fencing_chaos.runner import History, Settings, run
 from tests.interop.fencing_chaos.steps import (
     GUESTS,
+    REBUILDS,
     Batch,
     GuestAction,
     HostAction,
@@ -36,6 +38,7 @@ VM = GUESTS[0]
 OLD = Process(2, VM, "vm1", pid=10, boot_id="old")
 NEW = Process(2, VM, "vm1", pid=11, boot_id="new")
 DEFINITIONS = (File(1, VM, "vm1"), File(2, VM, "vm1"))
+REBUILT = Process(1, REBUILDS[VM][0], "vm1", pid=12, boot_id="rebuilt")
 FIRST, BOTH = frozenset({1}), frozenset({1, 2})
 HEALTHY = Conditions(powered=BOTH, listening=BOTH, groups=(BOTH,))
 LOST = Conditions(powered=FIRST, listening=FIRST, groups=(FIRST,))
@@ -310,6 +313,110 @@ def test_oracle_rejects_a_refusal_during_an_unrelated_fault() -> None:
     )  # fmt: skip
     assert [violation.rule for violation in oracle.judge(seen)] == [oracle.NOT_SERVED]
     assert not list(oracle.judge(seen._replace(able_hosts=frozenset())))
+
+
+def test_host_in_maintenance_excuses_a_refusal_only_for_the_guests_left_on_it() -> None:
+    stopped = LOST._replace(resigned={2: FIRST})
+    emptied = follow("two-hook", ((OLD,), HEALTHY), ((), HEALTHY), ((), stopped))
+    left = follow("two-hook", ((OLD,), HEALTHY), ((OLD,), stopped), ((), stopped))
+    assert emptied.can_account(FIRST, stopped) and not emptied.can_account(FIRST, LOST)
+    assert not left.can_account(FIRST, stopped)
+    assert follow("two-hook", ((), stopped)).can_account(FIRST, stopped)  # a new guest
+
+
+def test_nothing_excuses_a_run_that_has_migrated_to_a_reinstalled_host() -> None:
+    bare = LOST._replace(powered=BOTH, unhooked=frozenset({2}))
+    knowledge = follow("two", ((OLD._replace(host=1),), HEALTHY))
+    knowledge.note_reinstallation(2)
+    running = Evidence((OLD,))
+    knowledge.update(running, bare, 100)
+    assert not knowledge.unreported(bare) and not knowledge.can_account(FIRST, bare)
+    seen = oracle.Observation(
+        Mode.HOOK, Request("off", VM, VM), Answer.DONE, running, running, running,
+        faults={2: "reinstalled host"}, is_healthy=False,
+    )  # fmt: skip
+    assert list(oracle.judge(seen)) == [(oracle.FALSE_OFF, "guest on a reinstalled host")]
+
+
+def off_by_name(*processes: Process) -> oracle.Observation:
+    """Return a failed request for the rebuilt guest, whose old definition is left on host 2."""
+    before = Evidence(processes, (), DEFINITIONS[1:])
+    return oracle.Observation(
+        Mode.CLUSTER, Request("off", REBUILT.uuid, "vm1"), Answer.FAILED, before, before, before,
+        able_hosts=BOTH, namesakes=frozenset({VM}),
+    )  # fmt: skip
+
+
+def test_name_means_the_one_guest_that_runs_under_it() -> None:
+    seen = off_by_name(REBUILT)
+    assert [violation.rule for violation in oracle.judge(seen)] == [oracle.NOT_SERVED]
+    assert oracle.may_touch(seen) == {REBUILT.uuid}
+    assert not oracle.may_touch(seen._replace(request=Request("status", REBUILT.uuid, "vm1")))
+
+
+def test_name_of_stopped_guests_means_the_one_that_ran_last() -> None:
+    stopped = Evidence((), (), (File(1, REBUILT.uuid, "vm1"), File(2, VM, "vm1")))
+    seen = off_by_name()._replace(before=stopped, heir=REBUILT.uuid)
+    assert oracle.must_succeed(seen) and oracle.may_touch(seen) == {REBUILT.uuid}
+    assert not oracle.must_succeed(seen._replace(heir=""))
+
+
+def test_name_of_two_running_guests_may_fail_but_not_stop_just_one() -> None:
+    seen, rest = off_by_name(REBUILT, OLD), Evidence((OLD,))
+    assert not list(oracle.judge(seen))
+    seen = seen._replace(answer=Answer.DONE, at_answer=rest, after=rest)
+    assert [violation.rule for violation in oracle.judge(seen)] == [oracle.FALSE_OFF]
+
+
+@pytest.mark.parametrize(
+    "after",
+    [
+        Evidence((), DEFINITIONS[:1]),
+        Evidence((OLD._replace(pid=11),), DEFINITIONS[:1]),
+        Evidence((OLD._replace(boot_id="new"),), DEFINITIONS[:1]),
+        Evidence((OLD,)),
+    ],
+    ids=["stopped", "restarted", "reset", "image removed"],
+)
+def test_oracle_rejects_any_change_to_a_bystander(after: Evidence) -> None:
+    before = Evidence((OLD,), DEFINITIONS[:1])
+    assert not list(oracle.judge_bystander(before, before))
+    assert [each.rule for each in oracle.judge_bystander(before, after)] == [oracle.BYSTANDER]
+
+
+def refused(*hosts: int) -> Autostart:
+    autostart = Autostart()
+    for host in hosts:
+        autostart.note_refusal(host)
+    return autostart
+
+
+def appear(autostart: Autostart, *processes: Process) -> list[str]:
+    return [each.rule for each in autostart.update(Evidence(processes), is_subject=False)]
+
+
+def test_refused_autostart_is_owed_once() -> None:
+    autostart = refused(2)
+    assert (appear(autostart), autostart.owed) == ([], {2})
+    assert (appear(autostart, OLD), autostart.owed) == ([], set())
+    assert appear(autostart, NEW) == [oracle.UNREQUESTED_START]
+
+
+def test_autostart_must_not_follow_a_fencing_or_come_late() -> None:
+    fenced, late = refused(2), refused(2)
+    fenced.cancel(BOTH)
+    for now in (0, GRACE_SECONDS):
+        late.expire(now)
+    assert appear(fenced, OLD) == appear(late, OLD) == [oracle.UNREQUESTED_START]
+
+
+def test_autostart_must_not_add_a_second_instance() -> None:
+    elsewhere, autostart = OLD._replace(host=1), refused(2)
+    autostart.update(Evidence((elsewhere,)), is_subject=True)
+    assert not autostart.owed
+    later = NEW._replace(started=10 * TICKS_PER_SECOND)
+    assert appear(autostart, elsewhere, later) == [oracle.DUPLICATED]
+    assert appear(refused(1, 2), elsewhere, NEW) == [oracle.DUPLICATED]
 
 
 def test_logged_steps_can_be_read_back() -> None:

@@ -78,6 +78,8 @@ def print_summary(layout: str, summary: Summary) -> None:
         f"  during faults: {summary.during_faults} requests ({summary.required_during_faults} had "
         f"to succeed, {summary.repeated} repeated, {summary.unreported} for unreported starts)"
     )
+    for case, times in summary.cases.items():
+        print(f"  {times:5} {case}")
     for kind, first in summary.first_found.items():
         print(f"  {kind}: {summary.violations[kind]} times, first at request {first}")
 

@@ -4,6 +4,7 @@ A guest's firmware writes a random boot ID to memory and halts. The ID follows t
 migration, save and restore, and changes with every cold start or reset.
 """
 
+import os
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -15,6 +16,7 @@ from tests.interop.fencing_chaos.host import Host
 
 MEMORY_MIB: Final = 5
 """A size that tells the guest's memory from QEMU's other mappings."""
+TICKS_PER_SECOND: Final = os.sysconf("SC_CLK_TCK")
 _MAGIC: Final = b"boot"
 _MAGIC_ADDRESS: Final = 0x500
 _BOOT_CODE: Final = (
@@ -81,6 +83,10 @@ class Evidence(NamedTuple):
         """Return the UUIDs of the guests that have this name or UUID on any host."""
         return {item.uuid for item in self.items if target in (item.name, item.uuid)}
 
+    def running_as(self, target: str) -> set[str]:
+        """Return the UUIDs of the guests that have a process with this name or UUID."""
+        return Evidence(self.processes).denoted_by(target)
+
 
 def collect(hosts: Iterable[Host]) -> Evidence:
     processes: list[Process] = []
@@ -91,6 +97,14 @@ def collect(hosts: Iterable[Host]) -> Evidence:
         images += _files(host, "/var/lib/libvirt/qemu/save", "*.save")
         definitions += _files(host, "/etc/libvirt/qemu", "*.xml")
     return Evidence(tuple(processes), tuple(images), tuple(definitions))
+
+
+def due_autostarts(host: Host) -> set[str]:
+    """Return the guests that libvirtd will try to start, which it does once in each boot."""
+    if not host.is_powered or host.path("/run/libvirt/qemu/autostarted").exists():
+        return set()
+    links = {link.stem for link in host.disk("/etc/libvirt/qemu").glob("autostart/*")}
+    return {each.uuid for each in _files(host, "/etc/libvirt/qemu", "*.xml") if each.name in links}
 
 
 def processes_on(host: Host) -> Iterator[Process]:

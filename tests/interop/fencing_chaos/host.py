@@ -23,11 +23,15 @@ set -e
 mkdir /run/upper /run/work
 cp /etc/hosts /run/upper
 mount -t overlay lab -o lowerdir=/etc,upperdir=/run/upper,workdir=/run/work /etc
-for place in /var/lib /var/cache /etc/libvirt /etc/corosync /etc/cluster; do
+"""
+_EMPTY_DISK: Final = """
+set -e
+for place in /var/lib /var/log /var/cache /etc/libvirt /etc/corosync /etc/cluster; do
   mkdir -p $place
   mount -t tmpfs -o mode=755 lab $place
 done
-mkdir -p /var/lib/corosync /var/lib/unisono-fenced /var/cache/libvirt/qemu/capabilities
+mkdir -p /var/lib/corosync /var/log/corosync /var/lib/unisono-fenced
+mkdir -p /var/cache/libvirt/qemu/capabilities
 mount --bind "$0" /var/cache/libvirt/qemu/capabilities
 """
 _INIT: Final = """
@@ -78,10 +82,16 @@ class Host:
         self._init: subprocess.Popen[str] | None = None
         self._init_pid = 0
         self._pids: dict[str, int] = {}
+        run(namespace.command("sh", "-c", _PRIVATE_DISK))
+        self.replace_disk()
+
+    def replace_disk(self) -> None:
+        """Empty the directories of libvirt, the ring and fencing. The host must be off."""
+        assert not self.is_powered
         # Probing QEMU takes libvirtd seconds, so the hosts share the result.
-        capabilities = directory / "capabilities"
+        capabilities = self._directory / "capabilities"
         capabilities.mkdir(exist_ok=True)
-        run(namespace.command("sh", "-c", _PRIVATE_DISK, str(capabilities)))
+        run(self._namespace.command("sh", "-c", _EMPTY_DISK, str(capabilities)))
 
     def disk(self, inside: str) -> Path:
         """Translate a path in /etc or /var, which is accessible even without power."""

@@ -1,10 +1,12 @@
 """The daemons and configuration files of a host."""
 
+import os
 from pathlib import Path
 from typing import Final
 from uuid import uuid4
 
 from tests.interop.conf import corosync_conf
+from tests.interop.fencing_chaos.fencing_history import FencingHistory
 from tests.interop.fencing_chaos.host import Host
 from tests.interop.fencing_chaos.layouts import Layout, Mode
 from tests.interop.libvirt_host import CONFIGURATION, URI, USERS
@@ -46,30 +48,42 @@ backends {{ {backend} {{ {location} }} }}
 """
 
 
-def commands(layout: Layout, programs: Path) -> dict[str, tuple[str, ...]]:
+def commands(layout: Layout, programs: Path, history: FencingHistory) -> dict[str, tuple[str, ...]]:
     """Return the command line of each daemon."""
     daemons = {
         "libvirtd": ("libvirtd", "--listen"),
         RING: (*_URGENT, str(programs / RING), "-f"),
-        FENCED: (str(programs / FENCED), "-F"),
+        FENCED: (
+            "env",
+            f"PATH={history.directory}:{os.environ['PATH']}",
+            str(programs / FENCED),
+            "-F",
+        ),
     }
     unused = {Mode.QMP: "libvirtd", Mode.INDEPENDENT: RING}.get(layout.mode)
     return {daemon: argv for daemon, argv in daemons.items() if daemon != unused}
 
 
-def configure(host: Host, layout: Layout, key: bytes, history: Path) -> None:
-    """Write a host's files. `history` has a file for each host with the time of its fencing."""
+def install_system(host: Host) -> None:
+    """Write the files of a host that has libvirt, but not Unisono."""
     files = {f"/etc/libvirt/{name}": text for name, text in CONFIGURATION.items()}
     files["/etc/libvirt/libvirtd.conf"] += f'host_uuid = "{uuid4()}"\n'
     # libvirt would otherwise read each CPU flag separately, which dominates the cost of a start.
     files["/etc/libvirt/qemu.conf"] += 'capability_filters = ["cpu-unavailable-features"]\n'
+    files["/etc/libvirt/qemu.conf"] += f'migration_host = "{Network.addresses(host.number)[0]}"\n'
     files |= {f"/etc/{name}": Path("/etc", name).read_text() + USERS[name] for name in USERS}
+    for path, text in files.items():
+        host.disk(path).write_text(text)
+    host.disk("/etc/fence_virt.conf").unlink(missing_ok=True)
+
+
+def configure(host: Host, layout: Layout, key: bytes, history: FencingHistory) -> None:
+    """Write the configuration and the keys of the ring and of fencing."""
+    files = {"/etc/fence_virt.conf": _fence_virt_conf(host, layout, history.settings(host.number))}
     quorum = _DEVICE if layout.has_device else f"  two_node: {int(layout.size == 2)}\n"
     files["/etc/corosync/corosync.conf"] = corosync_conf(
         sorted(layout.hosts), "udpu", 4, _TOTEM, {"sched_rr": "no"}, quorum=quorum
     )
-    files["/etc/cluster/last-fenced"] = f'[ ! -e "{history}/$1" ] || cat "{history}/$1"\n'
-    files["/etc/fence_virt.conf"] = _fence_virt_conf(host, layout)
     for path, text in files.items():
         host.disk(path).write_text(text)
     keys = {"/etc/cluster/fence_xvm.key": key, "/etc/corosync/authkey": key[::-1]}
@@ -78,9 +92,8 @@ def configure(host: Host, layout: Layout, key: bytes, history: Path) -> None:
         host.disk(path).write_bytes(secret)
 
 
-def _fence_virt_conf(host: Host, layout: Layout) -> str:
+def _fence_virt_conf(host: Host, layout: Layout, sources: str) -> str:
     is_qmp = layout.mode is Mode.QMP
-    sources = 'pacemaker = "no"; confirm_command = "sh /etc/cluster/last-fenced";'
     rule = f'confirmation_seconds = "{CONFIRMATION_SECONDS}";'
     if layout.is_strict:
         rule = 'strict = "on"; confirmation_seconds = "3600";'

@@ -32,6 +32,10 @@ class Conditions(NamedTuple):
     """For each fenced or retired host, the hosts that were told and have had power ever since."""
     isolated: int = 0
     changed_at: float = 0.0
+    resigned: Mapping[int, Hosts] = {}
+    """The same as `fenced`, for each host with the hook that has been stopped in an orderly way."""
+    unhooked: Hosts = frozenset()
+    """The hosts that lack the layout's hook, because they have been reinstalled."""
 
     def contacts(self, host: int) -> Hosts:
         """Return the hosts, including itself, with which a host certainly shares what it sees."""
@@ -40,6 +44,9 @@ class Conditions(NamedTuple):
 
     def fenced_for(self, group: Hosts) -> Hosts:
         return frozenset(host for host, told in self.fenced.items() if told & group)
+
+    def resigned_for(self, group: Hosts) -> Hosts:
+        return frozenset(host for host, told in self.resigned.items() if told & group)
 
 
 @dataclass
@@ -71,7 +78,12 @@ class Knowledge:
         """Whether the daemon of the guest's host had time to see the last run."""
         self._images: set[int] = set()
         """The hosts that have a saved image, or have not been able to report its removal."""
+        self._kept: set[int] = set()
+        """The hosts that have resigned while they had the guest's memory."""
         self._changed_at = 0.0
+
+    def note_reinstallation(self, host: int) -> None:
+        self._views[host] = _View(suspects=set(self._layout.hosts), is_unsure=True)
 
     def note_attempt(self, host: int, now: float) -> None:
         """Note that the guest may have started or arrived on a host, if only for an instant."""
@@ -92,6 +104,7 @@ class Knowledge:
         live = {item.host for item in guest.live}
         is_settled = now - max(self._changed_at, conditions.changed_at) >= REPORT_SECONDS
         self._current |= live
+        self._kept = (self._kept | live) & set(conditions.resigned)
         shows_run = guest.live if self._layout.is_cluster else guest.processes
         if shows_run and is_settled and all(map(conditions.contacts, live)):
             self._current, self._is_seen = live, True
@@ -107,8 +120,9 @@ class Knowledge:
                     self._share(steady, conditions.fenced_for(steady))
 
     def can_account(self, group: Hosts, conditions: Conditions) -> bool:
-        """Return True if every host that may be the guest's is in `group` or has been fenced."""
-        accounted = group | conditions.fenced_for(group)
+        """Return True if every host that may be the guest's is in `group`, fenced or resigned."""
+        released = conditions.resigned_for(group) - self._kept
+        accounted = group | conditions.fenced_for(group) | released
         if not self._images <= group:
             return False
         if accounted == self._layout.hosts:
@@ -166,11 +180,12 @@ class Knowledge:
         remaining = {process.identity for process in guest.processes}
         left = {p.host for p in self._guest.processes if p.identity not in remaining}
         is_unseen = any(not conditions.contacts(n) for n in left & conditions.powered)
-        if is_unseen and self._layout.mode is not Mode.HOOK:  # it may have migrated anywhere
+        is_guarded = self._layout.mode is Mode.HOOK and not conditions.unhooked
+        if is_unseen and not is_guarded:  # it may have migrated anywhere
             for view in self._views.values():
                 view.is_unsure = True
         if not {process.host for process in guest.processes} <= self._current:
-            self._is_seen = self._layout.mode is Mode.HOOK
+            self._is_seen = is_guarded
         self._images |= {image.host for image in guest.images}
         has_vanished = bool(self._guest.processes) and not guest.items
         self._guest = guest

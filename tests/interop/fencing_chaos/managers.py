@@ -72,7 +72,7 @@ class LibvirtManager(Manager):
         self._virsh(action, "autostart", action.uuid, *action.options)
 
     def start(self, action: GuestAction) -> None:
-        self._virsh(action, "start", action.name)
+        self._virsh(action, "start", action.uuid)
         self._await_boot(action)
 
     def create(self, action: GuestAction) -> None:

@@ -14,6 +14,8 @@ NOT_REBOOTED: Final = "memory survived reboot"
 LEFT_OFF: Final = "left off"
 DUPLICATED: Final = "runs twice"
 WRONG_HOST: Final = "wrong host"
+BYSTANDER: Final = "another guest touched"
+UNREQUESTED_START: Final = "started without a request"
 NOT_SERVED: Final = "forbidden refusal"
 
 
@@ -49,6 +51,10 @@ class Observation(NamedTuple):
     """The healthy, quorate hosts that get the request and can account for the guest's host."""
     unreported: frozenset[tuple[str, int]] = frozenset()
     """The guests, each with a host, that were started against the assumption without the hook."""
+    namesakes: frozenset[str] = frozenset()
+    """The other guests that have ever had the name in the request."""
+    heir: str = ""
+    """The guest that the daemons have seen run under the name since any other got it."""
 
 
 def judge(seen: Observation) -> Iterator[Violation]:
@@ -64,8 +70,32 @@ def judge(seen: Observation) -> Iterator[Violation]:
             survivors = [s for s in _survivors(seen, uuid) if (uuid, s.host) not in seen.unreported]
             for survivor in survivors[:1]:
                 yield Violation(FALSE_OFF if is_off else NOT_REBOOTED, _explain(seen, survivor))
-    if not (is_off or seen.is_disturbed or breaks_assumption(seen)) and uuids == {request.uuid}:
+    is_clear = uuids == {request.uuid} and not (seen.namesakes and _is_ambiguous(seen))
+    if is_clear and not (is_off or seen.is_disturbed or breaks_assumption(seen)):
         yield from _judge_running(seen)
+
+
+def may_touch(seen: Observation) -> set[str]:
+    """Return the guests that the request, or the migration that races with it, may change."""
+    request = seen.request
+    migrating = {request.uuid} if request.migration is not None else set()
+    if request.operation == "status":
+        return migrating
+    if seen.is_healthy and (meant := _find_meant(seen)):
+        return {meant} | migrating
+    return {request.uuid, *seen.namesakes}
+
+
+def judge_bystander(before: Evidence, after: Evidence) -> Iterator[Violation]:
+    """Check that a guest has kept its processes, memory and saved images.
+
+    A process without a boot ID is left over from a migration, and may exit at any time.
+    """
+    remaining = {(process.identity, process.boot_id) for process in after.processes}
+    if any(p.boot_id and (p.identity, p.boot_id) not in remaining for p in before.processes):
+        yield Violation(BYSTANDER, "process")
+    if before.images != after.images:
+        yield Violation(BYSTANDER, "saved image")
 
 
 def breaks_assumption(seen: Observation) -> bool:
@@ -77,6 +107,8 @@ def must_succeed(seen: Observation) -> bool:
     request, guest = seen.request, seen.before.of(seen.request.uuid)
     if not seen.able_hosts or seen.is_saved_to_file or _is_ambiguous(seen):
         return False
+    if len({item.name for item in guest.live}) > 1:
+        return False  # they may be two guests that were copied with their UUID
     if seen.is_disturbed and request.operation in ("on", "reboot"):
         return False
     if request.migration is not None:
@@ -92,24 +124,45 @@ def must_succeed(seen: Observation) -> bool:
 
 
 def _is_ambiguous(seen: Observation) -> bool:
-    """Return True if another guest has the name, or may have it in the hosts' records."""
-    request = seen.request
-    is_unique = seen.is_healthy and seen.before.denoted_by(request.target) == {request.uuid}
-    return request.target == SHARED_NAME and not is_unique
+    """Return True if the name may mean another guest, here or in the hosts' records."""
+    request, before = seen.request, seen.before
+    if request.target != SHARED_NAME and not seen.namesakes:
+        return False
+    if seen.is_healthy and before.denoted_by(request.target) == {request.uuid}:
+        return False
+    has_rival = any(item.uuid in seen.namesakes for item in before.live)
+    return has_rival or _find_meant(seen) != request.uuid
+
+
+def _find_meant(seen: Observation) -> str:
+    """Return the one guest that runs under the name or did so last, or "" if there is none."""
+    before, target = seen.before, seen.request.target
+    if running := before.running_as(target):
+        return min(running) if len(running) == 1 else ""
+    rivals = {seen.request.uuid, *seen.namesakes} - {seen.heir}
+    has_rival = any(item.uuid in rivals for item in before.live)
+    is_clear = seen.is_healthy and seen.heir in before.denoted_by(target) and not has_rival
+    return seen.heir if is_clear else ""
 
 
 def _describe_refusal(seen: Observation) -> str:
     faults = " and ".join(sorted(filter(None, seen.faults.values()))) or "no fault"
-    return f"{seen.request.operation}, {_situation(seen, seen.request.uuid)}, {faults}"
+    name = " with a namesake" if seen.namesakes else ""
+    return f"{seen.request.operation}, {_situation(seen, seen.request.uuid)}{name}, {faults}"
 
 
 def _resolve(seen: Observation) -> set[str]:
     """Return the guests for which the answer must hold.
 
-    No daemon can know what a faulty host's definitions are called now, so they count only if
-    nothing else matches. A name that no guest has any more stands for the guest that had it.
+    A name means the guests that run under it, if there are any. No daemon can know what a faulty
+    host's definitions are called now, so they count only if nothing else matches. A name that no
+    guest has any more stands for the guest that had it.
     """
     before, target = seen.before, seen.request.target
+    if running := before.running_as(target):
+        return running
+    if meant := _find_meant(seen):
+        return {meant}
     visible = tuple(each for each in before.definitions if not seen.faults.get(each.host))
     uuids = before._replace(definitions=visible).denoted_by(target)
     return uuids or before.denoted_by(target) or {seen.request.uuid}

@@ -13,6 +13,7 @@ from typing import Final
 from tests.interop.fencing_chaos import installation
 from tests.interop.fencing_chaos.agents import Agents
 from tests.interop.fencing_chaos.evidence import Evidence, collect
+from tests.interop.fencing_chaos.fencing_history import POWER_AGENT, FencingHistory
 from tests.interop.fencing_chaos.host import SECONDS_MAX, CommandFailed, Host, wait_until
 from tests.interop.fencing_chaos.installation import ARBITER, FENCED, RING
 from tests.interop.fencing_chaos.knowledge import Conditions, Hosts
@@ -44,22 +45,29 @@ class Site:
         """The host that is partitioned from the others, or 0."""
         self.is_healthy = False
         """True from a successful `settle` until the next fault."""
+        self.bare: set[int] = set()
+        """The hosts that have been reinstalled, and on which Unisono has yet to be set up."""
+        self.qualified: set[int] = set()
+        """The hosts whose host name is not their name in the node list."""
+        self.history = FencingHistory(layout, directory / "fencings")
+        self._unhooked: set[int] = set()
+        self._resigned: dict[int, Hosts] = {}
         self._isolation = ""
         self._groups: tuple[Hosts, ...] = ()
         self._joined_at: dict[int, float] = {}
         self._fenced: dict[int, Hosts] = {}
         self._changed_at = 0.0
         self._unisono = str(programs / "unisono")
-        self._history = directory / "fencings"
-        self._history.mkdir()
+        self._key = os.urandom(4096)
         self._network = Network(max(AGENT_MACHINES))
         stack.callback(self._network.close)
-        key, commands = os.urandom(4096), installation.commands(layout, programs)
+        commands = installation.commands(layout, programs, self.history)
         self.hosts: dict[int, Host] = {}
         for n in sorted(layout.hosts):
             self.hosts[n] = Host(n, self._network.host(n), directory, commands)
             stack.callback(self.hosts[n].power_off)
-            installation.configure(self.hosts[n], layout, key, self._history)
+            installation.install_system(self.hosts[n])
+            self.set_up(HostAction("set_up", n))
         if layout.has_device:
             arbiter = Host(ARBITER, self._network.host(ARBITER), directory, {})
             stack.callback(arbiter.power_off)
@@ -67,7 +75,7 @@ class Site:
             arbiter.spawn("corosync-qnetd", installation.QNETD)
         manager = QmpManager if self.mode is Mode.QMP else LibvirtManager
         self.manager = manager(self.hosts, directory)
-        self.agents = Agents(*map(self._network.host, AGENT_MACHINES), key)
+        self.agents = Agents(*map(self._network.host, AGENT_MACHINES), self._key)
         stack.callback(self.agents.close)
 
     def boot(self) -> None:
@@ -75,7 +83,7 @@ class Site:
         for n, host in self.hosts.items():
             self.power_on(HostAction("power_on", n))
             if self.mode is Mode.HOOK:
-                host.run(self._unisono, "fence", "hook", "install")
+                self.install_hook(HostAction("install_hook", n))
             for daemon in host.daemons:
                 self.start(HostAction("start", n, daemon))
         self.settle(HostAction("settle"))
@@ -85,10 +93,20 @@ class Site:
         if isinstance(action, GuestAction):
             getattr(self.manager, action.verb)(action)
             return
+        witnesses = self._witnesses(action)
         if action.verb not in ("wait", "confirm", "retire"):
             self.is_healthy, self._groups = False, ()
         getattr(self, action.verb)(action)
+        if witnesses:
+            self._resigned[action.host] = witnesses
         self._joined_at = {n: at for n, at in self._joined_at.items() if not self.fault_of(n)}
+
+    def _witnesses(self, action: HostAction) -> Hosts:
+        """Return the hosts that must learn from an orderly stop that a host starts no guests."""
+        is_orderly = action.verb == "leave" or (action.verb, action.argument) == ("stop", FENCED)
+        if not is_orderly or self.mode is not Mode.HOOK or self.is_recovering:
+            return frozenset()
+        return self.conditions().contacts(action.host) - {action.host}
 
     # -- Ground truth ------------------------------------------------------------------------------
 
@@ -109,6 +127,8 @@ class Site:
             fenced=dict(self._fenced),
             isolated=self.isolated,
             changed_at=self._changed_at,
+            resigned=dict(self._resigned),
+            unhooked=frozenset(self._unhooked),
         )
 
     @property
@@ -126,8 +146,14 @@ class Site:
 
     def fault_of(self, n: int) -> str:
         """Describe what is wrong with a host, or return ""."""
+        if self._fenced.get(n):
+            return "fenced host"
+        if self._resigned.get(n):
+            return "host in maintenance"
         if not self.hosts[n].is_powered:
-            return "fenced host" if self._fenced.get(n) else "lost host"
+            return "lost host"
+        if n in self.bare | self._unhooked:
+            return "reinstalled host"
         if n == self.isolated:
             return "partitioned host"
         missing = self.missing_daemons(n)
@@ -178,12 +204,21 @@ class Site:
 
     def start(self, action: HostAction) -> None:
         host = self.hosts[action.host]
+        if action.argument != "libvirtd":
+            self._resigned.pop(action.host, None)
         host.start(action.argument)
         if action.argument == "libvirtd":  # it serves clients once autostart has finished
             assert wait_until(lambda: _succeeds(host, "virsh", "-c", URI, "list"))
 
     def stop(self, action: HostAction) -> None:
         self.hosts[action.host].stop(action.argument, signal.SIGTERM)
+
+    def leave(self, action: HostAction) -> None:
+        """Stop the ring as `pcs cluster stop` does, which leaves the fencing daemon running."""
+        host = self.hosts[action.host]
+        if host.is_responsive(RING) and _succeeds(host, "corosync-cfgtool", "-H", "--force"):
+            assert wait_until(lambda: not host.is_running(RING))
+        host.stop(RING, signal.SIGTERM)
 
     def kill(self, action: HostAction) -> None:
         self.hosts[action.host].stop(action.argument, signal.SIGKILL)
@@ -196,24 +231,60 @@ class Site:
         self._network.switch.ip(f"link set port{action.host} down")
         self.hosts[action.host].power_off()
         self._fenced = {n: told - {action.host} for n, told in self._fenced.items()}
+        self._resigned = {n: told - {action.host} for n, told in self._resigned.items()}
 
     def power_on(self, action: HostAction) -> None:
+        """Boot a host. The argument is the domain that its host name gets, if any."""
         host = self.hosts[action.host]
         if not host.is_powered:
             self._fenced.pop(action.host, None)
+            self._resigned.pop(action.host, None)
             self._network.switch.ip(f"link set port{action.host} up")
             host.power_on()
+            host.run("hostname", host.name + action.argument)
+            (self.qualified.add if action.argument else self.qualified.discard)(action.host)
             if self.layout.has_device:
                 host.spawn("corosync-qdevice", installation.QDEVICE)
 
+    def reinstall(self, action: HostAction) -> None:
+        """Give a host that is off a new disk, with libvirt and nothing else."""
+        self.hosts[action.host].replace_disk()
+        installation.install_system(self.hosts[action.host])
+        self.bare.add(action.host)
+        if self.mode is Mode.HOOK:
+            self._unhooked.add(action.host)
+
+    def set_up(self, action: HostAction) -> None:
+        installation.configure(self.hosts[action.host], self.layout, self._key, self.history)
+        self.bare.discard(action.host)
+
+    def install_hook(self, action: HostAction) -> None:
+        self.hosts[action.host].run(self._unisono, "fence", "hook", "install")
+        self._unhooked.discard(action.host)
+
     def fence(self, action: HostAction) -> None:
-        """Cut a host's power, and record that in the history that `confirm_command` reads."""
+        """Cut a host's power and record that, by a clock that is off by the argument's seconds.
+
+        An entry with a wrong date need not count, but must not affect any later loss of the host.
+        """
         self.power_off(action)
-        (self._history / "new").write_text(f"{time.time()}\n")
-        (self._history / "new").replace(self._history / self.hosts[action.host].name)
+        self.history.record(action.host, float(action.argument or 0))
         self.detect(action)
         time.sleep(POLL_SECONDS)
-        self._fenced[action.host] = frozenset().union(*self._groups)
+        if not action.argument and self.history.agent == POWER_AGENT:
+            self._fenced[action.host] = frozenset().union(*self._groups)
+
+    def use_agent(self, action: HostAction) -> None:
+        self.history.use_agent(action.argument)
+        if action.argument == POWER_AGENT:  # only fencings after the next reading can count
+            time.sleep(2 * POLL_SECONDS)
+
+    def fence_storage(self, action: HostAction) -> None:
+        """Record a fencing that leaves the host and its guests running."""
+        assert self.history.agent != POWER_AGENT
+        self.history.record(action.host)
+        self.detect(action)
+        time.sleep(POLL_SECONDS)
 
     def confirm(self, action: HostAction) -> None:
         """Tell the host named by the argument, truthfully, that a host has no power."""
@@ -262,6 +333,7 @@ class Site:
 
         if not wait_until(has_converged, interval=0.5):
             raise CommandFailed("the rings do not converge, or a fencing daemon does not listen")
+        self.history.note_members(n for group in self._groups if len(group) > 1 for n in group)
         self._changed_at = time.monotonic()
         later = self._changed_at + RECOVERY_SECONDS
         self._joined_at = {n: self._joined_at.get(n, later) for each in self._groups for n in each}

@@ -5,6 +5,9 @@ from uuid import UUID
 
 GUESTS: Final = tuple(str(UUID(int=n * int("1" * 32, 16))) for n in range(1, 7))
 """The UUIDs of the guests: 11111111-1111-... to 66666666-6666-...."""
+REBUILDS: Final = {uuid: tuple(f"{uuid[:-4]}000{n}" for n in range(4)) for uuid in GUESTS}
+"""The UUIDs that each guest gets, in turn, when it is rebuilt under its name."""
+UUIDS: Final = (*GUESTS, *(uuid for each in REBUILDS.values() for uuid in each))
 SHARED_NAME: Final = "spare"
 """A name that any guest may get, so that it can be ambiguous or pass from one guest to another."""
 
@@ -58,7 +61,7 @@ Step: TypeAlias = HostAction | GuestAction | Batch
 
 
 def own_names(uuid: str) -> tuple[str, str]:
-    """Return the names that no other guest ever has."""
+    """Return the names that no other guest ever has, unless it is rebuilt from this one."""
     return f"vm{uuid[0]}", f"vm{uuid[0]}-new"
 
 
