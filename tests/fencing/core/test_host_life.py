@@ -197,6 +197,20 @@ def test_autostart_is_cancelled_by_a_copy_elsewhere(is_daemon_first: bool, is_sa
 
 
 @in_both_orders
+def test_autostart_is_not_cancelled_by_an_earlier_run_elsewhere(is_daemon_first: bool) -> None:
+    """A daemon that catches up replays the inventories in which the other host had the VM."""
+
+    async def script(s: Script) -> None:
+        for number in (1, 2):
+            await move(s, number)
+        await s.lose(2)
+        await boot(s, 2, is_daemon_first=is_daemon_first)
+        assert s.places == [2]
+
+    play(script)
+
+
+@in_both_orders
 def test_hosts_that_boot_together_start_a_vm_once(is_daemon_first: bool) -> None:
     async def script(s: Script) -> None:
         for _ in range(3):

@@ -113,6 +113,8 @@ class Autostart:
     def _drop_taken(self) -> None:
         """Give up the VMs that other hosts have. An incomplete inventory may predate a reboot."""
         cluster = self._group.cluster
+        if not cluster.is_participant:  # a replayed view shows runs that may have ended long ago
+            return
         for uuid, name in [*(self._pending or {}).items()]:
             for host, state in self._find_copies(uuid):
                 if state is not PowerState.MIGRATING and host.is_complete:
