@@ -65,6 +65,7 @@ SPREAD_ACROSS_WORKERS = (
 """Tests that may run on any worker. In other files, tests share addresses and stay on one worker.
 """
 LONGEST = (
+    "tests/interop/fencing_guide/test_guide.py",
     "tests/servers/test_service.py",
     "tests/servers/test_packages.py",
     "tests/upgrade/test_rolling.py",

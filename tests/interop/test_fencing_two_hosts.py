@@ -41,12 +41,12 @@ def site(tmp_path: Path) -> Iterator[TwoHypervisors]:
 
 def follow_pacemaker_recipe(site: TwoHypervisors) -> None:
     for host in site.hosts:
-        write(host, "/etc/cluster/bmc-password", "#!/bin/sh\necho secret\n", 0o700)
         host.start("pacemaker")
     site.start_fencing("cluster { }")
     site.wait_for(site.one, "crm_mon -1 | grep 'Online.*host1 host2'")
-    shell(site.one, *read_blocks(GUIDE, "If the hosts run Pacemaker"))
-    site.wait_for(site.one, "crm_mon -1 | grep 'bmc-host2.*Started'")
+    (devices,) = (b for b in read_blocks("two-hypervisors.md", "Set up") if "bmc2" in b)
+    shell(site.one, devices)
+    site.wait_for(site.one, "crm_mon -1 | grep 'bmc2.*Started'")
 
 
 def follow_agent_recipe(site: TwoHypervisors, password: str = "secret") -> None:

@@ -48,7 +48,7 @@ backends {{ libvirt {{ uri = "{URI}"; }} }}
 _GUEST: Final = """<domain type='qemu'><name>web{}</name><memory unit='MiB'>16</memory>
 <os><type arch='x86_64' machine='pc'>hvm</type></os>
 <devices><controller type='usb' model='none'/><memballoon model='none'/></devices></domain>"""
-_BMC: Final = """name "bmc{0}"
+BMC: Final = """name "bmc{0}"
 set_working_mc 0x20
 startlan 1
   addr 10.77.0.10{0} 623
@@ -59,7 +59,7 @@ endlan
 chassis_control "sh /run/chassis /run/power{0}"
 user 2 true "fence" "secret" admin 10 md5
 """
-_BMC_COMMANDS: Final = """mc_setbmc 0x20
+BMC_COMMANDS: Final = """mc_setbmc 0x20
 mc_add 0x20 0 no-device-sdrs 0x23 9 8 0x9f 0x1291 0xf02
 mc_enable 0x20
 """
@@ -74,7 +74,8 @@ def read_blocks(page: str, heading: str) -> list[str]:
         text = text.replace(documented, actual)
     # The simulator ignores the request for its ciphers, which costs ipmitool 10 s each time.
     text = re.sub(r"lanplus=1(\s)", r"\g<0>cipher=3\1", text)
-    return [re.sub(r"(?m)^# ", "", block) for block in re.findall(r"(?s)```\w+\n(.*?)```", text)]
+    blocks = re.findall(r"(?s)```\w+\n(.*?)```", text)
+    return [re.sub(r"(?m)^ *(\[\w+\])?# ", "", block) for block in blocks]
 
 
 def shell(host: Host, script: str) -> str:
@@ -138,9 +139,9 @@ class TwoHypervisors:
     def start_bmcs(self) -> None:
         """Serve each host's power state over IPMI, with OpenIPMI's simulator."""
         write(self.observer, "/run/chassis", _CHASSIS)
-        write(self.observer, "/run/commands", _BMC_COMMANDS)
+        write(self.observer, "/run/commands", BMC_COMMANDS)
         for n in (1, 2):
-            write(self.observer, f"/run/bmc{n}", _BMC.format(n))
+            write(self.observer, f"/run/bmc{n}", BMC.format(n))
             shell(self.observer, f"echo 1 >/run/power{n}; ip addr add 10.77.0.10{n}/24 dev eth0")
             argv = ("ipmi_sim", "-n", "-c", f"/run/bmc{n}", "-f", "/run/commands", "-s", "/run")
             self.observer.spawn("bmc", argv)
