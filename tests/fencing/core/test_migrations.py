@@ -80,6 +80,26 @@ def test_reinstalled_target_accounts_for_the_run_when_it_joins(has_ended: bool) 
     play(script)
 
 
+@pytest.mark.parametrize("order", [(1, 2), (2, 1)])
+def test_reinstalled_target_accounts_for_the_run_after_a_power_failure(
+    order: tuple[int, int],
+) -> None:
+    """The target may announce itself before the source has contributed its stored table."""
+
+    async def script(s: Script) -> None:
+        await empty_and_reinstall(s, 2)
+        await move(s, 2)
+        await asyncio.sleep(3)
+        await s.lose(1)
+        s.world.power_off(2)
+        for number in order:
+            s.boot(number)
+            await asyncio.sleep(3)
+        assert await s.status() is Outcome.IS_OFF
+
+    play(script)
+
+
 def test_confirmed_target_that_falls_silent_is_not_confirmed_anew() -> None:
     async def script(s: Script) -> None:
         await move(s, 1)

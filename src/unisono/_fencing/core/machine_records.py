@@ -9,7 +9,7 @@ before the migration excludes a host, because it may have been reinstalled since
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Set
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -282,10 +282,23 @@ class MachineRecords:
         for identity in self.find_held(node, [PowerState.OFF]):
             del self.records[identity].holders[node]
 
-    def merge(self, other: "MachineRecords", newer: Collection[int]) -> None:
-        """Merge in another table, whose knowledge of the hosts in `newer` is more recent."""
+    def merge(
+        self,
+        other: "MachineRecords",
+        newer: Collection[int],
+        returned: Set[int],
+        hosts: Collection[int],
+    ) -> None:
+        """Merge in another table, whose knowledge of the hosts in `newer` is more recent.
+
+        The hosts in `returned` came back before that table was known, so `on_return` has missed its
+        migrations. Such a host may have received the VM, and may have passed it on to any other.
+        """
         for identity, theirs in other.records.items():
-            self.records.setdefault(identity, MachineRecord("")).merge(theirs, newer)
+            ours = self.records.setdefault(identity, MachineRecord(""))
+            if theirs.migration not in (0, ours.migration) and returned & {*theirs.suspects}:
+                theirs.is_expected, theirs.suspects = True, sorted(hosts)
+            ours.merge(theirs, newer)
 
     # -- Queries -----------------------------------------------------------------------------------
 

@@ -76,7 +76,7 @@ class HostRecord:
         """Whether an administrator has retired the host."""
         return self.confirmation is not None and self.confirmation.is_retired
 
-    def may_have_missed_runs(self, inventory: HostInventory) -> bool:
+    def may_have_missed_runs(self, inventory: "HostInventory | HostRecord") -> bool:
         """Return True if a VM can have come and gone unreported before the next `inventory`."""
         was_watching = (self.incarnation, self.ring) == (inventory.incarnation, inventory.ring)
         has_kept_hook = self.is_guarded and inventory.standing is not Standing.BLANK
@@ -281,7 +281,12 @@ class Records:
             if (ours := self.hosts.get(node)) is None
             or (host.stamp > ours.stamp and not ours.is_present)
         ]
-        self.machines.merge(other.machines, newer)
+        returned = {
+            node
+            for node, host in other.hosts.items()
+            if node not in newer and host.may_have_missed_runs(self.hosts[node])
+        }
+        self.machines.merge(other.machines, newer, returned, other.hosts)
         for node, theirs in other.hosts.items() if is_last else ():
             older, latest = theirs, self.hosts.get(node, theirs)
             if node in newer:
