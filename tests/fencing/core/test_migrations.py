@@ -30,6 +30,15 @@ async def abort_migration(s: Script, target: int) -> None:
     await asyncio.sleep(0.5)
 
 
+async def move_while_source_falls_silent(s: Script) -> None:
+    """Migrate the VM to host 1, which cannot become its owner."""
+    moving = asyncio.create_task(s.world.move(s.vm, 1, 3))
+    await asyncio.sleep(1)
+    s.hosts[2].kill()
+    await moving
+    await asyncio.sleep(1)
+
+
 async def empty_and_reinstall(s: Script, number: int, way: str = "stopped") -> None:
     """Take a host away, and bring it back with libvirt only, where no probe finds it."""
     await move(s, 1)
@@ -127,6 +136,56 @@ def test_chain_of_migrations_is_followed_through_a_silent_host() -> None:
         assert await s.ask(OFF) is Outcome.DONE
 
     play(script, (), 3)
+
+
+@with_and_without_hook
+@pytest.mark.parametrize("restarted", [(2,), (2, 1), (1, 2)])
+def test_run_that_ends_before_its_source_returns_is_accounted_for(
+    hooks: Collection[int], restarted: Collection[int]
+) -> None:
+    async def script(s: Script) -> None:
+        await move_while_source_falls_silent(s)
+        s.world.stop(s.vm, *s.vm.instances)
+        await asyncio.sleep(1)
+        await restart(s, *restarted)
+        assert await s.status() is Outcome.IS_OFF
+
+    play(script, hooks)
+
+
+def test_run_is_followed_back_to_a_source_that_never_reported_its_leaving() -> None:
+    async def script(s: Script) -> None:
+        await move_while_source_falls_silent(s)
+        await s.lose(2)
+        await s.confirmer.confirm("host2")
+        s.reinstall(2)
+        await move(s, 2)
+        assert await s.status() is Outcome.FAILED
+        s.boot(2)
+        assert await s.ask(OFF) is Outcome.DONE
+
+    play(script)
+
+
+@pytest.mark.parametrize("is_source_lost_first", [False, True])
+def test_run_is_followed_onwards_while_its_owner_is_silent(is_source_lost_first: bool) -> None:
+    async def script(s: Script) -> None:
+        await s.stop_daemon(3)
+        await s.lose(3)
+        s.reinstall(3)
+        s.cluster.start(3)
+        await asyncio.sleep(3)
+        await move_while_source_falls_silent(s)
+        if is_source_lost_first:
+            await s.lose(2)
+        await move(s, 3)
+        await restart(s, 1)
+        await s.lose(2)
+        await s.confirmer.confirm("host2")
+        assert await s.status() is Outcome.FAILED
+        assert "host3" in s.lines[-1]
+
+    play(script, ALL, 3)
 
 
 def test_later_confirmation_survives_a_merge_with_an_older_table() -> None:

@@ -72,6 +72,10 @@ class MachineRecord:
     """
     lost_names: list[str] = field(default_factory=list)
     """The names under which another VM has run more recently than this one."""
+    heir: int = 0
+    """The host that has run the VM since its owner last did, or 0. An absent owner stays the owner,
+    so this is the host that knows whether the run has ended or moved on.
+    """
 
     @property
     def owner(self) -> int:
@@ -116,6 +120,7 @@ class MachineRecord:
             self.expect_on(node)
         if state is PowerState.ON:
             self.has_ended, self.suspects, self.migration = False, [], 0
+            self.heir = 0 if node == self.owner else node
             self.is_expected = PowerState.MIGRATING in self.holders.values()
             for other in () if self.run else unguarded:  # they have only listed a definition
                 if self.holders.get(other) is PowerState.OFF:
@@ -129,13 +134,15 @@ class MachineRecord:
 
         After a migration, that process may only have been a failed attempt to bring the VM back.
         """
+        if node == self.heir:
+            self.expect_on(node)
         if node == self.owner and not self.migration and PowerState.ON not in self.holders.values():
             self.has_ended, self.suspects = True, []
 
     def migrate_run(self, node: int, version: int, hosts: Iterable[int]) -> None:
         """Record that the run has left `node` for any other of `hosts`, or for another machine."""
         self.migration, self.has_ended = version, False
-        if PowerState.ON in self.holders.values():
+        if self.holders.get(self.heir) is PowerState.ON:
             self.is_expected = True
         else:
             self.suspects = sorted({*hosts} - {node})
@@ -146,7 +153,7 @@ class MachineRecord:
 
     def begin_run(self, node: int) -> None:
         """Make `node` the owner."""
-        self.migration = 0
+        self.migration = self.heir = 0
         if node != self.owner or not self.run:
             self.owners = [node, *(other for other in self.owners if other != node)]
             self.run += 1
@@ -163,7 +170,7 @@ class MachineRecord:
             if is_spare and node in present and len(self.holders) > 1:
                 del self.holders[node]
         if self.is_expected and self.holders.get(self.owner) is PowerState.ON:
-            if PowerState.MIGRATING not in self.holders.values():
+            if not self.migration and PowerState.MIGRATING not in self.holders.values():
                 # The owner must look again, or an aborted migration would account for the next one.
                 self.suspects = [self.owner]
 
@@ -190,6 +197,9 @@ class MachineRecord:
             self.run, self.owners = theirs.run, theirs.owners
             self.has_ended, self.suspects = theirs.has_ended, theirs.suspects
             self.migration, self.is_expected = theirs.migration, theirs.is_expected
+            self.heir = theirs.heir
+        elif theirs.run == self.run and theirs.heir in newer:
+            self.heir = theirs.heir
         self.claimants = sorted(claimants & self.holders.keys()) if len(claimants) > 1 else []
 
 
@@ -225,7 +235,7 @@ class MachineRecords:
                 self.records[identity].clear(node)
             for identity in self.records.keys() & inventory.migrated:
                 record = self.records[identity]
-                if node == record.owner and not record.migration:  # elsewhere it is old news
+                if node in (record.owner, record.heir) and not record.migration:  # else it is old
                     record.migrate_run(node, inventory.version, hosts)
         self._pass_on_names()
 
