@@ -12,9 +12,11 @@ from tests.fencing.core.simulation import CONFIRMATION_SECONDS
 from tests.fencing.core.test_evidence import ALL, Script
 from tests.mutants.fencing import OWNERSHIP
 from tests.simulation.model_cluster import ModelCluster
+from unisono._base.ids import SECOND
 from unisono._fencing.core.backend import Outcome
 from unisono._fencing.core.operations import HostResigned, Operation
 from unisono._fencing.wire.protocol import OFF, ON, REBOOT
+from unisono._linux.fencing_sources import HISTORY_SECONDS
 
 pytestmark = pytest.mark.long
 BOTH = (1, 2)
@@ -63,6 +65,23 @@ def test_dead_host_blocks_only_its_own_vms_until_it_is_fenced(hooks: Collection[
         assert await s.world.start(s.world.machines[1], 1)
 
     play(script, hooks)
+
+
+def test_fencing_without_effect_does_not_count_after_a_crash_of_the_daemon() -> None:
+    async def script(s: Script) -> None:
+        assert s.hosts[1].group is not None
+        ledger = s.hosts[1].group.cluster.ledgers[2]["history"]
+        await asyncio.sleep(ledger.read_at / SECOND + HISTORY_SECONDS - 0.4 - s.cluster.now)
+        s.world.fencings[2] = s.cluster.now  # it is read and stored before the next heartbeat
+        await asyncio.sleep(3 * HISTORY_SECONDS)
+        s.hosts[1].kill()
+        s.world.firewalled.add(2)
+        s.isolate(2)
+        await asyncio.sleep(3)
+        await restart(s, 1)
+        assert await s.status() is Outcome.FAILED
+
+    play(script)
 
 
 @pytest.mark.parametrize("number", BOTH)

@@ -247,7 +247,10 @@ class Confirmer:
         """Keep a reading for the next daemon, and confirm the host if it is lost and fenced."""
         group, key = self._group, (source, read.node)
         ledger = group.cluster.ledgers.get(read.node, {}).get(source, Ledger())
-        state = ledger.read_at > read.born_at, read.born_at, {**ledger.counts}, ledger.unconfirmed
+        # The next daemon must also know that the host has outlived a fencing, or it would count.
+        is_outlived = group.cluster.heartbeats.get(read.node).alive_at >= ledger.unconfirmed.latest
+        fencings = {**ledger.counts}, ledger.unconfirmed, is_outlived
+        state = ledger.read_at > read.born_at, read.born_at, fencings
         if self._saved.get(key) != state:
             self._saved[key] = state
             group.is_unsaved.set()
