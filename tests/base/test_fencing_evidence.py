@@ -12,6 +12,7 @@ from unisono._base.ids import SECOND, Nanos
 NOTHING, ONE, TWO = Reading(), Reading({"a": 1}), Reading({"a": 2})
 PENDING, MEMBER = Reading(pending={"a"}), Reading(is_member=True)
 UNHEEDED, FABRIC = ONE._replace(is_member=True), ONE._replace(proves_power_loss=False)
+OLD = ONE._replace(age_ns=7200 * SECOND)
 
 
 def at(seconds: float) -> Nanos:
@@ -28,7 +29,9 @@ def at(seconds: float) -> Nanos:
         pytest.param([NOTHING, ONE], 15, 15, False, id="back between readings"),
         pytest.param([NOTHING, PENDING, ONE], 5, 25, True, id="pending"),
         pytest.param([NOTHING, PENDING, PENDING, ONE], 25, 25, False, id="reported after reboot"),
-        pytest.param([NOTHING, Reading({"a": 1}, age_ns=at(9))], 5, 15, False, id="dated earlier"),
+        pytest.param([NOTHING, OLD], 5, 15, False, id="copied after the host had left"),
+        pytest.param([MEMBER, OLD], 5, 15, True, id="misdated fencing of a member"),
+        pytest.param([NOTHING, PENDING, OLD], 5, 15, True, id="misdated after being pending"),
         pytest.param([NOTHING, ONE, NOTHING], 5, 15, True, id="cleaned afterwards"),
         pytest.param([ONE, MEMBER, ONE], 5, 25, True, id="cleaned before"),
         pytest.param([ONE, NOTHING, ONE], 5, 5, False, id="copied back"),

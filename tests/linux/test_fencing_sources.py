@@ -72,6 +72,13 @@ async def test_history_of_a_node_is_found_by_its_id(tools: Path) -> None:
         await source.read(Host(7, "two"))
 
 
+async def test_history_is_as_old_as_its_last_fencing_of_the_host(tools: Path) -> None:
+    wall_clock.clock.set(lambda: 1798032445 * SECOND)
+    dated = HISTORY.replace('"success"/>', '"success" completed="2026-12-23 13:00:00 +01:00"/>')
+    (tools / "--history").write_text(dated)
+    assert (await Pacemaker(is_system_ring=True).read(HOST)).age_ns == 2 * SECOND
+
+
 async def test_host_of_a_separate_ring_is_found_only_by_a_listed_name(tools: Path) -> None:
     (tools / "--query").write_text(CIB.format('<node id="3" uname="node2"/>'))
     (source,) = make_sources(tools, "")

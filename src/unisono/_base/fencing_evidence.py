@@ -46,7 +46,7 @@ class Reading(NamedTuple):
     pending: Set[str] = frozenset()
     """The requesters whose fencing is in progress."""
     age_ns: int = 0
-    """How old the fencings claim to be. A claim can only prevent one from counting."""
+    """How old the last fencing claims to be. A claim can only prevent one from counting."""
     is_off: bool = False
     """Whether the power is off now."""
     is_member: bool = False
@@ -67,6 +67,8 @@ class Ledger:
     """The fencings that are no longer new, by requester."""
     requested_after: dict[str, Nanos] = field(default_factory=dict)
     """For each pending fencing, the last reading without it. Its report can outlast a reboot."""
+    was_member: bool = False
+    """Whether the host was a member in the latest reading."""
     unconfirmed: Evidence = field(default_factory=Evidence)
     """The last new fencing, even if the cluster manager has not acted on it."""
     evidence: Evidence = field(default_factory=Evidence)
@@ -76,11 +78,13 @@ class Ledger:
         """Take in a reading that was made between two times."""
         previous = self.read_at if reading.proves_power_loss else NEVER
         self.read_at = began if reading.proves_power_loss else NEVER
-        latest = Nanos(ended - reading.age_ns + POWER_LOSS_NS_MAX)
         for requester, count in reading.fencings.items():
             known = self.counts.pop(requester, 0)
             self.counts[requester] = max(known, count)
             if count > known and previous != NEVER:
+                # A fencer that has just started receives old entries about hosts that have left.
+                is_witnessed = self.was_member or requester in self.requested_after
+                latest = Nanos(ended + POWER_LOSS_NS_MAX - (0 if is_witnessed else reading.age_ns))
                 pending_ns = previous - self.requested_after.get(requester, previous)
                 self.unconfirmed = Evidence(previous, latest, pending_ns)
         if reading.is_off:
@@ -89,6 +93,7 @@ class Ledger:
             each: self.requested_after.get(each, previous) for each in reading.pending
         }
         self.counts = dict([*self.counts.items()][-REQUESTERS_MAX:])
+        self.was_member = reading.is_member
         if reading.is_member:
             # A cleaned history looks like that of a restarted fencer, whose entries come back.
             # Forgetting them is safe only while their return would confirm nothing.

@@ -151,10 +151,14 @@ class Pacemaker:
         cib = await _run_xml(CIBADMIN, "--query", "--no-children", "--xpath", "|".join(_CIB_PARTS))
         name = self._find_name(cib, host)
         events = [
-            (each.get("status"), f"{each.get('client')}@{each.get('origin')}")
+            (each.get("status"), f"{each.get('client')}@{each.get('origin')}", each)
             for each in history.iter("fence_event")
             if each.get("target") == name and each.get("action") in _FENCING_ACTIONS
         ]
+        done = [(requester, each) for status, requester, each in events if status == "success"]
+        age_ns = 0
+        with suppress(ValueError):  # there is no entry, or one has no date
+            age_ns = _find_age(max(_read_time(each.get("completed", "")) for _, each in done))
         states = (each for each in cib.iter("node_state") if each.get("uname") == name)
         is_member = any(each.get("expected") == "member" for each in states)
         flaw = next(_find_flaws(cib, name), "")
@@ -162,8 +166,9 @@ class Pacemaker:
         if host.is_present and not (is_member or problem):
             problem = f"{name} has not joined its cluster"
         return Reading(
-            Counter(requester for status, requester in events if status == "success"),
-            {requester for status, requester in events if status == "pending"},
+            Counter(requester for requester, _ in done),
+            {requester for status, requester, _ in events if status == "pending"},
+            age_ns,
             is_member=is_member,
             proves_power_loss=not flaw,
             problem=problem,
@@ -271,8 +276,7 @@ class Command:
             raise OSError(
                 f"invalid output {output[:80]!r}: expected Unix time or a date with a time zone"
             ) from reason
-        age_ns = wall_time() - int(seconds) * SECOND - int(seconds % 1 * SECOND)
-        return Reading({repr(seconds): 1}, age_ns=max(age_ns, 0))
+        return Reading({repr(seconds): 1}, age_ns=_find_age(seconds))
 
 
 class FenceAgents:
@@ -373,6 +377,11 @@ def _read_time(text: str) -> float:
     if time.tzinfo is None:
         raise ValueError(f"timestamp {text!r} has no time zone")
     return time.timestamp()
+
+
+def _find_age(seconds: float) -> int:
+    """Return the nanoseconds since a Unix time, or 0 if it lies in the future."""
+    return max(wall_time() - int(seconds) * SECOND - int(seconds % 1 * SECOND), 0)
 
 
 class _Exit(NamedTuple):
