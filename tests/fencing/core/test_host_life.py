@@ -211,6 +211,20 @@ def test_autostart_is_not_cancelled_by_an_earlier_run_elsewhere(is_daemon_first:
 
 
 @in_both_orders
+def test_vm_that_was_rebuilt_elsewhere_is_not_autostarted(is_daemon_first: bool) -> None:
+    async def script(s: Script) -> None:
+        s.fence(2)
+        await asyncio.sleep(5)
+        assert await s.world.start(s.world.rebuild(s.vm, 1), 1)
+        await boot(s, 2, is_daemon_first=is_daemon_first)
+        assert s.places == []
+        assert any("autostart of vm1 is cancelled" in line for line in s.lines)
+        assert await s.ask(OFF) is Outcome.DONE
+
+    play(script)
+
+
+@in_both_orders
 def test_hosts_that_boot_together_start_a_vm_once(is_daemon_first: bool) -> None:
     async def script(s: Script) -> None:
         for _ in range(3):

@@ -29,6 +29,7 @@ from unisono._runtime.blocking_calls import TooManyCalls
 
 FILE_NAME: Final = "autostart.json"
 AUTOSTART_LINKS: Final = Path("/etc/libvirt/qemu/autostart")
+OBSOLETE: Final = "another VM has run under its name since"
 RETRY_SECONDS: Final = (0.5, 1.5)
 """Range of the delay between attempts. It is random, because two hosts can yield to each other."""
 
@@ -66,6 +67,8 @@ class Autostart:
         if is_libvirts or uuid == self._starting:
             if hosts := self._find_rivals(uuid):
                 raise UsageError(f"an autostart would duplicate the VM on {hosts}")
+            if self._is_obsolete(uuid, name):
+                raise UsageError(OBSOLETE)
         elif uuid in (self._pending or ()):
             self._finish(uuid, name, "is cancelled: it is being started otherwise")
 
@@ -116,10 +119,18 @@ class Autostart:
         if not cluster.is_participant:  # a replayed view shows runs that may have ended long ago
             return
         for uuid, name in [*(self._pending or {}).items()]:
+            if self._is_obsolete(uuid, name):
+                self._finish(uuid, name, f"is cancelled: {OBSOLETE}")
             for host, state in self._find_copies(uuid):
                 if state is not PowerState.MIGRATING and host.is_complete:
                     if host.node in cluster.present:
                         self._finish(uuid, name, f"is cancelled: {host.name} runs or has saved it")
+
+    def _is_obsolete(self, uuid: str, name: str) -> bool:
+        """Return True if the VM has been rebuilt, so that it may share disks with its successor."""
+        machines = self._group.cluster.records.machines
+        record = machines.records.get(uuid) or MachineRecord("")
+        return name in record.lost_names and bool(machines.find_namesakes(name) - {uuid})
 
     def _find_rivals(self, uuid: str) -> str:
         return ", ".join(host.name for host, _ in self._find_copies(uuid))
