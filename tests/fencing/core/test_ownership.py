@@ -277,6 +277,7 @@ def test_either_end_of_a_migration_must_reply_or_be_fenced(victim: int) -> None:
 
 def test_owner_does_not_vouch_for_a_run_that_has_vanished() -> None:
     async def script(s: Script) -> None:
+        s.world.records_migrations = False
         await move(s, 1)
         for host in s.hosts.values():
             host.kill()
