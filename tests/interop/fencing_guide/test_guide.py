@@ -210,6 +210,8 @@ def lose_one_host(site: Site, take_over: Block, confirm: Block, move_back: Block
         site.follow(take_over)
         check_alone(site, "kvm1", "web1", "web2")
         if not has_bmc:
+            history = "stonith_admin --history kvm2 --verbose --output-as=xml"
+            wait_for(lambda h=history: "pending" not in site.shell("kvm1", h), "fencing has ended")
             site.connect_bmc("kvm2")
         site.boot("kvm2")
         await_cluster(site)
