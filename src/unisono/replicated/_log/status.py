@@ -30,7 +30,7 @@ class StoreMember:
     id: str
     """The member's random ID, in hexadecimal. A member that may have lost data takes a new one."""
     name: str
-    """The name that operators use: an address or, on a daemon's ring, the name in the node list.
+    """The name for operators, which is an address or, on a daemon's ring, the node list's name.
 
     It is `node` followed by the node ID if the node has none, or if the status was read from files.
     """
