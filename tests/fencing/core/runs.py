@@ -106,7 +106,8 @@ class Run(Simulation):
         self.random.choice((self.isolate, self._kill_daemon, self._pause_daemon))(number)
         await self._pause(0.1, 4.0)
         self._ask(tasks, machine)
-        await self._pause(1.0, 5.0)
+        await asyncio.sleep(5)  # long enough for the others to read the history again
+        await self.list_machines(self._other_than(number))
 
     async def _return_unseen(self, tasks: asyncio.TaskGroup) -> None:
         """Restart a fenced host while another is away, and reboot every host that saw it return."""
