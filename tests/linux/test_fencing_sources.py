@@ -97,6 +97,8 @@ async def test_host_of_a_separate_ring_is_found_only_by_a_listed_name(tools: Pat
         ('<nvpair name="stonith-enabled" value="off"/>', "fencing is disabled", True),
         ('<nvpair name="maintenance-mode" value="TRUE"/>', "maintenance mode", True),
         ('<nvpair name="maintenance" value="1"/>', "maintenance mode", True),
+        ('<primitive id="a"/><fencing-level devices="a,watchdog"/>', "", True),
+        ('<primitive id="a"/><fencing-level devices="a,b"/>', "missing device b", True),
         ('<template id="a" type="fence_scsi"/>', "by a leaves the host running", False),
         ('<nvpair id="b" name="provides" value="unfencing"/>', "by b leaves", False),
         (2 * LEVEL.format("two"), "level 1 has duplicate", False),

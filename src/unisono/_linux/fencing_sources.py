@@ -51,7 +51,7 @@ _CIB_PARTS: Final = (
     "/cib/configuration/nodes/node",
     "/cib/configuration/nodes//nvpair[@name='maintenance']",
     "/cib/configuration/rsc_defaults//nvpair",
-    "/cib/configuration/resources//*[@class='stonith' or @name='provides']",
+    "/cib/configuration/resources//*[@class='stonith' or @template or @name='provides']",
     "/cib/configuration/fencing-topology/fencing-level",
     "/cib/status/node_state",
 )
@@ -162,7 +162,8 @@ class Pacemaker:
         states = (each for each in cib.iter("node_state") if each.get("uname") == name)
         is_member = any(each.get("expected") == "member" for each in states)
         flaw = next(_find_flaws(cib, name), "")
-        problem = flaw or next(_find_obstacles(cib), "") or await self._check_device(cib, name)
+        problem = flaw or next(_find_obstacles(cib, name), "")
+        problem = problem or await self._check_device(cib, name)
         if host.is_present and not (is_member or problem):
             problem = f"{name} has not joined its cluster"
         return Reading(
@@ -217,7 +218,7 @@ def _find_flaws(cib: ElementTree.Element, name: str) -> Iterator[str]:
                 f"the power state in {FENCE_AGENTS_FILE}"
             )
     keys = "index", "target", "target-pattern", "target-attribute", "target-value"
-    levels = (each for each in cib.iter("fencing-level") if each.get("target", name) == name)
+    levels = _find_levels(cib, name)
     for (index, *_), count in Counter(tuple(map(each.get, keys)) for each in levels).items():
         if count > 1:
             yield (
@@ -226,10 +227,21 @@ def _find_flaws(cib: ElementTree.Element, name: str) -> Iterator[str]:
             )
 
 
-def _find_obstacles(cib: ElementTree.Element) -> Iterator[str]:
+def _find_obstacles(cib: ElementTree.Element, name: str) -> Iterator[str]:
+    """Yield the reasons why Pacemaker might not fence a host."""
     for each in cib.iter("nvpair"):
         if text := _OBSTACLES.get((each.get("name", ""), each.get("value", "").lower() in _TRUE)):
             yield text
+    devices = {each.get("id") for each in cib.iter("primitive")}
+    for level in _find_levels(cib, name):
+        for device in re.findall(r"[^,\s]+", level.get("devices", "")):
+            if device not in devices and device != "watchdog":  # sbd's needs no resource
+                yield f"fencing level {level.get('index')} names the missing device {device}"
+
+
+def _find_levels(cib: ElementTree.Element, name: str) -> list[ElementTree.Element]:
+    """Return the levels that may apply to a node, including all that select nodes indirectly."""
+    return [each for each in cib.iter("fencing-level") if each.get("target", name) == name]
 
 
 async def _run_xml(*arguments: str) -> ElementTree.Element:
