@@ -45,6 +45,18 @@ def test_stopped_ring_gives_up_only_the_vms_that_are_off() -> None:
     test_evidence.play(script, ALL)
 
 
+@pytest.mark.parametrize(("sync_seconds", "resigns"), [(1.8, True), (5, False)])
+def test_slow_host_resigns_or_says_that_it_has_not(sync_seconds: float, resigns: bool) -> None:
+    async def script(s: Script) -> None:
+        s.world.stop(s.vm, *s.vm.instances)
+        s.hosts[2].disk.sync_seconds = sync_seconds
+        await s.stop_ring(2)
+        assert await s.world.start(s.vm, 1) == resigns
+        assert resigns or any("cannot resign" in line for line in s.lines)
+
+    play(script)
+
+
 def test_ring_that_returns_in_a_partition_does_not_start_what_it_gave_up() -> None:
     async def script(s: Script) -> None:
         s.world.stop(s.vm, *s.vm.instances)

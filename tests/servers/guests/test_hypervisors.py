@@ -33,6 +33,8 @@ CIB: Final = """<cib admin_epoch="0" epoch="1" num_updates="0" validate-with="pa
 <nvpair id="fencing" name="stonith-enabled" value="false"/></cluster_property_set></crm_config>
 <nodes/><resources/><constraints/></configuration><status/></cib>"""
 ENABLE: Final = "SYSTEMCTL_SKIP_SYSV=1 systemctl -q enable"
+SETTLE: Final = "sleep 20"
+"""An emulated host that is still busy cannot resign within the five seconds of the ring's vote."""
 
 
 def wait_for(lab: Lab, guest: Guest, command: str, text: str) -> None:
@@ -86,7 +88,7 @@ def test_hook_follows_boot_cluster_stop_and_shutdown(lab: Lab) -> None:
 
     wait_for_log(lab, two, "the libvirt hook is active")
     main_pid = two.run("systemctl show -P MainPID unisono-fenced")
-    two.run("virsh destroy web; systemctl stop pacemaker corosync")
+    two.run(f"virsh destroy web; systemctl stop pacemaker; {SETTLE}; systemctl stop corosync")
     one.run("virsh start web; virsh destroy web")
     assert "may not run" in two.run("! virsh start web")
     two.journal.write_text("")
@@ -94,7 +96,7 @@ def test_hook_follows_boot_cluster_stop_and_shutdown(lab: Lab) -> None:
     wait_for_log(lab, two, "ready to answer requests")
     assert two.run("systemctl show -P MainPID unisono-fenced") == main_pid
 
-    two.run("virsh start web; virsh destroy web")
+    two.run(f"virsh start web; virsh destroy web; {SETTLE}")
     two.journal.write_text("")
     two.run("systemctl --no-block poweroff")
     assert two.wait_off() == "poweroff"

@@ -79,7 +79,8 @@ REJOIN_SECONDS: Final = 5.0
 """Delay before joining again after the replica has failed."""
 SILENT_SECONDS: Final = 5.0
 """Time without any message, even our own, after which the cluster daemon is presumed hung."""
-LEAVE_SECONDS_MAX: Final = 3.0
+LEAVE_SECONDS_MAX: Final = 4.5
+"""Time for a resignation. The cluster daemon takes 5 s of silence in its vote for a veto."""
 SAVE_SECONDS: Final = 0.2
 """Shortest interval between background writes of the table."""
 VERSION_GAP: Final = 2**32
@@ -642,7 +643,7 @@ class HostGroup:
         cluster = self.cluster
         if self._table:
             return
-        with suppress(TimeoutError, CommitUnknown, UsageError):
+        try:
             async with asyncio.timeout(LEAVE_SECONDS_MAX):
                 await self.file.save()
                 await self.local.scan()
@@ -657,6 +658,11 @@ class HostGroup:
                     if cluster.ring == ring and not cluster.records.hosts[cluster.node].is_out:
                         cluster.tenure.standing = Standing.CURRENT  # the others are leaving too
                 await self.file.save()
+        except (TimeoutError, CommitUnknown, UsageError) as reason:
+            self.log(
+                "cannot resign, so the other hosts may wait for this one to return or be fenced: "
+                f"{str(reason) or 'the hypervisor, the disk or the ring is too slow'}"
+            )
 
 
 async def _wait(event: asyncio.Event, seconds: float | None) -> None:
