@@ -29,13 +29,14 @@ print(asyncio.run(is_reachable(sys.argv[1:])))"""
 def network() -> Iterator[Network]:
     if missing_tools():
         pytest.skip(f"make daemons, as root; not installed: {missing_tools()}")
-    with closing(Network(2)) as created:
+    with closing(Network(3)) as created:
         yield created
 
 
-def make_host(network: Network, directory: Path, listener: str, main: str = "") -> FencingHost:
+def make_host(network: Network, directory: Path, listener: str, number: int = 1) -> FencingHost:
     directory.mkdir(exist_ok=True)
-    return FencingHost(directory, CONFIGURATION.format(main=main, listener=listener), OURS, network)
+    configuration = CONFIGURATION.format(main="", listener=listener)
+    return FencingHost(directory, configuration, OURS, network, number)
 
 
 def test_listener_joins_on_interface_without_address(network: Network, tmp_path: Path) -> None:
@@ -78,7 +79,7 @@ def test_host_does_not_vouch_while_the_other_is_up_without_its_daemon(
     listener = 'interface = "eth0";'
     status = "fence_xvm", "-t", "2", *ARGUMENTS, "status"
     with make_host(network, tmp_path / "idle", listener) as idle:
-        with make_host(network, tmp_path / "busy", listener) as busy:
+        with make_host(network, tmp_path / "busy", listener, 3) as busy:
             for host in (idle, busy):
                 host.wait_for("Another host uses the same multicast group")
             records = idle.directory / "instance" / "last-runs.json"
