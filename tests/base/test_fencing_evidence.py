@@ -29,6 +29,7 @@ def at(seconds: float) -> Nanos:
         pytest.param([NOTHING, ONE], 15, 15, False, id="back between readings"),
         pytest.param([NOTHING, PENDING, ONE], 5, 25, True, id="pending"),
         pytest.param([NOTHING, PENDING, PENDING, ONE], 25, 25, False, id="reported after reboot"),
+        pytest.param([NOTHING, PENDING, NOTHING, ONE], 25, 25, False, id="and hidden for a while"),
         pytest.param([NOTHING, OLD], 5, 15, False, id="copied after the host had left"),
         pytest.param([MEMBER, OLD], 5, 15, True, id="misdated fencing of a member"),
         pytest.param([NOTHING, PENDING, OLD], 5, 15, True, id="misdated after being pending"),

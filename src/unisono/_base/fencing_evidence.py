@@ -78,9 +78,13 @@ class Ledger:
         """Take in a reading that was made between two times."""
         previous = self.read_at if reading.proves_power_loss else NEVER
         self.read_at = began if reading.proves_power_loss else NEVER
+        # A fencer that restarts loses pending entries too. They come back as successful.
+        awaited = set() if reading.is_member else {*self.requested_after}
         for requester, count in reading.fencings.items():
             known = self.counts.pop(requester, 0)
             self.counts[requester] = max(known, count)
+            if count > known:
+                awaited.discard(requester)
             if count > known and previous != NEVER:
                 # A fencer that has just started receives old entries about hosts that have left.
                 is_witnessed = self.was_member or requester in self.requested_after
@@ -90,7 +94,8 @@ class Ledger:
         if reading.is_off:
             self.unconfirmed = Evidence(began, began)  # the host may be back before `ended`
         self.requested_after = {
-            each: self.requested_after.get(each, previous) for each in reading.pending
+            each: self.requested_after.get(each, previous)
+            for each in (*sorted(awaited)[:REQUESTERS_MAX], *reading.pending)
         }
         self.counts = dict([*self.counts.items()][-REQUESTERS_MAX:])
         self.was_member = reading.is_member
