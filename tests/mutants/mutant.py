@@ -48,6 +48,7 @@ class Mutant:
             "core": "services",
             "crypto": "secure",
             "_fencing": "fencing",
+            "fencing_evidence": "fencing",
             "knet": "knet",
             "links": "secure",
             "quorum": "services",
