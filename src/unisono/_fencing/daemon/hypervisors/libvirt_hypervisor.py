@@ -85,7 +85,7 @@ class LibvirtHypervisor:
 
         libvirt reports such a domain as paused for migration.
         """
-        self._rescan: asyncio.Task[list[Domain]] | None = None
+        self._rescan: asyncio.Task[None] | None = None
         self._endings: dict[str, Ending] = {}
         """How each domain stopped while connected. A transient one leaves no state behind."""
         self._with_image: dict[str, str] = {}
@@ -395,8 +395,16 @@ class LibvirtHypervisor:
         """Record a save. The event is the same for a managed image, which only a scan reveals."""
         if len(self._saved_to_file.names) < FENCING_MACHINES_MAX:
             self._saved_to_file.add(uuid, name)
-        self._rescan = asyncio.create_task(self._list())
+        self._rescan = asyncio.create_task(self._look_for_image())
         self._rescan.add_done_callback(_retrieve_exception)
+
+    async def _look_for_image(self) -> None:
+        """Scan twice, because a domain that is being undefined seems to have an image at first.
+
+        Waiting for the next poll would leave a domain that is undefined before then saved for ever.
+        """
+        await self._list()
+        await self._list()
 
 
 def _set_directory(state_dir: Path | None, name: str, uri: str) -> Path | None:
