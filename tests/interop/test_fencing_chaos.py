@@ -122,6 +122,33 @@ def test_name_of_an_exited_qemu_can_be_reused_on_another_host(tmp_path: Path) ->
 
 
 @pytest.mark.usefixtures("tools")
+@pytest.mark.slow
+def test_qemu_that_migrated_to_a_silent_host_is_not_off(tmp_path: Path) -> None:
+    """The source exits before its daemon has looked at it again."""
+    status, off = (Batch((Request(operation, VM, VM),)) for operation in ("status", "off"))
+    steps: list[Step] = [GuestAction("create", VM, 1, "web"), status, HostAction("wait", 0, "4")]
+    steps += [HostAction("stop", 3, FENCED), HostAction("detect"), HostAction("wait", 0, "4")]
+    steps += [HostAction("freeze", 1, FENCED), GuestAction("migrate", VM, 1, "web", 3)]
+    steps += [HostAction("start", 1, FENCED), HostAction("detect"), off]
+    steps += [HostAction("start", 3, FENCED), HostAction("settle"), off]
+    settings = Settings(Path(sys.executable).parent, tmp_path)
+    summary = run(LAYOUTS["three-qmp"], 3, settings, print, steps)
+    assert not summary.violations
+    assert summary.answers["healthy off: done"] == 1
+
+
+@pytest.mark.usefixtures("tools")
+@pytest.mark.slow
+def test_image_that_is_removed_soon_after_its_save_is_gone(tmp_path: Path) -> None:
+    steps: list[Step] = [GuestAction("define", VM, n, "vm1") for n in (1, 2)]
+    steps += [GuestAction(verb, VM, 1, "vm1") for verb in ("start", "managed_save")]
+    steps += [HostAction("wait", 0, "0.3"), GuestAction("undefine", VM, 1)]
+    steps += [GuestAction("define", VM, 1, "vm1"), Batch((Request("off", VM, VM),))]
+    summary = run(LAYOUTS["two"], 1, Settings(Path(sys.executable).parent, tmp_path), print, steps)
+    assert summary.answers == {"healthy off: done": 1}
+
+
+@pytest.mark.usefixtures("tools")
 def test_guarded_host_starts_its_vm_after_libvirtd_has_restarted(tmp_path: Path) -> None:
     """The site is not healthy until the host's daemon has reconnected to libvirtd."""
     steps: list[Step] = [GuestAction(verb, VM, 1, "vm1") for verb in ("define", "start")]

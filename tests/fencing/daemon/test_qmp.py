@@ -458,6 +458,21 @@ async def test_only_the_source_of_a_migration_reports_it(
     assert (await backend.inventory()).migrated == migrated
 
 
+async def test_only_an_exit_that_the_daemon_caused_ends_the_run(
+    start: Start, backend: StandaloneBackend
+) -> None:
+    """A source can send its VM away and exit between two scans."""
+    start("old.sock")
+    await backend.execute(OFF, "web")
+    assert (await backend.inventory()).ended == {UUID}
+    qemu = start("new.sock")
+    assert not (await backend.inventory()).ended
+    qemu.close()
+    inventory = await backend.inventory()
+    assert [vm.is_on for vm in inventory.machines] == [False]
+    assert not inventory.ended
+
+
 @pytest.mark.parametrize("action", [OFF, REBOOT])
 async def test_clone_with_the_same_uuid_is_left_alone(
     start: Start, backend: StandaloneBackend, action: int

@@ -96,10 +96,12 @@ class Knowledge:
         if len(live) == 1 and all(conditions.contacts(n) & conditions.listening for n in live):
             self._current, self._is_seen = live, True
 
-    def update(self, guest: Evidence, conditions: Conditions, now: float) -> None:
+    def update(
+        self, guest: Evidence, conditions: Conditions, now: float, *, is_request: bool = False
+    ) -> None:
         """Take in the evidence. The caller must do so after each step."""
         if guest != self._guest:
-            self._note_change(guest, conditions)
+            self._note_change(guest, conditions, is_request=is_request)
             self._changed_at = now
         live = {item.host for item in guest.live}
         is_settled = now - max(self._changed_at, conditions.changed_at) >= REPORT_SECONDS
@@ -176,10 +178,12 @@ class Knowledge:
         is_reachable = conditions.isolated not in (n, host)
         return not self._layout.is_cluster and (n == host or (is_defined and is_reachable))
 
-    def _note_change(self, guest: Evidence, conditions: Conditions) -> None:
+    def _note_change(self, guest: Evidence, conditions: Conditions, *, is_request: bool) -> None:
         remaining = {process.identity for process in guest.processes}
         left = {p.host for p in self._guest.processes if p.identity not in remaining}
         is_unseen = any(not conditions.contacts(n) for n in left & conditions.powered)
+        if self._layout.mode is Mode.QMP and not is_request:  # QEMU leaves no record of its exit
+            is_unseen = bool(left & conditions.powered)
         is_guarded = self._layout.mode is Mode.HOOK and not conditions.unhooked
         if is_unseen and not is_guarded:  # it may have migrated anywhere
             for view in self._views.values():

@@ -208,7 +208,7 @@ class Runner:
             self._act_on_guest(step)
         else:
             subjects = self._act_on_host(step)
-        self._update_histories(subjects)
+        self._update_histories(subjects, is_request=isinstance(step, Batch))
         self._await_autostarts()
         for host in self._site.hosts.values():
             for daemon in host.reap():  # it would otherwise pass for an injected fault
@@ -333,7 +333,7 @@ class Runner:
     def _is_disturbed(self, uuid: str) -> bool:
         return time.monotonic() < self._histories[uuid].disturbed_until
 
-    def _update_histories(self, subjects: Set[str]) -> None:
+    def _update_histories(self, subjects: Set[str], *, is_request: bool = False) -> None:
         """Take in the evidence after a step that may have started the guests in `subjects`."""
         site, evidence, conditions = self._site, self._site.evidence(), self._site.conditions()
         is_blackout = not any(host.is_responsive(FENCED) for host in site.hosts.values())
@@ -353,7 +353,7 @@ class Runner:
             if site.is_healthy:
                 autostart.expire(now)
             history.update(guest, now, is_healthy=site.is_healthy)
-            self._knowledge[uuid].update(guest, conditions, now)
+            self._knowledge[uuid].update(guest, conditions, now, is_request=is_request)
             for n in autostart.pending:
                 self._knowledge[uuid].note_attempt(n, now)
             if is_blackout or autostart.pending - history.last_hosts:

@@ -103,6 +103,8 @@ class QmpHypervisor:
         """The pidfds of the processes that were last seen at the idle end of a migration, each with
         whether it is known to have sent the VM away.
         """
+        self._stopped: set[int] = set()
+        """The pidfds of the processes that this driver has terminated while they ran their VM."""
         self._users = {0, os.geteuid()}
         """The users whose processes can be VMs: these two, and any found behind a socket."""
         self._changed: Callable[[], None] = lambda: None
@@ -141,11 +143,10 @@ class QmpHypervisor:
         migrating = await self._find_migrating()
         known = (each.machine._replace(is_on=each.is_running) for each in self._known.values())
         machines = tuple(machine for machine in known if machine.is_on or self._lists_exited)
-        ended = frozenset(
-            each.machine.identity
-            for each in self._known.values()
-            if not each.is_running and each.descriptor not in self._handed_over
-        ) - {machine.identity for machine in machines if machine.is_on}
+        # Any other exit may follow a migration between two scans. Calling that the end of the run
+        # would report a VM as off while it runs on a silent host.
+        ended = frozenset(self._known[each].machine.identity for each in self._stopped)
+        ended -= {machine.identity for machine in machines if machine.is_on}
         sources = (self._known[each] for each, has_sent in self._handed_over.items() if has_sent)
         migrated = frozenset(process.machine.identity for process in sources)
         errors = tuple(self._unresponsive.values())
@@ -160,6 +161,9 @@ class QmpHypervisor:
         results = await asyncio.gather(*map(_quit, processes))
         for process, is_local in zip(processes, results, strict=True):
             self._note_handover(process, is_idle=not is_local)
+            if is_local and self._is_known(process):
+                self._stopped.add(process.descriptor)
+                self._changed()  # a scan may already have found the process gone
         was_stopped = any(results)
         return Stopped(was_stopped, has_migrated=bool(results) and not was_stopped)
 
@@ -274,9 +278,12 @@ class QmpHypervisor:
                 return is_idle
         return True
 
-    def _note_handover(self, process: _Process, *, is_idle: bool, has_sent: bool = False) -> None:
+    def _is_known(self, process: _Process) -> bool:
         known = self._known.get(process.descriptor)
-        if known is not None and known.command == process.command:  # pidfds are reused
+        return known is not None and known.command == process.command  # pidfds are reused
+
+    def _note_handover(self, process: _Process, *, is_idle: bool, has_sent: bool = False) -> None:
+        if self._is_known(process):
             has_sent |= self._handed_over.pop(process.descriptor, False)
             if is_idle:
                 self._handed_over[process.descriptor] = has_sent
@@ -356,6 +363,7 @@ class QmpHypervisor:
     def _forget(self, process: _Process) -> None:
         del self._known[process.descriptor]
         self._handed_over.pop(process.descriptor, None)
+        self._stopped.discard(process.descriptor)
         self._loop.remove_reader(process.descriptor)
         os.close(process.descriptor)
 
