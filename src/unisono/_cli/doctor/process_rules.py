@@ -11,9 +11,9 @@ from unisono._base.limits import MIB
 from unisono._cli.doctor.evidence import Evidence
 from unisono._cli.doctor.report import Cause, Finding
 from unisono._cli.doctor.tools import attempt
+from unisono._linux.cgroups import CGROUPS, list_cgroups
 
 PROC: Final = Path("/proc")
-CGROUPS: Final = Path("/sys/fs/cgroup")
 NEARLY_ALL: Final = 0.9
 CLIENT_DESCRIPTORS: Final = 9
 """The number of file descriptors that one more libqb connection takes."""
@@ -142,13 +142,7 @@ def _check_logs(pid: int, evidence: Evidence) -> Iterator[tuple[str, str]]:
 
 
 def _cgroups(pid: int) -> Iterator[Path]:
-    """Yield the control groups of a process and their ancestors, in both versions."""
-    for line in _read(PROC / f"{pid}/cgroup").splitlines():
-        _, controllers, name = line.split(":", 2)
-        root, group = CGROUPS / (controllers or "unified"), Path(name.lstrip("/"))
-        if not controllers and not root.exists():
-            root = CGROUPS
-        yield from (root / path for path in (group, *group.parents))
+    return list_cgroups(PROC / str(pid), CGROUPS)
 
 
 def _soft_limit(pid: int, name: str) -> float:

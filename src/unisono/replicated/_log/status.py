@@ -118,6 +118,17 @@ class StoreStatus:
     """Why two voters would not survive a failure, or that both have taken over; else empty."""
     waits: tuple[StoreWait, ...] = ()
     """Everything that requests to this member have to wait for."""
+    budget_bytes: int = field(default=0, compare=False)
+    """The size of the objects from which growth is refused: the quota, or less if the volumes or
+    the memory of a majority hold less. It is 0 if the status was read from files."""
+    disk_free_bytes: int = field(default=0, compare=False)
+    """The free space on the member's volume, not counting what the member has reserved."""
+    disk_total_bytes: int = field(default=0, compare=False)
+    """The size of that volume, or 0 if it is unknown, as in a simulation."""
+    memory_bytes: int = field(default=0, compare=False)
+    """The resident memory of the member's process, or 0 if it is unknown."""
+    memory_limit_bytes: int = field(default=0, compare=False)
+    """The limit of its control group, or else the host's memory, or 0 if it is unknown."""
 
     @property
     def voters(self) -> tuple[str, ...]:

@@ -9,6 +9,7 @@ read: `LeaseExpiry` and `KeyExpiry` turn deadlines into entries of the log.
 from __future__ import annotations
 
 import asyncio
+import shutil
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
@@ -28,6 +29,7 @@ from unisono._base.lease_timing import (
     default_lease,
 )
 from unisono._base.limits import GROUP_NAME_BYTES_MAX, REPLICA_GROUP_PREFIX
+from unisono._linux.cgroups import read_memory_limit, read_resident_bytes
 from unisono._os import forks
 from unisono.replicated._levels import LEVELS
 from unisono.replicated._limits import LEASES_PER_ENTRY_MAX, REMOTE_LEASE_SECONDS_MAX
@@ -422,6 +424,17 @@ class Member:
         if not waits and self._is_lone_voter:
             waits = (StoreWait("majority", self.explain_unavailability()),)
         waits += tuple(filter(None, [self.expiry.describe_delay()]))
+        status = replace(status, budget_bytes=self.catalog.budget_bytes)
+        if not run_inline.get():
+            with suppress(OSError):
+                volume = shutil.disk_usage(self.settings.data_dir)
+                status = replace(
+                    status,
+                    disk_free_bytes=volume.free,
+                    disk_total_bytes=volume.total,
+                    memory_bytes=read_resident_bytes(),
+                    memory_limit_bytes=read_memory_limit(),
+                )
         return replace(status, clients=self.count_clients(), waits=waits)
 
     def _on_event(self, event: object) -> None:

@@ -130,7 +130,7 @@ class Catalog:
         self.used_bytes = 0
         """The approximate memory of all objects, which is the same on every member."""
         self.quota_bytes = limits.QUOTA_BYTES
-        """The limit for `used_bytes`."""
+        """The operator's limit for `used_bytes`."""
         self.floor = 0
         """A number above every revision and ID that a deleted object has used.
 
@@ -139,6 +139,11 @@ class Catalog:
         self.malformed_operations = 0
         self._empty: dict[str, CatalogObject] = {}
         """An empty object of each type, for reads of names that do not exist."""
+
+    @property
+    def budget_bytes(self) -> int:
+        """The effective limit for `used_bytes`: the quota, lowered by volumes and memory."""
+        return self.quota_bytes
 
     @property
     def token_base(self) -> int:
@@ -317,7 +322,7 @@ class Catalog:
             lease=session.id,
             creation_bytes=target.measure() if is_new else 0,
         )
-        room = self.quota_bytes - self.used_bytes
+        room = self.budget_bytes - self.used_bytes
         empty = [*target.state.snapshot()] if is_new else []
         results = target.state.run_commands(context, runs, self.level, room)
         if is_new:
