@@ -47,6 +47,7 @@ from unisono.replicated._server.audit import Audit
 from unisono.replicated._server.changes import Changes
 from unisono.replicated._server.clients import ClientInfo
 from unisono.replicated._server.gateway.budget import Demand, Stopwatch
+from unisono.replicated._server.idle_consumers import IdleConsumers
 from unisono.replicated._server.key_expiry import KeyExpiry
 from unisono.replicated._server.key_watches import Watches
 from unisono.replicated._server.keyring import Keyring
@@ -159,6 +160,7 @@ class Member:
         """The ID under which this process appears in the log."""
         self.changes = Changes()
         self.key_watches: dict[bytes, Watches] = {}
+        self.idle_consumers: dict[bytes, IdleConsumers] = {}
         self.stopwatch = Stopwatch()
         self.connection_demand, self.identity_demand = Demand(), Demand()
         self._loop = asyncio.get_running_loop()

@@ -1,19 +1,15 @@
 """The reads of the built-in types: each `@query` of their states, and the two that wait."""
 
-import asyncio
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
+from unisono.replicated._server.idle_consumers import IdleConsumers
 from unisono.replicated._server.key_watches import Watches, read_changes
 from unisono.replicated._server.queries import Need, Query, answers
 from unisono.replicated._state.commands import QuerySpec
-from unisono.replicated._state.job_queue import JobIndexes
 from unisono.replicated._state.object_table import BUILTIN_TYPES
 from unisono.replicated._state.watch_history import FIRST_REVISION, WatchHistory
 from unisono.replicated._wire.keys import check_prefix, validate_number
-
-OFFER_SECONDS: Final = 0.1
-"""How long other consumers stay asleep while the one that was woken has not reserved its job."""
 
 
 def _run_query(spec: QuerySpec, query: Query, *arguments: Any) -> Any:
@@ -67,19 +63,11 @@ async def _wait_for_changes(
 
 @answers("Queue", "wait", needs=Need.WRITE)
 async def _wait_for_job(query: Query, lease: int) -> None:
-    """Wait until a job is ready. Each new one wakes one consumer, since all would write."""
+    """Wait until it is the caller's turn to reserve a ready job."""
     validate_number("lease", lease, 0)
-    now, seen, due = asyncio.get_running_loop().time, 0, 0.0
-    while True:
-        indexes: JobIndexes = query.find().indexes
-        if job := indexes.find_ready(lease, indexes.offered):
-            indexes.offered = job
-            return
-        first = indexes.find_ready(lease)
-        # While jobs below the same offer remain, its consumers are not keeping up.
-        if not first or first > seen:
-            seen, due = first and indexes.offered, now() + OFFER_SECONDS
-        if first and now() >= due:
-            return
-        if not await query.changed(seconds=due - now() if first else None):
-            return
+    lines = query.member.idle_consumers
+    if query.name not in lines:
+        changed = partial(query.member.changes.wait, query.name)
+        lines[query.name] = IdleConsumers(query.find, changed, partial(lines.pop, query.name))
+    await lines[query.name].wait(lease)
+    await query.take_turn()
