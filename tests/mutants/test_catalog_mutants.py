@@ -31,7 +31,7 @@ CASES = {
     "admit different clients": (LeaseTable, "end", "self._discount(lease.identity)", "pass"),
     "would drift": (DictState, "_store", "return len(record) - len(old)", "return 0"),
     "expire early": (Timers, "set", "self._schedule.remove(", "bool("),
-    "two consumers": (JobIndexes, "add_tickets", "self.by_state[state].remove_many(jobs)", "pass"),
+    "two consumers": (JobIndexes, "add_tickets", "self._remove_many(state, jobs)", "pass"),
     "more holders": (LockQueue, "admits", "< self.permits", "<= self.permits"),
     "wait forever": (LockTable, "_remove", "self._grant(ticket.name)", "pass"),
     "still fence writes": (LockTable, "_dequeue", "del self._grants[ticket.token]", "pass"),

@@ -18,7 +18,7 @@ from inspect import Parameter, signature
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import ANY, patch
 from uuid import UUID
 
 from msgspec import msgpack
@@ -59,7 +59,8 @@ VALUES = [
     *("\ud800", [[], {}], {(1, 2): {"a": (3,)}}, Decimal("1.50e3"), timedelta(-1, 2, 3)),
     *(time(1, 2, 3, 4), datetime(2020, 1, 2, 3, 4, 5, 6, UTC)),
 ]
-CONTENTS = {"dict": {"key": [1, "two"]}, "set": ["member"], "queue": [b"item"], "counter": 5}
+JOB = {"id": ANY, "state": "ready", "attempt": 0, "error": None, "value": b"item"}
+CONTENTS = {"dict": {"key": [1, "two"]}, "set": ["member"], "queue": [JOB], "counter": 5}
 
 
 def describe_layouts() -> list[str]:

@@ -18,11 +18,12 @@ class Replica:
     """A queue, and the leases 1 and 2."""
 
     def __init__(self) -> None:
+        self.time = 0
         self.queue = QueueState(table := LeaseTable([]), 0)
         assert [table.grant(8).id for _ in range(2)] == [1, 2]
 
     def run(self, lease: int, name: str, *calls: tuple[Any, ...], token_base: int = 0) -> list[Any]:
-        context = CommandContext(1, token_base, lease=lease)
+        context = CommandContext(1, token_base, lease=lease, time=self.time)
         run = name, len(calls[0]), [each for call in calls for each in call]
         results = self.queue.run_commands(context, [run], LEVELS.high, 2**40)
         return [repr(each.error) if type(each) is Failure else each for each in results]
@@ -53,6 +54,8 @@ def sample_call(random: Random, name: str) -> tuple[Any, ...]:
         "put": [b"job", random.choice((0, 0, 0, 50)), random.choice((1, 3, 3)), 20],
         "reserve": [ticket, random.choice((None, 100))],
         "fail": [ticket, b"e" * random.randrange(600), random.random() < 0.5],
+        "postpone": [ticket, b"full"],
+        "set_limits": [random.choice((None, 20)), random.choice((None, 3000))],
         "finish": [ticket],
         "release": [ticket],
     }
@@ -73,18 +76,21 @@ def test_replicas_agree_and_lose_no_job(seed: int, monkeypatch: pytest.MonkeyPat
         calls = [sample_call(random, name) for _ in range(random.randint(1, 3))]
         results = one.run(lease, name, *calls)
         assert results == [two.run(lease, name, call)[0] for call in calls]
-        assert all(each.startswith("UsageError") for each in results if type(each) is str)
+        assert all(
+            each.startswith(("UsageError", "Quota")) for each in results if type(each) is str
+        )
         if name in ("put", "finish", "discard"):
             unfinished += sum((type(each) is int) - (each is True) for each in results)
         for replica in one, two:
             replica.advance(10)
             replica.end_lease(lease, int(step % 3 == 0))
+        one.queue.check_invariants()
         two = two if step % 20 else two.copy()
         assert one.queue._list_fields() == two.queue._list_fields()
     for lease in 1, 2:
         one.end_lease(lease)
         one.advance(0)
-    one.advance(1000)
+    one.advance(10**7)
     one.run(1, "retry", *((job,) for job in one.queue._items))
     for _ in range(unfinished):
         one.run(1, "reserve", (0, 100))
@@ -99,7 +105,7 @@ def test_job_that_kills_its_process_does_not_exhaust_its_neighbour() -> None:
         replica.run(1, "reserve", (1, None), (2, None))
         replica.end_lease(1)
     innocent, other = replica.run(1, "reserve", (1, None), (2, None))
-    assert (innocent[1], other, replica.queue.indexes.failed_count) == (b"innocent", None, 1)
+    assert (innocent[1], other, replica.queue.summarize(0).dead) == (b"innocent", None, 1)
 
 
 def test_restore_neither_reuses_ids_nor_restarts_delays() -> None:
@@ -109,3 +115,15 @@ def test_restore_neither_reuses_ids_nor_restarts_delays() -> None:
     replica.advance(200, token_base=1000)
     assert replica.run(1, "put", (b"new", 0, 5, 0), token_base=1000) == [1001]
     assert replica.run(1, "reserve", (1, None))[0][1] == b"delayed"
+
+
+def test_summary_counts_each_state_and_survives_a_transfer() -> None:
+    replica = Replica()
+    replica.time = 100
+    replica.run(1, "put", (b"late", 60_000, 1, 0), *[(b"job", 0, 1, 0)] * 9)
+    replica.run(1, "reserve", *((ticket, None) for ticket in range(5)))
+    replica.run(1, "fail", *((ticket, b"", False) for ticket in range(3)))
+    assert replica.copy().queue.summarize(130) == (4, 1, 2, 3, 30)
+    replica.advance(0)
+    replica.advance(70_000)
+    assert replica.queue.summarize(170) == (5, 0, 2, 3, 10), "a delay is not part of the age"

@@ -12,9 +12,10 @@ from typing import Any
 import pytest
 
 import unisono
-from unisono import CommitUnknown, Job, LeaseLost, Queue, Unavailable, UsageError
+from unisono import CommitUnknown, Job, LeaseLost, Queue, QuotaExceeded, Unavailable, UsageError
 from unisono.replicated import _limits as store_limits
 from unisono.replicated._client.aio.reservation import Reservation
+from unisono.replicated._state.catalog import Catalog
 from unisono.testing import Cluster, Process
 
 
@@ -297,6 +298,84 @@ def test_job_wakes_one_consumer_and_others_if_that_hangs(monkeypatch: pytest.Mon
         assert len(await waiting) - 1 == calls["request"]
 
     Lab().run(scenario)
+
+
+@pytest.mark.parametrize("delay", [0, 1])
+def test_idle_consumers_take_turns_and_add_no_work(
+    delay: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With a delay, the job becomes ready after one with a higher ID."""
+    calls, read = Counter[str](), Catalog.read_builtin
+
+    def count(*arguments: Any) -> Any:
+        calls["read"] += 1
+        return read(*arguments)
+
+    async def scenario(lab: Lab, jobs: Queue[Any]) -> None:
+        consumers = [asyncio.create_task(take(jobs)) for _ in range(50)]
+        await asyncio.sleep(1)
+        monkeypatch.setattr(Catalog, "read_builtin", count)
+        await asyncio.gather(jobs.put(0, delay=delay), jobs.put(1), asyncio.sleep(2))
+        assert [each.done() for each in consumers] == [True] * 2 + [False] * 48
+        assert calls["read"] < 15
+        await run_for(0.1, *consumers)
+
+    Lab().run(scenario)
+
+
+@simulated
+async def test_many_frozen_consumers_delay_a_job_only_briefly(lab: Lab, jobs: Queue[Any]) -> None:
+    read = lab.cluster._session.read
+    frozen = asyncio.gather(*(read("Queue", "jobs", "wait", (0,)) for _ in range(100)))
+    consumer = asyncio.create_task(take(jobs))
+    await asyncio.sleep(1)
+    await jobs.put("job")
+    await asyncio.wait_for(asyncio.gather(consumer, frozen), 1)
+
+
+@simulated
+async def test_idle_consumer_learns_that_the_name_has_another_type(
+    lab: Lab, jobs: Queue[Any]
+) -> None:
+    consumer = asyncio.create_task(take(jobs))
+    await asyncio.sleep(1)
+    async with unisono.connect(lab.sim.url) as other:
+        await (await other.open("jobs", unisono.Counter)).add()
+    with pytest.raises(UsageError, match="used for a Counter"):
+        await consumer
+
+
+@simulated
+async def test_limits_refuse_only_the_jobs_that_exceed_them(lab: Lab, jobs: Queue[Any]) -> None:
+    await jobs.set_limits(jobs_max=2)
+    results = await asyncio.gather(*map(jobs.put, range(3)), return_exceptions=True)
+    assert [*map(type, results)] == [int, int, QuotaExceeded]
+    await take(jobs)
+    await jobs.put(2)
+    await jobs.set_limits(bytes_max=1000)
+    await jobs.put(bytes(500))
+    with pytest.raises(QuotaExceeded, match=r"bytes \(maximum 1000\)"):
+        await jobs.put(bytes(500))
+    assert await jobs.count() == 3
+
+
+@simulated
+async def test_lack_of_space_does_not_bury_a_job(lab: Lab, jobs: Queue[Any]) -> None:
+    results, runs = await lab.cluster.open("results", unisono.Dict), Counter[str]()
+
+    async def handle(job: Job[Any]) -> None:
+        runs[job.value] += 1
+        await results.set(job.value, "done")
+
+    await results.set_limits(keys_max=0)
+    await jobs.put("at least once", attempts=2, backoff=0)
+    await jobs.put("at most once", attempts=1)
+    await run_for(5, jobs.consume(handle))
+    assert runs == {"at least once": 5, "at most once": 1}
+    await results.set_limits()
+    await run_for(2, jobs.consume(handle))
+    assert await results.get("at least once") == "done"
+    assert [job.value async for job in jobs.failed()] == ["at most once"]
 
 
 @pytest.mark.long

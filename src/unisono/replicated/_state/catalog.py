@@ -320,6 +320,7 @@ class Catalog:
             entry.index,
             self.token_base,
             lease=session.id,
+            time=request.time,
             creation_bytes=target.measure() if is_new else 0,
         )
         room = self.budget_bytes - self.used_bytes
@@ -504,7 +505,7 @@ class Catalog:
     def export(self, name: str | bytes) -> Any:
         """Return the contents of an object as plain values.
 
-        A `Dict` is a dict, a `Set` or `Queue` a list and a `Counter` an int.
+        A `Dict` is a dict, a `Set` a list, a `Queue` a list of records and a `Counter` an int.
 
         Raises:
             UsageError: If there is no such object.
@@ -514,7 +515,7 @@ class Catalog:
             raise UsageError(f"there is no object named {name!r}")
         contents = target.state.export()
         is_lazy = isinstance(contents, Iterator)
-        return copy_plain([*contents] if is_lazy else contents, limits.PLAIN_DEPTH_MAX + 1)
+        return copy_plain([*contents] if is_lazy else contents, limits.PLAIN_DEPTH_MAX + 2)
 
     # -- snapshots ---------------------------------------------------------------------------------
 

@@ -55,6 +55,8 @@ class CommandContext(Struct, gc=False):
     """Whether the memory quota was used up when the command began."""
     lease: int = 0
     """The ID of the caller's session, or 0 if it has none."""
+    time: int = 0
+    """The request's `ClientWrite.time`."""
     creation_bytes: int = 0
     """What an object that does not exist yet is charged once a command changes it."""
     keys_named: int = 0

@@ -30,10 +30,12 @@ from unisono.replicated._wire.keys import validate_number, validate_ttl
 from unisono.replicated._wire.values import decode_for_display
 
 READY, READY_SUSPECT, DELAYED, RESERVED, FAILED = range(5)
+_STATE_NAMES: Final = "ready", "ready", "delayed", "reserved", "dead"
 JOB_OVERHEAD_BYTES: Final = 220
 """The approximate memory that a job occupies besides its value, its row and its timer."""
 _ERROR_BYTES_AT_QUOTA: Final = 40
-_LAYOUT: Final = Struct("<BIQI?QQ")
+_POSTPONE_MS_MIN: Final = 1_000
+_LAYOUT: Final = Struct("<BIQQI?QQ")
 
 
 class Row(NamedTuple):
@@ -42,6 +44,8 @@ class Row(NamedTuple):
     state: int
     attempts: int
     backoff_ms: int
+    due_at: int
+    """When its first attempt was due, in seconds since the epoch. It is for monitoring only."""
     attempt: int = 0
     """The number of attempts that have begun."""
     is_suspect: bool = False
@@ -69,25 +73,34 @@ class Row(NamedTuple):
         return max(self.backoff_ms, min(doubled, limits.JOB_BACKOFF_SECONDS_MAX * 1000))
 
 
+class QueueSummary(NamedTuple):
+    """The number of jobs in each state."""
+
+    ready: int
+    delayed: int
+    reserved: int
+    dead: int
+    oldest_seconds: float
+    """How long ago the job at the head of the queue was first due, or 0 if none is ready."""
+
+
 class JobIndexes:
     """What each replica derives from the rows."""
 
-    __slots__ = ("by_state", "failed_count", "offered", "suspects", "tickets")
+    __slots__ = ("by_state", "counts", "suspects", "tickets")
 
     def __init__(self) -> None:
         self.by_state = [SortedList() for _ in range(FAILED + 1)]
-        self.failed_count = 0
+        self.counts = [0] * (FAILED + 1)
         self.tickets: dict[int, dict[int, int]] = {}
         """The reserved jobs, by lease and ticket."""
         self.suspects: dict[int, int] = {}
         """The suspect that each lease has reserved, if any."""
-        self.offered = 0
-        """The last job for which this member has woken a consumer. Commands must not read it."""
 
     def add(self, job: int, row: Row) -> None:
         """Index a row."""
         self.by_state[row.state].add(job)
-        self.failed_count += row.state == FAILED
+        self.counts[row.state] += 1
         if row.state == RESERVED:
             self.tickets.setdefault(row.lease, {})[row.ticket] = job
             if row.is_suspect:
@@ -99,12 +112,21 @@ class JobIndexes:
             self.remove_tickets(row.lease, [row.ticket])
         else:
             self.by_state[row.state].remove(job)
-            self.failed_count -= row.state == FAILED
+            self.counts[row.state] -= 1
+
+    def add_many(self, state: int, jobs: list[int]) -> None:
+        """Index ascending jobs of one state."""
+        self.by_state[state].add_many(jobs)
+        self.counts[state] += len(jobs)
+
+    def _remove_many(self, state: int, jobs: list[int]) -> None:
+        self.by_state[state].remove_many(jobs)
+        self.counts[state] -= len(jobs)
 
     def add_tickets(self, lease: int, tickets: list[int], jobs: list[int], state: int) -> None:
         """Index jobs of one state as reserved. There may be more tickets than jobs."""
-        self.by_state[state].remove_many(jobs)
-        self.by_state[RESERVED].add_many(jobs)
+        self._remove_many(state, jobs)
+        self.add_many(RESERVED, jobs)
         self.tickets.setdefault(lease, {}).update(zip(tickets, jobs, strict=False))
         if state == READY_SUSPECT:
             (self.suspects[lease],) = jobs
@@ -113,18 +135,18 @@ class JobIndexes:
         """Remove the job of each ticket from the indexes, and return it, or 0 if there is none."""
         held = self.tickets.get(lease, {})
         jobs = [held.pop(ticket, 0) for ticket in tickets]
-        self.by_state[RESERVED].remove_many([*filter(None, jobs)])
+        self._remove_many(RESERVED, [*filter(None, jobs)])
         if not held:
             self.tickets.pop(lease, None)
         if lease in self.suspects and self.suspects[lease] in jobs:
             del self.suspects[lease]
         return jobs
 
-    def find_ready(self, lease: int, after: int = 0) -> int:
-        """Return the first job with an ID above `after` that `lease` may reserve, or 0."""
-        jobs = self.by_state[READY].starting_at(after + 1)
+    def find_ready(self, lease: int) -> int:
+        """Return the first job that `lease` may reserve, or 0."""
+        jobs = self.by_state[READY].starting_at(0)
         if self.by_state[READY_SUSPECT] and lease not in self.suspects:
-            jobs = iter(merge(jobs, self.by_state[READY_SUSPECT].starting_at(after + 1)))
+            jobs = iter(merge(jobs, self.by_state[READY_SUSPECT].starting_at(0)))
         return next(jobs, 0)
 
 
@@ -141,7 +163,8 @@ def _begin_attempt(data: bytes, lease: int) -> tuple[Callable[[int], bytes], byt
     Return the encoder of the row up to its ticket, the rest of the row, the attempt and the error.
     """
     old = Row.decode(data)
-    head = RESERVED, old.attempts, old.backoff_ms, old.attempt + 1, old.is_suspect, lease
+    options = old.attempts, old.backoff_ms, old.due_at
+    head = RESERVED, *options, old.attempt + 1, old.is_suspect, lease
     text = old.error.decode(errors="ignore")
     return partial(_LAYOUT.pack, *head), old.error, old.attempt + 1, text
 
@@ -161,6 +184,8 @@ class QueueState(ObjectState):
         self._rows: dict[int, bytes] = {}
         self._last_id = floor
         self._item_bytes = 0
+        self._jobs_max: int | None = None
+        self._bytes_max: int | None = None
         self.indexes = JobIndexes()
 
     def measure(self) -> int:
@@ -176,6 +201,7 @@ class QueueState(ObjectState):
         for state, jobs in enumerate(indexes.by_state):
             expected = {job for job, row in rows.items() if row.state == state}
             assert {*jobs.starting_at(0)} == expected, "a job would be lost, or have two consumers"
+            assert indexes.counts[state] == len(expected), "monitoring would misreport the backlog"
         held = {job: (x.lease, x.ticket) for job, x in rows.items() if x.state == RESERVED}
         tickets = indexes.tickets.items()
         assert held == {job: (lease, n) for lease, own in tickets for n, job in own.items()}, (
@@ -199,9 +225,23 @@ class QueueState(ObjectState):
         row = self._row(job)
         return job, self._items[job], row.attempt, row.error.decode(errors="ignore")
 
+    def summarize(self, now_seconds: float) -> QueueSummary:
+        """Count the jobs, in constant time. `now_seconds` is the wall-clock time."""
+        ready, suspects, delayed, reserved, dead = self.indexes.counts
+        first = self.indexes.find_ready(0)
+        age = max(0.0, now_seconds - self._row(first).due_at) if first else 0.0
+        return QueueSummary(ready + suspects, delayed, reserved, dead, age)
+
     def export(self) -> Iterator[Any]:
-        """Return the values of all jobs as plain values. One that is malformed remains encoded."""
-        return map(decode_for_display, self._items.values())
+        """Return the ID, state, attempt, last error and value of each job, as plain values."""
+        for job, data, attempt, error in map(self.describe, self._items):
+            yield {
+                "id": job,
+                "state": _STATE_NAMES[self._row(job).state],
+                "attempt": attempt,
+                "error": error or None,
+                "value": decode_for_display(data),
+            }
 
     def _row(self, job: int) -> Row:
         return Row.decode(self._rows[job])
@@ -225,7 +265,7 @@ class QueueState(ObjectState):
     @query()
     def count(self) -> int:
         """Return the number of jobs that have not failed."""
-        return len(self._items) - self.indexes.failed_count
+        return len(self._items) - self.indexes.counts[FAILED]
 
     @query()
     def value(self, lease: int, ticket: int) -> bytes | None:
@@ -264,7 +304,7 @@ class QueueState(ObjectState):
         cast("TrackedDict", self._rows).set_many(jobs, [data] * len(jobs))
         self._last_id = first + len(jobs) - 1
         self._item_bytes += sum(map(len, values)) + len(data) * len(jobs)
-        self.indexes.by_state[row.state].add_many(jobs)
+        self.indexes.add_many(row.state, jobs)
         return jobs
 
     def _enqueue(
@@ -276,10 +316,24 @@ class QueueState(ObjectState):
         validate_ttl(backoff_ms, 0)
         validate_number("attempts", attempts, 1, limits.JOB_ATTEMPTS_MAX)
         self._require_room(JOB_OVERHEAD_BYTES)
-        jobs = self.append(values, Row(DELAYED if delay_ms else READY, attempts, backoff_ms))
+        self._check_limits(values)
+        state, due_at = DELAYED if delay_ms else READY, self._context.time + delay_ms // 1000
+        jobs = self.append(values, Row(state, attempts, backoff_ms, due_at))
         for job in jobs if delay_ms else ():
             self.timers.set(job, delay_ms, self._context.token_base)
         return jobs
+
+    def _check_limits(self, values: list[bytes]) -> None:
+        size = self._item_bytes + sum(map(len, values)) + _LAYOUT.size * len(values)
+        for unit, total, limit in (
+            ("jobs", len(self._items) + len(values), self._jobs_max),
+            ("bytes", size, self._bytes_max),
+        ):
+            if limit is not None and total > limit:
+                raise QuotaExceeded(
+                    f"the queue is full: it would have {total} {unit} (maximum {limit}), "
+                    f"including {self.indexes.counts[FAILED]} dead letters"
+                )
 
     def _put_all(self, values: list[bytes], *options: list[int]) -> list[int]:
         if any(set(map(type, each)) != {int} or len({*each}) > 1 for each in options):
@@ -292,12 +346,22 @@ class QueueState(ObjectState):
         return self._enqueue([value], delay_ms, attempts, backoff_ms)[0]
 
     @command(level=3)
+    def set_limits(self, jobs_max: int | None, bytes_max: int | None) -> None:
+        """Change the limits that apply to new jobs."""
+        for name, limit in ("jobs_max", jobs_max), ("bytes_max", bytes_max):
+            if limit is not None:
+                validate_number(name, limit, 0)
+        self._require_room(self._context.creation_bytes)
+        self._jobs_max, self._bytes_max = jobs_max, bytes_max
+
+    @command(level=3)
     def retry(self, job: int) -> bool:
         """Make a failed job ready again. Return False if there is no such job."""
         validate_number("the job's ID", job, 0)
         if job not in self._rows or (row := self._row(job)).state != FAILED:
             return False
-        self._move(job, row, Row(READY, row.attempts, row.backoff_ms, error=row.error))
+        new = Row(READY, row.attempts, row.backoff_ms, self._context.time, error=row.error)
+        self._move(job, row, new)
         return True
 
     @command(level=3)
@@ -390,11 +454,31 @@ class QueueState(ObjectState):
     @command(level=3)
     def fail(self, ticket: int, error: bytes, is_interrupted: bool) -> None:
         """End the current attempt of a reserved job with an error."""
+        error = self._trim_error(error)
+        if job := self._find_reserved(ticket):
+            self._end_attempt(job, error, is_interrupted=bool(is_interrupted))
+
+    @command(level=3)
+    def postpone(self, ticket: int, error: bytes) -> None:
+        """End an attempt that has failed through no fault of its job, and allow one more instead.
+
+        Otherwise, a full store would turn its whole backlog into dead letters, which keep it full.
+        """
+        error = self._trim_error(error)
+        if not (job := self._find_reserved(ticket)):
+            return
+        old = self._row(job)
+        if 1 < old.attempts < limits.JOB_ATTEMPTS_MAX:  # with one attempt, a job runs at most once
+            new = old.ready()._replace(state=DELAYED, attempts=old.attempts + 1, error=error)
+            self._move(job, old, new, max(old.pause_ms, _POSTPONE_MS_MIN))
+        else:
+            self._end_attempt(job, error)
+
+    def _trim_error(self, error: bytes) -> bytes:
         if type(error) is not bytes:
             raise UsageError(f"the error must be bytes, got {type(error).__name__}")
         size = _ERROR_BYTES_AT_QUOTA if self._context.is_full else limits.JOB_ERROR_BYTES_MAX
-        if job := self._find_reserved(ticket):
-            self._end_attempt(job, error[:size], is_interrupted=bool(is_interrupted))
+        return error[:size]
 
     def _end_attempt(self, job: int, error: bytes, *, is_interrupted: bool = False) -> None:
         """Fail an attempt. An interrupted first one is rarely the job's fault, and has no pause."""

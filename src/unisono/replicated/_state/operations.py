@@ -1,8 +1,8 @@
 """The operations that a catalog executes. They are stored in the log, so their layout is fixed."""
 
-from typing import Final, TypeAlias
+from typing import Annotated, Final, TypeAlias
 
-from msgspec import Struct, msgpack
+from msgspec import Meta, Struct, msgpack
 
 
 class _Record(Struct, frozen=True, array_like=True, gc=False):
@@ -40,6 +40,8 @@ class ClientWrite(_Record, frozen=True, tag=30):
     runs: bytes = b""
     refusal: bytes = b""
     """The encoded error, if the member has refused the write. It still uses up its number."""
+    time: Annotated[int, Meta(ge=0, le=2**62)] = 0
+    """The member's wall-clock time, in seconds since the epoch. No decision may depend on it."""
 
 
 class Connect(_Record, frozen=True, tag=31):

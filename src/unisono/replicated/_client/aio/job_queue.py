@@ -59,7 +59,7 @@ class Queue(Generic[V]):
                 further one, up to an hour.
 
         Raises:
-            QuotaExceeded: If the cluster's memory quota is used up.
+            QuotaExceeded: If the queue has reached its limits, or the store is 90% full.
             UsageError: If `value` does not fit the queue's type, or an option is out of range.
         """
         if type(attempts) is not int or not 1 <= attempts <= JOB_ATTEMPTS_MAX:
@@ -83,7 +83,8 @@ class Queue(Generic[V]):
         the queue's type, in which case this call logs a warning and waits for another job.
 
         Cancelling the call before the block begins costs no attempt. A block that loses its
-        reservation is cancelled, and raises `LeaseLost`.
+        reservation is cancelled, and raises `LeaseLost`. If the block raises `QuotaExceeded`, the
+        job gets an additional attempt, unless it was put with `attempts=1`.
 
         Args:
             deadline: The time that the block may take, in seconds. None sets no limit.
@@ -131,6 +132,22 @@ class Queue(Generic[V]):
                 if job is None:
                     raise
                 LOG.exception("Job %d of %r failed in attempt %d", job.id, self, job.attempt)
+
+    def set_limits(self, jobs_max: int | None = None, bytes_max: int | None = None) -> Call[None]:
+        """Limit the size of the queue, for all processes. This replaces any earlier limits.
+
+        A `put` that would exceed a limit raises `QuotaExceeded`. Jobs in every state count,
+        including dead letters. Lowering a limit deletes nothing.
+
+        Args:
+            jobs_max: The maximum number of jobs, or None for no limit.
+            bytes_max: The maximum total size of their encoded values and last errors, plus 42 bytes
+                for each, or None for no limit.
+
+        Raises:
+            UsageError: If a limit is negative or not an integer.
+        """
+        return self._session.write(self._to, "set_limits", (jobs_max, bytes_max))
 
     def count(self) -> Call[int]:
         """Return the number of jobs that are ready, delayed or reserved."""

@@ -8,7 +8,14 @@ from contextlib import suppress
 from math import ceil, inf
 from typing import Any, Final, Generic
 
-from unisono._base.errors import CommitUnknown, LeaseLost, Unavailable, UnisonoError, UsageError
+from unisono._base.errors import (
+    CommitUnknown,
+    LeaseLost,
+    QuotaExceeded,
+    Unavailable,
+    UnisonoError,
+    UsageError,
+)
 from unisono._base.holds import Hold
 from unisono.replicated._client.aio.primitives import IS_BLOCKING, Call, LossGuard
 from unisono.replicated._client.aio.session import Session
@@ -236,7 +243,10 @@ class Reservation(Generic[V]):
 
     def _fail(self, error: BaseException, *, is_interrupted: bool) -> None:
         reason = describe_error(error).encode(errors="replace")[:JOB_ERROR_BYTES_MAX]
-        self._clean_up("fail", reason, is_interrupted)
+        if isinstance(error, QuotaExceeded) or isinstance(error.__cause__, QuotaExceeded):
+            self._clean_up("postpone", reason)
+        else:
+            self._clean_up("fail", reason, is_interrupted)
 
     def _clean_up(self, command: str, *arguments: object) -> None:
         """End the reservation in the background."""

@@ -57,7 +57,7 @@ class Queue(Generic[V]):
                 further one, up to an hour.
 
         Raises:
-            QuotaExceeded: If the cluster's memory quota is used up.
+            QuotaExceeded: If the queue has reached its limits, or the store is 90% full.
             UsageError: If `value` does not fit the queue's type, or an option is out of range.
         """
         if type(attempts) is not int or not 1 <= attempts <= JOB_ATTEMPTS_MAX:
@@ -126,6 +126,22 @@ class Queue(Generic[V]):
                 if job is None:
                     raise
                 LOG.exception("Job %d of %r failed in attempt %d", job.id, self, job.attempt)
+
+    def set_limits(self, jobs_max: int | None = None, bytes_max: int | None = None) -> None:
+        """Limit the size of the queue, for all processes. This replaces any earlier limits.
+
+        A `put` that would exceed a limit raises `QuotaExceeded`. Jobs in every state count,
+        including dead letters. Lowering a limit deletes nothing.
+
+        Args:
+            jobs_max: The maximum number of jobs, or None for no limit.
+            bytes_max: The maximum total size of their encoded values and last errors, plus 42 bytes
+                for each, or None for no limit.
+
+        Raises:
+            UsageError: If a limit is negative or not an integer.
+        """
+        return self._session.write(self._to, "set_limits", (jobs_max, bytes_max))
 
     def count(self) -> int:
         """Return the number of jobs that are ready, delayed or reserved."""

@@ -13,6 +13,7 @@ from unisono._base.errors import (
     UsageError,
     WireError,
 )
+from unisono._os.wall_clock import wall_time
 from unisono.replicated._limits import REMOTE_SESSIONS_MAX
 from unisono.replicated._server.gateway import limits
 from unisono.replicated._server.gateway.host import Peer
@@ -163,7 +164,8 @@ class Writes:
             raise
         except UnisonoError as error:
             return ClientWrite(*head, refusal=encode_error(error))
-        return ClientWrite(*head, write.fences, write.kind, write.name, write.runs)
+        time = wall_time() // 10**9
+        return ClientWrite(*head, write.fences, write.kind, write.name, write.runs, time=time)
 
     def _on_executed(self, write: messages.Write, lease: int, execution: Execution) -> None:
         seconds = execution.cpu_seconds
