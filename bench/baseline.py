@@ -7,9 +7,9 @@ from typing import Final
 BASELINE: Final = "a125ea7c"
 
 
-def export_baseline(directory: Path) -> None:
-    """Extract `src` and `bench` of the commit `BASELINE` from the git history into `directory`."""
-    command = ["git", "archive", BASELINE, "src", "bench"]
+def export_baseline(directory: Path, commit: str = BASELINE) -> None:
+    """Extract `src` and `bench` of a commit from the git history into `directory`."""
+    command = ["git", "archive", commit, "src", "bench"]
     archive = subprocess.check_output(command, cwd=Path(__file__).parents[1])
     directory.mkdir(exist_ok=True)
     subprocess.run(["tar", "-x", "-C", directory], input=archive, check=True)

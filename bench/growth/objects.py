@@ -1,21 +1,17 @@
-"""Measure what a member costs as its objects and connections multiply, beside the baseline.
+"""Measure what a member costs as its objects and connections multiply, beside the baseline."""
 
-Run `python -m bench.growth`. Times are CPU times, so the machine need not be idle. The command
-exits with status 1 if a target is missed.
-"""
-
-import argparse
 import json
 import os
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Final, NamedTuple
+from typing import Final
 
 from bench import connections
 from bench.baseline import BASELINE, export_baseline
+from bench.growth.rows import Row
 
 OBJECTS: Final = 10_000
 CHECKPOINT_RATIO_MAX: Final = 0.02
@@ -34,17 +30,13 @@ _SIZES: Final = {
 }
 
 
-class Row(NamedTuple):
-    """A figure, for which less is better."""
-
-    name: str
-    baseline: float | None
-    current: float
-    limit: float | None = None
-
-
 def _run_load(checkout: Path, objects: int) -> dict[str, float]:
-    command = [sys.executable, "-P", str(Path(__file__).with_name("growth_load.py")), str(objects)]
+    command = [
+        sys.executable,
+        "-P",
+        str(Path(__file__).parents[1] / "growth_load.py"),
+        str(objects),
+    ]
     environment = os.environ | {"PYTHONPATH": str(checkout / "src")}
     return dict(json.loads(subprocess.check_output(command, env=environment)))
 
@@ -54,13 +46,13 @@ def measure_objects() -> Iterator[Row]:
     with TemporaryDirectory() as directory:
         export_baseline(Path(directory))
         old = _run_load(Path(directory), OBJECTS)
-    new, large = (_run_load(Path(__file__).parents[1], each) for each in (OBJECTS, 10 * OBJECTS))
+    new, large = (_run_load(Path(__file__).parents[2], each) for each in (OBJECTS, 10 * OBJECTS))
     for key, name in _STEPS.items():
         limit = CHECKPOINT_RATIO_MAX * old[key] if key == "checkpoint" else None
-        yield Row(f"{name}, {OBJECTS:,} objects (ms)", old[key], new[key], limit)
+        yield Row(f"{name}, {OBJECTS:,} objects (ms)", old[key], new[key], limit, BASELINE)
         yield Row(f"{name}, {10 * OBJECTS:,} objects (ms)", None, large[key], limit)
     for key, (name, bytes_max) in _SIZES.items():
-        yield Row(f"{name} (bytes)", old[key], large[key], bytes_max)
+        yield Row(f"{name} (bytes)", old[key], large[key], bytes_max, BASELINE)
 
 
 def measure_connections() -> Iterator[Row]:
@@ -69,29 +61,3 @@ def measure_connections() -> Iterator[Row]:
     for count, size in zip(connections.COUNTS, connections.measure(), strict=True):
         yield Row(f"memory after {count:,} short connections (MiB)", None, size / 2**20, limit)
         limit = limit or MEMORY_RATIO_MAX * size / 2**20
-
-
-ROWS: Final[dict[str, Callable[[], Iterator[Row]]]] = {
-    "objects": measure_objects,
-    "connections": measure_connections,
-}
-
-
-def main() -> int:
-    """Print the table, and return the exit status."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--only", choices=ROWS, help="measure only these rows")
-    only, has_missed = parser.parse_args().only, False
-    print(f"{'':62}{BASELINE:>12}{'current':>12}{'at most':>12}{'ratio':>9}")
-    for name in [only] if only else ROWS:
-        for row in ROWS[name]():
-            cells = "".join(f"{'-':>12}" if each is None else f"{each:12,.1f}" for each in row[1:])
-            ratio = f"{row.current / row.baseline:.4f}" if row.baseline else "-"
-            is_missed = row.limit is not None and row.current > row.limit
-            has_missed |= is_missed
-            print(f"{row.name:62}{cells}{ratio:>9}{'  MISSED' * is_missed}", flush=True)
-    return int(has_missed)
-
-
-if __name__ == "__main__":
-    sys.exit(main())
