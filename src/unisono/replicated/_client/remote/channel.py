@@ -103,6 +103,13 @@ TIMEOUT_FACTOR_MAX: Final = 4
 """The timeouts double after each round in vain, so that a crowd does not keep members too busy."""
 SLOWNESS_MAX: Final = 8
 """They also grow with the time that the last handshake took: overloaded members need fewer."""
+BALANCED_MEMBERS: Final = 3
+"""How many members a client's only TCP address counts as, because it may be a load balancer's."""
+RETURNS_PER_STEP: Final = 4
+"""How often that address may lead back to a member that cannot commit before the client waits
+longer there. The first step covers the default lease."""
+SLOW_MEMBER_SECONDS: Final = 60.0
+"""How long the longest timeouts apply after that address has led back to a member that was slow."""
 PROBE_SECONDS: Final = 1.0
 """The time without an answer after which a member has to answer a ping before it gets a write."""
 RETRY_SECONDS_MIN: Final = 0.02
@@ -136,6 +143,10 @@ class User(Protocol):
     @property
     def is_owed(self) -> bool:
         """Whether a request is outstanding that a healthy member answers promptly."""
+
+    @property
+    def needs_majority(self) -> bool:
+        """False while all that it waits for can come from a member that cannot commit."""
 
     def on_answer(self, answer: messages.Reply | messages.Failed) -> None:
         """Handle the outcome of a request. Raises WireError."""
@@ -172,9 +183,18 @@ class Roster:
         """What to tell the user if no member answers."""
         self.versions = LEVELS, VERSION
         self._count = count
+        self._has_other_voters = False
+
+    @property
+    def may_be_balanced(self) -> bool:
+        """Whether there is one address, at which a new connection may reach a better member."""
+        first, *others = self.addresses
+        return self._has_other_voters and not others and is_tcp(first) and self._count(first) == 1
 
     def list_targets(self) -> list[Target]:
         """Return the members in the order in which they are tried."""
+        if self.may_be_balanced:
+            return [Target(self.addresses[0], turn) for turn in range(BALANCED_MEMBERS)]
         return [Target(each, turn) for each in self.addresses for turn in range(self._count(each))]
 
     def admit(self, channel: Channel, status: messages.Status) -> Exception | None:
@@ -182,6 +202,8 @@ class Roster:
         is_last_resort = {*channel.problems, channel.target}.issuperset(self.list_targets())
         address, now = channel.target.address, self.host.clock()
         error = self.pin.admit(address, status, now, is_last_resort=is_last_resort)
+        if not error:
+            self._has_other_voters = status.voters != 1  # a member without data reports 0
         if error or status.problem:
             return error
         if self.cluster_id not in {b"", status.cluster}:
@@ -198,6 +220,7 @@ class _Watch:
         self.is_throttled = self.is_pinging = False
         self.answered_at = -inf
         self.resume_id = self.credentials = 0
+        self.slow_until = -inf
         self.is_outdated = False
         """Whether the credentials have changed, so that only the answers due are waited for."""
 
@@ -255,6 +278,10 @@ class Channel:
         self._watch, self._decoder = _Watch(), _create_decoder()
         self._failures: list[Exception] = []
         self._slowness = 1
+        self._left_for: Exception | None = None
+        """Why the channel has left the last member that had greeted it."""
+        self._returns = 0
+        """How many times in a row it has come back to that member in vain."""
         self._delay, self._factor = RETRY_SECONDS_MIN, 1
 
     @property
@@ -361,6 +388,8 @@ class Channel:
         else:
             self._responders.discard(self.target)
         self._failures.append(error)
+        if self.is_greeted:
+            self._left_for = error
         self._disconnect()
         targets = self._roster.list_targets()
         is_round_over = len(self._failures) >= len(targets)
@@ -384,12 +413,19 @@ class Channel:
             watch.is_outdated, self.is_ready = True, False
         if self._is_connected or is_tcp(self.target.address):  # an embedded member may be busy
             watch.silent, watch.age = watch.silent + 1, watch.age + 1
-        watch.unavailable = watch.unavailable + 1 if self.is_greeted and not self.is_ready else 0
+        is_unavailable = self.is_greeted and not self.is_ready
+        if is_unavailable and self._roster.may_be_balanced:  # an operator may mean this very member
+            is_unavailable = self._user.needs_majority
+        watch.unavailable = watch.unavailable + 1 if is_unavailable else 0
         watch.stalled = watch.stalled + 1 if is_owed else 0
         self._is_idle = self.is_ready and not (is_owed or watch.is_pinging)
         self.due = self._now() + TICK_SECONDS * (IDLE_TICKS if self._is_idle else 1)
         problem, members = self.status.problem or _STOPPING, len(self._roster.list_targets())
-        if error := watch.judge(problem, self._factor, self._slowness, has_alternative=members > 1):
+        factor = TIMEOUT_FACTOR_MAX if self._now() < watch.slow_until else self._factor
+        slowness = max(
+            self._slowness, min(1 + self._returns // RETURNS_PER_STEP, TIMEOUT_FACTOR_MAX)
+        )
+        if error := watch.judge(problem, factor, slowness, has_alternative=members > 1):
             self.is_ready = False
             self.on_failure(error)
         elif self.is_greeted and watch.silent > 1:
@@ -411,7 +447,7 @@ class Channel:
             is_useful = message.id != watch.resume_id  # a slow request must get longer each round
             self._user.on_answer(message)
         if is_useful and self.is_ready:
-            self._was_useful, self._factor = True, 1
+            self._was_useful, self._factor, self._returns = True, 1, 0
             if watch.age > FAILOVER_TICKS * self._slowness:
                 self._slowness = 1
 
@@ -422,12 +458,21 @@ class Channel:
         if not self.is_greeted:
             self._watch.answered_at = self._now()
             self._slowness = min(1 + self._watch.age, SLOWNESS_MAX)
+            self._note_return(status)
         self._watch.is_throttled = self.is_greeted and status == self.status
         self.status, self.is_greeted = status, True
         self.is_ready = not (status.problem or status.is_stopping)
         self.due = min(self.due, self._now() + TICK_SECONDS)
         if self.is_ready:
             self.problems.clear()
+
+    def _note_return(self, status: messages.Status) -> None:
+        """Back off if the only address has led to the same member, which handshakes only burden."""
+        reason, self._left_for = self._left_for, None
+        is_back = self._roster.may_be_balanced and status.node_id == self.status.node_id
+        self._returns = self._returns + 1 if is_back and isinstance(reason, _NoMajority) else 0
+        if is_back and isinstance(reason, TimeoutError):
+            self._watch.slow_until = self._now() + SLOW_MEMBER_SECONDS
 
     def _on_refusal(self, refusal: messages.Refusal) -> None:
         self.is_ready = False

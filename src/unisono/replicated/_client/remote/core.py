@@ -108,6 +108,12 @@ class ClientCore:
             return True
         return any(not each.waits and each.kind != _ADMIN for each in self._asked.values())
 
+    @property
+    def needs_majority(self) -> bool:
+        """False while only administrative requests are outstanding."""
+        kinds = {each.kind for each in chain(self._asked.values(), self._unsent)}
+        return kinds != {_ADMIN} or self.writer.has_callers
+
     # -- calls -------------------------------------------------------------------------------------
 
     def submit(self, request: Command | ClientQuery | Condition) -> None:
