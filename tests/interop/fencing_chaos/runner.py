@@ -198,6 +198,7 @@ class Runner:
         self._knowledge = {uuid: Knowledge(site.layout) for uuid in UUIDS}
         self._autostarts = {uuid: Autostart() for uuid in UUIDS}
         self._heirs: dict[str, str] = {}
+        self._last_run_as: dict[str, Set[str]] = {}
 
     def execute(self, step: Step) -> None:
         self._log(step=encode_step(step))
@@ -328,6 +329,9 @@ class Runner:
 
     def _is_safe_to_start(self, uuid: str, n: int) -> bool:
         """Return True if the guest may start on a host. Any host that is also due may be first."""
+        names = {item.name for item in self._site.evidence().of(uuid).items if item.host == n}
+        if any(self._last_run_as.get(name, set()) - {uuid} for name in names):
+            return False  # it has been rebuilt, and may share its disks with its successor
         return self._site.is_healthy or self._must_admit(GuestAction("start", uuid, n))
 
     def _is_disturbed(self, uuid: str) -> bool:
@@ -341,7 +345,7 @@ class Runner:
             if item.name not in self._histories[item.uuid].names:  # it has a new claimant
                 self._heirs.pop(item.name, None)
         for name in {process.name for process in evidence.processes}:
-            running = evidence.running_as(name)
+            running = self._last_run_as[name] = evidence.running_as(name)
             if running != {self._heirs.get(name)}:
                 self._heirs[name] = min(running) if site.is_healthy and len(running) == 1 else ""
         for uuid, history in self._histories.items():
