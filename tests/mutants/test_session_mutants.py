@@ -71,7 +71,7 @@ CASES = [
             "no-clock-margin",
             "Members assume that all clocks run at one rate.",
             LeaseExpiry,
-            "_restart",
+            "_find_remaining",
             "CLOCK_RATE_RATIO_MAX",
             "1",
         ),

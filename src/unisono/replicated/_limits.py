@@ -103,7 +103,9 @@ WATCH_HISTORY_BYTES_MIN: Final = 64 * KIB
 WATCH_HISTORIES_BYTES_MIN: Final = 8 * MIB
 """What all Dicts keep together, besides the quota. It is an eighth of the quota if that is more."""
 CLOCK_CHECKPOINT_SECONDS: Final = 300.0
-"""How often the progress of long TTLs is logged. A full restart prolongs them by up to this."""
+"""How often the progress of long TTLs and leases is logged. A full restart can add this much."""
+FIRST_CHECKPOINT_SECONDS: Final = 5.0
+"""The first such interval after a restart. It doubles, so that short runs count too."""
 
 # -- remote clients --------------------------------------------------------------------------------
 REMOTE_SESSIONS_MAX: Final = 16_384

@@ -27,6 +27,7 @@ from unisono.replicated._state.operations import (
     Connect,
     Evict,
     Expire,
+    LeaseCheckpoint,
     Renewal,
     SetQuota,
     encode_operation,
@@ -133,6 +134,24 @@ def test_expiry_is_void_after_a_renewal_a_write_or_a_view() -> None:
         assert not client.row.has_ended
     log.append(client.expiry)
     assert not client.catalog.leases.live
+
+
+def test_lease_checkpoint_counts_only_until_the_next_renewal() -> None:
+    client = Client(log := Log())
+    row = client.row
+
+    def checkpoint() -> LeaseCheckpoint:
+        return LeaseCheckpoint(client.catalog.view_index, ((row.id, row.renewed_at, 5.0),))
+
+    for intervene in lambda: log.append(Renewal((row.id,))), log.view:
+        stale = checkpoint()
+        intervene()
+        log.append(stale)
+        assert row.silent_seconds == 0
+    log.append(checkpoint())
+    assert row.silent_seconds == 5
+    log.append(Renewal((row.id,)))
+    assert row.silent_seconds == 0
 
 
 def test_holdings_go_in_steps_across_a_state_transfer(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -16,7 +16,7 @@ from typing import Final
 
 from unisono._os.lease_host import lease_host
 from unisono._os.wall_clock import wall_time
-from unisono.replicated._limits import CLOCK_CHECKPOINT_SECONDS
+from unisono.replicated._limits import CLOCK_CHECKPOINT_SECONDS, FIRST_CHECKPOINT_SECONDS
 from unisono.replicated._log.driver import ReplicaDriver
 from unisono.replicated._log.pacing import call_in_slices
 from unisono.replicated._state.catalog import Catalog
@@ -31,8 +31,6 @@ HANDOVER_SECONDS: Final = 1.0
 """How long a member that has just loaded an object waits for a member that knows the time."""
 RECENT_SECONDS: Final = 0.2
 """A member that has just executed a tick may have been catching up, and not know the time."""
-FIRST_CHECKPOINT_SECONDS: Final = 5.0
-"""The first interval after loading timers. It doubles, so that short runs count too."""
 
 
 class KeyExpiry:

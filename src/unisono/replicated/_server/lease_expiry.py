@@ -11,6 +11,10 @@ Mutual exclusion rests on four rules (Gray and Cheriton, 1989), none of which co
 Expiring later is always safe, so members do not count time in which the holder could not renew.
 Nor does it matter how far a member lags behind the log: it sees a renewal later (rule 3), and an
 expiry that it submits in the meantime is void (rule 4).
+
+Members log the progress of long countdowns, as etcd does with its lease checkpoints. Otherwise a
+lease of a day would never end under daily restarts. A member that continues from a checkpoint has
+seen it after it was measured, so rule 3 still holds.
 """
 
 from __future__ import annotations
@@ -29,23 +33,35 @@ from unisono._base.errors import CommitUnknown
 from unisono._base.lease_timing import CLOCK_RATE_RATIO_MAX
 from unisono._linux.process_table import process_table
 from unisono._os.lease_host import ProcessIdentity, lease_host
-from unisono.replicated._limits import LEASES_PER_ENTRY_MAX
+from unisono.replicated._limits import (
+    CLOCK_CHECKPOINT_SECONDS,
+    FIRST_CHECKPOINT_SECONDS,
+    LEASES_PER_ENTRY_MAX,
+)
 from unisono.replicated._log.driver import LOG, ReplicaDriver
 from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._log.status import StoreWait
 from unisono.replicated._state.catalog import Catalog
 from unisono.replicated._state.lease_records import LeaseRecord
-from unisono.replicated._state.operations import EndDelay, Evict, Expire, encode_operation
+from unisono.replicated._state.operations import (
+    EndDelay,
+    Evict,
+    Expire,
+    LeaseCheckpoint,
+    encode_operation,
+)
 
 TICK_SECONDS: Final = 0.25
 STEP_SECONDS_MAX: Final = 0.4
 """The most that counts of the time between two ticks. For the rest, this member was stalled."""
 OUTAGE_SECONDS: Final = 1.0
-"""The time without a majority after which all countdowns start again."""
+"""The time without a majority after which all countdowns return to their last checkpoint."""
 REPRIEVE_SECONDS: Final = 2.0
 """The time left after a view change, before which the ring may have been stuck unnoticed."""
 REPRIEVES_MAX: Final = 3
 """How often one countdown is extended like that, so that a flapping member cannot stop it."""
+CHECKPOINT_PROGRESS_SECONDS: Final = 4.0
+"""The least progress that is logged. It keeps members from repeating each other's checkpoints."""
 TIMER_SECONDS_MIN: Final = 0.001
 EXIT_POLL_SECONDS: Final = 0.1
 """The interval between checks whether an absent member on this host has exited."""
@@ -67,7 +83,6 @@ class _Countdown(Struct, frozen=True, gc=False):
 class LeaseExpiry:
     """Ends silent leases and lock delays. Every member runs one.
 
-    Countdowns are not stored or transferred, so a member that has restarted begins afresh.
     A renewal leaves the heap alone: an entry that comes up too early is pushed again.
     """
 
@@ -88,7 +103,10 @@ class LeaseExpiry:
         self._countdowns: dict[int, _Countdown] = {}
         self._heap: list[tuple[float, int]] = []
         self._overdue: dict[int, _Countdown] = {}
-        self._is_expiring = self._is_tick_due = False
+        self._is_proposing = self._is_tick_due = False
+        self._checkpoint_at = self._checkpoint_seconds = FIRST_CHECKPOINT_SECONDS
+        self._unvisited: list[int] = []
+        """The leases that the current checkpoint has yet to look at."""
         self._neighbours: dict[int, bool] = {}
         """The sessions in members' processes on this host, and whether each was seen running."""
         self._timers: dict[Hashable, asyncio.TimerHandle] = {}
@@ -137,6 +155,7 @@ class LeaseExpiry:
             if self._read_at - self._paused_at > OUTAGE_SECONDS:
                 for lease in self._table.live.values():
                     self._restart(lease)
+                self._rebuild_heap()  # another member's checkpoint can bring a deadline forward
             self._paused_at = None
             self._tick_soon()
 
@@ -189,7 +208,10 @@ class LeaseExpiry:
             elif old.due < earliest and old.reprieves < REPRIEVES_MAX:
                 self._countdowns[lease.id] = _Countdown(old.renewed_at, earliest, old.reprieves + 1)
             else:
-                self._countdowns[lease.id] = old
+                due = min(old.due, now + self._find_remaining(lease))
+                self._countdowns[lease.id] = replace(old, due=due)
+        self._checkpoint_seconds = FIRST_CHECKPOINT_SECONDS  # more restarts are likely to follow
+        self._checkpoint_at = min(self._checkpoint_at, now + FIRST_CHECKPOINT_SECONDS)
         self._rebuild_heap()
         self._tick_soon()
         began_at = self._catalog.locks.counters.delayed_at
@@ -197,9 +219,13 @@ class LeaseExpiry:
             self._delay = began_at, self._now()
             self._check_delay_soon(None)
 
-    def _restart(self, lease: LeaseRecord) -> None:
+    def _find_remaining(self, lease: LeaseRecord) -> float:
+        """Return the seconds that the log leaves a lease, but enough for a holder to reconnect."""
         seconds = lease.seconds * CLOCK_RATE_RATIO_MAX
-        due = self._read_clock() + seconds
+        return max(seconds - lease.silent_seconds, min(REPRIEVE_SECONDS, seconds))
+
+    def _restart(self, lease: LeaseRecord) -> None:
+        due = self._read_clock() + self._find_remaining(lease)
         if lease.id not in self._countdowns:
             self._overdue.pop(lease.id, None)
             heappush(self._heap, (due, lease.id))
@@ -227,6 +253,7 @@ class LeaseExpiry:
                 break
             self._check(heappop(heap)[1], now)
         self._expire()
+        self._checkpoint(now)
         if heap:
             self._set_timer("tick", min(heap[0][0] - now, TICK_SECONDS), self._tick)
 
@@ -253,18 +280,44 @@ class LeaseExpiry:
     def _expire(self) -> None:
         """Keep only one step's work in flight, since many clients may fall silent at once."""
         has_work = self._overdue or self._table.ending
-        if has_work and not self._is_expiring:
-            self._is_expiring = True
+        if has_work and not self._is_proposing:
             first = islice(self._overdue.items(), LEASES_PER_ENTRY_MAX)
             leases = tuple((number, each.renewed_at) for number, each in first)
-            expiry = Expire(self._catalog.view_index, leases)
-            # A primary that is partitioned unawares would append this, and commit it after the
-            # outage. A read only finishes in the next view then, where the expiry is void.
-            if not self._driver.stopped.is_set():
-                self._driver.read(lambda _: self._submit(expiry, self._on_expired))
+            self._propose(Expire(self._catalog.view_index, leases))
 
-    def _on_expired(self, _unknown: CommitUnknown | None) -> None:
-        self._is_expiring = False
+    def _checkpoint(self, now: float) -> None:
+        """Log the progress of the next few countdowns, if a checkpoint is due or under way."""
+        if now >= self._checkpoint_at and not self._unvisited:
+            self._unvisited = [*self._countdowns]
+            self._checkpoint_seconds = min(2 * self._checkpoint_seconds, CLOCK_CHECKPOINT_SECONDS)
+            self._checkpoint_at = now + self._checkpoint_seconds
+        if self._is_proposing:
+            return
+        rows = []
+        for _ in range(min(len(self._unvisited), LEASES_PER_ENTRY_MAX)):
+            number = self._unvisited.pop()
+            lease, countdown = self._table.find(number), self._countdowns.get(number)
+            if lease and countdown and self._needs_checkpoints(lease):
+                seconds = lease.seconds * CLOCK_RATE_RATIO_MAX - (countdown.due - now)
+                if seconds >= lease.silent_seconds + CHECKPOINT_PROGRESS_SECONDS:
+                    rows.append((number, countdown.renewed_at, seconds))
+        if rows:
+            self._propose(LeaseCheckpoint(self._catalog.view_index, tuple(rows)))
+
+    def _needs_checkpoints(self, lease: LeaseRecord) -> bool:
+        """Return False for a default session, whose holder needs all of it after an outage."""
+        is_long = lease.seconds > self._default_seconds
+        return not lease.client or (is_long and bool(lease.holdings))
+
+    def _propose(self, operation: Expire | LeaseCheckpoint) -> None:
+        self._is_proposing = True
+        # A primary that is partitioned unawares would append this, and commit it after the
+        # outage. A read only finishes in the next view then, where the operation is void.
+        if not self._driver.stopped.is_set():
+            self._driver.read(lambda _: self._submit(operation, self._on_proposed))
+
+    def _on_proposed(self, _unknown: CommitUnknown | None) -> None:
+        self._is_proposing = False
         self._tick_soon()
 
     # -- the lock delay ----------------------------------------------------------------------------

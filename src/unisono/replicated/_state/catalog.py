@@ -63,6 +63,7 @@ from unisono.replicated._state.operations import (
     EndDelay,
     Evict,
     Expire,
+    LeaseCheckpoint,
     Renewal,
     SetQuota,
     Tick,
@@ -181,6 +182,8 @@ class Catalog:
                     self.leases.renew(lease)
             case Expire():
                 self._expire(operation)
+            case LeaseCheckpoint():
+                self._checkpoint_leases(operation)
             case Evict(number):
                 if session := self.leases.find(number):
                     self._abandon(session, has_exited=True)
@@ -436,6 +439,13 @@ class Catalog:
                 if (lease := self.leases.find(number)) and lease.renewed_at == renewed_at:
                     self._abandon(lease, has_exited=False)
         self._sweep()
+
+    def _checkpoint_leases(self, operation: LeaseCheckpoint) -> None:
+        """Shorten later countdowns. The conditions are those of `_expire`, for the same reasons."""
+        if operation.view_index == self.view_index:
+            for number, renewed_at, seconds in operation.leases:
+                if (lease := self.leases.find(number)) and lease.renewed_at == renewed_at:
+                    lease.silent_seconds = max(lease.silent_seconds, seconds)
 
     def _abandon(self, lease: LeaseRecord, *, has_exited: bool) -> None:
         if lease.client:

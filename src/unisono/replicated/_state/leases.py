@@ -135,6 +135,7 @@ class LeaseTable:
     def renew(self, lease: LeaseRecord) -> None:
         """Void the expiries that members have based on earlier renewals."""
         lease.renewed_at = self.index
+        lease.silent_seconds = 0.0
         self._effects.append(LeaseRenewed(lease))
 
     def end(self, lease: LeaseRecord) -> None:

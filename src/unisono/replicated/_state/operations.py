@@ -74,6 +74,14 @@ class Expire(_Record, frozen=True, tag=33):
     """The ID of each lease, and the log index of its last renewal."""
 
 
+class LeaseCheckpoint(_Record, frozen=True, tag=36):
+    """Record the progress of countdowns, unless the log has a later view or renewal."""
+
+    view_index: int
+    leases: tuple[tuple[int, int, float], ...]
+    """The ID of each lease, the log index of its last renewal, and the seconds counted since."""
+
+
 class Evict(_Record, frozen=True, tag=34):
     """End a session whose process has exited."""
 
@@ -94,7 +102,16 @@ class Delete(_Record, frozen=True, tag=52):
 
 
 Operation: TypeAlias = (
-    ClientWrite | Connect | Renewal | Expire | Evict | EndDelay | Tick | SetQuota | Delete
+    ClientWrite
+    | Connect
+    | Renewal
+    | Expire
+    | LeaseCheckpoint
+    | Evict
+    | EndDelay
+    | Tick
+    | SetQuota
+    | Delete
 )
 
 encode_operation: Final = msgpack.Encoder().encode
