@@ -126,6 +126,10 @@ HOLDINGS_PER_STEP_MAX: Final = 1_000
 """Number of keys, tickets and reservations of ended leases that one log entry removes."""
 
 # -- Queue -----------------------------------------------------------------------------------------
+PRODUCER_PERCENT_MAX: Final = 90
+"""The use of the budget from which new jobs are refused."""
+CONSUMER_EXTRA_PERCENT: Final = 2
+"""The share of the budget by which a client that has reserved a job may go further than others."""
 JOB_ATTEMPTS_MAX: Final = 1_000_000
 JOB_BACKOFF_SECONDS_MAX: Final = 3_600
 """The pause between two attempts at which the doubling stops."""

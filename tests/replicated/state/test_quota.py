@@ -196,3 +196,28 @@ def test_error_does_not_retain_a_large_request(call: tuple[Any, ...]) -> None:
     log = Requests()
     assert log.call(call) == ["UsageError"]
     assert len(log.outcome) < KIB
+
+
+@pytest.mark.long
+def test_backlog_drains_although_producers_and_other_writers_fill_the_store() -> None:
+    async def fill(write: Any) -> int:
+        for count in range(1000):
+            try:
+                await write(count)
+            except QuotaExceeded:
+                return count
+        raise AssertionError("nothing was refused")
+
+    async def work(members: Members) -> None:
+        await members.running[1].admin.set_quota(MIB)
+        async with members.connect() as web, members.connect() as worker:
+            jobs, logins = await web.open("jobs", Queue), await web.open("logins", Dict)
+            backlog = await fill(lambda _: jobs.put(bytes(10 * KIB)))
+            assert await fill(lambda n: logins.set(n, bytes(10 * KIB))) > 5
+            jobs, results = await worker.open("jobs", Queue), await worker.open("results", Dict)
+            for _ in range(backlog):
+                async with jobs.reserve() as job:
+                    await results.set(job.id, "done")
+            assert (await jobs.count(), await results.count()) == (0, backlog)
+
+    simulate(work, size=1)

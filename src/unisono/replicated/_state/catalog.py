@@ -17,7 +17,7 @@ The catalog performs no I/O and calls nothing outside itself. It returns `effect
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import chain
+from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
 from msgspec import DecodeError, Struct, msgpack
@@ -35,7 +35,12 @@ from unisono._base.permissions import WRITES_NOTHING, show_name
 from unisono.replicated import _limits as limits
 from unisono.replicated._levels import NO_LEVEL
 from unisono.replicated._log.protocol.log import LogEntry, ViewRecord
-from unisono.replicated._state.commands import QUOTA_MESSAGE, CommandContext, decode_runs
+from unisono.replicated._state.commands import (
+    BATCH_GROWTH_BYTES_MAX,
+    QUOTA_MESSAGE,
+    CommandContext,
+    decode_runs,
+)
 from unisono.replicated._state.dictionary import DictState
 from unisono.replicated._state.effects import (
     Applied,
@@ -46,6 +51,7 @@ from unisono.replicated._state.effects import (
     ViewApplied,
     Wake,
 )
+from unisono.replicated._state.job_queue import QueueState
 from unisono.replicated._state.lease_records import LeaseRecord, Outcome, decode_lease
 from unisono.replicated._state.leases import LOCK_TABLE, LeaseTable, check_seconds
 from unisono.replicated._state.lock_table import LockTable, Row, decode_rows
@@ -85,6 +91,8 @@ _HISTORIES_DROPPED_MAX: Final = 8
 """The number of idle watch histories that one change may discard."""
 _OBJECT_COST: Final = 16
 """The number of holdings that take as long to remove as an object takes to unpack and visit."""
+_HOLDINGS_SEARCHED_MAX: Final = 32
+"""The number of a session's latest holdings among which a write looks for a reserved job."""
 _ROWS_CHECKED_MAX: Final = 64
 """The number of objects, leases and tickets beyond which invariants are checked only at times."""
 
@@ -326,7 +334,7 @@ class Catalog:
             time=request.time,
             creation_bytes=target.measure() if is_new else 0,
         )
-        room = self.budget_bytes - self.used_bytes
+        room = self._find_room(session, request.kind)
         empty = [*target.state.snapshot()] if is_new else []
         results = target.state.run_commands(context, runs, self.level, room)
         if is_new:
@@ -337,6 +345,24 @@ class Catalog:
             self.objects[request.name] = target
         self._settle(target)
         return results
+
+    def _find_room(self, session: LeaseRecord, kind: str) -> int:
+        """Return by how much a client may grow the objects of a type.
+
+        Producers are refused first and consumers last. A backlog could otherwise take the room that
+        its own jobs need for their results, and would never drain.
+        """
+        room, percent = self.budget_bytes - self.used_bytes, self.budget_bytes // 100
+        if kind == QueueState.kind:
+            room -= (100 - limits.PRODUCER_PERCENT_MAX) * percent
+        if room < BATCH_GROWTH_BYTES_MAX and self._has_reservation(session):
+            room += limits.CONSUMER_EXTRA_PERCENT * percent
+        return room
+
+    def _has_reservation(self, session: LeaseRecord) -> bool:
+        names = islice(reversed(session.holdings), _HOLDINGS_SEARCHED_MAX)
+        rows = (self.objects.peek(name) for name in names if name != LOCK_TABLE)
+        return any(row.kind == QueueState.kind for row in rows)
 
     def _find_object(self, kind: str, name: bytes) -> CatalogObject | None:
         """Return an object, if it exists. Raises UsageError if it has another type."""
