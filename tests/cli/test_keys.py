@@ -14,13 +14,14 @@ import pytest
 import unisono
 from tests.cli.member_process import Member, member
 from unisono import blocking
-from unisono._cli.keys import delete, get, watch
+from unisono._cli.keys import dead_letters, delete, get, watch
 from unisono._cli.keys import set as set_key
 from unisono._cli.member import ready
 from unisono.blocking import Dict
 
 Run: TypeAlias = Callable[[str], tuple[int, str]]
 COMMANDS = {"get": get, "set": set_key, "delete": delete, "watch": watch, "ready": ready}
+COMMANDS["dead-letters"] = dead_letters
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "how-to" / "run-a-member.md"
 
 
@@ -127,3 +128,20 @@ def test_timeout_tells_whether_the_change_was_sent(
 
     monkeypatch.setattr(unisono.Dict, "set", time_out)
     assert run("set frozen a 1") == (75, "")
+
+
+def test_dead_letters_are_listed_retried_and_purged(run: Run, running: Member) -> None:
+    with blocking.connect(running.address, timeout=60) as cluster:
+        jobs = cluster.open("mail", blocking.Queue)
+        first, second, healthy = (jobs.put(each, attempts=1) for each in "abc")
+        for _ in range(2):
+            with pytest.raises(OSError, match="down"), jobs.reserve():
+                raise OSError("down")
+        while jobs.count() > 1:
+            pass
+        assert run(f"dead-letters list mail {first}") == (0, f"{first}\t1\tOSError: down\ta\n")
+        assert run(f"dead-letters purge mail {first} {healthy}") == (1, "")
+        assert run(f"dead-letters retry mail {first}") == (0, "Dead letters retried: 1\n")
+        assert json.loads(run("dead-letters list mail --json")[1])["id"] == second
+        assert json.loads(run("dead-letters purge mail --json")[1]) == {"purged": 1}
+        assert (jobs.count(), [*jobs.failed()]) == (2, [])

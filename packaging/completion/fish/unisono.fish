@@ -50,7 +50,7 @@ function _shtab_unisono_using
   test "$_shtab_unisono_cmdpath" = "$argv"
 end
 
-set -g _shtab_unisono_commands member data 'data get' 'data set' 'data delete' 'data watch' lock group 'group send' 'group listen' status doctor view metrics blackbox auth 'auth keygen' 'auth credentials' 'auth keyring' 'auth keyring show' 'auth keyring install' 'auth keyring use' 'auth keyring remove' admin 'admin status' 'admin members' 'admin objects' 'admin show' 'admin delete-object' 'admin quota' 'admin verify' 'admin backup' 'admin restore' 'admin end-lock-delay' 'admin add-member' 'admin remove-member' 'admin replace-member' 'admin raise-level' 'admin force-new-cluster' 'admin locks' 'admin ready' 'admin reload' 'admin pair' dev 'dev demo' 'dev run' corosync 'corosync cmapctl' 'corosync cfgtool' 'corosync quorumtool' 'corosync cpgtool' 'corosync notifyd' 'corosync link-tools' ais fence
+set -g _shtab_unisono_commands member data 'data get' 'data set' 'data delete' 'data watch' 'data dead-letters' lock group 'group send' 'group listen' status doctor view metrics blackbox auth 'auth keygen' 'auth credentials' 'auth keyring' 'auth keyring show' 'auth keyring install' 'auth keyring use' 'auth keyring remove' admin 'admin status' 'admin members' 'admin objects' 'admin show' 'admin delete-object' 'admin quota' 'admin verify' 'admin backup' 'admin restore' 'admin end-lock-delay' 'admin add-member' 'admin remove-member' 'admin replace-member' 'admin raise-level' 'admin force-new-cluster' 'admin locks' 'admin ready' 'admin reload' 'admin pair' dev 'dev demo' 'dev run' corosync 'corosync cmapctl' 'corosync cfgtool' 'corosync quorumtool' 'corosync cpgtool' 'corosync notifyd' 'corosync link-tools' ais fence
 set -g _shtab_unisono_opts_with_value --address --admin --admit --advertise --after --allow-group --allow-user --auth --callback-port --channel-address --cluster --command --config --conflict-exit-code --count --credentials --daemon --data-dir --days --failover-timeout --grace --hash --heartbeat --hosts --if --input --instance --interface --ip-family --ipaddr --ipport --key-file --kill --lease --libqb --lines --listen --multicast-address --name --namespace --only --output --owner --peers --probe --random-file --read --restart --revision --revoked-file --seconds --serial-device --serial-params --serve --set --since --size --timeout --ttl --type --url --vsock --write -A -C -D -E -I -P -S -T -a -c -d -e -i -k -m -n -o -p -r -s -t -v -w
 
 complete -c unisono -e
@@ -79,7 +79,7 @@ complete -c unisono -n '_shtab_unisono_using member' -l allow-group -x -d 'also 
 complete -c unisono -n '_shtab_unisono_using member' -l revoked-file -xka "(__fish_complete_path (commandline -ct))" -d 'names of revoked clients (default: the key file with .revoked appended)'
 complete -c unisono -n '_shtab_unisono_using member' -l probe -x -d 'serve /metrics, /readyz and /livez over HTTP on this numeric address'
 complete -c unisono -n '_shtab_unisono_using member' -l json -d 'print and log one JSON object per line'
-complete -c unisono -n '_shtab_unisono_using; and test $_shtab_unisono_npos -eq 0' -a data -d 'read, write and watch the keys of a replicated Dict'
+complete -c unisono -n '_shtab_unisono_using; and test $_shtab_unisono_npos -eq 0' -a data -d 'use the keys of a Dict and the failed jobs of a Queue'
 complete -c unisono -n '_shtab_unisono_using data' -s h -l help -d 'show this help message and exit'
 complete -c unisono -n '_shtab_unisono_using data; and test $_shtab_unisono_npos -eq 0' -a get -d 'Print the value of KEY in a replicated Dict. The read is linearizable. Strings'
 complete -c unisono -n '_shtab_unisono_using data get' -s h -l help -d 'show this help message and exit'
@@ -122,6 +122,15 @@ complete -c unisono -n '_shtab_unisono_using data watch' -l json -d 'print JSON'
 complete -c unisono -n '_shtab_unisono_using data watch' -l prefix -d 'watch all keys that start with KEY'
 complete -c unisono -n '_shtab_unisono_using data watch' -l after -x -d 'start with the changes after this revision (default: the current one)'
 complete -c unisono -n '_shtab_unisono_using data watch' -l count -x -d 'exit after this many changes, and the rest of the last one'"'"'s revision'
+complete -c unisono -n '_shtab_unisono_using data; and test $_shtab_unisono_npos -eq 0' -a dead-letters -d 'List, retry or purge the jobs of a replicated Queue that have no attempt left.'
+complete -c unisono -n '_shtab_unisono_using data dead-letters' -s h -l help -d 'show this help message and exit'
+complete -c unisono -n '_shtab_unisono_using data dead-letters' -l url -x -d 'tls://HOST:PORT,..., unix:PATH or daemon: (default: $UNISONO_URL, or the member of $UNISONO_INSTANCE, or unix:/run/unisono-member/member.sock)'
+complete -c unisono -n '_shtab_unisono_using data dead-letters' -l credentials -xka "(__fish_complete_path (commandline -ct))" -d 'file from `unisono auth credentials`, for tls:// (default: $UNISONO_CREDENTIALS)'
+complete -c unisono -n '_shtab_unisono_using data dead-letters' -l instance -xka "(__fish_complete_directories)" -d 'instance directory of the daemon (default: $UNISONO_INSTANCE, or the system-wide daemon)'
+complete -c unisono -n '_shtab_unisono_using data dead-letters' -l namespace -x -d 'namespace that the members must serve; it selects among those on top of a daemon'
+complete -c unisono -n '_shtab_unisono_using data dead-letters' -l timeout -x -d 'how long to wait for a member and a majority (default: 10)'
+complete -c unisono -n '_shtab_unisono_using data dead-letters' -l json -d 'print JSON'
+complete -c unisono -n '_shtab_unisono_using data dead-letters; and test $_shtab_unisono_npos -eq 0' -ka "list retry purge" -d 'what to do with the jobs'
 complete -c unisono -n '_shtab_unisono_using; and test $_shtab_unisono_npos -eq 0' -a lock -d 'run a command on one node at a time'
 complete -c unisono -n '_shtab_unisono_using lock' -s h -l help -d 'show this help message and exit'
 complete -c unisono -n '_shtab_unisono_using lock' -s n -l no-wait -d 'fail if the lock is held or has no majority'

@@ -25,11 +25,12 @@ class Command(NamedTuple):
 
 COMMANDS: Final[dict[str, Command]] = {
     "member": Command("store objects and locks, and serve clients", ".member.command"),
-    "data": Command("read, write and watch the keys of a replicated Dict"),
+    "data": Command("use the keys of a Dict and the failed jobs of a Queue"),
     "data get": Command("print keys of a replicated Dict", ".keys.get"),
     "data set": Command("set a key of a replicated Dict", ".keys.set"),
     "data delete": Command("delete keys of a replicated Dict", ".keys.delete"),
     "data watch": Command("print the changes of a replicated Dict", ".keys.watch"),
+    "data dead-letters": Command("list, retry or purge failed jobs", ".keys.dead_letters"),
     "lock": Command("run a command on one node at a time", ".lock.command"),
     "group": Command("send and receive ordered messages"),
     "group send": Command("send messages to a group", ".send"),

@@ -1,1 +1,1 @@
-"""`unisono data get`, `set`, `delete` and `watch`, which use the keys of a replicated `Dict`."""
+"""`unisono data`, which works with the keys of a `Dict` and the dead letters of a `Queue`."""
