@@ -6,11 +6,14 @@ import sys
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from bench.growth import objects
+from bench.growth import capacity, objects
 from bench.growth.rows import HEADING, Row
 
 TRIALS: Final[dict[str, Callable[[], Iterable[Row]]]] = {
     "objects": objects.measure_objects,
+    "sessions": capacity.measure_sessions,
+    "steps": capacity.measure_steps,
+    "consumers": capacity.measure_consumers,
     "connections": objects.measure_connections,
 }
 
