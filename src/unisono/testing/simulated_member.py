@@ -12,6 +12,8 @@ from unisono._base.ids import NodeId
 from unisono._client.aio.stream import StreamConnection
 from unisono._engine.embedded.direct import DirectChannels
 from unisono._engine.embedded.running_member import MemberSpec
+from unisono._engine.net.links.events import StoreVote
+from unisono.testing._simulator.linked_node import LinkedNode
 from unisono.testing.process import ProcessState
 
 POLL_INTERVAL_SECONDS: Final = 0.001
@@ -34,6 +36,12 @@ class SimulatedMember:
         if not self._process.server.node.running:
             raise ConnectionLost(f"the embedded member on node {self._process.node} has stopped")
         return StreamConnection(self._process.open_stream())
+
+    def report_vote(self, vote: StoreVote) -> None:
+        """Tell the health monitor, if the node has one, whether the store can count on it."""
+        node = self._process.server.node
+        if self._is_running and isinstance(node, LinkedNode):
+            node.report_vote(vote)
 
     async def stop(self) -> None:
         """Leave the ring and wait until the member has stopped."""

@@ -16,6 +16,7 @@ from unisono._engine.embedded.running_member import (
     start_member,
     starter,
 )
+from unisono._engine.net.links.events import StoreVote
 from unisono._os import forks
 from unisono.replicated._log.interfaces import DirectChannel, DirectReceiver, PairedReplica
 from unisono.replicated._log.protocol.configuration import Authority, ProcessId
@@ -85,6 +86,11 @@ class EmbeddedNode(Node):
         # After a fork, the member belongs to the parent, and the child has no event loop.
         if member is not None and not self._process.is_ancestor():
             self._stop_task = asyncio.ensure_future(member.stop())
+
+    def report_vote(self, quorum: int) -> None:
+        """Pass the store's `ReplicaCore.voting_quorum` on to the ring."""
+        if self._ring_member is not None:
+            self._ring_member.report_vote(StoreVote(quorum))
 
     async def _cluster_name(self) -> str:
         return self._spec.name

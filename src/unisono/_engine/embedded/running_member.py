@@ -27,6 +27,7 @@ from unisono._engine.embedded.membership import PeerTracker
 from unisono._engine.embedded.names import NameResolver
 from unisono._engine.embedded.peer_table import PeerTable
 from unisono._engine.embedded.settings import make_settings
+from unisono._engine.net.links.events import StoreVote
 from unisono._linux.cluster_key import ensure_key_file
 from unisono.replicated._server.keyring import Keyring
 
@@ -60,6 +61,10 @@ class RunningMember(Protocol):
 
     def connect(self) -> Connection:
         """Open a connection to the member. Raises ConnectionLost if it has stopped."""
+        ...
+
+    def report_vote(self, vote: StoreVote) -> None:
+        """Tell the health monitor whether the store can count on this member."""
         ...
 
     async def stop(self) -> None:
@@ -131,6 +136,10 @@ class _MemberHandle:
     def connect(self) -> Connection:
         assert self._member is not None
         return self._member.server.connect()
+
+    def report_vote(self, vote: StoreVote) -> None:
+        if self._member is not None and not self._member.stopped.done():
+            self._member.transport.submit(vote)
 
     async def stop(self) -> None:
         try:

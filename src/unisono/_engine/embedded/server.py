@@ -126,6 +126,8 @@ class Server:
             follows_node_list=not (self.options.voters or isinstance(self.node, EmbeddedNode)),
         )
         member = Member(host, settings, self._keyring, self._read_blackbox)
+        if isinstance(self.node, EmbeddedNode):  # a daemon's ring must not lose a node to the store
+            member.driver.on_vote = self.node.report_vote
         try:
             await member.start()
         except ClusterError as error:

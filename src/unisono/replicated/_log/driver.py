@@ -97,6 +97,9 @@ class ReplicaDriver:
         """The release that had last written the store when it was loaded, or ""."""
         self.on_status: Callable[[], object] = lambda: None
         """Called when `is_synced` or `storage_error` has changed."""
+        self.on_vote: Callable[[int], object] = lambda quorum: None
+        """Called with `core.voting_quorum` when that has changed."""
+        self._voting_quorum = 0
         self.stopped = asyncio.Event()
         self.me: ProcessId = (0, 0)
         self._store = store
@@ -368,6 +371,12 @@ class ReplicaDriver:
                 self.poll()
             if not self._has_sent_last:
                 self._attract_token()
+            self._report_vote(self.core.voting_quorum)
+
+    def _report_vote(self, quorum: int) -> None:
+        if quorum != self._voting_quorum:
+            self._voting_quorum = quorum
+            self.on_vote(quorum)
 
     def _attract_token(self) -> None:
         """Keep the idle token at the primary, so that the token stops as soon as the primary fails.
@@ -526,6 +535,7 @@ class ReplicaDriver:
         if not self.stopped.is_set():
             self.stopped.set()
             self._is_running = False
+            self._report_vote(0)
             self.core.client.abandon()
             self.core.reads.abandon()
             if self._has_space is not None:

@@ -33,6 +33,7 @@ from unisono._engine.net.links.events import (
     PeerGone,
     RingNotification,
     Shutdown,
+    StoreVote,
     Transmit,
     Unreachable,
 )
@@ -166,6 +167,13 @@ class LinkedNode(SimulatedNode):
             self._drive_transport()
             if not self._is_driving:
                 self._drive()
+
+    def report_vote(self, vote: StoreVote) -> None:
+        """Notify the health monitor, which acts on it once the node is not paused."""
+        if self.paused:
+            self.transport.submit(vote, self._clock.now)
+        else:
+            self.submit_to_transport(vote)
 
     def unreachable(self, node: NodeId, link: int) -> None:
         """Report a port-unreachable error about `node` to the transport."""

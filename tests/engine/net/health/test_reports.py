@@ -34,13 +34,21 @@ def silent(*nodes: NodeId) -> Report:
     return Report(dict.fromkeys(nodes, Entry(Verdict.SILENT)))
 
 
-@given(st.builds(Envelope, st.just(1), U64, U64, st.builds(Report, ENTRIES, U64)))
+@given(
+    st.builds(
+        Envelope,
+        st.just(1),
+        U64,
+        U64,
+        st.builds(Report, ENTRIES, U64, store_quorum=st.integers(0, 3)),
+    )
+)
 def test_report_round_trips(envelope: Envelope) -> None:
     assert decode_report(encode_report(envelope)) == envelope
 
 
 def test_largest_report_fits_in_a_control_message() -> None:
-    report = silent(*map(NodeId, range(2, 2 + ENTRIES_MAX)))
+    report = Report(silent(*map(NodeId, range(2, 2 + ENTRIES_MAX))).entries, store_quorum=2)
     assert len(encode_report(Envelope(ONE, 0, 1, report))) <= CONTROL_BYTES_MAX
 
 

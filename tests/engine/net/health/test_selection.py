@@ -22,11 +22,16 @@ def select(
     ring: int = 8,
     corosync: Collection[int] = (),
     votes: dict[int, int] | None = None,
+    store_voters: Collection[int] = (),
 ) -> Selection:
     """Evaluate the reports of nodes 1 to `count`, given as entries by author, on node `me`."""
     weights = {NodeId(node): (votes or {}).get(node, 1) for node in range(1, count + 1)}
     reports = {
-        author: Report({NodeId(n): entry for n, entry in entries.get(author, {}).items()}, ring)
+        author: Report(
+            {NodeId(n): entry for n, entry in entries.get(author, {}).items()},
+            ring,
+            store_quorum=2 * (author in store_voters),
+        )
         for author in weights
         if author not in corosync
     }
@@ -62,6 +67,17 @@ def test_restarted_node_does_not_displace_a_member() -> None:
     reports = {one: Report({}, 8), two: Report({}, 0), three: Report({two: SILENT}, 8)}
     electorate = Electorate(dict.fromkeys(nodes, 1), 3)
     assert Selection(one, reports, electorate, nodes, []).best == {1, 3}
+
+
+def test_degraded_voter_is_called_back_only_if_the_store_needs_it() -> None:
+    entries = {author: {3: REMOVED} for author in (1, 2, 4)}
+    assert select(4, entries, store_voters=(1, 2, 3)).best == {1, 2, 4}
+    assert select(4, entries, store_voters=(2, 3)).best == {1, 2, 3, 4}
+
+
+def test_member_without_a_vote_stays_while_the_store_has_a_quorum() -> None:
+    entries = {2: {1: OUTSIDE}, 3: {1: SILENT}}
+    assert select(4, entries, me=2, store_voters=(1, 2, 4)).best == {2, 3, 4}
 
 
 def test_newcomer_displaces_a_member_if_that_gives_quorum() -> None:

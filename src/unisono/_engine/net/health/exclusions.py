@@ -139,7 +139,8 @@ class Exclusions:
             is_behind = bool(selection.authorities) and self._me not in selection.authorities
             is_joining = is_behind and node not in self.effective
             return Nanos(self._wanted_since[node] + timing.probe_ns if is_joining else 0)
-        if node not in selection.sick and now >= self.stalled_until:
+        is_stalled = now < self.stalled_until or selection.stalls_store(self.members)
+        if node not in selection.sick and not is_stalled:
             return NEVER  # the token and retransmission get around the broken pair
         is_first = selection.is_quorate and selection.is_arbiter
         wait_ns = timing.grace_ns * (1 if is_first else BACKUP_GRACES)

@@ -38,7 +38,13 @@ from unisono._engine.net.health.reports import (
 from unisono._engine.net.health.selection import Selection
 from unisono._engine.net.health.timing import NEVER, Timing
 from unisono._engine.net.health.verdicts import find_culprits, find_verdicts, make_entries
-from unisono._engine.net.links.events import ALL_NODES, RingNotification, SendControl, Topic
+from unisono._engine.net.links.events import (
+    ALL_NODES,
+    RingNotification,
+    SendControl,
+    StoreVote,
+    Topic,
+)
 from unisono._engine.net.links.link_config import LinkConfig
 from unisono._engine.net.links.links import Links
 
@@ -63,7 +69,7 @@ class HealthMonitor:
         "_config", "_evaluate_at", "_evaluated_at", "_exclude", "_exclusions", "_gossip",
         "_is_refused", "_is_unisono", "_journal", "_me", "_outbox", "_pace", "_peers",
         "_quorum", "_ring_seq", "_successor", "_timing", "deadline", "excluded", "malformed",
-        "_cut_off", "_has_served",
+        "_cut_off", "_has_served", "_store_quorum",
     )  # fmt: skip
 
     def __init__(self, me: NodeId, now: Nanos, is_unisono: Callable[[NodeId], bool]) -> None:
@@ -80,7 +86,7 @@ class HealthMonitor:
         self._journal = Journal(me, self._peers)
         self._quorum: Electorate | None = None
         """The votes and options of the quorum service, if there is one."""
-        self._ring_seq = 0
+        self._store_quorum = self._ring_seq = 0
         self._has_served = False
         """Whether this node has been in a ring with a majority; a large one must have synced."""
         self._is_refused = False
@@ -126,6 +132,8 @@ class HealthMonitor:
                 return []
             case Electorate():
                 self._quorum = request
+            case StoreVote():
+                self._store_quorum = request.quorum
             case LeasesRefused():
                 self._is_refused = request.is_refused
             case NodeDown():
@@ -416,7 +424,7 @@ class HealthMonitor:
     def _make_report(self, verdicts: Mapping[NodeId, Verdict], electorate: Electorate) -> Report:
         entries = make_entries(self._peers, verdicts, self._exclusions.decided)
         quorate_ring = self._ring_seq if self._exclusions.has_quorum(electorate) else 0
-        return Report(entries, quorate_ring, self._failover_ns // MS)
+        return Report(entries, quorate_ring, self._failover_ns // MS, self._store_quorum)
 
     def status(self) -> "TransportStatus":
         """Return the monitor's part of the transport's status."""

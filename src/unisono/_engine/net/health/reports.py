@@ -60,6 +60,8 @@ class Report:
     """The sequence number of the author's ring if that has a majority, or else 0."""
     failover_ms: int = 0
     """The author's `totem.failover_timeout`."""
+    store_quorum: int = 0
+    """The number of voters that the ring's own store needs, if the author can vote, or else 0."""
 
     def nodes(self, verdicts: frozenset[Verdict]) -> set[NodeId]:
         """Return the peers with one of these verdicts."""
@@ -98,8 +100,10 @@ _ENTRY: Final = Struct(">IB")
 """Node ID, then the verdict and flags. Release 0.3.0 also sets flag 0x20, which is ignored."""
 _VERDICT_MASK: Final = 0x0F
 _EXCLUDED: Final = 0x10
+_STORE_QUORUM: Final = 0x40 | Verdict.UNCHECKED
+"""Marks an entry that holds `store_quorum` in place of a node ID. `unisonod` never sends one."""
 _VERDICTS: Final = {int(verdict): verdict for verdict in Verdict}
-ENTRIES_MAX: Final = (CONTROL_BYTES_MAX - _HEADER.size) // _ENTRY.size
+ENTRIES_MAX: Final = (CONTROL_BYTES_MAX - _HEADER.size) // _ENTRY.size - 1
 """The most entries that fit in a report. A node with more to say is cut off from the rest."""
 
 
@@ -109,6 +113,8 @@ def encode_report(envelope: Envelope) -> bytes:
     header = _HEADER.pack(
         _FORMAT, author, incarnation, sequence, report.quorate_ring, report.failover_ms
     )
+    if report.store_quorum:
+        header += _ENTRY.pack(report.store_quorum, _STORE_QUORUM)
     return header + b"".join(
         _ENTRY.pack(node, verdict | _EXCLUDED * is_excluded)
         for node, (verdict, is_excluded) in report.entries.items()
@@ -126,9 +132,13 @@ def decode_report(payload: bytes) -> Envelope:
     if version != _FORMAT:
         raise WireError(f"unknown health report format {version}: expected {_FORMAT}")
     entries: dict[NodeId, Entry] = {}
+    store_quorum = 0
     for node, bits in _ENTRY.iter_unpack(payload[_HEADER.size :]):
+        if bits == _STORE_QUORUM:
+            store_quorum = node
+            continue
         verdict = _VERDICTS.get(bits & _VERDICT_MASK)
         if verdict is None or node == author:
             raise WireError(f"invalid entry {bits:#x} for node {node} in the report of {author}")
         entries[node] = Entry(verdict, bool(bits & _EXCLUDED))
-    return Envelope(author, incarnation, sequence, Report(entries, ring, failover_ms))
+    return Envelope(author, incarnation, sequence, Report(entries, ring, failover_ms, store_quorum))

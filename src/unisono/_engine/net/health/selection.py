@@ -2,7 +2,7 @@
 
 The choice depends only on the reports, so nodes with the same reports agree without a vote. The
 ring is the best clique of the connectivity graph. Degraded nodes are left out of it, unless their
-votes are needed for quorum.
+votes are needed for quorum. On a store's own ring, that includes the quorum of the store.
 """
 
 from bisect import bisect_left
@@ -25,7 +25,8 @@ from unisono._engine.net.health.reports import (
 
 _COMPLAINTS: Final = UNRESPONSIVE | DEGRADED
 # The criteria for ranking cliques are digits of one additive weight, the most significant first.
-_PER_INCUMBENT_FIRST: Final = 1 << 128
+_PER_INCUMBENT_FIRST: Final = 1 << 136
+_PER_STORE_VOTER: Final = 1 << 120
 _PER_VOTE: Final = 1 << 80
 _PER_NODE: Final = 1 << 64
 _PER_INCUMBENT: Final = 1 << 48
@@ -61,6 +62,8 @@ class Selection:
         self.electorate = electorate
         self.live = _find_live({me, *reachable}, reports, electorate.votes.keys())
         self._reports = {node: report for node, report in reports.items() if node in self.live}
+        self._store_voters = {node for node, each in self._reports.items() if each.store_quorum}
+        self._store_quorum = max((each.store_quorum for each in self._reports.values()), default=0)
         self.corosync = self.live.intersection(corosync)
         # Corosync members would keep inviting one another back, so only a single one can be
         # excluded. An excluded Unisono node withdraws by itself.
@@ -106,6 +109,11 @@ class Selection:
             )
             for other in self.best - {node}
         )
+
+    def stalls_store(self, members: frozenset[NodeId]) -> bool:
+        """Return True if the store has too few voters among `members`, and `best` has more."""
+        voters = self._store_voters
+        return len(voters & members) < min(self._store_quorum, len(voters & self.best))
 
     def conflicts(self, node: NodeId) -> set[NodeId]:
         """Return the nodes of the main ring that the live `node` cannot communicate with."""
@@ -183,6 +191,14 @@ class Selection:
         ringless = {node for node, report in self._reports.items() if not report.quorate_ring}
         return ringless.union(*(report.excluded for report in self.authorities.values()))
 
+    def _can_serve(self, nodes: Collection[NodeId]) -> bool:
+        """Return True if `nodes` have a majority of the ring, and a quorum of its store, if any.
+
+        Otherwise a spare, or a member whose disk has failed, could keep a working voter out.
+        """
+        voters = self._store_voters.intersection(nodes)
+        return len(voters) >= self._store_quorum and self.electorate.is_majority(nodes)
+
     def _choose(self) -> frozenset[NodeId]:
         """Return the least disruptive clique that has a quorum, or else the one with most votes."""
         if not self.sick and not any(self.broken.values()):
@@ -195,12 +211,12 @@ class Selection:
         def attempt(count: int) -> frozenset[NodeId]:
             nodes = self.live.difference(spared[count:])
             clique = best_clique({node: by_incumbency[node] for node in nodes}, self.broken)
-            if self.electorate.is_majority(clique):
+            if self._can_serve(clique):
                 return clique
             return best_clique({node: by_votes[node] for node in nodes}, self.broken)
 
         def suffices(count: int) -> bool:
-            return self.electorate.is_majority(attempt(count))
+            return self._can_serve(attempt(count))
 
         if suffices(0):
             return attempt(0)
@@ -216,7 +232,7 @@ class Selection:
         """
         ring = {*self.authorities, *self.corosync} - self._outsiders()
         for node in sorted((self.sick & ring) - clique):
-            if not self.electorate.is_majority(ring & clique) and not self.broken[node] & clique:
+            if not self._can_serve(ring & clique) and not self.broken[node] & clique:
                 clique |= {node}
         return clique
 
@@ -234,6 +250,7 @@ class Selection:
         rejections, complaints = self._count_rejections(), self._pairs(_COMPLAINTS)
         return {
             node: self.electorate.votes[node] * _PER_VOTE
+            + (node in self._store_voters) * _PER_STORE_VOTER
             + _PER_NODE
             + (node not in outsiders) * per_incumbent
             - rejections[node] * _PER_REJECTION

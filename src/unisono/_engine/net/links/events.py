@@ -106,10 +106,18 @@ class SendControl:
     """At most `CONTROL_BYTES_MAX` bytes."""
 
 
+@event
+class StoreVote:
+    """Notification from a member of the store to the health monitor of its own ring."""
+
+    quorum: int
+    """The number of voters that the store needs, or 0 if this member cannot be one of them."""
+
+
 RingNotification: TypeAlias = (
-    RingInstalled | DeadlineMissed | Electorate | LeasesRefused | NodeDown | SendLease
+    RingInstalled | DeadlineMissed | Electorate | LeasesRefused | NodeDown | SendLease | StoreVote
 )
-"""The effects of the ring that are addressed to the health monitor."""
+"""The events that are addressed to the health monitor."""
 
 CommonRequest: TypeAlias = (
     SendTo

@@ -332,6 +332,11 @@ class LocalState:
         return self.is_promise_stored and not self._is_checking_disk
 
     @property
+    def is_disk_stalling(self) -> bool:
+        """Whether a write is overdue, or the last one was slow."""
+        return self.disk.is_slow or (self._writing is not None and self.disk.is_overdue)
+
+    @property
     def can_report(self) -> bool:
         """Whether the promise is stored, and the disk has worked recently."""
         return self.is_disk_ready or (self.is_promise_stored and self.disk.is_slow)
@@ -619,6 +624,11 @@ class DiskMonitor:
     def is_slow(self) -> bool:
         """Whether the last write was slow, and is recent enough to show that the disk works."""
         return self._remaining_ticks > 0
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether the last write began longer ago than a view waits for a replica."""
+        return self._write_ticks >= self._tuning.eviction_ticks
 
     def tick(self) -> None:
         """Count a tick."""

@@ -172,6 +172,15 @@ class ReplicaCore:
         return self.view is not None and self.view.is_established and not self.state.is_damaged
 
     @property
+    def voting_quorum(self) -> int:
+        """The size of a quorum if this replica is a voter with a working disk, or else 0."""
+        state = self.state
+        if self.is_suspended or state.is_disk_stalling:
+            return 0
+        known = (self.view.record.configuration,) if self.view else state.configurations
+        return known[-1].quorum_size if known and state.member in known[-1].current_ids else 0
+
+    @property
     def responsive_peers(self) -> list[DoViewChange]:
         """The latest report of each member that has not timed out since."""
         return [each for process, each in self.peers.items() if process not in self._unresponsive]
