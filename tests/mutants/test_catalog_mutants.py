@@ -7,12 +7,12 @@ import pytest
 import unisono
 from tests.mutants.mutant import Mutant
 from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.dictionary import DictState
 from unisono.replicated._state.job_queue import JobIndexes
 from unisono.replicated._state.leases import LeaseTable
 from unisono.replicated._state.lock_records import LockQueue
 from unisono.replicated._state.lock_table import LockTable
 from unisono.replicated._state.object_table import ObjectTable
+from unisono.replicated._state.tables import Table
 from unisono.replicated._state.timers import Timers
 from unisono.testing import Cluster, PropertyBroken
 
@@ -29,8 +29,8 @@ CASES = {
     ),
     "watch histories": (ObjectTable, "__delitem__", "-= target.row.history_bytes", "-= 0"),
     "admit different clients": (LeaseTable, "end", "self._discount(lease.identity)", "pass"),
-    "would drift": (DictState, "_store", "return len(record) - len(old)", "return 0"),
-    "expire early": (Timers, "set", "self._schedule.remove(", "bool("),
+    "would drift": (Table, "overwrite", "len(entry) != len(old)", "False"),
+    "expire early": (Timers, "drop", "del self._unstarted[cells[SERIAL]]", "pass"),
     "two consumers": (JobIndexes, "add_tickets", "self._remove_many(state, jobs)", "pass"),
     "more holders": (LockQueue, "admits", "< self.permits", "<= self.permits"),
     "wait forever": (LockTable, "_remove", "self._grant(ticket.name)", "pass"),

@@ -22,7 +22,7 @@ CLIENT_SCANNED_BYTES_MAX: Final = 8 * MIB
 PROBES_PER_KEY_MAX: Final = 24
 """Maximum average number of hash collisions per key of a dict. Regular patterns cause up to 15."""
 IMAGE_RECORD_BYTES: Final = 256 * KIB
-"""Approximate maximum size of the snapshot records into which a dict is split."""
+"""Size above which a page of a table, and thus a snapshot record, is split."""
 COMMANDS_PER_BATCH_MAX: Final = 512
 """Maximum number of commands in one batch."""
 BATCH_BYTES: Final = 64 * KIB
@@ -72,10 +72,12 @@ PACKED_BYTES_MAX: Final = 16 * KIB
 UNPACKED_OBJECTS_MAX: Final = 1_024
 """Number of such objects that are kept ready for use. Each takes about 6 KiB more."""
 OBJECT_PAGE_ROWS: Final = 500
-FREED_BYTES_PER_TURN: Final = 64 * KIB
+FREED_BYTES_PER_TURN: Final = 32 * KIB
 """Memory that an entry may free, about 300 keys, before the next waits for the event loop."""
 ADDED_BYTES_PER_TURN: Final = 384 * KIB
 """The same for memory that it adds, which is more than a batch of single writes does."""
+NAMED_KEYS_PER_TURN: Final = 512
+"""The same for the keys of its updates and transactions, which need not add any memory."""
 RESULT_BYTES_MAX: Final = 32 * MIB
 """Size of the uncollected results that an object keeps. The oldest are discarded."""
 VALUES_IN_FLIGHT_MAX: Final = RESULT_BYTES_MAX // MIB
@@ -91,6 +93,8 @@ KEYS_PER_COMMAND_MAX: Final = 10_000
 """Maximum number of keys in an update or a transaction, which then takes about 50 ms."""
 KEYS_PER_STEP_MAX: Final = 2_000
 """Number of keys that a small log entry may remove, in about 10 ms, and that a lease may have."""
+TIMERS_PER_STEP_MAX: Final = 500
+"""Number of timers that one log entry may start, and that may run out in it."""
 KEYS_PER_BATCH_MAX: Final = (
     KEYS_PER_COMMAND_MAX + 2 * KEYS_PER_STEP_MAX + 3 * BATCH_BYTES // (2 * DICT_ENTRY_BYTES)
 )

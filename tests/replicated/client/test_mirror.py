@@ -12,13 +12,13 @@ from tests.replicated.support.lab import Members, open_items, read_all, run_alon
 from unisono import Dict, Unavailable, UsageError
 from unisono.replicated._client.aio.key_mirror import DictMirror
 from unisono.replicated._server import key_watches
-from unisono.replicated._state import sorted_list
+from unisono.replicated._state import tables
 from unisono.testing import Store
 
 
 def test_download_is_consistent_although_keys_change(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each transaction writes all keys, and takes several pages."""
-    monkeypatch.setattr(sorted_list, "KEYS_PER_PAGE_MAX", 2)
+    monkeypatch.setattr(tables, "KEYS_PER_PAGE_MAX", 2)
     monkeypatch.setattr(key_watches, "KEY_PAGE_BYTES", 10)
 
     async def work(items: Dict, _cluster: unisono.Cluster) -> None:
@@ -47,7 +47,7 @@ def test_stale_mirror_raises_and_resumes_without_a_download(
             await items.set("a", 1)
             local = await items.mirror(max_staleness=2)
             unbounded = await items.mirror(max_staleness=math.inf)
-            monkeypatch.delattr(sorted_list.SortedKeys, "read_page")
+            monkeypatch.delattr(tables.KeyTable, "read_page")
             await asyncio.sleep(5)
             assert local["a"] == 1
             members.kill()

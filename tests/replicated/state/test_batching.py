@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import unisono
-from tests.replicated.support.lab import NAME, Requests, run_alone
+from tests.replicated.support.lab import NAME, Requests, list_events, run_alone
 from unisono import Dict
 from unisono._base.limits import KIB
 from unisono.replicated._limits import OBJECT_BYTES, QUOTA_BYTES
@@ -50,12 +50,8 @@ def observe(log: Requests, kind: str) -> object:
     state = log.catalogs[0].read_builtin(kind, NAME)
     if kind != "Dict":
         return state.export()
-    events = [
-        each
-        for first in state.history._groups
-        for each in state.history.read_group(first - 1).list_events()
-    ]
-    return [*state._items.items()], state.timers.by_key, state._keys_by_lease, events
+    cells = [*map(state._items.read_cells, state._items)]
+    return {**state._items}, cells, [*state._leased], list_events(state)
 
 
 def compare(seed: int, kind: str = "Dict") -> None:

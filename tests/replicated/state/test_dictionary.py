@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from tests.replicated.support.lab import NAME, Requests, restore
-from unisono.replicated._state import dictionary, sorted_list, watch_history
+from tests.replicated.support.lab import NAME, Requests, list_events, restore
+from unisono.replicated._state import sorted_list, tables, timers, watch_history
 from unisono.replicated._state.catalog import Catalog
 from unisono.replicated._state.dictionary import DictState
 from unisono.replicated._state.operations import Tick
-from unisono.replicated._state.timers import Timer, Timers
-from unisono.replicated._wire.keys import HEADER, encode_key, measure
+from unisono.replicated._state.timers import Timers
+from unisono.replicated._wire.keys import HEADER, encode_key
 from unisono.replicated._wire.plain_values import decode, encode
 
 KEYS = ["a", "a/1", "a/2", "a0", "b", "b/1", encode_key(7), encode_key((1, "x"))]
@@ -53,6 +53,7 @@ class Model:
             if (len(puts) > self.keys_max) if self.evicts else excess > 0:
                 return "QuotaExceeded"
             others = [key for key in self.items if key not in puts and key not in deletes]
+            others.sort(key=lambda key: (self.items[key][2], KEYS.index(key)))
             deletes += others[: max(excess, 0)]
         self.remove(deletes, "delete", is_change=bool(puts))
         for key, value in puts.items():
@@ -154,24 +155,25 @@ class Comparison:
 
     def check(self, catalog: Catalog) -> None:
         items, model = catalog.read_builtin("Dict", NAME), self.model
-        assert ([*items._items], items.history.revision) == ([*model.items], model.revision)
+        assert ({*items._items}, items.history.revision) == ({*model.items}, model.revision)
         for key, (value, revision, created, lease) in model.items.items():
-            assert items._items[key] == HEADER.pack(revision, created, lease or 0) + encode(value)
-        index = items._keys
+            assert items.entry(0, key)[1] == HEADER.pack(revision, created, lease or 0) + encode(
+                value
+            )
+        index = items._items
         assert [*index.scan("")] == [key for key in KEYS if key in model.items]
         for prefix in "a", "a/", "b":
             expected = [key for key in model.items if type(key) is str and key.startswith(prefix)]
             assert [*index.scan(prefix)] == sorted(expected)
-            assert index.strings.count_prefix(prefix) == len(expected)
+            assert index.count_prefix(prefix) == len(expected)
         attached = {each.id for each in catalog.leases.live.values() if each.holdings}
         assert attached == {item[3] for item in model.items.values()} - {None}
         events = {
             (kind, key, value and decode(value), revision)
-            for first in items.history._groups
-            for kind, key, value, revision in items.history.read_group(first - 1).list_events()
+            for kind, key, value, revision in list_events(items)
         }
         assert events == {event for event in model.events if event[3] > items.history._compacted}
-        assert items._item_bytes == sum(map(measure, items._items, items._items.values()))
+        items.check_invariants()
 
     def run(self) -> None:
         steps = [self.set_many, self.expire, self.delete_prefix, self.set_limits, self.transfer]
@@ -189,7 +191,7 @@ def compare(seed: int) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(sorted_list, "BLOCK_ITEMS_MAX", 2)
         patch.setattr(watch_history, "WATCH_HISTORY_BYTES_MAX", 800)
-        patch.setattr(dictionary, "_EVICTION_CANDIDATES", 8)
+        patch.setattr(tables, "PAGE_ENTRIES_MAX", 2)
         Comparison(Random(seed)).run()
 
 
@@ -204,15 +206,15 @@ def _wrap(cls: type, name: str, change: Callable[..., Any]) -> tuple[type, str, 
 
 
 BUGS = {
-    "expires early": (Timer, "margin_ms", -60),
+    "expires early": (timers, "_find_margin_ms", lambda _: -60),
     "update drops the expiry": _wrap(
         DictState, "_store", lambda f, self, *rest: f(self, *rest[:3], rest[3] or (-1, None))
     ),
-    "key stays on its old lease": _wrap(
-        DictState, "_change_expiry", lambda f, self, key, _old, new: f(self, key, 0, new)
+    "key stays on its old lease": (DictState, "_leave_lease", lambda *_: None),
+    "evicts the newest key": _wrap(
+        tables.Table, "list_ranked", lambda f, *rest: reversed([*f(*rest)])
     ),
-    "evicts the newest key": (DictState, "_list_oldest", lambda self: reversed(self._items)),
-    "timers are lost in a transfer": (Timers, "index_loaded", lambda *_: None),
+    "timers are lost in a transfer": (tables.NumberTable, "load", lambda *_: None),
     "expiry is not reported": _wrap(
         watch_history.WatchHistory,
         "record",

@@ -86,7 +86,7 @@ def test_replicas_agree_and_lose_no_job(seed: int, monkeypatch: pytest.MonkeyPat
             replica.end_lease(lease, int(step % 3 == 0))
         one.queue.check_invariants()
         two = two if step % 20 else two.copy()
-        assert one.queue._list_fields() == two.queue._list_fields()
+        assert [*one.queue.snapshot()] == [*two.queue.snapshot()]
     for lease in 1, 2:
         one.end_lease(lease)
         one.advance(0)

@@ -23,7 +23,6 @@ from unisono.replicated._state.dictionary import DictState
 from unisono.replicated._state.operations import (
     ClientWrite,
 )
-from unisono.replicated._state.timers import Timer
 
 BLOB = bytes(200 * KIB)
 
@@ -131,7 +130,7 @@ def open_with_timer() -> tuple[Requests, Any]:
 
 def test_replay_yields_after_a_large_write_and_after_a_tick() -> None:
     log, _ = open_with_timer()
-    for count in 10, 3_000:
+    for count in 10, 600, 600:  # the last one adds no memory
         log.call(("update", dict.fromkeys(map(str, range(count)), b"1")))
         assert log.has_yielded == (count > 10)
     log.tick(0)
@@ -154,7 +153,7 @@ def test_delayed_tick_does_not_start_a_later_timer() -> None:
     log, items = open_with_timer()
     log.tick(0, serial=items.timers.serial - 1)
     log.tick(5_000)
-    assert Timer.decode(items.timers.by_key["a"]).due_ms > 6_000
+    assert 6_000 < items.timers.find("a").due_ms < 6_010
 
 
 def test_recovery_skips_revisions_and_restarts_timers() -> None:
@@ -180,9 +179,7 @@ def test_malformed_arguments_leave_the_state_and_indexes_consistent() -> None:
     for name, spec in sorted(DictState.commands.items()):
         for _ in range(40):
             log.call((name, *random.choices(junk, k=spec.function.__code__.co_argcount - 1)))
-        assert sorted(items._keys.scan(""), key=repr) == sorted(items._items, key=repr)
-        scheduled = [timer for timer, _ in items.timers._schedule.starting_at(())]
-        assert scheduled == sorted(items.timers.by_key.values())
+        items.check_invariants()
     log.tick(0)
     (copy,), (original,) = Requests().catalogs, log.catalogs
     restore(copy, original)

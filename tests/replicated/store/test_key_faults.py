@@ -17,7 +17,7 @@ from tests.replicated.support.lab import (
 )
 from unisono import Compacted, Dict, KeyEvent
 from unisono.replicated._server import key_expiry
-from unisono.replicated._state.timers import Timer
+from unisono.replicated._state import timers
 
 
 def read_state(members: Members, node: int = 1) -> Any:
@@ -86,8 +86,7 @@ def check_expiry_under_faults(seed: int) -> None:
 def test_checker_detects_timers_that_start_from_a_stale_clock(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    started = Timer.started
-    monkeypatch.setattr(Timer, "started", lambda self, now: started(self, max(0, now - 500)))
+    monkeypatch.setattr(timers, "_find_margin_ms", lambda ttl_ms: -min(ttl_ms, 500))
     with pytest.raises(AssertionError, match="expired early"):
         check_expiry_under_faults(0)
 

@@ -21,7 +21,7 @@ from tests.replicated.support.lab import (
 )
 from unisono import Compacted, Dict, LeaseLost, Put, QuotaExceeded, blocking
 from unisono.replicated._server import key_watches
-from unisono.replicated._state import dictionary, sorted_list, timers, watch_history
+from unisono.replicated._state import dictionary, tables, timers, watch_history
 from unisono.testing import Store
 
 
@@ -159,7 +159,7 @@ def test_increment_sets_the_ttl_only_of_a_new_key() -> None:
 
 
 def test_pages_neither_miss_nor_repeat_anything(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in dictionary, sorted_list, key_watches:
+    for module in dictionary, tables, key_watches:
         monkeypatch.setattr(module, "KEY_PAGE_BYTES", 50)
 
     async def work(items: Dict, cluster: unisono.Cluster) -> None:
@@ -188,7 +188,7 @@ def test_value_of_another_type_fails_only_its_own_event() -> None:
 
 
 def test_large_removals_take_bounded_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(timers, "KEYS_PER_STEP_MAX", 4)
+    monkeypatch.setattr(timers, "TIMERS_PER_STEP_MAX", 4)
     monkeypatch.setattr(dictionary, "KEYS_PER_STEP_MAX", 4)
     monkeypatch.setattr(dictionary, "KEYS_PER_COMMAND_MAX", 4)
 

@@ -157,5 +157,15 @@ class Requests:
         return [type(each.error).__name__ if type(each) is Failure else each for each in results]
 
 
+def list_events(state: Any) -> list[Any]:
+    """Return the whole watch history of a `Dict`."""
+    events, after = [], state.history._compacted
+    while after < state.history.revision:
+        group = state.history.read_group(after)
+        events += group.list_events()
+        after = group.last
+    return events
+
+
 def encode_calls(*calls: tuple[Any, ...]) -> bytes:
     return encode(join_runs((each[0], capture(each[1:])[0]) for each in calls))

@@ -1,6 +1,7 @@
 """The arguments of `unisono member`."""
 
 import argparse
+import gc
 import os
 import pwd
 from collections.abc import Mapping, Sequence
@@ -241,6 +242,9 @@ def run(arguments: Sequence[str]) -> int:
     options = parse(arguments, os.environ)
     if options.admit:
         return _admit(options.admit, options.instance) if options.daemon else 0
+    gc.disable()
     from unisono._cli.member.service import serve  # --help should not wait for these imports
 
+    gc.freeze()  # or every full collection would pause the member to visit all of its code
+    gc.enable()
     return serve(options)

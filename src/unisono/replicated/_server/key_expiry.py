@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from itertools import islice
 from math import inf
 from typing import Final
 
@@ -21,10 +20,13 @@ from unisono.replicated._log.driver import ReplicaDriver
 from unisono.replicated._log.pacing import call_in_slices
 from unisono.replicated._state.catalog import Catalog
 from unisono.replicated._state.operations import Tick, encode_operation
+from unisono.replicated._state.tables import UNSET
 from unisono.replicated._state.timers import Timers
 
 TICK_SECONDS_MIN: Final = 0.05
 """The minimum time between two ticks, unless the first has left work undone."""
+TICKS_PER_COMMIT_MAX: Final = 8
+"""How often a tick is then repeated, so that short steps can keep up with the writers."""
 RANK_SECONDS: Final = 0.1
 RANKS_MAX: Final = 5
 HANDOVER_SECONDS: Final = 1.0
@@ -64,7 +66,7 @@ class KeyExpiry:
         if clock is not None and clock.timers is not timers:
             self._stop_clock(name)
             clock = None
-        if clock is None and timers is not None and timers.by_key:
+        if clock is None and timers is not None and timers.count:
             clock = self._clocks[name] = _Clock(
                 self._driver, self._catalog, name, timers, self._stop_clock
             )
@@ -110,8 +112,6 @@ class _Clock:
         self._origin: float = self._ticked_at - self.timers.clock_ms / 1000
         """The local time that corresponds to logical time 0."""
         self._sent: Tick | None = None
-        self._serial_seen = 0
-        """The last timer that was set before the last tick."""
         self._is_new = not driver.is_synced
         """Whether the object has been loaded, and this member has not been in a view since."""
         self._not_before = 0.0
@@ -127,16 +127,12 @@ class _Clock:
     async def advance(self, seconds: float) -> None:
         """Start the timers that have been set, skip time, and wait until none is overdue."""
         timers, serial = self.timers, self.timers.serial
-        while not self._is_stopped and any(
-            x.serial <= serial for x, *_ in islice(timers.list_timers(is_started=False), 1)
-        ):
+        while not self._is_stopped and timers.first_unstarted <= serial:
             await asyncio.sleep(TICK_SECONDS_MIN / 10)
         self._origin -= seconds
         self.poll()
         now_ms = self.estimate_ms()
-        while not self._is_stopped and any(
-            x.due_ms <= now_ms for x, *_ in islice(timers.list_timers(is_started=True), 1)
-        ):
+        while not self._is_stopped and timers.first_due_ms <= now_ms:
             await asyncio.sleep(TICK_SECONDS_MIN / 10)
 
     def on_view(self) -> None:
@@ -150,7 +146,7 @@ class _Clock:
         self._follow_ticks()
         if self._sent is not None or self._is_stopped:
             return
-        if self._timer is None and not self.timers.by_key:
+        if self._timer is None and not self.timers.count:
             self._on_idle(self._name)  # it would keep a packed object's state alive
             return
         if not self._driver.is_synced:
@@ -160,6 +156,8 @@ class _Clock:
             self._is_new, self._not_before = False, now + HANDOVER_SECONDS
             self._checkpoint_seconds = FIRST_CHECKPOINT_SECONDS
             self._checkpoint_at = now + FIRST_CHECKPOINT_SECONDS
+        if self._timer_due <= max(now, self._ticked_at + TICK_SECONDS_MIN) + self._delay:
+            return  # no write can make the next tick due sooner
         if (due := max(self._find_due(), now) + self._delay) < self._timer_due:
             self.cancel()
             self._timer_due = due
@@ -185,19 +183,18 @@ class _Clock:
         is_own = sent is not None and timers.ticked_by == self._driver.core.client.id.hex()
         if not is_own:
             self._origin = now - timers.clock_ms / 1000
-        self._serial_seen = sent.serial if sent is not None and is_own else 0
         self._tick_id = timers.tick_id
         self._checkpoint_seconds = min(2 * self._checkpoint_seconds, CLOCK_CHECKPOINT_SECONDS)
         self._checkpoint_at = now + self._checkpoint_seconds
 
     def _find_due(self) -> float:
         timers = self.timers
-        due, pause = inf, TICK_SECONDS_MIN
-        if first := next(timers.list_timers(is_started=False), None):
-            due, pause = 0.0, pause if first[0].serial > self._serial_seen else 0.0
-        if first := next(timers.list_timers(is_started=True), None):
-            due = min(due, self._origin + (first[0].due_ms + 2) / 1000, self._checkpoint_at)
-            pause = pause if first[0].due_ms > self.timers.clock_ms else 0.0
+        due, serial, due_ms = inf, timers.first_unstarted, timers.first_due_ms
+        if serial != UNSET:
+            due = 0.0
+        elif due_ms != UNSET:
+            due = min(self._origin + (due_ms + 2) / 1000, self._checkpoint_at)
+        pause = 0.0 if timers.is_behind else TICK_SECONDS_MIN
         return max(due, self._ticked_at + pause, self._not_before)
 
     @property
@@ -215,7 +212,8 @@ class _Clock:
         timers = self.timers
         clock_ms = max(int(self.estimate_ms()), timers.clock_ms)
         self._sent = Tick(self._name, self._tick_id, clock_ms, timers.serial, wall_time())
-        self._driver.submit((encode_operation(self._sent),), self._on_done)
+        copies = TICKS_PER_COMMIT_MAX if timers.is_behind else 1
+        self._driver.submit((encode_operation(self._sent),) * copies, self._on_done)
 
     def _on_done(self, _unknown: object) -> None:
         self._follow_ticks()

@@ -52,7 +52,7 @@ from unisono.replicated._server.key_expiry import KeyExpiry
 from unisono.replicated._server.key_watches import Watches
 from unisono.replicated._server.keyring import Keyring
 from unisono.replicated._server.lease_expiry import LeaseExpiry
-from unisono.replicated._state import effects
+from unisono.replicated._state import effects, heap
 from unisono.replicated._state.catalog import Catalog, CatalogReceiver
 from unisono.replicated._state.lease_records import Outcome
 from unisono.replicated._state.operations import ClientWrite, Renewal, encode_operation
@@ -176,6 +176,7 @@ class Member:
         """Until this time, a member that has never had a view may still find the others."""
         self._warning_timer: asyncio.TimerHandle | None = None
         self._last_warning = ""
+        self._is_freeing = False
         self.audit = Audit(self.driver)
         self.expiry = LeaseExpiry(self.driver, self.catalog, self.lease_seconds * _SESSION_SHARE)
         self.key_expiry = KeyExpiry(self.driver, self.catalog)
@@ -338,6 +339,15 @@ class Member:
                         self.key_expiry.on_restored()
                     self.expiry.on_reset()
                     self.changes.wake(None)
+        if heap.discarded and not self._is_freeing:
+            self._free_memory()
+
+    def _free_memory(self) -> None:
+        """Free what large collections have left behind, a little in each iteration of the loop."""
+        heap.free_blocks()
+        self._is_freeing = bool(heap.discarded)
+        if self._is_freeing:
+            self._loop.call_soon(self._free_memory)
 
     def start_view(self, index: int, view: ViewRecord) -> None:
         """Execute a committed view record."""

@@ -146,6 +146,8 @@ class Catalog:
         New objects start from it, so nothing has to be kept about the names of deleted ones.
         """
         self.malformed_operations = 0
+        self._keys_named = 0
+        """The `CommandContext.keys_named` of the current entry."""
         self._empty: dict[str, CatalogObject] = {}
         """An empty object of each type, for reads of names that do not exist."""
 
@@ -165,6 +167,7 @@ class Catalog:
         """Execute an operation. One that is malformed is counted and ignored."""
         used_bytes, self.leases.index = self.used_bytes, entry.index
         request = outcome = None
+        self._keys_named = 0
         may_sweep = False  # a tiny operation can remove thousands of holdings or timers
         try:
             operation = decode_entry(entry.data)
@@ -178,6 +181,7 @@ class Catalog:
             self.malformed_operations += 1
         growth = self.used_bytes - used_bytes
         is_small = -limits.FREED_BYTES_PER_TURN <= growth <= limits.ADDED_BYTES_PER_TURN
+        is_small &= self._keys_named <= limits.NAMED_KEYS_PER_TURN
         return Applied(self._take_effects(), request, outcome, may_sweep or not is_small)
 
     def _maintain(self, entry: LogEntry, operation: object) -> None:
@@ -337,6 +341,7 @@ class Catalog:
         room = self._find_room(session, request.kind)
         empty = [*target.state.snapshot()] if is_new else []
         results = target.state.run_commands(context, runs, self.level, room)
+        self._keys_named = context.keys_named
         if is_new:
             if [*target.state.snapshot()] == empty:
                 return results

@@ -6,14 +6,12 @@ from typing import Any, Final
 from unisono._base.errors import UsageError
 from unisono.replicated._state.commands import ObjectState, command, query
 from unisono.replicated._state.leases import LeaseTable
-from unisono.replicated._state.sorted_list import SortedKeys
+from unisono.replicated._state.tables import KeyTable
 from unisono.replicated._wire.keys import (
-    KEY_OVERHEAD_BYTES,
     StoredKey,
     check_prefix,
     check_stored_key,
     decode_key_for_display,
-    measure_key,
 )
 
 AMOUNT_MAX: Final = 2**256
@@ -23,14 +21,11 @@ AMOUNT_MAX: Final = 2**256
 class SetState(ObjectState):
     """A `Set` as the members see it. Its elements are encoded like the keys of a `Dict`."""
 
-    __slots__ = ("_keys",)
     kind = "Set"
 
     def __init__(self, leases: LeaseTable, floor: int) -> None:
         super().__init__(leases, floor)
-        self._items: dict[Any, None] = {}
-        self._item_bytes = 0
-        self._keys = SortedKeys()
+        self._items = KeyTable(self._journal)
 
     @query()
     def contains(self, member: StoredKey) -> bool:
@@ -47,7 +42,7 @@ class SetState(ObjectState):
     def scan(self, prefix: str, start: StoredKey) -> list[Any]:
         """Return a page of elements, the start of the next page or None, and 0 for a revision."""
         check_stored_key(start)
-        return [*self._keys.read_page(check_prefix(prefix), start, measure_key), 0]
+        return [*self._items.read_page(check_prefix(prefix), start), 0]
 
     @command(level=3)
     def add(self, member: Any) -> bool:
@@ -55,10 +50,8 @@ class SetState(ObjectState):
         check_stored_key(member)
         if member in self._items:
             return False
-        self._require_room(size := KEY_OVERHEAD_BYTES + measure_key(member))
-        self._items[member] = None
-        self._item_bytes += size
-        self._keys.add(member)
+        self._require_room(self._items.overhead_bytes)
+        self._items[member] = b""
         return True
 
     @command(level=3)
@@ -68,16 +61,12 @@ class SetState(ObjectState):
         if member not in self._items:
             return False
         del self._items[member]
-        self._item_bytes -= KEY_OVERHEAD_BYTES + measure_key(member)
-        self._keys.remove(member)
         return True
 
     @command(level=3)
     def clear(self) -> None:
         """Remove all elements."""
-        self._items = {}
-        self._item_bytes = 0
-        self._keys = SortedKeys()
+        self._items = KeyTable(self._journal)
 
     def export(self) -> list[Any]:
         """Return the elements as plain values. One that is malformed remains encoded."""
@@ -85,18 +74,11 @@ class SetState(ObjectState):
 
     def measure(self) -> int:
         """Return the approximate memory of the elements."""
-        return self._item_bytes
+        return self._items.measure()
 
     def check_invariants(self) -> None:
-        """Assert that the size and the index agree with the elements."""
-        size = sum(KEY_OVERHEAD_BYTES + measure_key(each) for each in self._items)
-        assert self._item_bytes == size, "the quota would drift"
-        assert {*self._keys.scan("")} == self._items.keys(), "a scan would miss an element"
-
-    def index_loaded(self, attribute: str, keys: list[Any], values: list[Any]) -> None:
-        """Sort elements that have been loaded from an image."""
-        for key in keys:
-            self._keys.add(key)
+        """Assert that the table is consistent."""
+        self._items.check_invariants()
 
 
 class CounterState(ObjectState):

@@ -9,6 +9,7 @@ for every query.
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
+from itertools import chain
 from typing import Any, ClassVar, Final, NamedTuple, NoReturn, TypeVar
 
 from msgspec import Struct
@@ -17,12 +18,11 @@ from unisono._base.errors import QuotaExceeded, UsageError, WireError
 from unisono.replicated._state.leases import LeaseTable, ObjectLeases
 from unisono.replicated._state.operations import Tick
 from unisono.replicated._state.timers import Timer, Timers
-from unisono.replicated._state.tracked_values import DictImage, Journal, Tracked, TrackedDict
+from unisono.replicated._state.tracked_values import Collection, Journal, Tracked
 from unisono.replicated._wire.payloads import Failure, Run, check_runs, split_run, split_runs
 from unisono.replicated._wire.plain_values import (
     are_atom_types,
     check_nesting,
-    copy_plain,
     decode,
     decode_unchecked,
     encode,
@@ -179,12 +179,12 @@ class ObjectState(Tracked):
 
     def _run_near_quota(self, runs: list[Run], level: int, room: int, results: list[Any]) -> None:
         """Check the quota before each command, as if it had been sent alone."""
-        context, size_max, fields = self._context, self.measure() + room, self._list_fields()
-        empty = copy_plain(fields) if context.creation_bytes else None
+        context, size_max = self._context, self.measure() + room
+        empty = [*self.snapshot()] if context.creation_bytes else None
         for name, arguments in split_runs(runs):
             context.is_full = self.measure() >= size_max
             self._run_each(self._find_command(name, level), [arguments], results)
-            if context.creation_bytes and fields != empty:
+            if context.creation_bytes and [*self.snapshot()] != empty:
                 size_max, context.creation_bytes = size_max - context.creation_bytes, 0
 
     def _find_command(self, name: str, level: int) -> CommandSpec:
@@ -285,39 +285,35 @@ class ObjectState(Tracked):
 
     # -- images ------------------------------------------------------------------------------------
 
-    def _list_fields(self) -> list[dict[str, Any]]:
-        return [vars(each) for each in (self, *self._parts)]
-
     def snapshot(self) -> Iterator[bytes]:
         """Return an image of the object as of this call, even if it changes afterwards.
 
-        The first record has the attributes of each part. The items of their dicts follow.
+        The first record has the attributes of each part. The pages of their tables follow.
         """
-        head, dicts = [], dict[tuple[int, str], DictImage]()
-        for part, fields in enumerate(self._list_fields()):
-            names = [name for name, each in fields.items() if type(each) is TrackedDict and each]
-            dicts |= {(part, name): DictImage(fields[name]) for name in names}
-            head.append(fields | {name: {} for name in names})
-        return _stream_image(encode(head), dicts)
+        head, images = [], []
+        for part, fields in enumerate(map(vars, (self, *self._parts))):
+            tables = {name: each for name, each in fields.items() if isinstance(each, Collection)}
+            images += [each.snapshot(part, name) for name, each in tables.items() if each]
+            head.append({name: each for name, each in fields.items() if name not in tables})
+        return chain([encode(head)], *images)
 
     def load(self) -> "ImageLoader":
         """Return a loader that puts an image into this object, which must be new."""
-        return ImageLoader((self, *self._parts), self._journal)
+        return ImageLoader((self, *self._parts))
 
 
 class ImageLoader:
     """Loads the result of `ObjectState.snapshot` record by record."""
 
-    def __init__(self, parts: tuple[Tracked, ...], journal: Journal) -> None:
+    def __init__(self, parts: tuple[Tracked, ...]) -> None:
         self._parts = parts
-        self._journal = journal
         self._has_head = False
 
     def add(self, record: bytes) -> None:
         """Load the next record. Raises WireError if it is malformed."""
         try:
             if self._has_head:
-                self._add_items(*decode(record))
+                self._add_page(*decode_unchecked(record))
             else:
                 self._add_head(decode(record))
         except (ValueError, TypeError, LookupError, AttributeError, UsageError) as error:
@@ -327,11 +323,15 @@ class ImageLoader:
         # Attributes that the image's release did not have keep their values from `__init__`.
         self._has_head = True
         for part, values in zip(self._parts, head, strict=True):
-            vars(part).update({name: self._journal.adopt(each) for name, each in values.items()})
+            if not are_atom_types(map(type, values.values())):
+                raise TypeError("an attribute is not an atom")
+            vars(part).update(values)
 
-    def _add_items(self, part: int, name: str, keys: list[Any], values: list[Any]) -> None:
-        vars(self._parts[part])[name].load(keys, values)
-        self._parts[part].index_loaded(name, keys, values)
+    def _add_page(self, part: int, name: str, entries: Any, *fields: Any) -> None:
+        if type(entries) is not list or {*map(type, entries)} != {bytes}:
+            raise TypeError("the entries are not a list of bytes")
+        vars(self._parts[part])[name].load(entries, *fields)
+        self._parts[part].index_loaded(name, entries)
 
 
 def decode_runs(data: bytes) -> list[Run]:
@@ -345,12 +345,6 @@ def decode_runs(data: bytes) -> list[Run]:
     except (WireError, ValueError, TypeError):
         return []
     return runs
-
-
-def _stream_image(head: bytes, dicts: dict[tuple[int, str], DictImage]) -> Iterator[bytes]:
-    yield head
-    for labels in [*dicts]:
-        yield from dicts.pop(labels).records(*labels)
 
 
 def _refuse(name: str, *_arguments: object) -> NoReturn:

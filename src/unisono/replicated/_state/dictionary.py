@@ -2,47 +2,45 @@
 
 Keys and values are encoded. A command has the same effect whether or not it is part of a batch.
 
-The indexes are not part of the replicated state and cannot be rolled back. Every change is
+The counters of revisions and timers have no undo records, to save time. Every change is
 therefore validated completely, including against hostile arguments, before any of it is applied.
 """
 
+from array import array
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice, takewhile
-from typing import Any, Final, TypeAlias, cast
+from struct import Struct
+from typing import Any, Final, TypeAlias
 
 from unisono._base.errors import QuotaExceeded, UsageError, WireError
 from unisono.replicated._limits import (
+    CLOCK_BYTES,
     KEY_PAGE_BYTES,
     KEYS_PER_BATCH_MAX,
     KEYS_PER_COMMAND_MAX,
     KEYS_PER_STEP_MAX,
+    TIMERS_PER_STEP_MAX,
 )
 from unisono.replicated._state.commands import ObjectState, command, query
 from unisono.replicated._state.leases import LeaseTable
-from unisono.replicated._state.sorted_list import SortedKeys
-from unisono.replicated._state.timers import TIMER_BYTES, Timer, Timers
-from unisono.replicated._state.tracked_values import TrackedDict
+from unisono.replicated._state.tables import UNSET, KeyTable, NumberTable
+from unisono.replicated._state.timers import DUE, SERIAL, TIMER_COLUMNS, Timer, Timers
 from unisono.replicated._state.watch_history import Kind, WatchHistory
 from unisono.replicated._wire.keys import (
     HEADER,
-    HEADER_BYTES,
-    KEY_OVERHEAD_BYTES,
     NO_EXPIRY,
-    REVISION,
     SESSION_LEASE,
     StoredKey,
     check_key_count,
     check_prefix,
     check_stored_key,
     decode_key_for_display,
-    measure,
-    measure_key,
     validate_key,
     validate_number,
     validate_ttl,
 )
-from unisono.replicated._wire.plain_values import SMALL_BYTES, decode, encode
+from unisono.replicated._wire.plain_values import SMALL_BYTES, decode, decode_unchecked, encode
 from unisono.replicated._wire.values import decode_for_display
 
 Expiry: TypeAlias = Sequence[int | None]
@@ -50,7 +48,12 @@ Expiry: TypeAlias = Sequence[int | None]
 
 LEASE_BYTES: Final = 400
 """The approximate memory that a lease occupies in each `Dict` in which it has keys."""
-_EVICTION_CANDIDATES: Final = 512
+_CREATED: Final = TIMER_COLUMNS
+"""The column with the revision that created a key, by which keys are evicted."""
+_LEASE: Final = TIMER_COLUMNS - 1
+"""The column with the lease of a key that has no timer. No key has both."""
+_REVISION: Final = Struct("<Q")
+_VALUE_START: Final = _REVISION.size
 _INTEGER_BYTES_MAX: Final = 64
 _are_bytes: Final = frozenset({bytes}).issuperset
 
@@ -58,25 +61,27 @@ _are_bytes: Final = frozenset({bytes}).issuperset
 class DictState(ObjectState):
     """A `Dict` as the members see it."""
 
-    __slots__ = ("_keys", "_oldest", "history")
+    __slots__ = ("history",)
     kind = "Dict"
     timers: Timers
 
     def __init__(self, leases: LeaseTable, floor: int) -> None:
         super().__init__(leases, floor)
-        self.timers = Timers(self._journal, floor)
+        self._create_tables()
+        self.timers = Timers(self._journal, floor, self._items)
         self.history = WatchHistory(self._journal, floor)
         self._parts = self.timers, self.history
-        self._items: dict[Any, Any] = {}
-        """The record of each key, oldest key first."""
-        self._item_bytes = 0
         self._keys_max: int | None = None
         self._bytes_max: int | None = None
         self._evicts = False
-        self._keys_by_lease: dict[int, dict[Any, None]] = {}
-        self._keys = SortedKeys()
-        self._oldest: dict[Any, None] = {}
-        """The first few keys. A Python dict is slow to find its first key after many deletions."""
+
+    def _create_tables(self) -> None:
+        self._items = KeyTable(self._journal, _CREATED + 1, ranked=(DUE, _CREATED))
+        """The revision of each key's last write, followed by its value."""
+        self._leased = KeyTable(self._journal)
+        """The result of `_index_key` for each key that has a lease."""
+        self._lease_counts = NumberTable(self._journal)
+        """The number of keys of each lease that has any."""
 
     # -- queries -----------------------------------------------------------------------------------
 
@@ -84,8 +89,7 @@ class DictState(ObjectState):
     def get(self, key: StoredKey) -> bytes | None:
         """Return a key's value, or None if it is missing."""
         check_stored_key(key)
-        record: bytes | None = self._items.get(key)
-        return record and record[HEADER_BYTES:]
+        return self._items.read(key, _VALUE_START)
 
     @query()
     def get_many(self, keys: list[StoredKey]) -> list[bytes | None]:
@@ -96,8 +100,7 @@ class DictState(ObjectState):
         items, values, size = self._items, list[bytes | None](), 0
         for key in keys:
             check_stored_key(key)
-            record = items.get(key)
-            values.append(value := record and record[HEADER_BYTES:])
+            values.append(value := items.read(key, _VALUE_START))
             if (size := size + len(value or b"")) > KEY_PAGE_BYTES:
                 break
         return values
@@ -106,7 +109,7 @@ class DictState(ObjectState):
     def entry(self, clock_ms: float, key: StoredKey) -> list[Any] | None:
         """Return a key's row as `scan` does, or None if it is missing."""
         check_stored_key(key)
-        return self._list_rows([key], clock_ms)[0] if key in self._items else None
+        return self._read_row(key, clock_ms) if key in self._items else None
 
     @query()
     def contains(self, key: StoredKey) -> bool:
@@ -117,7 +120,7 @@ class DictState(ObjectState):
     @query()
     def count(self, prefix: str) -> int:
         """Return the number of keys that have `prefix`."""
-        return self._keys.strings.count_prefix(prefix) if check_prefix(prefix) else len(self._items)
+        return self._items.count_prefix(prefix) if check_prefix(prefix) else len(self._items)
 
     @query()
     def revision(self) -> int:
@@ -128,51 +131,32 @@ class DictState(ObjectState):
     def scan(self, clock_ms: float, prefix: str, start: StoredKey) -> list[Any]:
         """Return a page of rows, the start of the next page or None, and the revision."""
         check_stored_key(start)
-        items = self._items
-        keys, following = self._keys.read_page(
-            check_prefix(prefix), start, lambda key: measure_key(key) + len(items[key])
-        )
-        return [self._list_rows(keys, clock_ms), following, self.history.revision]
+        keys, following = self._items.read_page(check_prefix(prefix), start)
+        return [[self._read_row(key, clock_ms) for key in keys], following, self.history.revision]
 
-    def _list_rows(self, keys: list[Any], clock_ms: float) -> list[list[Any]]:
-        """Return each key with its record, and with the seconds that remain of its TTL or None."""
-        items, timers = self._items, map(self.timers.by_key.get, keys)
-        return [
-            [key, items[key], timer and Timer.decode(timer).remaining_ms(clock_ms) / 1000]
-            for key, timer in zip(keys, timers, strict=True)
-        ]
+    def _read_row(self, key: Any, clock_ms: float) -> list[Any]:
+        """Return a key with its record, and with the seconds that remain of its TTL or None."""
+        stored, cells = self._items[key], self._items.read_cells(key)
+        header = HEADER.pack(*_REVISION.unpack_from(stored), cells[_CREATED], _find_lease(cells))
+        timer = Timer.from_cells(cells)
+        return [key, header + stored[_VALUE_START:], timer and timer.remaining_ms(clock_ms) / 1000]
 
     # -- commands that write -----------------------------------------------------------------------
 
     def _put_all(self, keys: list[Any], values: list[bytes]) -> list[int]:
+        items, token_base = self._items, self._context.token_base
         if self._bytes_max is not None:  # a later write must not make room for an earlier one
-            growth = sum(map(measure, keys, values)) + HEADER_BYTES * len(keys)
-            self._check_limits(0, self._item_bytes + growth)
-        first = self.history.next_revision(self._context.token_base)
-        self._store_all(keys, values)
-        return [*range(first, first + len(keys))]
-
-    def _store_all(self, keys: list[Any], values: list[bytes]) -> None:
-        items, changed, added = self._items, dict[Any, bytes](), []
-        revision, growth = self.history.next_revision(self._context.token_base), 0
-        for key, value in zip(keys, values, strict=True):
-            if old := changed.get(key) or items.get(key):
-                record = REVISION.pack(revision) + old[REVISION.size : HEADER_BYTES] + value
-                growth += len(record) - len(old)
-            else:
+            self._check_limits(0, items.measure() + self._measure_puts(keys, values))
+        first = self.history.next_revision(token_base)
+        revisions = range(first, first + len(keys))
+        for key, value, revision in zip(keys, values, revisions, strict=True):
+            if not items.overwrite(key, _REVISION.pack(revision) + value):
                 validate_key(key)
-                record = HEADER.pack(revision, revision, 0) + value
-                growth += measure(key, record)
-                added.append(key)
-            changed[key] = record
-            revision += 1
-        if self._context.is_full or max(self._find_excess(len(added), growth)) > 0:
+                self._create(key, value, revision)
+        if self._context.is_full or max(self._find_excess(0, 0)) > 0:
             raise UsageError("each command has to be checked against the limits")
-        cast("TrackedDict", items).set_many([*changed], [*changed.values()])
-        self._item_bytes += growth
-        self.history.record(("delete", [], keys, values), self._context.token_base, span=len(keys))
-        for key in added:
-            self._keys.add(key)
+        self.history.record(("delete", [], keys, values), token_base, span=len(keys))
+        return [*revisions]
 
     @command(level=3, bulk=_put_all)
     def put(
@@ -212,9 +196,11 @@ class DictState(ObjectState):
             raise UsageError("a transaction cannot both put and delete a key")
         if not _check_dict(expiries).keys() <= puts.keys():
             raise UsageError("a transaction can only change the expiry of keys that it puts")
+        for key in _check_dict(required):
+            check_stored_key(key)
         for key in deletes:
             validate_key(key)
-        if any(self._revision_of(key) != each for key, each in _check_dict(required).items()):
+        if any(self._revision_of(key) != each for key, each in required.items()):
             return None
         for key in puts:
             validate_key(key)
@@ -233,9 +219,9 @@ class DictState(ObjectState):
         return amount
 
     def _increment_existing(self, key: Any, amount: int) -> int:
-        record = self._items[key]
+        data = self._items.read(key, _VALUE_START, _VALUE_START + _INTEGER_BYTES_MAX)
         try:
-            number = decode(record[HEADER_BYTES : HEADER_BYTES + _INTEGER_BYTES_MAX])
+            number = decode(data or b"")
         except WireError:
             number = None
         if type(number) is not int:
@@ -258,11 +244,9 @@ class DictState(ObjectState):
     def pop(self, key: Any) -> bytes | None:
         """Delete a key, and return its value or None."""
         validate_key(key)
-        record: bytes | None = self._items.get(key)
-        if record is None:
-            return None
-        self._commit({}, {}, [key])
-        return record[HEADER_BYTES:]
+        if (value := self._items.read(key, _VALUE_START)) is not None:
+            self._commit({}, {}, [key])
+        return value
 
     @command(level=3)
     def clear(self) -> int:
@@ -282,7 +266,7 @@ class DictState(ObjectState):
         until = self.history.revision if until is None else until
         validate_number("revision", until, 0)
         count = self._claim_removals()
-        strings = takewhile(lambda key: type(key) is str, self._keys.scan(prefix, start))
+        strings = takewhile(lambda key: type(key) is str, self._items.scan(prefix, start))
         keys = [*islice(strings, count + 1)]
         doomed = [key for key in keys[:count] if self._revision_of(key) <= until]
         self._context.keys_swept += len(keys[:count])
@@ -304,7 +288,8 @@ class DictState(ObjectState):
         """Evict the next keys that exceed the limits. Return True if no more have to go."""
         if not self._evicts:
             return True
-        victims = self._choose_victims(*self._find_excess(0, 0), set(), self._claim_removals())
+        count = min(self._claim_removals(), TIMERS_PER_STEP_MAX)  # it costs as much as an expiry
+        victims = self._choose_victims(*self._find_excess(0, 0), set(), count)
         self._context.keys_swept += len(victims)
         self._commit({}, {}, victims)
         return max(self._find_excess(0, 0)) <= 0
@@ -316,14 +301,11 @@ class DictState(ObjectState):
         """Replace a key's TTL or lease with a TTL. Return False if the key is missing."""
         validate_key(key)
         validate_ttl(ttl_ms)
-        record = self._items.get(key)
-        if record is None:
+        if key not in self._items:
             return False
-        self._require_room(self._measure_new_timers({key: (ttl_ms, None)}))
-        revision, created, lease = HEADER.unpack_from(record)
-        self._change_expiry(key, lease, (ttl_ms, None))
-        if lease:
-            self._items[key] = HEADER.pack(revision, created, 0) + record[HEADER_BYTES:]
+        if self._context.is_full:
+            self._require_room(self._measure_expiries({key: (ttl_ms, None)}))
+        self._change_expiry(key, ttl_ms, None)
         return True
 
     # -- changing keys -----------------------------------------------------------------------------
@@ -345,12 +327,10 @@ class DictState(ObjectState):
         return KEYS_PER_STEP_MAX
 
     def _revision_of(self, key: Any) -> int:
-        record = self._items.get(key)
-        return 0 if record is None else cast("int", HEADER.unpack_from(record)[0])
+        return int.from_bytes(self._items.read(key, 0, _VALUE_START) or b"", "little")
 
     def _lease_of(self, key: Any) -> int:
-        record = self._items.get(key)
-        return 0 if record is None else cast("int", HEADER.unpack_from(record)[2])
+        return _find_lease(self._items.read_cells(key))
 
     def _commit(
         self,
@@ -374,17 +354,16 @@ class DictState(ObjectState):
                 deletes = [*deletes, *self._make_room(puts, expiries, deletes)]
         elif not deletes:
             return self.history.revision
-        revision, growth = self.history.next_revision(context.token_base), 0
+        revision = self.history.next_revision(context.token_base)
         for key in deletes:
-            growth -= self._discard(key)
+            self._discard(key)
         for key, value in puts.items():
-            growth += self._store(key, value, revision, expiries.get(key))
-        self.__dict__["_item_bytes"] += growth  # no undo record is needed
+            self._store(key, value, revision, expiries.get(key))
         self.history.record((removal, deletes, [*puts], [*puts.values()]), context.token_base)
         return revision
 
     def _validate_expiries(self, expiries: Mapping[Any, Expiry]) -> None:
-        joining = Counter[int]()
+        counts: dict[int, int] = {}
         for key, (ttl_ms, lease) in expiries.items():
             if lease is None:
                 validate_ttl(ttl_ms)
@@ -393,55 +372,52 @@ class DictState(ObjectState):
                 raise UsageError("a key can have a ttl or a lease, but not both")
             validate_number("lease", lease, SESSION_LEASE)
             number = self._claim_lease(lease)
-            keys = self._keys_by_lease.get(number, ())
-            joining[number] += key not in keys
-            if joining[number] + len(keys) > KEYS_PER_STEP_MAX:
+            count = counts.get(number) or self._count_keys(number)
+            counts[number] = count + (self._lease_of(key) != number)
+            if counts[number] > KEYS_PER_STEP_MAX:
                 raise QuotaExceeded(f"too many keys on one lease (maximum {KEYS_PER_STEP_MAX})")
 
-    def _store(self, key: Any, value: bytes, revision: int, expiry: Expiry | None) -> int:
-        """Write a record, and return by how much `_item_bytes` grows."""
-        old = self._items.get(key)
-        _, created, lease = (0, revision, 0) if old is None else HEADER.unpack_from(old)
+    def _store(self, key: Any, value: bytes, revision: int, expiry: Expiry | None) -> None:
+        if not self._items.overwrite(key, _REVISION.pack(revision) + value):
+            self._create(key, value, revision)
         if expiry is not None:
-            lease = self._change_expiry(key, lease, expiry)
-        self._items[key] = record = HEADER.pack(revision, created, lease) + value
-        if old is not None:
-            return len(record) - len(old)
-        self._keys.add(key)
-        return measure(key, record)
+            self._change_expiry(key, *expiry)
 
-    def _discard(self, key: Any) -> int:
-        """Remove a record, and return by how much `_item_bytes` shrinks."""
-        self._change_expiry(key, self._lease_of(key), (NO_EXPIRY, None))
-        self._oldest.pop(key, None)
-        self._keys.remove(key)
-        return measure(key, self._items.pop(key))
+    def _create(self, key: Any, value: bytes, revision: int) -> None:
+        cells = array("Q", (UNSET, UNSET, UNSET, revision))
+        self._items.insert(key, _REVISION.pack(revision) + value, cells)
+
+    def _discard(self, key: Any) -> None:
+        if self._leased.size_bytes and (lease := self._lease_of(key)):
+            self._leave_lease(lease, key)
+        self.timers.drop(key)
+        del self._items[key]
 
     def _discard_all(self) -> None:
         """Remove all keys. If they are many, watches fail instead of reporting each of them."""
-        if len(self._items) <= KEYS_PER_COMMAND_MAX:
-            self._commit({}, {}, [*self._items])
+        if not self._items:
             return
-        self.history.discard(self.history.next_revision(self._context.token_base))
-        self.timers.clear()
-        self._items, self._item_bytes = {}, 0
-        self._keys, self._oldest = SortedKeys(), {}
-        self._leave_all_leases()
+        token_base = self._context.token_base
+        if len(self._items) <= KEYS_PER_COMMAND_MAX:
+            self.history.record(("delete", [*self._items], [], []), token_base)
+        else:
+            self.history.discard(self.history.next_revision(token_base))
+        for lease in self._lease_counts:
+            self.leases.detach(lease)
+        self._create_tables()
+        self.timers.reset(self._items)
 
     # -- expiry ------------------------------------------------------------------------------------
 
-    def _change_expiry(self, key: Any, old_lease: int, expiry: Expiry) -> int:
-        """Replace a key's timer or lease, and return its new lease or 0."""
-        ttl_ms, lease = expiry
-        if old_lease:
-            self._leave_lease(old_lease, key)
-        if lease:
-            lease = self._claim_lease(lease)
-            if lease not in self._keys_by_lease:
-                self._keys_by_lease[lease] = {}
-            self._keys_by_lease[lease][key] = None
+    def _change_expiry(self, key: Any, ttl_ms: int | None, lease: int | None) -> None:
+        """Replace the timer or lease of a key that exists."""
+        if self._leased.size_bytes and (old := self._lease_of(key)):
+            if lease and self._claim_lease(lease) == old:
+                return
+            self._leave_lease(old, key)
         self.timers.set(key, None if ttl_ms == NO_EXPIRY else ttl_ms, self._context.token_base)
-        return lease or 0
+        if lease:
+            self._join_lease(self._claim_lease(lease), key)
 
     def _claim_lease(self, lease: int) -> int:
         """Return the ID of a lease that is about to get a key. Raises LeaseLost."""
@@ -451,28 +427,36 @@ class DictState(ObjectState):
             self.leases.table.check_use(context.lease, lease)
         return lease
 
-    def _leave_lease(self, lease: int, key: Any) -> None:
-        del self._keys_by_lease[lease][key]
-        if not self._keys_by_lease[lease]:
-            del self._keys_by_lease[lease]
-            self.leases.detach(lease)
+    def _count_keys(self, lease: int) -> int:
+        data = self._lease_counts.read(lease)
+        return 0 if data is None else int(decode_unchecked(data))
 
-    def _leave_all_leases(self) -> None:
-        for lease in self._keys_by_lease:
+    def _join_lease(self, lease: int, key: Any) -> None:
+        self._items.write_cells(key, array("Q", (UNSET, UNSET, lease)))
+        self._leased[_index_key(lease, key)] = b""
+        self._lease_counts[lease] = encode(self._count_keys(lease) + 1)
+
+    def _leave_lease(self, lease: int, key: Any) -> None:
+        self._items.write_cells(key, array("Q", (UNSET, UNSET, UNSET)))
+        del self._leased[_index_key(lease, key)]
+        if count := self._count_keys(lease) - 1:
+            self._lease_counts[lease] = encode(count)
+        else:
+            del self._lease_counts[lease]
             self.leases.detach(lease)
-        self._keys_by_lease = {}
 
     def list_leases(self) -> list[int]:
         """Return the leases that have keys."""
-        return [*self._keys_by_lease]
+        return [*self._lease_counts]
 
     def has_lease(self, lease: int) -> bool:
         """Return True if any key is attached to `lease`."""
-        return lease in self._keys_by_lease
+        return lease in self._lease_counts
 
     def _remove_holdings(self, lease: int, count_max: int) -> int:
         """Remove all keys of a lease in one revision. Their number is limited when they are set."""
-        keys = [*self._keys_by_lease.get(lease, ())]
+        prefix = encode(lease)
+        keys = [KeyTable.unpack(each[len(prefix) :]) for each in self._leased.scan(prefix)]
         self._commit({}, {}, keys, "expire")
         return min(len(keys), count_max)
 
@@ -494,31 +478,36 @@ class DictState(ObjectState):
         items = self._items
         replaced = [*deletes, *(key for key in puts if key in items)]
         keys = len(puts) - len(replaced)
-        size = sum(measure_key(key) + len(value) for key, value in puts.items())
-        size += (KEY_OVERHEAD_BYTES + HEADER_BYTES) * len(puts)
+        size = self._measure_puts(puts, puts.values())
         if self._evicts:
             self._check_limits(len(puts), size)
-        size -= sum(measure(key, items[key]) for key in replaced)
+        size -= sum(map(items.measure_stored, replaced))
         # A Dict that is above a limit that has just been lowered only has to stop growing.
         excess_keys, excess_bytes = self._find_excess(keys, size)
         excess = min(excess_keys, keys), min(excess_bytes, size)
         if max(excess) > 0 and not self._evicts:
-            self._check_limits(len(items) + keys, self._item_bytes + size)
+            self._check_limits(len(items) + keys, self._items.measure() + size)
         victims = self._choose_victims(*excess, spared={*replaced})
-        size -= sum(measure(key, items[key]) for key in victims)
-        size -= TIMER_BYTES * sum(key in self.timers.by_key for key in (*victims, *deletes))
-        self._require_room(size + self._measure_new_timers(expiries))
+        if self._context.is_full:
+            size -= sum(map(items.measure_stored, victims))
+            self._require_room(size + self._measure_expiries(expiries))
         return victims
 
-    def _measure_new_timers(self, expiries: Mapping[Any, Expiry]) -> int:
-        timed = (key for key, (ttl_ms, _) in expiries.items() if ttl_ms not in (None, NO_EXPIRY))
-        return TIMER_BYTES * sum(key not in self.timers.by_key for key in timed)
+    def _measure_puts(self, keys: Iterable[Any], values: Iterable[bytes]) -> int:
+        return sum(map(self._items.measure_entry, keys, [_VALUE_START + len(x) for x in values]))
+
+    def _measure_expiries(self, expiries: Mapping[Any, Expiry]) -> int:
+        """Return the lasting growth from expiries. Each key already has room for a timer."""
+        has_ttl = any(ttl_ms not in (None, NO_EXPIRY) for ttl_ms, _ in expiries.values())
+        leased = [key for key, (_, lease) in expiries.items() if lease and not self._lease_of(key)]
+        size = sum(map(self._leased.measure_entry, leased))
+        return size + CLOCK_BYTES if has_ttl and not self.timers.count else size
 
     def _find_excess(self, keys: int, size: int) -> tuple[int, int]:
         """Return by how many keys and bytes the limits would be exceeded after some growth."""
         return (
             0 if self._keys_max is None else len(self._items) + keys - self._keys_max,
-            0 if self._bytes_max is None else self._item_bytes + size - self._bytes_max,
+            0 if self._bytes_max is None else self._items.measure() + size - self._bytes_max,
         )
 
     def _check_limits(self, keys: int, size: int) -> None:
@@ -534,52 +523,42 @@ class DictState(ObjectState):
     ) -> list[Any]:
         """Return the oldest keys, as many as it takes to free `keys` keys and `size` bytes."""
         victims: list[Any] = []
-        candidates = (key for key in self._list_oldest() if key not in spared)
+        candidates = (key for key in self._items.list_ranked(_CREATED) if key not in spared)
         while (len(victims) < keys or size > 0) and len(victims) != count_max:
             victims.append(key := next(candidates))
-            size -= measure(key, self._items[key])
+            size -= self._items.measure_stored(key)
         return victims
-
-    def _list_oldest(self) -> Iterator[Any]:
-        if len(self._oldest) < min(len(self._items), _EVICTION_CANDIDATES // 8):
-            self._oldest = dict.fromkeys(islice(self._items, _EVICTION_CANDIDATES))
-        yield from self._oldest
-        yield from islice(self._items, len(self._oldest), None)
 
     # -- the catalog's view ------------------------------------------------------------------------
 
     def export(self) -> dict[Any, Any]:
         """Return the items as plain values. One that is malformed remains encoded."""
         return {
-            decode_key_for_display(key): decode_for_display(record[HEADER_BYTES:])
+            decode_key_for_display(key): decode_for_display(record[_VALUE_START:])
             for key, record in self._items.items()
         }
 
     def measure(self) -> int:
         """Return the approximate memory of the keys, their leases and their timers."""
-        size = self._item_bytes + LEASE_BYTES * len(self._keys_by_lease)
-        return size + self.timers.measure() if self.timers.by_key else size
+        size = self._items.measure()
+        if self.timers.count:
+            size += self.timers.measure()
+        if self._leased.size_bytes:
+            size += self._leased.measure() + LEASE_BYTES * len(self._lease_counts)
+        return size
 
     def check_invariants(self) -> None:
-        """Assert that the size, the index, the timers and the leases agree with the records."""
-        items, leased = self._items, self._keys_by_lease
-        assert self._item_bytes == sum(map(measure, items, items.values())), "the quota would drift"
-        assert {*self._keys.scan("")} == items.keys(), "a scan would miss a key, or invent one"
-        assert self.timers.by_key.keys() <= items.keys(), "a key would get an earlier key's TTL"
+        """Assert that the timers and the leases agree with the records."""
+        self._items.check_invariants()
         self.timers.check_invariants()
-        owners = {key: lease for key in items if (lease := self._lease_of(key))}
-        assert owners == {key: lease for lease, keys in leased.items() for key in keys}, (
-            "a key would outlive its lease, or end with another"
-        )
+        owners = {_index_key(x, key): x for key in self._items if (x := self._lease_of(key))}
+        assert {*owners} == {*self._leased}, "a key would outlive its lease, or end with another"
+        counts = {lease: self._count_keys(lease) for lease in self._lease_counts}
+        assert counts == Counter(owners.values()), "the sweep of a lease would miss this object"
 
     def find_last_number(self) -> int:
         """Return the highest revision or serial number of a timer."""
         return max(self.history.revision, self.timers.serial)
-
-    def index_loaded(self, attribute: str, keys: list[Any], values: list[Any]) -> None:
-        """Sort keys that have been loaded from an image."""
-        for key in keys if attribute == "_items" else ():
-            self._keys.add(key)
 
     def drop_history(self) -> None:
         """Discard the watch history to save memory. Watches that lag then fail."""
@@ -590,6 +569,15 @@ class DictState(ObjectState):
         """Skip the revisions that a restore may have lost."""
         with self._changing(0, token_base):
             self.history.follow_token_base(token_base)
+
+
+def _find_lease(cells: Sequence[int]) -> int:
+    return cells[_LEASE] if cells[SERIAL] == UNSET and cells[_LEASE] != UNSET else 0
+
+
+def _index_key(lease: int, key: StoredKey) -> bytes:
+    """Return an index key that sorts next to those of the lease's other keys."""
+    return encode(lease) + KeyTable.pack(key)
 
 
 def _show_key(key: StoredKey) -> Any:

@@ -15,24 +15,25 @@ The indexes are not rolled back, so each command validates its arguments before 
 from collections.abc import Callable, Iterator
 from functools import partial
 from heapq import merge, nsmallest
-from itertools import islice
+from itertools import groupby, islice
+from operator import itemgetter
 from struct import Struct
-from typing import Any, Final, NamedTuple, Self, cast
+from typing import Any, Final, NamedTuple, Self
 
 from unisono._base.errors import QuotaExceeded, UsageError
 from unisono.replicated import _limits as limits
 from unisono.replicated._state.commands import ObjectState, command, query
 from unisono.replicated._state.leases import LeaseTable
 from unisono.replicated._state.sorted_list import SortedList
-from unisono.replicated._state.timers import Timer, Timers
-from unisono.replicated._state.tracked_values import TrackedDict
+from unisono.replicated._state.tables import NUMBER_BYTES, NumberTable
+from unisono.replicated._state.timers import DUE, TIMER_COLUMNS, Timer, Timers
 from unisono.replicated._wire.keys import validate_number, validate_ttl
 from unisono.replicated._wire.values import decode_for_display
 
 READY, READY_SUSPECT, DELAYED, RESERVED, FAILED = range(5)
 _STATE_NAMES: Final = "ready", "ready", "delayed", "reserved", "dead"
-JOB_OVERHEAD_BYTES: Final = 220
-"""The approximate memory that a job occupies besides its value, its row and its timer."""
+JOB_OVERHEAD_BYTES: Final = 40
+"""The approximate memory that a job occupies in the indexes."""
 _ERROR_BYTES_AT_QUOTA: Final = 40
 _POSTPONE_MS_MIN: Final = 1_000
 _LAYOUT: Final = Struct("<BIQQI?QQ")
@@ -178,24 +179,24 @@ class QueueState(ObjectState):
 
     def __init__(self, leases: LeaseTable, floor: int) -> None:
         super().__init__(leases, floor)
-        self.timers = Timers(self._journal, floor)
+        self._items = NumberTable(self._journal)
+        self._rows = NumberTable(self._journal, TIMER_COLUMNS, ranked=(DUE,))
+        self.timers = Timers(self._journal, floor, self._rows)
         self._parts = (self.timers,)
-        self._items: dict[int, bytes] = {}
-        self._rows: dict[int, bytes] = {}
         self._last_id = floor
-        self._item_bytes = 0
         self._jobs_max: int | None = None
         self._bytes_max: int | None = None
         self.indexes = JobIndexes()
 
     def measure(self) -> int:
         """Return the approximate memory of the jobs and their timers."""
-        return self._item_bytes + JOB_OVERHEAD_BYTES * len(self._items) + self.timers.measure()
+        size = self._items.measure() + self._rows.measure()
+        return size + JOB_OVERHEAD_BYTES * len(self._items) + self.timers.measure()
 
     def check_invariants(self) -> None:
         """Assert that the size, the indexes and the timers agree with the rows."""
-        size = sum(map(len, [*self._items.values(), *self._rows.values()]))
-        assert self._item_bytes == size, "the quota would drift"
+        self._items.check_invariants()
+        self._rows.check_invariants()
         self.timers.check_invariants()
         rows, indexes = {job: self._row(job) for job in self._rows}, self.indexes
         for state, jobs in enumerate(indexes.by_state):
@@ -208,17 +209,23 @@ class QueueState(ObjectState):
             "a reservation would outlive its lease"
         )
         for job in indexes.by_state[DELAYED].starting_at(0):
-            assert job in self.timers.by_key, "a delayed job would never become ready"
+            assert self.timers.find(job), "a delayed job would never become ready"
 
     def find_last_number(self) -> int:
         """Return the highest ID of a job or serial number of a timer."""
         return max(self._last_id, self.timers.serial)
 
-    def index_loaded(self, attribute: str, keys: list[Any], values: list[Any]) -> None:
+    def index_loaded(self, attribute: str, entries: list[bytes]) -> None:
         """Index rows that have been loaded from an image."""
-        if attribute == "_rows":
-            for job, data in zip(keys, values, strict=True):
-                self.indexes.add(job, Row.decode(data))
+        for state, run in groupby(
+            entries if attribute == "_rows" else (), itemgetter(NUMBER_BYTES)
+        ):
+            jobs = [*map(NumberTable.unpack, run)]
+            if state == RESERVED:
+                for job in jobs:
+                    self.indexes.add(job, self._row(job))
+            else:
+                self.indexes.add_many(state, jobs)
 
     def describe(self, job: int) -> tuple[int, bytes, int, str]:
         """Return a job's ID, value, attempt and last error."""
@@ -253,12 +260,10 @@ class QueueState(ObjectState):
             self.leases.detach(old.lease)
         self.timers.set(job, timer_ms, self._context.token_base)
         if new is None:
-            self._item_bytes -= len(self._items.pop(job)) + len(self._rows.pop(job))
+            del self._items[job], self._rows[job]
             return
         self._rows[job] = new.encode()
         self.indexes.add(job, new)
-        if growth := len(new.error) - len(old.error):
-            self._item_bytes += growth
 
     # -- queries -----------------------------------------------------------------------------------
 
@@ -300,10 +305,9 @@ class QueueState(ObjectState):
         """Add jobs that have the same row, and return their IDs, which rise across restores."""
         first, data = max(self._last_id, self._context.token_base) + 1, row.encode()
         jobs = [*range(first, first + len(values))]
-        cast("TrackedDict", self._items).set_many(jobs, values)
-        cast("TrackedDict", self._rows).set_many(jobs, [data] * len(jobs))
+        self._items.extend(jobs, values)
+        self._rows.extend(jobs, [data] * len(jobs))
         self._last_id = first + len(jobs) - 1
-        self._item_bytes += sum(map(len, values)) + len(data) * len(jobs)
         self.indexes.add_many(row.state, jobs)
         return jobs
 
@@ -324,7 +328,8 @@ class QueueState(ObjectState):
         return jobs
 
     def _check_limits(self, values: list[bytes]) -> None:
-        size = self._item_bytes + sum(map(len, values)) + _LAYOUT.size * len(values)
+        size = self._items.size_bytes + self._rows.size_bytes - 2 * NUMBER_BYTES * len(self._items)
+        size += sum(map(len, values)) + _LAYOUT.size * len(values)
         for unit, total, limit in (
             ("jobs", len(self._items) + len(values), self._jobs_max),
             ("bytes", size, self._bytes_max),
@@ -396,18 +401,18 @@ class QueueState(ObjectState):
 
     def _hand_out(self, jobs: list[int], tickets: list[int], deadline_ms: int | None) -> list[Any]:
         """Reserve ready jobs, and return what `describe` does, with None for a large value."""
-        lease, stored, values = self._context.lease, self._rows, self._items
+        lease, stored = self._context.lease, self._rows.read_many(jobs)
+        values = self._items.read_many(jobs, limits.JOB_INLINE_BYTES_MAX + 1)
         self.leases.attach(lease)
-        self.indexes.add_tickets(lease, tickets, jobs, self._row(jobs[0]).state)
+        self.indexes.add_tickets(lease, tickets, jobs, Row.decode(stored[0]).state)
         rows, results = [], []
-        templates = {data: _begin_attempt(data, lease) for data in {*map(stored.__getitem__, jobs)}}
-        for job, ticket in zip(jobs, tickets, strict=False):
-            pack, error, attempt, text = templates[stored[job]]
+        templates = {data: _begin_attempt(data, lease) for data in {*stored}}
+        for job, ticket, data, value in zip(jobs, tickets, stored, values, strict=False):
+            pack, error, attempt, text = templates[data]
             rows.append(pack(ticket) + error)
-            value = values[job]
             is_small = len(value) <= limits.JOB_INLINE_BYTES_MAX
             results.append([job, value if is_small else None, attempt, text])
-        cast("TrackedDict", self._rows).set_many(jobs, rows)
+        self._rows.replace_many(jobs, rows)
         if deadline_ms is not None:
             self.timers.add_many(jobs, deadline_ms, self._context.token_base)
         return results
@@ -432,10 +437,9 @@ class QueueState(ObjectState):
         lease = self._context.lease
         found = self.indexes.remove_tickets(lease, tickets)
         if jobs := [*filter(None, found)]:
-            rows = cast("TrackedDict", self._rows).pop_many(jobs)
-            values = cast("TrackedDict", self._items).pop_many(jobs)
-            self._item_bytes -= sum(map(len, rows + values))
-            self.timers.cancel_many(jobs)
+            self.timers.drop_many(jobs)
+            self._rows.delete_many(jobs)
+            self._items.delete_many(jobs)
             self.leases.detach(lease)
         return [*map(bool, found)]
 

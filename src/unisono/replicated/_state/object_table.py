@@ -79,7 +79,7 @@ class CatalogObject:
     @property
     def has_timers(self) -> bool:
         """Whether the members have to advance its clock."""
-        return self.state.timers is not None and bool(self.state.timers.by_key)
+        return self.state.timers is not None and self.state.timers.count > 0
 
     @property
     def is_packable(self) -> bool:

@@ -3,24 +3,23 @@
 It is a list of short sorted lists, that is, a B+ tree of height two.
 """
 
-from bisect import bisect_left, bisect_right, insort
-from collections.abc import Callable, Iterator
-from itertools import chain, islice, takewhile
-from operator import itemgetter
+from bisect import bisect_left, insort
+from collections.abc import Iterator
+from itertools import chain, islice
 from typing import Any, Final
 
-from unisono.replicated._limits import KEY_PAGE_BYTES, KEYS_PER_PAGE_MAX
+from unisono.replicated._state.heap import Blocks, new_block
 
 BLOCK_ITEMS_MAX: Final = 1_024
 
 
 class SortedList:
-    """Distinct, mutually comparable items in ascending order."""
+    """Distinct, mutually comparable items in ascending order. They must not refer to the list."""
 
     __slots__ = ("_blocks", "_bounds")
 
     def __init__(self) -> None:
-        self._blocks: list[list[Any]] = [[]]
+        self._blocks: list[list[Any]] = Blocks([[]])
         self._bounds: list[Any] = []
         """For each block but the last, an upper bound that is below all items of the next one."""
 
@@ -34,7 +33,7 @@ class SortedList:
         insort(block, item)
         if len(block) > BLOCK_ITEMS_MAX:
             half = len(block) // 2
-            self._blocks[number : number + 1] = block[:half], block[half:]
+            self._blocks[number : number + 1] = new_block(block[:half]), new_block(block[half:])
             self._bounds.insert(number, block[half - 1])
 
     def remove(self, item: Any) -> None:
@@ -77,49 +76,3 @@ class SortedList:
         block = self._blocks[number]
         later = chain.from_iterable(islice(self._blocks, number + 1, None))
         return chain(islice(block, bisect_left(block, low), None), later)
-
-    def count_prefix(self, prefix: str) -> int:
-        """Return the number of items that start with `prefix`, without visiting them."""
-        head, blocks = itemgetter(slice(len(prefix))), self._blocks
-        first = bisect_left(self._bounds, prefix)
-        last = bisect_right(self._bounds, prefix, key=head)
-        end = sum(map(len, blocks[first:last])) + bisect_right(blocks[last], prefix, key=head)
-        return end - bisect_left(blocks[first], prefix)
-
-
-class SortedKeys:
-    """Stored keys in the order of a scan: first the strings, then the encodings of all others."""
-
-    __slots__ = ("_others", "strings")
-
-    def __init__(self) -> None:
-        self.strings = SortedList()
-        self._others = SortedList()
-
-    def add(self, key: str | bytes) -> None:
-        """Insert a key that is absent."""
-        (self.strings if type(key) is str else self._others).add(key)
-
-    def remove(self, key: str | bytes) -> None:
-        """Remove a key that is present."""
-        (self.strings if type(key) is str else self._others).remove(key)
-
-    def scan(self, prefix: str, start: str | bytes = "") -> Iterator[Any]:
-        """Iterate over the keys from `start` on that have `prefix`. All have the empty one."""
-        if isinstance(start, bytes):
-            return iter(()) if prefix else self._others.starting_at(start)
-        strings = self.strings.starting_at(max(prefix, start))
-        if prefix:
-            return takewhile(lambda key: key.startswith(prefix), strings)
-        return chain(strings, self._others.starting_at(b""))
-
-    def read_page(
-        self, prefix: str, start: str | bytes, measure: Callable[[Any], int]
-    ) -> tuple[list[Any], Any]:
-        """Return the first keys of a `scan` that fill a page, and the next key or None."""
-        keys, page, size = self.scan(prefix, start), [], 0
-        for key in keys:
-            page.append(key)
-            if (size := size + measure(key)) >= KEY_PAGE_BYTES or len(page) == KEYS_PER_PAGE_MAX:
-                break
-        return page, next(keys, None)

@@ -9,68 +9,62 @@ leaves the timer *unstarted*. A tick starts those timers that its member had alr
 read its clock. A timer therefore starts after its command was sent, and cannot run out early.
 """
 
-from collections.abc import Iterator
-from itertools import islice, repeat, takewhile
-from struct import Struct
-from typing import Any, Final, NamedTuple, Self, cast
+from array import array
+from collections.abc import Sequence
+from itertools import islice, takewhile
+from typing import Any, Final, NamedTuple, Self
 
-from unisono.replicated._limits import CLOCK_BYTES, KEYS_PER_STEP_MAX
+from unisono.replicated._limits import CLOCK_BYTES, TIMERS_PER_STEP_MAX
 from unisono.replicated._state.operations import Tick
-from unisono.replicated._state.sorted_list import SortedList
-from unisono.replicated._state.tracked_values import Journal, Tracked, TrackedDict
+from unisono.replicated._state.tables import UNSET, NumberTable, Table
+from unisono.replicated._state.tracked_values import Journal, Tracked
 
-TIMER_BYTES: Final = 300
-"""The approximate memory that a timer occupies."""
-_LAYOUT: Final = Struct(">QQQ")
-"""Big-endian, so that encoded timers sort like decoded ones."""
+DUE, SERIAL, _TTL = range(3)
+"""The columns with the fields of a `Timer`. The table must rank the first."""
+TIMER_COLUMNS: Final = 3
+_NO_TIMER: Final = array("Q", [UNSET] * TIMER_COLUMNS)
+
+
+def _find_margin_ms(ttl_ms: int) -> int:
+    """Return the allowance for clocks that run fast: 0.1%, which is twice NTP's maximum slew."""
+    return 1 + ttl_ms // 1000
 
 
 class Timer(NamedTuple):
     """The expiry of a key."""
 
     due_ms: int
-    """The logical time at which it runs out, or 0 if it is unstarted."""
+    """The logical time at which it runs out, or UNSET if it is unstarted."""
     serial: int
     """A number that is higher for each timer that is set, including by a renewal."""
     ttl_ms: int
 
     @classmethod
-    def decode(cls, data: bytes) -> Self:
-        """Return the timer that `encode` has encoded."""
-        return tuple.__new__(cls, _LAYOUT.unpack(data))
-
-    def encode(self) -> bytes:
-        """Return the timer as it is stored."""
-        return _LAYOUT.pack(*self)
-
-    @property
-    def margin_ms(self) -> int:
-        """The allowance for clocks that run fast: 0.1%, which is twice NTP's maximum slew."""
-        return 1 + self.ttl_ms // 1000
-
-    def started(self, clock_ms: int) -> Self:
-        """Return this timer as it is when it starts at `clock_ms`."""
-        return tuple.__new__(type(self), (clock_ms + self.ttl_ms + self.margin_ms, *self[1:]))
+    def from_cells(cls, cells: Sequence[int]) -> Self | None:
+        """Return the timer in the columns of a key, if there is one."""
+        return None if cells[SERIAL] == UNSET else tuple.__new__(cls, cells[:TIMER_COLUMNS])
 
     def remaining_ms(self, clock_ms: float) -> float:
         """Return what is left of the TTL at `clock_ms`."""
-        if not self.due_ms:
+        if self.due_ms == UNSET:
             return self.ttl_ms
-        return min(self.ttl_ms, max(0, self.due_ms - self.margin_ms - clock_ms))
+        return min(self.ttl_ms, max(0, self.due_ms - _find_margin_ms(self.ttl_ms) - clock_ms))
 
 
 class Timers(Tracked):
     """An object's logical clock, and at most one timer for each of its keys.
 
-    The schedule is not rolled back, so a command must not fail after it has changed a timer.
+    A timer is stored in the first columns of its key, so it must be cancelled before the key goes.
     """
 
-    __slots__ = ("_schedule",)
+    __slots__ = ("_table",)
 
-    def __init__(self, journal: Journal, floor: int) -> None:
+    def __init__(self, journal: Journal, floor: int, table: Table) -> None:
         super().__init__(journal)
-        self.by_key: dict[Any, bytes] = {}
-        """The encoded timers."""
+        self._table = table
+        self._unstarted = NumberTable(journal)
+        """The head of each key whose timer is unstarted, by the timer's serial number."""
+        self.count = 0
         self.serial = floor
         """The last number that was given to a timer."""
         self.clock_ms = 0
@@ -79,77 +73,102 @@ class Timers(Tracked):
         self.ticked_by = ""
         self.ticked_at_ns = 0
         """That member's wall-clock time, for diagnosis only."""
-        self._schedule = SortedList()
-        """Items of `(encoded timer, key)`. Unstarted timers come first."""
-
-    def index_loaded(self, attribute: str, keys: list[Any], values: list[Any]) -> None:
-        """Schedule timers that have been loaded from an image."""
-        for item in zip(values, keys, strict=True):
-            self._schedule.add(item)
+        self.serial_seen = 0
+        """The last timer that had been set when that member read its clock."""
 
     def measure(self) -> int:
-        """Return the approximate memory of the timers and the clock, if there are any timers."""
-        return TIMER_BYTES * len(self.by_key) + CLOCK_BYTES if self.by_key else 0
+        """Return the approximate memory of the clock and of the timers that wait for a tick."""
+        return CLOCK_BYTES + self._unstarted.measure() if self.count else 0
 
-    def list_timers(self, *, is_started: bool) -> Iterator[tuple[Timer, Any]]:
-        """Iterate over the started or the unstarted timers, in the order in which they are due."""
-        for data, key in self._schedule.starting_at((Timer(int(is_started), 0, 0).encode(),)):
-            timer = Timer.decode(data)
-            if timer.due_ms and not is_started:
-                return
-            yield timer, key
+    def find(self, key: Any) -> Timer | None:
+        """Return the timer of a key, if it has one."""
+        return Timer.from_cells(self._table.read_cells(key))
+
+    @property
+    def first_unstarted(self) -> int:
+        """The lowest serial number of an unstarted timer, or UNSET."""
+        return next(iter(self._unstarted)) if self._unstarted else UNSET
+
+    @property
+    def first_due_ms(self) -> int:
+        """The time at which the first started timer runs out, or UNSET."""
+        return self._table.find_minimum(DUE)
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether the last tick has left timers to start or to handle."""
+        return self.first_unstarted <= self.serial_seen or self.first_due_ms <= self.clock_ms
 
     def set(self, key: Any, ttl_ms: int | None, token_base: int) -> None:
-        """Replace the timer of `key` with an unstarted one, or cancel it if `ttl_ms` is None."""
-        if key in self.by_key:
-            self._schedule.remove((self.by_key.pop(key),))
+        """Replace the timer of `key` with an unstarted one, or cancel it if `ttl_ms` is None.
+
+        The command must not fail afterwards, since the counters have no undo records.
+        """
+        had_timer, fields = self.drop(key), self.__dict__
         if ttl_ms is not None:
-            self.serial = max(self.serial, token_base) + 1
-            self.by_key[key] = data = Timer(0, self.serial, ttl_ms).encode()
-            self._schedule.add((data, key))
+            fields["serial"] = serial = max(self.serial, token_base) + 1
+            fields["count"] += 1
+            self._table.write_cells(key, array("Q", (UNSET, serial, ttl_ms)))
+            self._unstarted.append(serial, self._table.pack(key))
+        elif had_timer:
+            self._table.write_cells(key, _NO_TIMER)
+
+    def drop(self, key: Any) -> bool:
+        """Cancel the timer of a key that is about to be deleted. Return False if it has none."""
+        if not self.count or (cells := self._table.read_cells(key))[SERIAL] == UNSET:
+            return False
+        if cells[DUE] == UNSET:
+            del self._unstarted[cells[SERIAL]]
+        self.__dict__["count"] -= 1
+        return True
 
     def add_many(self, keys: list[Any], ttl_ms: int, token_base: int) -> None:
         """Give an unstarted timer to each of some keys that have none."""
         first = max(self.serial, token_base) + 1
-        timers = [*map(_LAYOUT.pack, repeat(0), range(first, first + len(keys)), repeat(ttl_ms))]
-        self.serial = first + len(keys) - 1
-        cast("TrackedDict", self.by_key).set_many(keys, timers)
-        self._schedule.add_many([*zip(timers, keys, strict=True)])
+        for serial, key in enumerate(keys, first):
+            self._table.write_cells(key, array("Q", (UNSET, serial, ttl_ms)))
+        self._unstarted.extend([*range(first, first + len(keys))], [*map(self._table.pack, keys)])
+        self.serial, self.count = first + len(keys) - 1, self.count + len(keys)
 
-    def cancel_many(self, keys: list[Any]) -> None:
-        """Cancel the timers of those keys that have one."""
-        timers = cast("TrackedDict", self.by_key)
-        keys = [*filter(timers.__contains__, keys)]
-        self._schedule.remove_many([*zip(timers.pop_many(keys), keys, strict=True)])
+    def drop_many(self, keys: list[Any]) -> None:
+        """Cancel the timers of keys that are about to be deleted."""
+        if self.count:
+            timers = [
+                cells for cells in map(self._table.read_cells, keys) if cells[SERIAL] != UNSET
+            ]
+            self._unstarted.delete_many([cells[SERIAL] for cells in timers if cells[DUE] == UNSET])
+            self.count -= len(timers)
 
-    def clear(self) -> None:
-        """Cancel all timers, in constant time."""
-        self.by_key, self._schedule = {}, SortedList()
+    def reset(self, table: Table) -> None:
+        """Cancel all timers in constant time, and continue with an empty table."""
+        self._table, self._unstarted, self.count = table, NumberTable(self._journal), 0
 
     def advance(self, tick: Tick, member: str, tick_id: int) -> list[tuple[Timer, Any]]:
         """Execute a tick, and return one step's worth of the timers that are due, with their keys.
 
-        A tick that another one has overtaken is ignored, or the same time would count twice.
+        A tick that another one has overtaken leaves the clock alone, or the same time would count
+        twice. It only continues the work of that one.
         """
-        if tick.previous != self.tick_id or tick.clock_ms < self.clock_ms:
-            return []
-        self.clock_ms, self.tick_id = tick.clock_ms, tick_id
-        self.ticked_by, self.ticked_at_ns = member, tick.time_ns
-        unstarted = self.list_timers(is_started=False)
-        seen = takewhile(lambda each: each[0].serial <= tick.serial, unstarted)
-        self._start([*islice(seen, KEYS_PER_STEP_MAX)])
-        started = self.list_timers(is_started=True)
-        due = takewhile(lambda each: each[0].due_ms <= tick.clock_ms, started)
-        return [*islice(due, KEYS_PER_STEP_MAX)]
+        if tick.previous == self.tick_id and tick.clock_ms >= self.clock_ms:
+            self.clock_ms, self.tick_id = tick.clock_ms, tick_id
+            self.ticked_by, self.ticked_at_ns = member, tick.time_ns
+            self.serial_seen = min(tick.serial, self.serial)
+        seen = takewhile(self.serial_seen.__ge__, self._unstarted)
+        self._start([*islice(seen, TIMERS_PER_STEP_MAX)])
+        due = islice(self._table.list_at_most(DUE, self.clock_ms), TIMERS_PER_STEP_MAX)
+        return sorted((timer, key) for cells, key in due if (timer := Timer.from_cells(cells)))
 
-    def _start(self, timers: list[tuple[Timer, Any]]) -> None:
-        keys = [key for _, key in timers]
-        started = [timer.started(self.clock_ms).encode() for timer, _ in timers]
-        self.cancel_many(keys)
-        cast("TrackedDict", self.by_key).set_many(keys, started)
-        self._schedule.add_many(sorted(zip(started, keys, strict=True)))
+    def _start(self, serials: list[int]) -> None:
+        table = self._table
+        for key in map(table.unpack, self._unstarted.read_many(serials)):
+            cells = table.read_cells(key)
+            cells[DUE] = self.clock_ms + cells[_TTL] + _find_margin_ms(cells[_TTL])
+            table.write_cells(key, cells)
+        self._unstarted.delete_many(serials)
 
     def check_invariants(self) -> None:
-        """Assert that the schedule has exactly the timers of the state."""
-        expected = {(data, key) for key, data in self.by_key.items()}
-        assert {*self._schedule.starting_at(())} == expected, "a key would expire early, or never"
+        """Assert that the count and the list of unstarted timers agree with the columns."""
+        timers = {self._table.pack(key): each for key in self._table if (each := self.find(key))}
+        unstarted = {each.serial: head for head, each in timers.items() if each.due_ms == UNSET}
+        assert self._unstarted == unstarted, "a key would expire early, or never"
+        assert self.count == len(timers), "the clock would stop too soon, or never"

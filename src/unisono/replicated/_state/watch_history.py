@@ -1,18 +1,23 @@
 """The revisions of a `Dict`, and the bounded history from which watches read."""
 
-from collections.abc import Sequence
-from typing import Any, Final, Literal, NamedTuple, cast
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
+from itertools import accumulate, groupby
+from struct import Struct
+from typing import Any, Final, Literal, NamedTuple
 
 from unisono._base.errors import Compacted
-from unisono.replicated._limits import WATCH_HISTORY_BYTES_MAX
-from unisono.replicated._state.tracked_values import Journal, Tracked, TrackedDict
+from unisono.replicated._limits import IMAGE_RECORD_BYTES, WATCH_HISTORY_BYTES_MAX
+from unisono.replicated._state.heap import new_block
+from unisono.replicated._state.tracked_values import Collection, Journal, Tracked
 from unisono.replicated._wire.keys import has_prefix
 from unisono.replicated._wire.plain_values import decode_unchecked, encode
 
 FIRST_REVISION: Final = 1
 """The revision of a `Dict` that has never changed. 0 is reserved for keys that are missing."""
-_SPAN_BYTES: Final = 2
-_GROUP_OVERHEAD_BYTES: Final = 120
+_LAST: Final = Struct(">QH")
+"""The start of an encoded group: its last revision, and its number of revisions."""
+_GROUP_OVERHEAD_BYTES: Final = 112
 _GROUPS_TRIMMED_MAX: Final = 4_096
 
 Kind = Literal["put", "delete", "expire"]
@@ -47,6 +52,25 @@ class EventGroup(NamedTuple):
         return [event for event in events if event[3] > after and has_prefix(event[1], prefix)]
 
 
+class _Groups(Collection):
+    """Encoded event groups, oldest first. They are few enough to be copied for an image."""
+
+    def __init__(self) -> None:
+        self.items: list[bytes] = new_block([])
+
+    def __len__(self) -> int:
+        return len(self.items)
+
+    def snapshot(self, *labels: Any) -> Iterator[bytes]:
+        items = self.items[:]
+        sized = zip(accumulate(map(len, items)), items, strict=True)
+        runs = groupby(sized, lambda each: each[0] // IMAGE_RECORD_BYTES)
+        return (encode([*labels, [group for _, group in run]]) for _, run in runs)
+
+    def load(self, entries: list[bytes], *fields: Any) -> None:
+        self.items += entries
+
+
 class WatchHistory(Tracked):
     """The part of a `Dict` that numbers and remembers its changes.
 
@@ -57,8 +81,8 @@ class WatchHistory(Tracked):
     def __init__(self, journal: Journal, floor: int) -> None:
         super().__init__(journal)
         self.revision = FIRST_REVISION
-        self._groups: dict[int, bytes] = {}
-        """Encoded event groups by their first revision, from `_compacted + 1` without gaps."""
+        self._groups = _Groups()
+        """The events from revision `_compacted + 1` without gaps."""
         self.size_bytes = 0
         self._compacted = FIRST_REVISION
         self._has_all_events = True
@@ -81,7 +105,7 @@ class WatchHistory(Tracked):
     def discard(self, revision: int) -> None:
         """Discard all events, and continue from `revision`."""
         self.revision = self._compacted = revision
-        self._groups, self.size_bytes, self._has_all_events = {}, 0, False
+        self._groups, self.size_bytes, self._has_all_events = _Groups(), 0, False
 
     def next_revision(self, token_base: int) -> int:
         """Return the revision that the next call of `record` starts with."""
@@ -91,7 +115,8 @@ class WatchHistory(Tracked):
         """Add an `EventGroup` that takes `span` revisions. The command must not fail afterwards."""
         if token_base > self.revision or self._floor > self.revision:
             self._skip_lost_revisions(token_base)
-        group = self._groups[self.revision + 1] = span.to_bytes(_SPAN_BYTES) + encode(events)
+        group = _LAST.pack(self.revision + span, span) + encode(events)
+        self._groups.items.append(group)
         fields = self.__dict__  # no undo records are needed
         fields["revision"] += span
         fields["size_bytes"] += len(group) + _GROUP_OVERHEAD_BYTES
@@ -100,18 +125,16 @@ class WatchHistory(Tracked):
 
     def _trim(self) -> None:
         """Discard old groups, and an eighth more than necessary. The last one always remains."""
-        groups, size, compacted = self._groups, self.size_bytes, self._compacted
-        doomed = []
-        for _ in range(min(len(groups) - 1, _GROUPS_TRIMMED_MAX)):
+        groups, size, count = self._groups.items, self.size_bytes, 0
+        for group in groups[: min(len(groups) - 1, _GROUPS_TRIMMED_MAX)]:
             if size <= WATCH_HISTORY_BYTES_MAX - WATCH_HISTORY_BYTES_MAX // 8:
                 break
-            doomed.append(compacted + 1)
-            group = groups[compacted + 1]
             size -= len(group) + _GROUP_OVERHEAD_BYTES
-            compacted += int.from_bytes(group[:_SPAN_BYTES])
-        if doomed:
-            cast("TrackedDict", groups).pop_many(doomed)
-            self.size_bytes, self._compacted, self._has_all_events = size, compacted, False
+            count += 1
+        if count:
+            self._compacted, _ = _LAST.unpack_from(groups[count - 1])
+            self.size_bytes, self._has_all_events = size, False
+            del groups[:count]
 
     def is_compacted(self, after: int) -> bool:
         """Return True if some of the events that follow revision `after` are no longer known."""
@@ -129,10 +152,8 @@ class WatchHistory(Tracked):
 
     def read_group(self, after: int) -> EventGroup:
         """Return the group with the first event after revision `after`, which must be known."""
-        first = max(after, self._compacted) + 1
-        while first not in self._groups:
-            first -= 1
-        group = self._groups[first]
-        last = first + int.from_bytes(group[:_SPAN_BYTES]) - 1
-        size = len(group) + _GROUP_OVERHEAD_BYTES
-        return EventGroup(first, last, size, *decode_unchecked(memoryview(group)[_SPAN_BYTES:]))
+        groups = self._groups.items
+        group = groups[bisect_right(groups, _LAST.pack(after + 1, 0))]
+        last, span = _LAST.unpack_from(group)
+        events = decode_unchecked(memoryview(group)[_LAST.size :])
+        return EventGroup(last - span + 1, last, len(group) + _GROUP_OVERHEAD_BYTES, *events)

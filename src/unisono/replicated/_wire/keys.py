@@ -1,4 +1,4 @@
-"""The keys of `Dict` and `Set`: their encoding, their limits, and the record that a `Dict` stores.
+"""The keys of `Dict` and `Set`: their encoding, their limits, and the record that a `Dict` returns.
 
 A `str` is stored as it is, and any other key as bytes.
 
@@ -85,10 +85,6 @@ def _canonicalize(key: Any, depth: int) -> Any:
 HEADER: Final = Struct("<QQQ")
 """The revision of the last write, the revision that created the key, and its lease or 0."""
 HEADER_BYTES: Final = HEADER.size
-REVISION: Final = Struct("<Q")
-"""The start of the header."""
-KEY_OVERHEAD_BYTES: Final = 160
-"""The approximate memory that a key occupies besides its own bytes and its record."""
 NO_EXPIRY: Final = -1
 """The TTL that removes a key's expiry."""
 SESSION_LEASE: Final = -1
@@ -98,11 +94,6 @@ SESSION_LEASE: Final = -1
 def measure_key(key: StoredKey) -> int:
     """Return the approximate size of a key's contents."""
     return len(key) if type(key) is bytes or key.isascii() else 4 * len(key)
-
-
-def measure(key: Any, record: bytes) -> int:
-    """Return the size with which a key counts against quotas."""
-    return KEY_OVERHEAD_BYTES + measure_key(key) + len(record)
 
 
 def validate_key(key: Any) -> None:

@@ -66,12 +66,6 @@ are_atom_types: Final = ATOMS.issuperset
 """`are_atom_types(map(type, values))` checks many values without running any Python code."""
 
 
-class PlainDict(dict[Any, Any]):
-    """The base class of a dict inside a replicated object. It is encoded as a dict."""
-
-    __slots__ = ()
-
-
 def copy_plain(value: Any, depth: int = PLAIN_DEPTH_MAX) -> Any:
     """Return a deep copy made of built-in types. Raises UsageError if `value` is not plain."""
     if type(value) in ATOMS:
@@ -142,7 +136,7 @@ def _is_native(value: Any, depth: int = PLAIN_DEPTH_MAX) -> bool:
 def check_container(value: Any, depth: int) -> None:
     """Raise UsageError unless `value` is a supported container and `depth` leaves room for it."""
     kind = type(value)
-    if kind not in _CONTAINERS and not isinstance(value, PlainDict):
+    if kind not in _CONTAINERS:
         problem = f"{kind.__name__} cannot be replicated"
         if isinstance(value, set | frozenset):
             problem += " because its order differs between processes (use dict.fromkeys instead)"

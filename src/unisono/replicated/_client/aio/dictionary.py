@@ -339,7 +339,7 @@ class Dict(Generic[K, V]):
 
         Args:
             keys_max: The maximum number of keys, or None for no limit.
-            bytes_max: The maximum total size of the keys and their encoded values, plus 184 bytes
+            bytes_max: The maximum total size of the keys and their encoded values, plus 104 bytes
                 for each, or None for no limit.
             evict: Whether to make room by deleting the keys that were created first, starting now.
                 Otherwise, a write that would exceed a limit raises `QuotaExceeded`.

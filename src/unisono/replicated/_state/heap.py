@@ -1,0 +1,51 @@
+"""Keeping CPython's memory management from pausing a member that holds millions of items.
+
+A full garbage collection visits every item of every list, and dropping a container frees all of its
+items at once. Both take time in proportion to the data. Nothing here affects the replicated state.
+"""
+
+import ctypes
+from collections import deque
+from contextlib import suppress
+from typing import Any, Final, TypeVar
+
+T = TypeVar("T")
+
+BLOCKS_PER_STEP: Final = 64
+"""The number of blocks that take about a millisecond to free."""
+
+_untrack: Final = ctypes.PYFUNCTYPE(None, ctypes.py_object)(
+    ("PyObject_GC_UnTrack", ctypes.pythonapi)
+)
+discarded: Final = deque[Any]()
+"""The blocks that wait for `free_blocks`. The members of a process share them, in any thread."""
+
+
+def new_block(items: list[T]) -> list[T]:
+    """Hide a list from the garbage collector and return it. A cycle through it would leak.
+
+    This also frees discarded blocks, so that they cannot pile up where no member is running.
+    """
+    _untrack(items)
+    if discarded:
+        free_blocks(2)
+    return items
+
+
+def free_blocks(count: int = BLOCKS_PER_STEP) -> None:
+    """Free up to `count` discarded blocks."""
+    with suppress(IndexError):
+        for _ in range(count):
+            discarded.popleft()
+
+
+class Blocks(list[T]):
+    """The blocks of a collection. If they are many, they outlive it and are freed in steps."""
+
+    __slots__ = ()
+    # The module's globals may be gone when the interpreter exits.
+    _count_max, _discard = BLOCKS_PER_STEP, discarded.extend
+
+    def __del__(self) -> None:
+        if len(self) > self._count_max:
+            self._discard(self)
