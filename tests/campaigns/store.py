@@ -13,6 +13,7 @@ from tests.replicated.conftest import shrink_chunks
 from tests.replicated.recipes import simulated
 from tests.replicated.state import test_batching, test_dictionary, test_fuzzing
 from tests.replicated.store import (
+    test_full_disks,
     test_key_faults,
     test_leases,
     test_linearizability,
@@ -96,6 +97,10 @@ def survival(seed: int) -> Counter[str]:
             writes = test_survival.kill_minorities(seed, 10)
     assert writes > 10, f"only {writes} writes were committed"
     return Counter(writes=writes)
+
+
+def full_disks(seed: int) -> Counter[str]:
+    return test_full_disks.run_random_faults(seed, rounds=6)
 
 
 def leases(seed: int) -> Counter[str]:

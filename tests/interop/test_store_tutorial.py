@@ -20,12 +20,13 @@ pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(900)]
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs/tutorial/three-members.md"
 NAMES = ("one", "two", "three")
-REPEATED = ("unisono status", "unisono auth keyring remove", "unisono data get")
+REPEATED = ("unisono status", "unisono auth keyring remove", "unisono data")
 SECONDS_MAX = 120
 BOOT = r"""
 set -e
-cp -a /etc etc; mkdir lib run
-mount --bind etc /etc; mount --bind lib /var/lib; mount --bind run /run
+cp -a /etc etc; mkdir run
+mount --bind etc /etc; mount -t tmpfs -o size=256m,mode=755 volume /var/lib
+mount --bind run /run
 id unisono-member || useradd --system --no-log-init unisono-member
 printf '10.0.0.1 one\n10.0.0.2 two\n10.0.0.3 three\n' > /etc/hosts
 ip link set lo up
@@ -66,6 +67,13 @@ with blocking.connect(url, credentials="web.pem", timeout=100, lease=30) as clus
         time.sleep(0.2)
     with cluster.lock("shop/leader"):
         print(cluster.open("shop/config", blocking.Dict).get("colour"), flush=True)
+"""
+REPORTS = """
+from unisono import blocking
+
+with blocking.connect("tls://one:7001", credentials="web.pem", timeout=100) as cluster:
+    for number in range(30):
+        cluster.open("shop/reports", blocking.Dict).set(number, bytes(500_000))
 """
 
 
@@ -130,6 +138,17 @@ def follow(section: str, hosts: dict[str, Host]) -> None:
                 hosts[name].run(command, output)
 
 
+def fill_volumes(hosts: dict[str, Host], section: str) -> None:
+    """Cause the error that the section quotes, and restart a member on its full volume."""
+    hosts["one"].run(f"python -c '{REPORTS}'")
+    for host in hosts.values():
+        host.run("sleep 2; ! cat /dev/zero > /var/lib/old.dump")
+    hosts["two"].run("systemctl restart unisono-member")
+    hosts["two"].run("unisono data get shop/config colour", "green")
+    (error,) = re.findall(r"```text\n(.*)\n", section)
+    hosts["one"].run("unisono data set shop/reports $RANDOM more || true", f"...{error}...")
+
+
 def test_tutorial_works_while_an_application_runs(tmp_path: Path) -> None:
     afterwards = {
         "Connect an application": ('exec 5< <(python -c "$APPLICATION" 2> app.log)', "locked"),
@@ -140,6 +159,8 @@ def test_tutorial_works_while_an_application_runs(tmp_path: Path) -> None:
         hosts = {name: stack.enter_context(closing(Host(tmp_path / name))) for name in NAMES}
         boot([*hosts.values()])
         for section in PAGE.read_text().split("\n## "):
+            if section.startswith("Recover from a full disk"):
+                fill_volumes(hosts, section)
             follow(section, hosts)
             if step := afterwards.pop(section.partition("\n")[0], None):
                 command, expected = step

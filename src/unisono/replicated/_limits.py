@@ -63,6 +63,8 @@ QUOTA_BYTES: Final = 1_024 * MIB
 """The default for the memory that all objects of a cluster may occupy on each member."""
 QUOTA_BYTES_MIN: Final = MIB
 QUOTA_BYTES_MAX: Final = 2**50
+TABLE_BYTES_MIN: Final = 2 * MIB
+"""What results, lock requests and watch histories may each take, however full the members are."""
 OBJECT_BYTES: Final = 768
 """What an empty object counts against the quota besides its name, which is stored twice."""
 CLOCK_BYTES: Final = 8 * KIB
@@ -105,7 +107,7 @@ WATCH_HISTORY_BYTES_MAX: Final = 4 * MIB
 WATCH_HISTORY_BYTES_MIN: Final = 64 * KIB
 """The least that watches expect it to keep."""
 WATCH_HISTORIES_BYTES_MIN: Final = 8 * MIB
-"""What all Dicts keep together, besides the quota. It is an eighth of the quota if that is more."""
+"""What all Dicts keep together, besides the quota. It is an eighth of the budget if it is more."""
 CLOCK_CHECKPOINT_SECONDS: Final = 300.0
 """How often the progress of long TTLs and leases is logged. A full restart can add this much."""
 FIRST_CHECKPOINT_SECONDS: Final = 5.0

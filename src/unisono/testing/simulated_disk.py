@@ -18,6 +18,7 @@ from unisono._base.errors import StorageError
 from unisono.replicated._log.interfaces import Loader, Store
 from unisono.replicated._log.protocol.log import LogEntry
 from unisono.replicated._log.protocol.snapshot import SnapshotHeader
+from unisono.replicated._log.protocol.space import Space
 from unisono.replicated._log.protocol.storage import (
     AppendEntries,
     Contents,
@@ -25,6 +26,7 @@ from unisono.replicated._log.protocol.storage import (
     Metadata,
     StageChunk,
     Transaction,
+    Volume,
 )
 from unisono.replicated._log.storage.database import PAGE_BYTES
 from unisono.replicated._log.storage.layout import LogFiles
@@ -187,6 +189,10 @@ class VirtualStore:
 
     async def watch(self) -> None:
         """Return immediately, since a virtual directory cannot be deleted while it is open."""
+
+    async def reserve(self, space: Space) -> Volume | None:
+        """Return None, since a virtual directory has no size."""
+        return None
 
     def begin_write(
         self, transaction: Transaction, done: Callable[[BaseException | None], object]

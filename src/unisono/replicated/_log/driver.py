@@ -60,7 +60,9 @@ core_factory: Final[ContextVar[Callable[..., ReplicaCore]]] = ContextVar(
 WRITE_RETRY_SECONDS: Final = 1.0
 SLOW_WRITE_SECONDS: Final = 2.0
 FINAL_CHECKPOINT_BYTES_MAX: Final = 64 * MIB
-"""The largest snapshot that is rewritten on shutdown. A larger one would delay it by seconds."""
+"""The largest snapshot that is always rewritten on shutdown."""
+FINAL_CHECKPOINT_SECONDS: Final = 8.0
+"""When shutdown abandons the checkpoint of a larger state. Docker kills a process after 10 s."""
 
 
 class KeyMissing(ClusterError):
@@ -548,6 +550,8 @@ class ReplicaDriver:
             levels = self.core.settings.levels
             check_level(metadata.level, levels, store.location, metadata.release)
             self._check_mode(metadata, store.location)
+        # Retaining the log for absent peers would make a start need more memory than running does.
+        self.core.state.retained_bytes = self.core.settings.tuning.retained_bytes
         await run_in_slices(self.core.state.load(contents, defers_replay=defers_replay))
         self._check_contents(contents, store.location)
 
@@ -850,8 +854,13 @@ class DiskWriter:
             LOG.warning(text, self._store.location, SLOW_WRITE_SECONDS)
 
     async def _write_final_transactions(self) -> None:
+        is_optional = self._core.state.writes.measure_state() > FINAL_CHECKPOINT_BYTES_MAX
+        deadline = self._loop.time() + FINAL_CHECKPOINT_SECONDS
         try:
             for transaction in self._core.close(FINAL_CHECKPOINT_BYTES_MAX):
                 await self._store.write(transaction)
+                if is_optional and self._loop.time() > deadline:
+                    LOG.info("No time for a final checkpoint; the next start will replay the log")
+                    break
         except StorageError as error:  # everything that was acknowledged is already on disk
             LOG.warning("Failed to write the final checkpoint: %s", error)

@@ -13,7 +13,8 @@ from unisono._base.values import BatchEvent, GroupMember
 from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._log.protocol.configuration import ProcessId
 from unisono.replicated._log.protocol.pair import Pair
-from unisono.replicated._log.protocol.storage import Contents, Transaction
+from unisono.replicated._log.protocol.space import Space
+from unisono.replicated._log.protocol.storage import Contents, Transaction, Volume
 
 DIRECT_BYTES_MAX: Final = 60_000
 """The largest datagram of a `DirectChannel`. It leaves room for the headers of the layers below."""
@@ -159,11 +160,20 @@ class Store(Protocol):
         """Lock and verify the store, creating it if necessary. Raises StorageError.
 
         `load` receives the contents before any file is changed, and may raise to refuse them.
+        Their chunks and entries can then be read only once, and only during that call.
         """
         ...
 
     async def watch(self) -> None:
         """Raise FilesLost once that happens, even if nothing is being written."""
+        ...
+
+    async def reserve(self, space: Space) -> Volume | None:
+        """Keep up to `space` from other programs, and measure the volume unless it is simulated.
+
+        Raises:
+            StorageError: If the volume cannot be measured.
+        """
         ...
 
     def begin_write(

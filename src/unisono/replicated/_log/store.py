@@ -2,8 +2,7 @@
 
 import asyncio
 import os
-from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from functools import partial
@@ -15,7 +14,8 @@ from unisono._base.errors import StorageError
 from unisono._base.inline_calls import run_inline
 from unisono._os import forks, native
 from unisono.replicated._log.interfaces import FilesLost, Loader, Store
-from unisono.replicated._log.protocol.storage import Contents, Transaction
+from unisono.replicated._log.protocol.space import Space
+from unisono.replicated._log.protocol.storage import Contents, Transaction, Volume
 from unisono.replicated._log.storage.layout import LogFiles
 from unisono.replicated._log.storage.log_store import FILE_CHECK_SECONDS, LogStore
 from unisono.replicated._log.storage.records import storage_errors
@@ -58,7 +58,7 @@ class ThreadedStore:
                 self._thread = _StoreThread(self._log)
             forks.watch(self)
         try:
-            contents = await self._call(self._read)
+            contents = await self._call(partial(self._log.read, streams=load is not None))
             if load is not None:
                 await load(contents)
             await self._accept()
@@ -70,13 +70,11 @@ class ThreadedStore:
     async def _accept(self) -> None:
         await self._call(self._log.accept)
 
-    def _read(self) -> Contents:
-        contents = self._log.read()
-        if contents.damage or contents.metadata is None:
-            return contents
-        return contents._replace(
-            chunks=_drain(deque(contents.chunks)), entries=_drain(deque(contents.entries))
-        )
+    async def reserve(self, space: Space) -> Volume | None:
+        """Keep up to `space` from other programs, and measure the volume. Raises StorageError."""
+        if self._thread is None:
+            return None
+        return await self._thread.call(partial(self._log.reserve, space))
 
     async def watch(self) -> None:
         """Raise FilesLost once the files have gone. A simulation's files are not watched."""
@@ -149,6 +147,10 @@ class UnsyncedStore(ThreadedStore):
         await super()._accept()
         await self._call(self._log.disable_fsync)
 
+    async def reserve(self, space: Space) -> Volume | None:
+        """Return None, so that the result of a test does not depend on the host's free space."""
+        return None
+
 
 class _StoreThread:
     """The thread that uses a `LogStore`.
@@ -201,6 +203,8 @@ class _StoreThread:
             del job  # a transaction or the store's contents can be large
             # Checkpoint after replying, while the acknowledgement is travelling to the peers.
             self._log.checkpoint_if_due()
+            while self.jobs.empty() and self._log.collect_garbage():
+                pass
 
 
 def _run(function: Callable[[], _T], future: asyncio.Future[_T]) -> None:
@@ -210,9 +214,3 @@ def _run(function: Callable[[], _T], future: asyncio.Future[_T]) -> None:
         resolve = partial(future.set_exception, error)
     with suppress(RuntimeError):  # the loop is closed, so the caller is gone
         future.get_loop().call_soon_threadsafe(lambda: future.done() or resolve())
-
-
-def _drain(items: deque[_T]) -> Iterator[_T]:
-    """Yield and release the items, so that memory need not hold both them and the state."""
-    while items:
-        yield items.popleft()

@@ -9,7 +9,6 @@ read: `LeaseExpiry` and `KeyExpiry` turn deadlines into entries of the log.
 from __future__ import annotations
 
 import asyncio
-import shutil
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
@@ -29,13 +28,12 @@ from unisono._base.lease_timing import (
     default_lease,
 )
 from unisono._base.limits import GROUP_NAME_BYTES_MAX, REPLICA_GROUP_PREFIX
-from unisono._linux.cgroups import read_memory_limit, read_resident_bytes
 from unisono._os import forks
 from unisono.replicated._levels import LEVELS
 from unisono.replicated._limits import LEASES_PER_ENTRY_MAX, REMOTE_LEASE_SECONDS_MAX
 from unisono.replicated._log.driver import LOG, ReplicaDriver
 from unisono.replicated._log.events import Synced
-from unisono.replicated._log.interfaces import MemberHost
+from unisono.replicated._log.interfaces import MemberHost, Store
 from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._log.protocol.log import LogEntry, ViewRecord
 from unisono.replicated._log.protocol.settings import ReplicaSettings
@@ -44,6 +42,7 @@ from unisono.replicated._log.store import open_store
 from unisono.replicated._server.admin.control_socket import serve_admin
 from unisono.replicated._server.admin.live import StoreAdmin
 from unisono.replicated._server.audit import Audit
+from unisono.replicated._server.capacity import CapacityMonitor
 from unisono.replicated._server.changes import Changes
 from unisono.replicated._server.clients import ClientInfo
 from unisono.replicated._server.gateway.budget import Demand, Stopwatch
@@ -155,7 +154,9 @@ class Member:
         self.lease_seconds = settings.lease_seconds
         """The default for a client's `lease`."""
         self.catalog = Catalog()
-        self.driver = self._create_driver()
+        store = open_store(settings.data_dir, self.log_name)
+        self.driver = self._create_driver(store)
+        self.capacity = CapacityMonitor(self.driver, self.catalog, store)
         self.client = self.driver.core.client.id
         """The ID under which this process appears in the log."""
         self.changes = Changes()
@@ -189,12 +190,12 @@ class Member:
             read_blackbox=read_blackbox,
         )
 
-    def _create_driver(self) -> ReplicaDriver:
+    def _create_driver(self, store: Store) -> ReplicaDriver:
         name, voters = self.settings.name, self.settings.voters
         driver = ReplicaDriver(
             ReplicaSettings(name, voters, is_durable=True, levels=LEVELS),
             self,
-            store=open_store(self.settings.data_dir, self.log_name),
+            store=store,
             watch=self._on_event,
         )
         driver.on_status = self._on_status
@@ -222,6 +223,7 @@ class Member:
     async def _run(self, started: asyncio.Future[None]) -> None:
         try:
             async with self.driver.run(self.host, self.log_name), AsyncExitStack() as stack:
+                stack.enter_context(self.capacity.running())
                 # Only the holder of the directory's lock may replace the socket in it.
                 if not run_inline.get():  # simulations have no real sockets
                     control = serve_admin(self.settings.data_dir, self.admin, self.audit.record)
@@ -308,6 +310,9 @@ class Member:
         started_at = self.stopwatch.start()
         applied = self.catalog.apply(entry)
         self._perform(applied.effects)
+        self.capacity.credit_bytes -= len(entry.data)
+        if self.capacity.credit_bytes < 0:
+            self.capacity.wake()
         if (request := applied.request) is not None:
             execution = self._executions.get((request.lease, request.attempt, request.number))
             if execution is None:
@@ -436,17 +441,7 @@ class Member:
         if not waits and self._is_lone_voter:
             waits = (StoreWait("majority", self.explain_unavailability()),)
         waits += tuple(filter(None, [self.expiry.describe_delay()]))
-        status = replace(status, budget_bytes=self.catalog.budget_bytes)
-        if not run_inline.get():
-            with suppress(OSError):
-                volume = shutil.disk_usage(self.settings.data_dir)
-                status = replace(
-                    status,
-                    disk_free_bytes=volume.free,
-                    disk_total_bytes=volume.total,
-                    memory_bytes=read_resident_bytes(),
-                    memory_limit_bytes=read_memory_limit(),
-                )
+        status = self.capacity.complete_status(status)
         return replace(status, clients=self.count_clients(), waits=waits)
 
     def _on_event(self, event: object) -> None:
@@ -459,6 +454,7 @@ class Member:
                 self.lease_seconds = max(self.lease_seconds, needed)
             self.expiry.on_synced(self.lease_seconds * _SESSION_SHARE)
             self.key_expiry.on_synced()
+            self.capacity.wake()
         self._schedule_warning()
 
     def _on_status(self) -> None:

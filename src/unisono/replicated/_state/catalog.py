@@ -35,9 +35,9 @@ from unisono._base.permissions import WRITES_NOTHING, show_name
 from unisono.replicated import _limits as limits
 from unisono.replicated._levels import NO_LEVEL
 from unisono.replicated._log.protocol.log import LogEntry, ViewRecord
+from unisono.replicated._state.capacities import Capacities
 from unisono.replicated._state.commands import (
     BATCH_GROWTH_BYTES_MAX,
-    QUOTA_MESSAGE,
     CommandContext,
     decode_runs,
 )
@@ -63,6 +63,7 @@ from unisono.replicated._state.object_table import (
     ObjectTable,
 )
 from unisono.replicated._state.operations import (
+    Capacity,
     ClientWrite,
     Connect,
     Delete,
@@ -86,7 +87,7 @@ _LOCKS_TAG: Final = b"L"
 _LEASE_TAG: Final = b"E"
 
 _HISTORY_SHARE: Final = 8
-"""The watch histories get this fraction of the quota, in addition to it."""
+"""The watch histories get this fraction of the budget, in addition to it."""
 _HISTORIES_DROPPED_MAX: Final = 8
 """The number of idle watch histories that one change may discard."""
 _OBJECT_COST: Final = 16
@@ -140,6 +141,8 @@ class Catalog:
         """The approximate memory of all objects, which is the same on every member."""
         self.quota_bytes = limits.QUOTA_BYTES
         """The operator's limit for `used_bytes`."""
+        self.capacities = Capacities()
+        self._limit_tables()
         self.floor = 0
         """A number above every revision and ID that a deleted object has used.
 
@@ -154,7 +157,18 @@ class Catalog:
     @property
     def budget_bytes(self) -> int:
         """The effective limit for `used_bytes`: the quota, lowered by volumes and memory."""
-        return self.quota_bytes
+        return min(self.quota_bytes, self.capacities.bytes_max)
+
+    def measure_snapshot(self) -> int:
+        """Return the most that a snapshot would take, including what is outside the budget."""
+        tables = self.leases.measure() + self.locks.measure()
+        return self.used_bytes + self.objects.history_bytes + tables
+
+    def _limit_tables(self) -> None:
+        """Keep results, lock requests and histories from taking the room of a checkpoint."""
+        size = max(self.capacities.bytes_max // 2, limits.TABLE_BYTES_MIN)
+        self.leases.room_bytes = self.locks.room_bytes = size
+        self._history_bytes_min = min(size, limits.WATCH_HISTORIES_BYTES_MIN)
 
     @property
     def token_base(self) -> int:
@@ -206,6 +220,9 @@ class Catalog:
                 self._tick(entry, operation)
             case SetQuota(bytes_max):
                 self.quota_bytes = bytes_max
+            case Capacity():
+                self.capacities.add(operation)
+                self._limit_tables()
             case Delete(name):
                 self._delete_object(name)
 
@@ -216,6 +233,8 @@ class Catalog:
         self.level = view.configuration.level
         self.participants = tuple(each.client for each in view.participants)
         self.locks.start_view(index, view)
+        self.capacities.start_view(view)
+        self._limit_tables()
         for name in self.objects.running if token_base != self.token_base else ():
             self.objects.follow_token_base(self.objects[name])
         if view.is_forced:
@@ -339,6 +358,8 @@ class Catalog:
             creation_bytes=target.measure() if is_new else 0,
         )
         room = self._find_room(session, request.kind)
+        if self.capacities.bytes_max < self.quota_bytes:
+            context.refusal = self.capacities.refusal
         empty = [*target.state.snapshot()] if is_new else []
         results = target.state.run_commands(context, runs, self.level, room)
         self._keys_named = context.keys_named
@@ -346,7 +367,7 @@ class Catalog:
             if [*target.state.snapshot()] == empty:
                 return results
             if room <= 0:
-                raise QuotaExceeded(QUOTA_MESSAGE)
+                raise QuotaExceeded(context.refusal)
             self.objects[request.name] = target
         self._settle(target)
         return results
@@ -410,12 +431,12 @@ class Catalog:
         history_bytes = state.history.size_bytes if type(state) is DictState else 0
         self.objects.on_changed(target, history_bytes)
         self._effects.append(Wake(name))
-        if history_bytes and self.objects.history_bytes > limits.WATCH_HISTORIES_BYTES_MIN:
+        if history_bytes and self.objects.history_bytes > self._history_bytes_min:
             self._reclaim_histories(name)
 
     def _reclaim_histories(self, written: bytes) -> None:
         """Keep the watch histories within their budget, at the expense of the idlest ones."""
-        budget = max(limits.WATCH_HISTORIES_BYTES_MIN, self.quota_bytes // _HISTORY_SHARE)
+        budget = max(self._history_bytes_min, self.budget_bytes // _HISTORY_SHARE)
         for _ in range(_HISTORIES_DROPPED_MAX):
             if self.objects.history_bytes <= budget:
                 return
@@ -572,6 +593,7 @@ class Catalog:
             self.leases.last_id,
             self.floor,
             self.objects.history_growth,
+            self.capacities,
         )
         return chain(
             [_HEADER_TAG + msgpack.encode(header)],
@@ -595,6 +617,8 @@ class Catalog:
         self.floor, self.used_bytes = header.floor, snapshot.objects.charged_bytes
         self.objects = snapshot.objects.finish()
         self.objects.history_growth = header.history_growth
+        self.capacities = header.capacities
+        self._limit_tables()
 
     # -- invariants --------------------------------------------------------------------------------
 
@@ -641,6 +665,7 @@ class CatalogHeader(_Format, frozen=True):
     last_lease: int
     floor: int
     history_growth: int
+    capacities: Capacities
 
 
 class CatalogReceiver:

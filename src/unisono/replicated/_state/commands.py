@@ -63,6 +63,8 @@ class CommandContext(Struct, gc=False):
     """The number of keys that the batch has passed to a `Dict` so far."""
     keys_swept: int = 0
     """The number of keys that it has removed without naming them."""
+    refusal: str = QUOTA_MESSAGE
+    """The error message for growth while `is_full` is set."""
 
 
 class CommandSpec(NamedTuple):
@@ -226,7 +228,7 @@ class ObjectState(Tracked):
     def _require_room(self, growth: int) -> None:
         """Raise QuotaExceeded if the object is about to grow although the quota is used up."""
         if growth > 0 and self._context.is_full:
-            raise QuotaExceeded(QUOTA_MESSAGE)
+            raise QuotaExceeded(self._context.refusal)
 
     # -- changes that no client asks for -----------------------------------------------------------
 

@@ -36,6 +36,7 @@ ENDED: Final = "lease ended"
 CLIENT_ID_BYTES: Final = 20
 """The size of a session's client ID."""
 _MODEST_NOTICES: Final = 32
+_ROW_BYTES: Final = 256
 _RESULT_OVERHEAD_BYTES: Final = 160
 _MODEST_RESULT_BYTES: Final = 4 * KIB
 """The results that a session keeps regardless of the others."""
@@ -62,6 +63,8 @@ class LeaseTable:
         self.index = self.token_base = 0
         """The entry that is being executed, and the offset from its index to IDs."""
         self.last_id = 0
+        self.room_bytes = limits.SESSION_RESULT_BYTES_MAX
+        """The size of the results that the members have room for."""
         self.load(0, ())
 
     def find(self, lease: int) -> LeaseRecord | None:
@@ -202,13 +205,14 @@ class LeaseTable:
             self._count_outcomes(session, growth)
         while session.outcome_bytes > limits.RESULT_BYTES_MAX:
             self._discard_oldest(session)
-        if self._outcome_bytes > limits.SESSION_RESULT_BYTES_MAX:
-            self._trim_outcomes()
+        bytes_max = min(self.room_bytes, limits.SESSION_RESULT_BYTES_MAX)
+        if self._outcome_bytes > bytes_max:
+            self._trim_outcomes(bytes_max)
 
-    def _trim_outcomes(self) -> None:
+    def _trim_outcomes(self, bytes_max: int) -> None:
         """Free an eighth of the space, starting with the sessions that use the most."""
         for session in sorted(self._large.values(), key=lambda s: (-s.outcome_bytes, s.id)):
-            if self._outcome_bytes <= limits.SESSION_RESULT_BYTES_MAX * 7 // 8:
+            if self._outcome_bytes <= bytes_max * 7 // 8:
                 return
             while session.id in self._large:
                 self._discard_oldest(session)
@@ -227,6 +231,10 @@ class LeaseTable:
             self._large.pop(session.id, None)
 
     # -- snapshots ---------------------------------------------------------------------------------
+
+    def measure(self) -> int:
+        """Return the approximate size of the leases and their results in a snapshot."""
+        return self._outcome_bytes + _ROW_BYTES * (len(self.live) + len(self.ending))
 
     def snapshot(self) -> Iterator[bytes]:
         """Return the rows as of this call, as records for `decode_lease`."""

@@ -48,6 +48,8 @@ class LockTable:
         self._leases = leases
         self._effects = effects
         self._broken_at = 0
+        self.room_bytes = limits.REMOTE_LOCK_BYTES_TOTAL_MAX
+        """The size of the tickets that the members have room for."""
         self.load(())
 
     @property
@@ -90,6 +92,8 @@ class LockTable:
         own = ticket.size + (account.size if account else 0)
         is_modest = own <= limits.REMOTE_LOCK_BYTES_MODEST
         total_max = limits.REMOTE_LOCK_BYTES_TOTAL_MAX // (1 if is_modest else 2)
+        if not is_modest:
+            total_max = min(total_max, self.room_bytes)
         if own > limits.REMOTE_LOCK_BYTES_MAX or self._bytes + ticket.size > total_max:
             raise QuotaExceeded("no room for more lock requests of this client: release some")
 
@@ -236,6 +240,10 @@ class LockTable:
             self._effects.append(Wake((KIND, name)))
 
     # -- snapshots ---------------------------------------------------------------------------------
+
+    def measure(self) -> int:
+        """Return the size of all tickets."""
+        return self._bytes
 
     def snapshot(self) -> Iterator[bytes]:
         """Return the state as of this call, as records for `decode_rows`."""

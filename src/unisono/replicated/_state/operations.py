@@ -27,6 +27,16 @@ class SetQuota(_Record, frozen=True, tag=12):
     bytes_max: int
 
 
+class Capacity(_Record, frozen=True, tag=13):
+    """Report the size of the objects that a member can hold."""
+
+    member: bytes
+    name: str
+    bytes_max: int
+    is_memory: bool
+    """Whether its memory sets that limit, rather than its volume."""
+
+
 class ClientWrite(_Record, frozen=True, tag=30):
     """A client's `Write`. The member adds the session."""
 
@@ -111,6 +121,7 @@ Operation: TypeAlias = (
     | EndDelay
     | Tick
     | SetQuota
+    | Capacity
     | Delete
 )
 

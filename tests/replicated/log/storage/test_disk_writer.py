@@ -22,7 +22,7 @@ class Harness:
 
     def __init__(self, directory: Path) -> None:
         self.core = Mock(take_transaction=Model().take, close=Mock(return_value=[]))
-        self.core.state.writes = Mock(is_dirty=False, is_checkpointing=False)
+        self.core.state.writes = Mock(is_dirty=False, is_checkpointing=False, measure_state=int)
         self.core.state.prepare_transaction = list
         self.polled = asyncio.Semaphore(0)
         self.store = open_store(directory, NAME)

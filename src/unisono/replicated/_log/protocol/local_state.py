@@ -5,6 +5,7 @@ enforces that a committed entry is never replaced. Changes take effect in memory
 reach the store in the same order, several per transaction (group commit).
 """
 
+import sys
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final, NamedTuple
 
@@ -32,6 +33,7 @@ from unisono.replicated._log.protocol.snapshot import (
     SnapshotHeader,
     cut_into_chunks,
 )
+from unisono.replicated._log.protocol.space import Space
 from unisono.replicated._log.protocol.storage import (
     AppendEntries,
     Change,
@@ -94,6 +96,8 @@ class LocalState:
         """Whether the log and the state machine are unusable until a peer sends a snapshot."""
         self.retained_bytes = self._tuning.retained_bytes_max
         """The size of the executed entries to keep in memory for other replicas."""
+        self.retained_bytes_limit = sys.maxsize
+        """The most of them that the process has memory for."""
         self.writes = WriteQueue(settings)
         self.cluster = b""
         """The ID of the cluster that the log belongs to, or empty if there is none yet."""
@@ -254,8 +258,9 @@ class LocalState:
             if executor.execute(entry):
                 self.should_yield = True
                 break
-        if log.size > self.retained_bytes * 5 // 4:
-            log.trim(self.retained_bytes, executor.position.index)
+        retained_bytes = min(self.retained_bytes, self.retained_bytes_limit)
+        if log.size > retained_bytes * 5 // 4:
+            log.trim(retained_bytes, executor.position.index)
 
     def execute_all(self) -> None:
         """Execute all committed entries."""
@@ -390,6 +395,9 @@ class LocalState:
         if not self.writes.is_dirty:
             return None
         self.disk.on_write_started()
+        if self._stored is not None and (chunks := self.writes.take_urgent_chunks()):
+            self._writing = self._stored  # newer metadata would describe entries that are held back
+            return Transaction(self._writing, chunks)
         self._writing = Metadata(
             self.member,
             self.copy_of,
@@ -491,17 +499,23 @@ class WriteQueue:
 
     def __init__(self, settings: ReplicaSettings) -> None:
         self._is_enabled = settings.is_durable
-        self._checkpoint_bytes = settings.tuning.checkpoint_bytes
+        self._tuning = settings.tuning
+        self.space = Space(sys.maxsize, self._tuning.backlog_bytes_max)
+        """The room on the volume, which is unlimited unless the replica's owner measures it."""
+        self.measure_state: Callable[[], int] = lambda: self.snapshot_bytes
+        """Returns the size that a snapshot would have now, at most."""
         self.is_dirty = False
         """Whether a transaction is needed, if only for the metadata."""
         self.is_receiving = False
         """Whether a peer's snapshot occupies the staging area, so that no checkpoint may start."""
         self.log_bytes = 0
-        """The size of the entries appended since the last snapshot was taken."""
+        """The size of the entries that follow the installed snapshot."""
         self.snapshot_bytes = 0
         self._changes: list[Change] = []
         self._queued_bytes = self._writing_bytes = self._staged_bytes = 0
         self._queued_checkpoint_bytes = 0
+        self._covered_bytes = self._expected_bytes = 0
+        """`log_bytes` and the size of the state when the current checkpoint began."""
         self._checkpoint: Iterator[StageChunk | InstallSnapshot] | None = None
 
     @property
@@ -510,10 +524,33 @@ class WriteQueue:
         return self._queued_bytes + self._writing_bytes
 
     @property
+    def is_overrun(self) -> bool:
+        """Whether the disk is so far behind that memory or the next transaction would overflow."""
+        entry_bytes = self._queued_bytes - self._queued_checkpoint_bytes
+        is_too_large = entry_bytes > self.space.transaction_bytes
+        return is_too_large or self.backlog_bytes > self._tuning.backlog_bytes_max
+
+    @property
     def needs_checkpoint(self) -> bool:
-        """Whether the log is large enough to justify rewriting the snapshot."""
-        is_due = self._checkpoint_bytes < self.log_bytes > 2 * self.snapshot_bytes
-        return is_due and self._checkpoint is None and not self.is_receiving
+        """Whether most of the store is obsolete, or the log has taken half of its room."""
+        if not self.log_bytes or self._checkpoint is not None or self.is_receiving:
+            return False
+        tuning, stored_bytes = self._tuning, self.snapshot_bytes + self.log_bytes
+        if stored_bytes <= tuning.checkpoint_bytes and 2 * stored_bytes <= tuning.window_bytes:
+            return False
+        state_bytes = self.measure_state()
+        live_bytes = min(state_bytes, self.snapshot_bytes)
+        if tuning.checkpoint_bytes < stored_bytes - live_bytes > 2 * live_bytes:
+            return True
+        return 2 * self.log_bytes > self._find_log_limit(state_bytes)
+
+    def _find_log_limit(self, state_bytes: int) -> int:
+        return self.space.find_log_limit(state_bytes, self.snapshot_bytes, self._tuning)
+
+    def find_needed_space(self) -> Space:
+        """Return the room that the current checkpoint and all later ones need."""
+        state_bytes = max(self.measure_state(), self._expected_bytes if self._checkpoint else 0)
+        return Space.needed_for(state_bytes, self.snapshot_bytes + self.log_bytes, self._tuning)
 
     @property
     def is_checkpointing(self) -> bool:
@@ -551,8 +588,7 @@ class WriteQueue:
         if self._is_enabled:
             self._changes.append(change)
             self.snapshot_bytes, self._staged_bytes = self._staged_bytes, 0
-            if change.discards_log:
-                self.log_bytes = 0
+            self.log_bytes = 0 if change.discards_log else self.log_bytes - self._covered_bytes
             self._checkpoint = None
             self.is_dirty = True
 
@@ -566,13 +602,15 @@ class WriteQueue:
     def begin_checkpoint(self, header: SnapshotHeader, chunks: Iterable[bytes]) -> None:
         """Start writing a snapshot of the local state in the background."""
         self._checkpoint = _checkpoint_changes(header, chunks)
-        self.log_bytes = 0
+        self._covered_bytes, self._expected_bytes = self.log_bytes, self.measure_state()
         self.is_dirty = True
 
     def advance_checkpoint(self) -> bool:
         """Queue the next part of the checkpoint. Return False if the transaction has enough."""
         # Write as much of the checkpoint as of the log, or the log could outgrow it.
         if self._checkpoint is None or 2 * self._queued_checkpoint_bytes > self._queued_bytes:
+            return False
+        if self._queued_checkpoint_bytes and self._queued_bytes >= self.space.transaction_bytes:
             return False
         change = next(self._checkpoint)
         if isinstance(change, StageChunk):
@@ -581,6 +619,23 @@ class WriteQueue:
         else:
             self.install(change)
         return True
+
+    def take_urgent_chunks(self) -> list[Change]:
+        """Return only the checkpoint's next chunks, if the queued entries would take its room.
+
+        Only a complete checkpoint frees space, so a volume that filled up first would stay full.
+        """
+        if self._checkpoint is None or self.log_bytes <= self._find_log_limit(self._expected_bytes):
+            return []
+        self.advance_checkpoint()
+        if any(type(each) is InstallSnapshot for each in self._changes):
+            return []
+        chunks = [each for each in self._changes if type(each) is StageChunk]
+        self._changes = [each for each in self._changes if type(each) is not StageChunk]
+        self._writing_bytes = sum(len(each.data) for each in chunks)
+        self._queued_bytes -= self._writing_bytes
+        self._queued_checkpoint_bytes = 0
+        return [*chunks]
 
     def take(self) -> list[Change]:
         """Return the changes for the next transaction."""

@@ -65,6 +65,8 @@ PROMPT_BYTES_MAX: Final = 4_096
 """The size up to which an entry is executed as soon as it commits."""
 TAKEOVER_RETRIES: Final = 2
 """For how many attempts at a view a takeover that is under way is not reported as an outage."""
+REPLAY_SHARE: Final = 64
+"""The fraction of a large snapshot's size that a clean stop may leave in the log."""
 
 
 class Established(NamedTuple):
@@ -335,8 +337,7 @@ class ReplicaCore:
             role.send(self._direct)
             if view.commit_index > self.state.commit:
                 self._commit(view.commit_index)
-            writes = self.state.writes
-            if view.is_durable and writes.backlog_bytes > self._tuning.backlog_bytes_max:
+            if view.is_durable and self.state.writes.is_overrun:
                 self.suspend()
         if self._donations.active or self._catch_up.fetch:
             self._continue_transfers()
@@ -812,7 +813,8 @@ class ReplicaCore:
 
     @property
     def _is_disk_behind(self) -> bool:
-        return self.state.writes.backlog_bytes > self._tuning.backlog_bytes_max // 4
+        writes = self.state.writes
+        return writes.backlog_bytes > writes.space.transaction_bytes // 4
 
     def take_transaction(self) -> Transaction | None:
         """Return the next transaction to write, if any. Call `on_stored` once it is durable."""
@@ -960,13 +962,15 @@ class ReplicaCore:
         """Leave the cluster and yield the last transactions. Each must be written before the next.
 
         A small state is checkpointed, so that the next release of the application need not replay
-        operations that it may no longer understand.
+        operations that it may no longer understand. So is a large one with much log to replay.
         """
         self.on_members(self._me, ())
         state = self.state
         state.execute_all()
         state.writes.is_dirty |= not state.is_commit_stored
-        if state.writes.log_bytes and state.writes.snapshot_bytes <= checkpoint_bytes_max:
+        state_bytes = min(state.writes.snapshot_bytes, state.writes.measure_state())
+        replay_bytes_max = 0 if state_bytes <= checkpoint_bytes_max else state_bytes // REPLAY_SHARE
+        if state.writes.log_bytes > replay_bytes_max:
             state.begin_checkpoint()
         while transaction := state.take_transaction():
             yield transaction

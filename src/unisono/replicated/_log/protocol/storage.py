@@ -74,6 +74,15 @@ class Transaction(NamedTuple):
     changes: list[Change]
 
 
+class Volume(NamedTuple):
+    """The file system that holds a store."""
+
+    free_bytes: int
+    total_bytes: int
+    room_bytes: int
+    """How much the store could hold, including what it has written or reserved."""
+
+
 class Contents(NamedTuple):
     """What a store held when it was opened. The defaults describe a new store.
 

@@ -34,7 +34,7 @@ _WRITER_SETUP: Final = f"""
 PRAGMA synchronous = FULL;
 PRAGMA secure_delete = OFF;
 PRAGMA wal_autocheckpoint = 0;
-PRAGMA journal_size_limit = {16 * MIB};
+PRAGMA journal_size_limit = {12 * MIB};
 PRAGMA temp_store = MEMORY;
 CREATE TEMP VIEW transactions (manifest, key, batch) AS SELECT NULL, NULL, NULL;
 CREATE TEMP TRIGGER store INSTEAD OF INSERT ON transactions BEGIN

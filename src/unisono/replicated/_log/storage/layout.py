@@ -26,6 +26,7 @@ _LEFTOVERS: Final = (
     "*.damaged-*",
     f"{STEM}.journal",
     f"{STEM}.db-shm",
+    f"{STEM}.reserve",
 )
 """What may remain of our own files when the log has been deleted."""
 SET_ASIDE_MAX: Final = 3
@@ -61,6 +62,11 @@ class LogFiles(NamedTuple):
     def witness(self) -> Path:
         """The witness file."""
         return self.directory / f"{STEM}.witness"
+
+    @property
+    def reserve(self) -> Path:
+        """The ballast file."""
+        return self.directory / f"{STEM}.reserve"
 
     def damaged(self, number: int) -> "LogFiles":
         """Return the files of a database that has been set aside."""

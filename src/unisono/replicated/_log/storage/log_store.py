@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from contextlib import ExitStack, closing, suppress
+from functools import partial
 from time import monotonic
 from typing import Final
 
@@ -16,12 +17,15 @@ from unisono._linux.memory import leak_reference
 from unisono._os import forks
 from unisono._os.entropy import random_bytes
 from unisono.replicated._log.protocol.log import LogEntry
+from unisono.replicated._log.protocol.space import Space
 from unisono.replicated._log.protocol.storage import (
     AppendEntries,
     Contents,
     InstallSnapshot,
+    Metadata,
     StageChunk,
     Transaction,
+    Volume,
 )
 from unisono.replicated._log.storage.database import (
     COMMIT,
@@ -45,9 +49,9 @@ from unisono.replicated._log.storage.records import (
     cut_into_batches,
     decode_entries,
     seal,
-    storage_error,
     storage_errors,
 )
+from unisono.replicated._log.storage.reserve import Reserve
 from unisono.replicated._log.storage.verification import StoredLog
 from unisono.replicated._log.storage.witness import WitnessWriter, create_witness, read_witness
 
@@ -57,8 +61,8 @@ CHECKPOINT_BYTES: Final = 4 * MIB
 """The size of the WAL at which it is checkpointed. It bounds the delay of the next transaction."""
 GARBAGE_STEP_BYTES: Final = MIB
 """The garbage that a transaction deletes, in addition to twice the size of its own data."""
-FREE_BYTES_MIN: Final = 32 * MIB
-"""The free space that stays in the file for reuse, in addition to thrice the snapshot's size."""
+FREE_BYTES_MIN: Final = 8 * MIB
+"""The free space that stays in the file for reuse, in addition to twice the snapshot's size."""
 _TRANSACTION_PAGES: Final = 4
 _KEY_MAX: Final = 2**63 - 1
 
@@ -72,6 +76,9 @@ class LogStore:
         self._name = name
         self._locks_directory = not is_locked
         self._resources = ExitStack()
+        self._reading = ExitStack()
+        """Holds the read-only connection, from `read` until `accept`."""
+        self._reserve = Reserve(files)
         self._witness: WitnessWriter | None = None
         self._database: sqlite3.Connection | None = None
         self._journal: JournalWriter | None = None
@@ -86,16 +93,18 @@ class LogStore:
         self.accept()
         return contents
 
-    def read(self) -> Contents:
-        """Lock and verify the log without changing any file. Raises StorageError."""
+    def read(self, *, streams: bool = False) -> Contents:
+        """Lock and verify the log without changing any file. Raises StorageError.
+
+        With `streams`, the chunks and entries are not kept in memory. They are read once more as
+        the caller consumes them, which it must do before `accept`.
+        """
         forks.watch(self)
         with storage_errors("open", self._files.database), ExitStack() as resources:
             if self._locks_directory:
                 self._lock_directory(resources)
-            stored = self._stored = self._read(resources)
+            contents = self._read(resources, streams)
             self._resources = resources.pop_all()
-        contents = stored.to_contents()
-        stored.chunks, stored.entries = [], []  # the caller releases them as it replays them
         return contents
 
     def accept(self) -> None:
@@ -110,6 +119,8 @@ class LogStore:
         stored, self._stored = self._stored, None
         assert stored is not None
         with storage_errors("open", self._files.database), self._resources as resources:
+            self._reading.close()
+            self._reserve.release()  # SQLite creates the index of its WAL
             self._writer = self._recover(stored, resources)
             self._inodes = self._identify_files()
             self._resources = resources.pop_all()
@@ -120,15 +131,16 @@ class LogStore:
         resources.enter_context(lock_directory(directory))
         check_layout(directory)
 
-    def _read(self, resources: ExitStack) -> StoredLog:
+    def _read(self, resources: ExitStack, streams: bool) -> Contents:
         files = self._files
-        stored = StoredLog(files, read_witness(files.witness))
-        self._witness = self._database = None
+        stored = self._stored = StoredLog(files, read_witness(files.witness), not streams)
+        self._witness = self._database = database = None
         if stored.witness is not None:
             self._witness = resources.enter_context(closing(WitnessWriter(files.witness)))
         if stored.check_file() and stored.check_header():
-            with connect_read_only(files, is_owner=True) as database:
-                stored.read(database)
+            reading = resources.enter_context(self._reading)
+            database = reading.enter_context(connect_read_only(files, is_owner=True))
+            stored.read(database)
         stored.check_is_recognised()
         if (manifest := stored.best_manifest) and manifest.name != self._name:
             found, expected = (
@@ -138,7 +150,7 @@ class LogStore:
                 f"{files.database} holds the log {found!r}, expected {expected!r}: open it with "
                 "the namespace or group name that created it, or use another data directory"
             )
-        return stored
+        return stored.stream(database) if streams and database else stored.to_contents()
 
     def _recover(self, stored: StoredLog, resources: ExitStack) -> Writer:
         """Create or replace what is unusable. A crash at any point leaves the same findings."""
@@ -179,7 +191,30 @@ class LogStore:
                 self._check_files()
             self._writer.write(transaction)
         except (OSError, sqlite3.Error) as error:
-            raise storage_error("write to", self._files.database, error) from error
+            self.checkpoint_if_due()
+            with storage_errors("write to", self._files.database):
+                self._reserve.retry(partial(self._writer.write, transaction), error)
+
+    def reserve(self, space: Space) -> Volume:
+        """Keep up to `space` from other programs, and measure the volume. Raises StorageError."""
+        with storage_errors("measure", self._files.directory):
+            self._check_files()
+            self._reserve.target = space
+            self._reserve.refill()
+            return self._reserve.measure()
+
+    def collect_garbage(self) -> bool:
+        """Reclaim some space while there is nothing to write. Return True if there was any."""
+        if (writer := self._writer) is None or not writer.is_untidy:
+            return False
+        assert writer.metadata is not None
+        writer.is_untidy = False
+        with suppress(StorageError):  # the next write reports it
+            self.write(Transaction(writer.metadata, []))
+        if not writer.is_untidy:
+            writer.wal_room = 0  # only a checkpoint of the WAL shrinks the file
+        self.checkpoint_if_due()
+        return True
 
     def _check_files(self) -> None:
         """Refuse to write to deleted files, which would accept data that no restart could find."""
@@ -211,8 +246,12 @@ class LogStore:
     def checkpoint_if_due(self) -> None:
         """Recycle the WAL if it is large. Call this after reporting the result of each write."""
         if self._writer is not None and self._writer.wal_room <= 0:
-            with suppress(sqlite3.Error):  # the WAL keeps the data; a lasting error fails a write
+            try:
                 self._writer.checkpoint()
+            except sqlite3.Error as error:  # the WAL keeps the data; a lasting error fails a write
+                with suppress(OSError, sqlite3.Error):
+                    self._reserve.retry(self._writer.checkpoint, error)
+            self._reserve.refill()
 
     def close(self) -> None:
         """Move the journal into the database and release the log. This is idempotent."""
@@ -222,6 +261,9 @@ class LogStore:
                 with suppress(OSError, sqlite3.Error, StorageError):  # the journal keeps the data
                     self._check_files()
                     self._writer.finish()
+                    assert self._database is not None
+                    self._database.close()
+                    self._reserve.refill()  # takes over the blocks of the WAL
         finally:
             self.abort()
 
@@ -273,9 +315,16 @@ class Writer:
         self._data_bytes = 0
         """The size of the rows that the current transaction adds."""
         self._has_written = False
+        self.is_untidy = False
+        """Whether the last transaction has succeeded, but has left garbage."""
         self._page_bytes: int = database.execute("PRAGMA page_size").fetchone()[0]
         self.wal_room = CHECKPOINT_BYTES
         """About how many more bytes the WAL takes before `checkpoint` is due."""
+
+    @property
+    def metadata(self) -> Metadata | None:
+        """The metadata of the last transaction."""
+        return self._manifest.metadata
 
     def write(self, transaction: Transaction) -> None:
         """Commit a transaction. If that raises, the caller may try it again."""
@@ -333,11 +382,11 @@ class Writer:
             self._database.commit()
         except BaseException:
             self._manifest, self._staged = before
-            self._has_garbage = True
+            self._has_garbage, self.is_untidy = True, False
             self.wal_room = 0  # reusing the WAL needs no space
             self._database.rollback()
             raise
-        self._has_written = True
+        self._has_written, self.is_untidy = True, self._has_garbage
         self._journal.restart()
         self.wal_room -= _TRANSACTION_PAGES * self._page_bytes + self._data_bytes
         return sealed
@@ -356,16 +405,23 @@ class Writer:
         return None, None
 
     def _apply(self, transaction: Transaction) -> None:
+        """Make the changes. Entries come last, to reuse the pages that a new snapshot frees."""
+        appended: list[list[LogEntry]] = []
         for change in transaction.changes:
             match change:
                 case AppendEntries(entries):
-                    self._append(entries)
+                    appended.append(entries)
                 case StageChunk(number, data):
                     self._stage(number, data)
                 case InstallSnapshot():
                     self._install(change)
+                    if change.discards_log:
+                        appended.clear()
         if self._has_garbage:
-            self._has_garbage = self._collect_garbage(GARBAGE_STEP_BYTES + 2 * self._data_bytes)
+            size = self._data_bytes + sum(len(x.data) for each in appended for x in each)
+            self._has_garbage = self._collect_garbage(GARBAGE_STEP_BYTES + 2 * size)
+        for entries in filter(None, appended):
+            self._append(entries)
 
     def _encode(self, batch: list[LogEntry]) -> tuple[int, bytes]:
         data = msgpack.encode(batch)
@@ -374,10 +430,10 @@ class Writer:
 
     def _append(self, entries: list[LogEntry]) -> None:
         execute = self._database.execute
-        if entries:
-            entries = self._truncate(entries[0].index) + entries
+        entries = self._truncate(entries[0].index) + entries
         for batch in cut_into_batches(entries):
-            execute("INSERT INTO entries VALUES (?, ?)", self._encode(batch))
+            if self._manifest.key_offset + batch[-1].index > self._manifest.obsolete_key:
+                execute("INSERT INTO entries VALUES (?, ?)", self._encode(batch))
 
     def _truncate(self, index: int) -> list[LogEntry]:
         """Delete the batches that reach `index`, and return their entries before it."""
@@ -425,8 +481,9 @@ class Writer:
             budget -= self._delete(table, first_key, end_key, budget)
             if budget <= 0:
                 return True
+        budget = min(budget, GARBAGE_STEP_BYTES)  # the pages that move pass through the WAL
         (free_pages,) = self._database.execute("PRAGMA freelist_count").fetchone()
-        excess = free_pages * self._page_bytes - FREE_BYTES_MIN - 3 * snapshot.size
+        excess = free_pages * self._page_bytes - FREE_BYTES_MIN - 2 * snapshot.size
         for _ in range(min(excess, budget) // self._page_bytes):
             # sqlite3 steps this statement only once, which frees one page whatever the argument.
             self._database.execute("PRAGMA incremental_vacuum(1)").close()

@@ -7,13 +7,14 @@ is raised instead.
 """
 
 import sqlite3
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, TypeVar
 
 from msgspec import DecodeError
 
+from unisono._base.errors import StorageError
 from unisono._linux.unknown_files import unknown_format
 from unisono.replicated._log.protocol.log import ORIGIN, LogEntry, Position, follows
 from unisono.replicated._log.protocol.snapshot import SnapshotHeader
@@ -34,12 +35,18 @@ from unisono.replicated._log.storage.records import (
     decode_entries,
     decode_header,
     find_latest,
+    storage_errors,
 )
 from unisono.replicated._log.storage.witness import Witness
 
+_T = TypeVar("_T")
 _DAMAGE_CODES: Final = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR}
 _DAMAGE_CHARS_MAX: Final = 200
 _HEADER_BYTES: Final = 100
+
+
+def _ignore(_size: int) -> None:
+    pass
 
 
 class _Damage(Exception):
@@ -52,6 +59,8 @@ class StoredLog:
 
     files: LogFiles
     witness: Witness | None
+    keeps_data: bool = True
+    """Whether `read` collects the chunks and entries. If not, `stream` reads them again."""
     manifest: Manifest | None = None
     snapshot: SnapshotHeader | None = None
     chunks: list[bytes] = field(default_factory=list)
@@ -140,7 +149,7 @@ class StoredLog:
         return not self.new_damage
 
     def read(
-        self, database: sqlite3.Connection, on_bytes: Callable[[int], object] = lambda size: None
+        self, database: sqlite3.Connection, on_bytes: Callable[[int], object] = _ignore
     ) -> None:
         """Read and verify the database in one transaction, up to the first sign of damage."""
         database.execute("BEGIN")
@@ -149,10 +158,29 @@ class StoredLog:
             self._read_journal()
             manifest = self.best_manifest
             if manifest is not None and not manifest.damage:
-                self._read_snapshot(database, manifest.snapshot, on_bytes)
-                self._read_entries(database, manifest, on_bytes)
+                chunks = self._read_snapshot(database, manifest.snapshot, on_bytes)
+                self.chunks = [chunk for chunk in chunks if self.keeps_data]
+                for entry in self._read_entries(database, manifest, on_bytes):
+                    if self.keeps_data:  # those before any damage can be salvaged
+                        self.entries.append(entry)
             _check_structure(database)
         database.rollback()
+
+    def stream(self, database: sqlite3.Connection) -> Contents:
+        """Return the verified contents, with chunks and entries that are read on demand."""
+        contents, manifest = self.to_contents(), self.manifest
+        if contents.damage or manifest is None or manifest.metadata is None:
+            return contents
+        return contents._replace(
+            chunks=self._reread(self._read_snapshot(database, manifest.snapshot, _ignore)),
+            entries=self._reread(self._read_entries(database, manifest, _ignore)),
+        )
+
+    def _reread(self, items: Iterator[_T]) -> Iterator[_T]:
+        with storage_errors("read", self.files.database), self._recording_damage():
+            yield from items
+        if self.new_damage:
+            raise StorageError(f"{self.files.directory} changed during loading: {self.new_damage}")
 
     @contextmanager
     def _recording_damage(self) -> Iterator[None]:
@@ -190,44 +218,48 @@ class StoredLog:
 
     def _read_snapshot(
         self, database: sqlite3.Connection, expected: Extent, on_bytes: Callable[[int], object]
-    ) -> None:
+    ) -> Iterator[bytes]:
+        """Yield the chunks, and set `snapshot` from the last row if all pass their checksum."""
         query = "SELECT key, data FROM chunks WHERE key >= ? AND key < ? ORDER BY key"
-        found, rows = Extent(expected.first_key), []
+        found, data = Extent(expected.first_key), b""
         for key, data in database.execute(query, (expected.first_key, expected.end_key)):
             if key != found.end_key or not isinstance(data, bytes):
                 raise _Damage(f"chunk {found.rows} of the snapshot is missing")
             found = found.extend(data)
-            rows.append(data)
+            if found.rows < expected.rows:
+                yield data
             on_bytes(len(data))
         if found != expected:
             raise _Damage("the snapshot fails its checksum")
-        header = decode_header(rows.pop()) if rows else None
-        if header is not None and (rows or header.position != ORIGIN):  # else the initial state
-            self.snapshot, self.chunks = header, rows
+        header = decode_header(data) if found.rows else None
+        if header and (found.rows > 1 or header.position != ORIGIN):  # else the initial state
+            self.snapshot = header
 
     def _read_entries(
         self, database: sqlite3.Connection, manifest: Manifest, on_bytes: Callable[[int], object]
-    ) -> None:
+    ) -> Iterator[LogEntry]:
         head = base = self.snapshot.position if self.snapshot else ORIGIN
         query = "SELECT key, data FROM entries WHERE key > ? ORDER BY key"
         for key, data in database.execute(query, (manifest.obsolete_key,)):
             batch = decode_entries(data) if isinstance(data, bytes) else []
-            head = self._extend(head, [entry for entry in batch if entry.index > base.index])
+            head = yield from _follow(head, [entry for entry in batch if entry.index > base.index])
             if not batch or key != manifest.key_offset + head.index:
                 raise _Damage(f"the entries after {head.index} are misplaced")
             on_bytes(len(data))
-        head = self._extend(head, self.journaled)
+        head = yield from _follow(head, self.journaled)
         expected = manifest.metadata.head if manifest.metadata else ORIGIN
         if head != expected:
             raise _Damage(f"the log ends at entry {head.index}, expected entry {expected.index}")
 
-    def _extend(self, head: Position, entries: list[LogEntry]) -> Position:
-        for entry in entries:
-            if not follows(entry, head):
-                raise _Damage(f"entry {head.index + 1} fails its checksum")
-            self.entries.append(entry)
-            head = Position(entry.index, entry.digest)
-        return head
+
+def _follow(head: Position, entries: list[LogEntry]) -> Generator[LogEntry, None, Position]:
+    """Yield the entries while they continue the hash chain, and return the last position."""
+    for entry in entries:
+        if not follows(entry, head):
+            raise _Damage(f"entry {head.index + 1} fails its checksum")
+        yield entry
+        head = Position(entry.index, entry.digest)
+    return head
 
 
 def _check_structure(database: sqlite3.Connection) -> None:

@@ -81,7 +81,7 @@ class MemoryQuota(NamedTuple):
     used_bytes: int
     """An estimate that is the same on all members."""
     bytes_max: int
-    """The size from which writes that need more memory are refused."""
+    """The quota. `StoreStatus.budget_bytes` is lower if the members have less room."""
 
 
 def decode_overview(data: bytes) -> Overview:
