@@ -60,11 +60,45 @@ groups:
         annotations:
           summary: "A disk write at {{ $labels.instance }} does not complete."
       - alert: UnisonoQuotaNearlyFull
-        expr: unisono_store_used_bytes / unisono_store_quota_bytes > 0.9
+        expr: unisono_store_used_bytes / unisono_store_budget_bytes > 0.8
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The objects at {{ $labels.instance }} use over 90% of the quota."
+          summary: "The objects at {{ $labels.instance }} use over 80% of the space that they may have."
+      - alert: UnisonoDiskNearlyFull
+        expr: >-
+          unisono_store_disk_free_bytes / unisono_store_disk_size_bytes < 0.1
+          and unisono_store_disk_free_bytes < clamp_min(unisono_store_quota_bytes, 2^30)
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The volume of {{ $labels.instance }} is over 90% full."
+      - alert: UnisonoMemoryNearlyFull
+        expr: unisono_store_memory_bytes / unisono_store_memory_limit_bytes > 0.9
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The member at {{ $labels.instance }} uses over 90% of its memory limit."
+      - alert: UnisonoSlowRequests
+        expr: >-
+          histogram_quantile(0.9, rate(unisono_store_read_seconds_bucket[5m])) > 1
+          or histogram_quantile(0.9, rate(unisono_store_write_seconds_bucket[5m])) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A tenth of the reads or writes at {{ $labels.instance }} take over a second."
+      - alert: UnisonoJobsWaiting
+        expr: max without (instance) (unisono_store_oldest_job_seconds and unisono_store_ready == 1) > 900
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A job in {{ $labels.job }} has been due for over 15 minutes."
+      - alert: UnisonoDeadLetters
+        expr: max without (instance) (unisono_store_dead_letters and unisono_store_ready == 1) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Jobs in {{ $labels.job }} have used up their attempts."
       - alert: UnisonoFrequentViewChanges
         expr: increase(unisono_store_events_total{event="view_changes"}[5m]) > 3
         for: 15m

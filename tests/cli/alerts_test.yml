@@ -134,8 +134,8 @@ tests:
   - interval: 1m
     input_series:
       - series: unisono_store_used_bytes{job="shop", instance="a"}
-        values: 89x19 91x40
-      - series: unisono_store_quota_bytes{job="shop", instance="a"}
+        values: 79x19 81x40
+      - series: unisono_store_budget_bytes{job="shop", instance="a"}
         values: 100x60
     alert_rule_test:
       - {alertname: UnisonoQuotaNearlyFull, eval_time: 19m}
@@ -143,7 +143,84 @@ tests:
         eval_time: 40m
         exp_alerts:
           - exp_labels: {job: shop, instance: a, severity: warning}
-            exp_annotations: {summary: "The objects at a use over 90% of the quota."}
+            exp_annotations: {summary: "The objects at a use over 80% of the space that they may have."}
+  - interval: 1m
+    input_series:
+      - series: unisono_store_disk_free_bytes{job="shop", instance="a"}
+        values: 11x19 9x40
+      - series: unisono_store_disk_size_bytes{job="shop", instance="a"}
+        values: 100x60
+      - series: unisono_store_quota_bytes{job="shop", instance="a"}
+        values: 5x60
+    alert_rule_test:
+      - {alertname: UnisonoDiskNearlyFull, eval_time: 19m}
+      - alertname: UnisonoDiskNearlyFull
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: shop, instance: a, severity: warning}
+            exp_annotations: {summary: "The volume of a is over 90% full."}
+  - interval: 1m
+    input_series:
+      - series: unisono_store_memory_bytes{job="shop", instance="a"}
+        values: 89x19 91x40
+      - series: unisono_store_memory_limit_bytes{job="shop", instance="a"}
+        values: 100x60
+    alert_rule_test:
+      - {alertname: UnisonoMemoryNearlyFull, eval_time: 19m}
+      - alertname: UnisonoMemoryNearlyFull
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: shop, instance: a, severity: warning}
+            exp_annotations: {summary: "The member at a uses over 90% of its memory limit."}
+  - interval: 1m
+    input_series:
+      - series: unisono_store_read_seconds_bucket{job="shop", instance="a", le="0.1"}
+        values: 0+60x19 1140x40
+      - series: unisono_store_read_seconds_bucket{job="shop", instance="a", le="2.5"}
+        values: 0+60x60
+      - series: unisono_store_read_seconds_bucket{job="shop", instance="a", le="+Inf"}
+        values: 0+60x60
+    alert_rule_test:
+      - {alertname: UnisonoSlowRequests, eval_time: 19m}
+      - alertname: UnisonoSlowRequests
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: shop, instance: a, severity: warning}
+            exp_annotations: {summary: "A tenth of the reads or writes at a take over a second."}
+  - interval: 1m
+    input_series:
+      - series: unisono_store_oldest_job_seconds{job="shop", instance="a"}
+        values: 899x19 901x40
+      - series: unisono_store_oldest_job_seconds{job="shop", instance="stale"}
+        values: 999x60
+      - series: unisono_store_ready{job="shop", instance="a"}
+        values: 1x60
+      - series: unisono_store_ready{job="shop", instance="stale"}
+        values: 0x60
+    alert_rule_test:
+      - {alertname: UnisonoJobsWaiting, eval_time: 19m}
+      - alertname: UnisonoJobsWaiting
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: shop, severity: warning}
+            exp_annotations: {summary: "A job in shop has been due for over 15 minutes."}
+  - interval: 1m
+    input_series:
+      - series: unisono_store_dead_letters{job="shop", instance="a"}
+        values: 0x19 1x40
+      - series: unisono_store_dead_letters{job="shop", instance="stale"}
+        values: 999x60
+      - series: unisono_store_ready{job="shop", instance="a"}
+        values: 1x60
+      - series: unisono_store_ready{job="shop", instance="stale"}
+        values: 0x60
+    alert_rule_test:
+      - {alertname: UnisonoDeadLetters, eval_time: 19m}
+      - alertname: UnisonoDeadLetters
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: shop, severity: warning}
+            exp_annotations: {summary: "Jobs in shop have used up their attempts."}
   - interval: 1m
     input_series:
       - series: unisono_store_events_total{job="shop", instance="a", event="view_changes"}

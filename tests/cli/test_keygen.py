@@ -228,3 +228,12 @@ def test_short_random_file_produces_no_node_key(tmp_path: Path) -> None:
     source.write_bytes(bytes(31))
     assert run(["--node", "-k", str(path), "-r", str(source)]) == 1
     assert not path.exists()
+
+
+def test_key_elsewhere_is_not_taken_for_the_daemons(
+    config: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("unisono._cli.keygen.configuration_file", lambda _: config)
+    for name, is_named in ("authkey", True), ("home/shop.key", False):
+        assert run(["-k", str(config.parent / name)]) == 0
+        assert ("'demo'" in capsys.readouterr().out) == is_named

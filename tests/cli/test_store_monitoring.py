@@ -66,6 +66,8 @@ def test_wrong_locations_are_errors(tmp_path: Path) -> None:
 def test_remote_tools_show_only_readable_names(tmp_path: Path) -> None:
     with run_store(tmp_path, 1) as store, store.connect() as client:
         client.open("secret-data", Dict).set("a", 1)
+        for name in "public/mail", "secret-mail":
+            client.open(name, blocking.Queue).put("job")
         with client.lock("public/job"), client.lock("secret-job"):
             text = await_output("healthy", "status", *store.options)
             status = read_status(*store.options)
@@ -76,7 +78,10 @@ def test_remote_tools_show_only_readable_names(tmp_path: Path) -> None:
     assert "1 not listed" in text.stdout
     assert "secret" not in text.stdout + json.dumps(status)
     assert not [name for name in ("secret", "public", "billing") if name in page]
-    assert (values["unisono_store_objects",], values["unisono_store_locks",]) == (1, 2)
+    assert (values["unisono_store_objects",], values["unisono_store_locks",]) == (3, 2)
+    assert [*status["store"]["queues"]] == ["public/mail"]
+    assert read_values(page)["unisono_store_ready_jobs",] == 2
+    assert values["unisono_store_queue_ready_jobs", "secret-mail"] == 1
     assert values["unisono_store_disk_write_seconds_count",] > 0
 
 
@@ -97,12 +102,16 @@ def test_member_beside_a_daemon(instance: Path) -> None:
 def test_page_shows_the_store_and_its_failure(tmp_path: Path) -> None:
     name = "<img src=x>"
     with (
-        member() as running,
+        member("--probe=127.0.0.1:0", "--probe-queue-names") as running,
         follow("view", "--url=unix:", PATIENTLY) as output,
         open_page(next(output).strip(), tmp_path) as tab,
     ):
         with blocking.connect("unix:", timeout=SECONDS_MAX, lease=60) as client, client.lock(name):
             tab.await_text("#store", "healthy", "1 of 1 present", name, "unix:")
+            client.open("mail", blocking.Queue).put("job")
+            tab.await_text("#store-queues", "mail")
+            tab.await_text("#store-graphs", "writes", "volume", "dead")
+            assert 'ready_jobs{queue="mail"} 1' in running.probe("/metrics")[1]
         assert tab.evaluate("document.images.length") == 0
         running.stop()
         assert "present" not in tab.await_text("#store", "unknown", "Cannot query the member")

@@ -5,7 +5,7 @@ import cProfile
 import re
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
-from dataclasses import fields, replace
+from dataclasses import astuple, fields, replace
 from pathlib import Path
 from typing import Any, get_args, get_type_hints
 
@@ -20,11 +20,14 @@ from unisono._cli.member.health import Health
 from unisono._cli.target import Reading
 from unisono._cli.watch.store_panel import format_panel, summarize_store
 from unisono._client.metrics.store_table import WAIT_KINDS
+from unisono.replicated import _limits
 from unisono.replicated._log.latency import LatencyMeter
 from unisono.replicated._log.protocol.pair import BOTH_WROTE
 from unisono.replicated._log.status import StoreWait
 from unisono.replicated._server.admin.overview import ClientSummary, Overview
+from unisono.replicated._server.queries import monitoring
 from unisono.replicated._server.queries.monitoring import summarize_member
+from unisono.replicated._state.catalog import Catalog
 from unisono.testing import Cluster
 
 
@@ -66,6 +69,7 @@ def test_absent_voter_and_lost_majority_are_reported() -> None:
             store = await read(node)
             assert ([each.lag for each in store.members], causes(store)) == ([0, 0, 0], [])
             assert store.commit_latency.samples > 0
+            assert store.primary == f"node{node._member.driver.core.view.primary[0]}"
         cluster.partition([1, 2], [3])
         await asyncio.sleep(20)
         panel = summarize_store(await read(nodes[0]))
@@ -74,6 +78,7 @@ def test_absent_voter_and_lost_majority_are_reported() -> None:
         values = read_values(await nodes[2].admin.metrics())
         assert values["unisono_store_ready",] == values["unisono_store_voter_present", "node1"] == 0
         assert values["unisono_store_waiting", "majority"] == 1
+        assert not (await read(nodes[2])).primary
 
     simulate(cluster, work)
 
@@ -104,14 +109,15 @@ def test_scrapes_share_their_work_which_does_not_grow_with_the_objects() -> None
         status = await node.admin.store_status()
         await asyncio.sleep(61)  # the recent latencies expire
         with cProfile.Profile() as profile:
-            summarize_member(node._member, status)
+            summarize_member(node._member, status, (b"",))
         return sum(each.callcount for each in profile.getstats())
 
     async def work(node: unisono.Cluster) -> None:
-        before = await count_calls(node)
         for number in range(200):
-            await (await node.open(str(number), unisono.Dict)).set("a", 1)
-        assert await count_calls(node) < before + 100
+            await (await node.open(str(number), unisono.Queue)).put("job")
+            if number == monitoring.ROWS_MAX:
+                before = await count_calls(node)
+        assert await count_calls(node) < before + 50
         health = Health(node._member)
         task = asyncio.create_task(health.run())
         pages = await asyncio.gather(*(health.respond(Request("GET", "/metrics")) for _ in "abc"))
@@ -142,6 +148,11 @@ def test_each_problem_has_a_cause_and_a_verdict() -> None:
         ({"waits": (StoreWait("lock-delay", "x", 7),)}, Cause.WAITING, "degraded", "(7 s left)"),
         ({"used_bytes": healthy.quota_bytes}, Cause.QUOTA, "degraded", "100%"),
         ({"used_bytes": 0.95 * healthy.quota_bytes}, Cause.QUOTA, "healthy", "95%"),
+        ({"used_bytes": 85, "budget_bytes": 100}, Cause.QUOTA, "healthy", "budget is nearly full"),
+        ({"disk_free_bytes": 3, "disk_total_bytes": 100}, Cause.STORAGE, "healthy", "97%"),
+        ({"disk_free_bytes": 0, "disk_total_bytes": 100}, Cause.STORAGE, "degraded", "is full"),
+        ({"memory_bytes": 93, "memory_limit_bytes": 100}, Cause.RESOURCE_LIMIT, "healthy", "93%"),
+        ({"read_latency": slow}, Cause.LATENCY, "healthy", "Reads on node1"),
         ({"warning": BOTH_WROTE}, Cause.UNSAFE_FENCING, "degraded", "both nodes"),
         ({"size": 3}, Cause.VOTER_ABSENT, "degraded", "1 of 3 voters"),
         ({"disk_latency": slow, "commit_latency": slow}, Cause.SLOW_DISK, "healthy", "0.7 s"),
@@ -154,6 +165,7 @@ def test_each_problem_has_a_cause_and_a_verdict() -> None:
         assert (causes(store), panel.verdict) == ([cause], verdict)
         assert text in (shown := " ".join(format_panel(panel)))
         assert shown.isprintable()
+    assert not causes(replace(healthy, disk_free_bytes=50 << 30, disk_total_bytes=1 << 40))
 
 
 def test_latency_summary_forgets_but_its_histogram_does_not() -> None:
@@ -172,3 +184,65 @@ def test_every_field_is_documented_and_every_wait_exported() -> None:
     documented = set(re.findall(r"`(\w+)`", page.read_text()))
     assert not {each.name for each in fields(Overview)} - documented
     assert set(WAIT_KINDS) == set(get_args(get_type_hints(StoreWait)["kind"]))
+
+
+@pytest.mark.long
+def test_queues_are_counted_exactly_and_listed_by_urgency(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """That includes packed queues, and those that are loaded from a snapshot."""
+    monkeypatch.setattr(_limits, "UNPACKED_OBJECTS_MAX", 2)
+    monkeypatch.setattr(monitoring, "ROWS_MAX", 4)
+
+    async def work(node: unisono.Cluster) -> None:
+        await (await node.open("old", unisono.Queue)).put("job")
+        await asyncio.sleep(300)
+        failing = await node.open("poison", unisono.Queue)
+        await failing.put("job", attempts=1)
+        with suppress(KeyError):
+            async with failing.reserve():
+                raise KeyError
+        for name in "abcdef":
+            await (await node.open(name, unisono.Queue)).put("job", delay=60 * (name == "f"))
+        store = await read(node)
+        assert astuple(store.jobs) == (6, 1, 0, 1, pytest.approx(300, abs=2))
+        assert ([*store.queues], store.queue_count) == (["poison", "old", "a", "b"], 8)
+        assert "dead-letters" in summarize_store(store).notes[0]
+        assert [
+            *summarize_member(node._member, await node.admin.store_status(), (b"e",)).queues
+        ] == ["e"]
+
+        catalog, copy = node._member.catalog, Catalog()
+        receiver = copy.begin_restore()
+        for record in catalog.snapshot():
+            receiver.add(record)
+        receiver.finish()
+        assert copy.objects.queues.totals == catalog.objects.queues.totals
+
+        for name in "old", "poison":
+            await node.delete(name)
+        store = await read(node)
+        assert astuple(store.jobs) == (5, 1, 0, 0, pytest.approx(0, abs=2))
+        assert ([*store.queues], store.queue_count) == ([*"abcd"], 6)
+
+    simulate(Cluster(1), work, tmp_path)
+
+
+def test_requests_are_measured_but_waiting_and_monitoring_are_not() -> None:
+    async def work(node: unisono.Cluster) -> None:
+        items, before = await node.open("items", unisono.Dict), await read(node)
+        for _ in range(30):
+            await items.set("key", 1)
+            await asyncio.gather(items.get("key"), items.get("key"), asyncio.sleep(0.5))
+        store = await read(node)
+        rates = store.read_latency.per_second, store.write_latency.per_second
+        assert rates == pytest.approx((4, 2), rel=0.1)
+        assert store.read_latency.samples == before.read_latency.samples + 60
+        event = asyncio.ensure_future(anext(await items.watch()))
+        await asyncio.sleep(20)
+        assert (await read(node)).write_latency.per_second == 0
+        await items.set("key", 2)
+        await event
+        assert (await read(node)).read_latency.max_seconds < 1
+
+    simulate(Cluster(1), work)

@@ -78,6 +78,7 @@ complete -c unisono -n '_shtab_unisono_using member' -l allow-user -x -d 'also a
 complete -c unisono -n '_shtab_unisono_using member' -l allow-group -x -d 'also admit this group on Unix sockets, to read and write everything; append :read=PREFIX, :write=PREFIX or :admin[=PREFIX] to grant only that'
 complete -c unisono -n '_shtab_unisono_using member' -l revoked-file -xka "(__fish_complete_path (commandline -ct))" -d 'names of revoked clients (default: the key file with .revoked appended)'
 complete -c unisono -n '_shtab_unisono_using member' -l probe -x -d 'serve /metrics, /readyz and /livez over HTTP on this numeric address'
+complete -c unisono -n '_shtab_unisono_using member' -l probe-queue-names -d 'add each queue'"'"'s figures to /metrics, which reveals its name without authentication'
 complete -c unisono -n '_shtab_unisono_using member' -l json -d 'print and log one JSON object per line'
 complete -c unisono -n '_shtab_unisono_using; and test $_shtab_unisono_npos -eq 0' -a data -d 'use the keys of a Dict and the failed jobs of a Queue'
 complete -c unisono -n '_shtab_unisono_using data' -s h -l help -d 'show this help message and exit'

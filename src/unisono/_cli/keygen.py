@@ -128,15 +128,20 @@ def _run_cluster(options: argparse.Namespace, config: Path) -> int:
     ):
         return status
     print(f"wrote {size} bytes to {path}, mode 0400")
-    keys = read_keys(config)
-    name = keys.section("totem").text("cluster_name") if keys is not None else None
-    name = options.cluster if options.cluster is not None else name
+    name = _find_cluster(options, config, path) if options.cluster is None else options.cluster
     if name is None:
-        print(f"fingerprint: unknown because {config} has no cluster_name; use --cluster NAME")
+        print("fingerprint: depends on the cluster's name; --cluster NAME prints it")
     else:
         print(f"fingerprint in cluster {name!r}: {derive(key, name).fingerprint}")
     print("Copy it to every node over a secure channel (scp -p) and keep it secret.")
     return 0
+
+
+def _find_cluster(options: argparse.Namespace, config: Path, path: Path) -> str | None:
+    """Return the name in the daemon's configuration, unless the key may be for another cluster."""
+    is_related = options.config or not options.key_file or path.resolve().parent == config.parent
+    keys = read_keys(config) if is_related else None
+    return None if keys is None else keys.section("totem").text("cluster_name")
 
 
 def _run_node(options: argparse.Namespace, config: Path) -> int:

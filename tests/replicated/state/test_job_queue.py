@@ -105,7 +105,7 @@ def test_job_that_kills_its_process_does_not_exhaust_its_neighbour() -> None:
         replica.run(1, "reserve", (1, None), (2, None))
         replica.end_lease(1)
     innocent, other = replica.run(1, "reserve", (1, None), (2, None))
-    assert (innocent[1], other, replica.queue.summarize(0).dead) == (b"innocent", None, 1)
+    assert (innocent[1], other, replica.queue.summarize().dead) == (b"innocent", None, 1)
 
 
 def test_restore_neither_reuses_ids_nor_restarts_delays() -> None:
@@ -123,7 +123,7 @@ def test_summary_counts_each_state_and_survives_a_transfer() -> None:
     replica.run(1, "put", (b"late", 60_000, 1, 0), *[(b"job", 0, 1, 0)] * 9)
     replica.run(1, "reserve", *((ticket, None) for ticket in range(5)))
     replica.run(1, "fail", *((ticket, b"", False) for ticket in range(3)))
-    assert replica.copy().queue.summarize(130) == (4, 1, 2, 3, 30)
+    assert replica.copy().queue.summarize() == (4, 1, 2, 3, 100)
     replica.advance(0)
     replica.advance(70_000)
-    assert replica.queue.summarize(170) == (5, 0, 2, 3, 10), "a delay is not part of the age"
+    assert replica.queue.summarize() == (5, 0, 2, 3, 160), "a delay is not part of the age"

@@ -1,22 +1,26 @@
 """The problems that a member's status reveals. `status` and `view` show them too."""
 
 from collections.abc import Collection, Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 from unisono._base.limits import MIB
 from unisono._cli.doctor.report import Cause, Finding
 from unisono._cli.health import format_duration
-from unisono.replicated._log.latency import Latency
 from unisono.replicated._log.protocol.pair import BOTH_WROTE
 from unisono.replicated._log.status import StoreWait
 from unisono.replicated._server.admin.overview import STALL_SECONDS, Overview
 
-QUOTA_SHARE_MAX: Final = 0.9
+BUDGET_SHARE_MAX: Final = 0.8
+"""Lower than the share from which producers are refused, so that the warning comes first."""
+HOST_SHARE_MAX: Final = 0.9
+GIB: Final = 1024 * MIB
 SLOW_SECONDS: Final = 0.5
 SAMPLES_MIN: Final = 3
 """Fewer measurements say too little about the usual latency."""
 EXPIRY_WARNING_SECONDS: Final = 14 * 86_400
 _CHECK_DISK: Final = "Check the disk of its data directory with `df` and `iostat -x 1`"
+_CHECK_VOTERS: Final = "Check the voters' disks, CPU load and network"
+_DELETE: Final = "Find the largest objects with `unisono admin objects` and delete data"
 _WAIT_REMEDIES: Final = {
     "majority": (
         "Start the missing voters. If their data is lost, see `unisono admin force-new-cluster -h`",
@@ -28,6 +32,57 @@ _WAIT_REMEDIES: Final = {
         Cause.WAITING,
     ),
 }
+
+
+class Resource(NamedTuple):
+    """Something that a member can run out of, in bytes."""
+
+    label: str
+    subject: str
+    used: int
+    warning: float
+    limit: int
+    remedy: str
+    cause: Cause
+
+    @property
+    def share(self) -> float:
+        """The part that is in use."""
+        return self.used / self.limit if self.limit else 1
+
+    @property
+    def usage(self) -> str:
+        """The figures as text."""
+        free = max(0, self.limit - self.used)
+        return f"{self.share:.0%} of {_format_size(self.limit)}, {_format_size(free)} free"
+
+    def describe(self) -> Finding:
+        """Return the finding for a shortage."""
+        state = "full" if self.used >= self.limit else "nearly full"
+        return Finding(f"{self.subject} is {state}: {self.usage}", self.remedy, self.cause)
+
+
+def _format_size(size: int) -> str:
+    return f"{size / MIB:,.1f} MiB" if size < GIB else f"{size / GIB:,.1f} GiB"
+
+
+def list_resources(store: Overview) -> Iterator[Resource]:
+    """Yield the resources whose limits are known."""
+    label, remedy = "quota", f"{_DELETE}, or raise the quota with `unisono admin quota --set MIB`"
+    if (limit := store.budget_bytes) < store.quota_bytes:
+        label, remedy = "budget", f"{_DELETE}, or enlarge the members' volumes or memory limits"
+    sizes = store.used_bytes, BUDGET_SHARE_MAX * limit, limit
+    yield Resource(label, f"The store's {label}", *sizes, remedy, Cause.QUOTA)
+    if limit := store.disk_total_bytes:
+        # A tenth of a large, shared volume can be far more than the store needs.
+        warning = max(HOST_SHARE_MAX * limit, limit - max(store.quota_bytes, GIB))
+        sizes = limit - store.disk_free_bytes, warning, limit
+        remedy = "Enlarge it, or free space outside the data directory"
+        yield Resource("volume", f"The volume of {store.name}", *sizes, remedy, Cause.STORAGE)
+    if limit := store.memory_limit_bytes:
+        sizes = store.memory_bytes, HOST_SHARE_MAX * limit, limit
+        subject, remedy = f"The memory of {store.name}", f"{_DELETE}, or raise the memory limit"
+        yield Resource("memory", subject, *sizes, remedy, Cause.RESOURCE_LIMIT)
 
 
 def format_wait(wait: StoreWait) -> str:
@@ -49,8 +104,7 @@ def find_faults(store: Overview) -> Iterator[Finding]:
         pending = f"a write has been pending for {store.commit_latency.pending_seconds:.0f} s"
         text = f"{store.name} cannot commit: {store.reason or pending}"
         yield Finding(text, "Run `unisono doctor` for each voter", Cause.WAITING)
-    if store.used_bytes >= store.quota_bytes:
-        yield _describe_quota(store)
+    yield from (each.describe() for each in list_resources(store) if each.used >= each.limit)
 
 
 def check_split(service: str, warnings: Collection[str]) -> Iterator[Finding]:
@@ -66,14 +120,16 @@ def check_split(service: str, warnings: Collection[str]) -> Iterator[Finding]:
 
 def find_risks(store: Overview) -> Iterator[Finding]:
     """Yield what needs attention although calls succeed."""
-    if QUOTA_SHARE_MAX * store.quota_bytes <= store.used_bytes < store.quota_bytes:
-        yield _describe_quota(store)
-    if _is_slow(store.disk_latency):
-        text = f"Disk writes on {store.name} take {store.disk_latency.median_seconds:.1f} s"
-        yield Finding(text, _CHECK_DISK, Cause.SLOW_DISK)
-    elif _is_slow(store.commit_latency):
-        text = f"Commits on {store.name} take {store.commit_latency.median_seconds:.1f} s"
-        yield Finding(text, "Check the voters' disks, CPU load and network", Cause.LATENCY)
+    yield from (x.describe() for x in list_resources(store) if x.warning <= x.used < x.limit)
+    for what, latency, remedy, cause in (
+        ("Disk writes", store.disk_latency, _CHECK_DISK, Cause.SLOW_DISK),
+        ("Commits", store.commit_latency, _CHECK_VOTERS, Cause.LATENCY),
+        ("Reads", store.read_latency, _CHECK_VOTERS, Cause.LATENCY),
+    ):
+        if latency.samples >= SAMPLES_MIN and latency.median_seconds >= SLOW_SECONDS:
+            text = f"{what} on {store.name} take {latency.median_seconds:.1f} s"
+            yield Finding(text, remedy, cause)
+            break  # it explains the later ones
     for reason in store.mismatches:
         remedy = "Stop that process, or give it the cluster's release and the right data directory"
         yield Finding(f"A running member is left out: {reason}", remedy, Cause.MEMBER_REFUSED)
@@ -91,16 +147,14 @@ def list_notes(store: Overview) -> Iterator[str]:
     """Yield the limitations of a cluster that works as configured."""
     if store.warning not in {"", BOTH_WROTE}:
         yield store.warning
+    if dead := store.jobs.dead:
+        yield f"{dead:,} job(s) have failed for good; see `unisono data dead-letters list QUEUE`"
     if len(store.keys) > 1:
         yield "a key rotation is in progress; see `unisono auth keyring show`"
     if names := sorted({each.name for each in store.connected_clients if each.has_previous_key}):
         yield f"these clients still have credentials from the previous key: {', '.join(names)}"
     if count := store.clients.get("denied_requests"):
         yield f"it has denied {count} request(s) for lack of permission; its log names the clients"
-
-
-def _is_slow(latency: Latency) -> bool:
-    return latency.samples >= SAMPLES_MIN and latency.median_seconds >= SLOW_SECONDS
 
 
 def _check_voters(store: Overview) -> Iterator[Finding]:
@@ -118,13 +172,3 @@ def _check_voters(store: Overview) -> Iterator[Finding]:
     if 0 < len(store.voters) < store.size:
         text = f"The cluster has only {len(store.voters)} of {store.size} voters"
         yield Finding(text, "Start the remaining members", Cause.VOTER_ABSENT)
-
-
-def _describe_quota(store: Overview) -> Finding:
-    return Finding(
-        f"The objects use {store.used_bytes / MIB:,.1f} of the quota's "
-        f"{store.quota_bytes / MIB:,.1f} MiB, beyond which writes are refused",
-        "Find the largest with `unisono admin objects` and delete data, or raise the quota with "
-        "`unisono admin quota --set MIB`",
-        Cause.QUOTA,
-    )

@@ -159,6 +159,12 @@ def _add_clients(group: argparse._ArgumentGroup) -> None:
         metavar="ADDRESS:PORT",
         help="serve /metrics, /readyz and /livez over HTTP on this numeric address",
     )
+    group.add_argument(
+        "--probe-queue-names",
+        action="store_true",
+        default=None,
+        help="add each queue's figures to /metrics, which reveals its name without authentication",
+    )
 
 
 def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> argparse.Namespace:

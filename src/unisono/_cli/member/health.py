@@ -64,9 +64,12 @@ class _SharedJob(Generic[T]):
 class Health:
     """Answers probes and scrapes. The ring's metrics are included unless a daemon exports them."""
 
-    def __init__(self, member: Member, *, has_own_ring: bool = True) -> None:
+    def __init__(
+        self, member: Member, *, has_own_ring: bool = True, names_queues: bool = False
+    ) -> None:
         self._member = member
         self._has_own_ring = has_own_ring
+        self._prefixes = (b"",) if names_queues else ()
         self._commit = _SharedJob(lambda: member.driver.commit(b""), COMMIT_INTERVAL_SECONDS_MIN)
         self._scrape = _SharedJob(self._export, SCRAPE_INTERVAL_SECONDS_MIN)
 
@@ -91,7 +94,7 @@ class Health:
         from unisono._client.metrics.exposition import expose
 
         member, ring = self._member, {}
-        store = summarize_member(member, await measure_replica(member.driver))
+        store = summarize_member(member, await measure_replica(member.driver), self._prefixes)
         if self._has_own_ring:
             with suppress(UnisonoError, TimeoutError):
                 async with asyncio.timeout(RING_SECONDS_MAX):

@@ -167,7 +167,10 @@ class _Service:
         await asyncio.to_thread(self._blackbox.discard)
 
     async def _work(self, member: Member, probe: Listener | None) -> None:
-        health = Health(member, has_own_ring=not self._options.daemon)
+        options = self._options
+        health = Health(
+            member, has_own_ring=not options.daemon, names_queues=bool(options.probe_queue_names)
+        )
         async with asyncio.TaskGroup() as tasks, AsyncExitStack() as stack:
             stack.callback(tasks.create_task(health.run()).cancel)
             if probe is not None:

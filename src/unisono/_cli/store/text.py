@@ -15,6 +15,7 @@ def format_status(status: StoreStatus, *, is_live: bool) -> list[str]:
     rows = [
         ("cluster", status.cluster or "not created yet"),
         ("state", "available" if status.is_available else f"{condition}: {status.reason}"),
+        ("primary", status.primary or "-"),
         ("view", status.view),
         ("commit index", status.commit_index),
         ("last index", status.last_index),

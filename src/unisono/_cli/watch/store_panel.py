@@ -5,12 +5,11 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Final
 
-from unisono._base.limits import MIB
-from unisono._cli.doctor.store_rules import find_faults, find_risks, list_notes
+from unisono._cli.doctor.store_rules import find_faults, find_risks, list_notes, list_resources
 from unisono._cli.health import format_duration
 from unisono._runtime.printable import printable
 from unisono.replicated._log.latency import Latency
-from unisono.replicated._server.admin.overview import LockSummary, Overview
+from unisono.replicated._server.admin.overview import LockSummary, Overview, QueueSummary
 
 LABEL_WIDTH: Final = 12
 HEALTHY: Final = "healthy"
@@ -37,6 +36,8 @@ class StorePanel:
     origin: str = ""
     facts: tuple[tuple[str, str], ...] = ()
     tables: tuple[Table, ...] = ()
+    sample: dict[str, float | None] | None = None
+    """The next point of each line in the page's graphs."""
 
 
 def summarize_store(store: Overview | None, error: str = "") -> StorePanel:
@@ -50,18 +51,38 @@ def summarize_store(store: Overview | None, error: str = "") -> StorePanel:
         tuple(list_notes(store)),
         f"namespace {store.namespace}, seen from {store.name}",
         tuple(_list_facts(store)),
-        (_list_members(store), _list_locks(store), _list_clients(store)),
+        (_list_members(store), _list_queues(store), _list_locks(store), _list_clients(store)),
+        _take_sample(store),
     )
+
+
+def _take_sample(store: Overview) -> dict[str, float | None]:
+    sample: dict[str, float | None] = {"ready": store.jobs.ready, "dead": store.jobs.dead}
+    for label, each in ("reads", store.read_latency), ("writes", store.write_latency):
+        sample[label] = each.per_second
+        sample[f"{label}_ms"] = round(1000 * each.median_seconds, 2) if each.per_second else None
+    return sample | {each.label: round(100 * each.share, 1) for each in list_resources(store)}
 
 
 def _list_facts(store: Overview) -> Iterator[tuple[str, str]]:
     present = len(store.voters) - len(store.missing_voters)
     yield "voters", f"{present} of {max(store.size, len(store.voters))} present"
+    yield "primary", store.primary or "none"
+    for label, each in ("reads", store.read_latency), ("writes", store.write_latency):
+        yield (
+            label,
+            f"{each.per_second:,.1f}/s, {_format_latency(each)}" if each.samples else "none",
+        )
     yield "commit", _format_latency(store.commit_latency)
     yield "disk", _format_latency(store.disk_latency)
-    share = store.used_bytes / max(store.quota_bytes, 1)
-    used, quota = store.used_bytes / MIB, store.quota_bytes / MIB
-    yield "quota", f"{used:,.1f} of {quota:,.0f} MiB ({share:.0%})"
+    yield from ((each.label, each.usage) for each in list_resources(store))
+    if store.queue_count:
+        yield (
+            "jobs",
+            "{} ready, {} delayed, {} reserved, {} dead, oldest {}".format(
+                *_format_jobs(store.jobs)
+            ),
+        )
     yield "objects", f"{store.object_count:,}"
     yield "connections", f"{store.clients.get('connected', 0):,}"
     yield "log", f"index {store.commit_index:,}, view {store.view}, level {store.level}"
@@ -82,6 +103,17 @@ def _list_members(store: Overview) -> Table:
         for x in store.members
     ]
     return Table("members", ("member", "role", "state", "lag", "release"), rows)
+
+
+def _format_jobs(jobs: QueueSummary) -> tuple[str, ...]:
+    counts = (f"{each:,}" for each in (jobs.ready, jobs.delayed, jobs.reserved, jobs.dead))
+    return *counts, format_duration(jobs.oldest_seconds) if jobs.ready else "-"
+
+
+def _list_queues(store: Overview) -> Table:
+    rows = [(name, *_format_jobs(jobs)) for name, jobs in store.queues.items()]
+    columns = "queue", "ready", "delayed", "reserved", "dead", "oldest"
+    return Table("queues", columns, rows, store.queue_count)
 
 
 def _list_locks(store: Overview) -> Table:
@@ -107,7 +139,7 @@ def _list_clients(store: Overview) -> Table:
 
 
 def format_panel(panel: StorePanel, rows_max: int | None = None) -> Iterator[str]:
-    """Yield the panel as lines of printable text. `rows_max` limits the locks and the clients."""
+    """Yield the panel as lines of printable text. `rows_max` limits all tables but the members."""
     labelled = [
         ("store", f"{panel.verdict} ({panel.origin})" if panel.origin else panel.verdict),
         *(("PROBLEM", each) for each in panel.problems),

@@ -1,11 +1,12 @@
 """The metrics of a member of the store.
 
-They may be served without authentication. Labels therefore hold only the names of members and
-words from the source code, and never the name of an object, a lock or a client.
+Labels hold the names of members, words from the source code, and the names of the queues that the
+member has revealed to this reader. They never name another object, a lock or a client.
 """
 
 from collections.abc import Callable, Mapping
 from itertools import accumulate
+from operator import attrgetter
 from typing import Final, TypeAlias
 
 from unisono._client.metrics.metrics import SUM, Family, Kind, Measured, Sample, number
@@ -48,6 +49,16 @@ def _first_expiry(store: Overview) -> float | None:
     return min((seconds for seconds in remaining if seconds is not None), default=None)
 
 
+def _job_readers(field: str, name: str, help_text: str) -> dict[Family, _Reader]:
+    """Return the metric for all queues together, and the one for each listed queue."""
+    read = attrgetter(field)
+    return {
+        _gauge(name, f"{help_text}, over all queues."): lambda store: read(store.jobs),
+        _gauge(f"queue_{name}", f"{help_text}, for up to 100 readable queues.", "queue"):
+            lambda store: {queue: read(jobs) for queue, jobs in store.queues.items()},
+    }  # fmt: skip
+
+
 STORE_UP: Final = _gauge("up", "1 if the member responded, 0 otherwise.")
 _READERS: Final[dict[Family, _Reader]] = {
     STORE_UP: lambda _: 1,
@@ -55,6 +66,8 @@ _READERS: Final[dict[Family, _Reader]] = {
         lambda store: store.is_ready,
     _gauge("waiting", f"1 during a wait of this kind: {', '.join(WAIT_KINDS)}.", "kind"):
         lambda store: dict.fromkeys(WAIT_KINDS, 0) | {each.kind: 1 for each in store.waits},
+    _gauge("primary", "1 for the member that orders the writes, 0 for the others.", "member"):
+        lambda store: {each.name: each.name == store.primary for each in store.members},
     _gauge("voters", "Voters, whether or not they are present."):
         lambda store: len(store.voters),
     _gauge("voters_intended", "Voters that the cluster should have."):
@@ -69,6 +82,10 @@ _READERS: Final[dict[Family, _Reader]] = {
         lambda store: store.level,
     _gauge("commit_index", "Highest log index that the member knows to be committed."):
         lambda store: store.commit_index,
+    _family(Kind.HISTOGRAM, "read_seconds", "Time to answer a client's read, or to begin a watch."):
+        lambda store: _histogram(store.read_latency),
+    _family(Kind.HISTOGRAM, "write_seconds", "Time to execute a client's batch of commands."):
+        lambda store: _histogram(store.write_latency),
     _family(
         Kind.HISTOGRAM, "commit_seconds",
         "Time from submitting a write to executing it, sampled up to ten times per second.",
@@ -83,10 +100,27 @@ _READERS: Final[dict[Family, _Reader]] = {
         lambda store: {"view_changes": 0} | store.events,
     _gauge("used_bytes", "Memory that counts towards the quota."):
         lambda store: store.used_bytes,
-    _gauge("quota_bytes", "Size from which writes that need more memory are refused."):
+    _gauge("quota_bytes", "The operator's limit for that memory."):
         lambda store: store.quota_bytes,
+    _gauge("budget_bytes", "Size from which growth is refused: the quota, or what members hold."):
+        lambda store: store.budget_bytes,
+    _gauge("disk_free_bytes", "Free space on the volume of the data directory."):
+        lambda store: store.disk_free_bytes if store.disk_total_bytes else None,
+    _gauge("disk_size_bytes", "Size of that volume."):
+        lambda store: store.disk_total_bytes or None,
+    _gauge("memory_bytes", "Resident memory of the member's process."):
+        lambda store: store.memory_bytes or None,
+    _gauge("memory_limit_bytes", "Limit of its control group, or else the host's memory."):
+        lambda store: store.memory_limit_bytes or None,
     _gauge("objects", "Replicated objects."):
         lambda store: store.object_count,
+    _gauge("queues", "Queues, including those that have no series of their own."):
+        lambda store: store.queue_count,
+    **_job_readers("ready", "ready_jobs", "Jobs that wait for a consumer"),
+    **_job_readers("delayed", "delayed_jobs", "Jobs that are not due yet"),
+    **_job_readers("reserved", "reserved_jobs", "Jobs that consumers are working on"),
+    **_job_readers("dead", "dead_letters", "Jobs that have used up their attempts"),
+    **_job_readers("oldest_seconds", "oldest_job_seconds", "Age of the oldest ready job"),
     _gauge("locks", "Locks and semaphores that are held or awaited."):
         lambda store: store.lock_count,
     _gauge("lock_requests", "Holders and waiters of all locks, semaphores and barriers."):

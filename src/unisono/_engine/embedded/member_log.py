@@ -73,6 +73,8 @@ REASONS: Final = {
     "wrong-address": "is configured with another address than the one it sends from",
 }
 """Advice for each rejection reason that the transport reports."""
+_NODE: Final = re.compile(r"\b(?:[Nn]ode(s?) (?:ID )?|(?=\d{6}))(\d{1,10})\b")
+"""A possible node ID. IDs are hashes, so a bare number of their size is hardly anything else."""
 _DIGEST: Final = re.compile(r"Invalid digest from (\S+) .*reason=([a-z-]+)")
 
 
@@ -101,7 +103,14 @@ class MemberLog:
         text = _reword_rejection(
             template.text.format(a=entry.a, b=entry.b, text=entry.text, **fields)
         )
+        text = _NODE.sub(self._name_node, text)
         self.write(template.level, text[:1].upper() + text[1:])
+
+    def _name_node(self, match: re.Match[str]) -> str:
+        plural, name = match[1], self.peers.get(int(match[2]))
+        if name is None:
+            return match[0]
+        return name if plural is None else f"member{plural} {name}"
 
     def _peer_name(self, number: str) -> str:
         return self.peers.get(int(number), number) if number.isdecimal() else number

@@ -1,14 +1,16 @@
-"""How long commits and disk writes take. The caller supplies the time."""
+"""The rates and latency of requests, commits and disk writes. The caller supplies the time."""
 
 from bisect import bisect_left
 from collections import deque
 from dataclasses import dataclass
+from math import inf
 from typing import Final
 
 BUCKET_SECONDS: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
 """The upper bounds of the histogram's buckets. One more bucket is unbounded."""
 RECENT_SECONDS: Final = 60.0
 RECENT_SAMPLES_MAX: Final = 256
+RATE_SECONDS: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,10 +24,12 @@ class Latency:
     """The age of the operation in flight, or 0."""
     buckets: tuple[int, ...]
     total_seconds: float
+    per_second: float
+    """The rate of measurements during the last `RATE_SECONDS`."""
 
 
 class LatencyMeter:
-    """Times one operation at a time."""
+    """Times one operation with `started_at` and `stop`, or overlapping ones with `record`."""
 
     def __init__(self) -> None:
         self.started_at: float | None = None
@@ -33,11 +37,22 @@ class LatencyMeter:
         self._buckets = [0] * (len(BUCKET_SECONDS) + 1)
         self._total_seconds = 0.0
         self._recent: deque[tuple[float, float]] = deque(maxlen=RECENT_SAMPLES_MAX)
+        self._marks: deque[tuple[float, int]] = deque(maxlen=RATE_SECONDS + 1)
+        """The time and the number of earlier measurements, at most once per second."""
+        self._mark_due = -inf
 
     def stop(self, now: float) -> None:
         """Record that the operation has ended."""
         assert self.started_at is not None
-        seconds, self.started_at = now - self.started_at, None
+        self.record(self.started_at, now)
+        self.started_at = None
+
+    def record(self, started_at: float, now: float) -> None:
+        """Add a measurement."""
+        if now >= self._mark_due:
+            self._mark_due = now + 1
+            self._marks.append((now, sum(self._buckets)))
+        seconds = now - started_at
         self._buckets[bisect_left(BUCKET_SECONDS, seconds)] += 1
         self._total_seconds += seconds
         self._recent.append((now, seconds))
@@ -49,6 +64,9 @@ class LatencyMeter:
     def summarize(self, now: float) -> Latency:
         """Return the measurements so far."""
         recent = sorted(seconds for at, seconds in self._recent if at > now - RECENT_SECONDS)
+        count = sum(self._buckets)
+        # The first mark in a period is half a second late on average.
+        earlier = next((n for at, n in self._marks if at > now - RATE_SECONDS - 0.5), count)
         return Latency(
             samples=len(recent),
             median_seconds=recent[(len(recent) - 1) // 2] if recent else 0.0,
@@ -56,4 +74,5 @@ class LatencyMeter:
             pending_seconds=0.0 if self.started_at is None else now - self.started_at,
             buckets=tuple(self._buckets),
             total_seconds=self._total_seconds,
+            per_second=(count - earlier) / RATE_SECONDS,
         )

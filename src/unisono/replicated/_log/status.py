@@ -118,6 +118,8 @@ class StoreStatus:
     """Why two voters would not survive a failure, or that both have taken over; else empty."""
     waits: tuple[StoreWait, ...] = ()
     """Everything that requests to this member have to wait for."""
+    primary: str = ""
+    """The name of the member that orders the writes, or empty if this one is in no view."""
     budget_bytes: int = field(default=0, compare=False)
     """The size of the objects from which growth is refused: the quota, or less if the volumes or
     the memory of a majority hold less. It is 0 if the status was read from files."""
@@ -151,6 +153,8 @@ def describe_cluster(driver: ReplicaDriver, expected_index: int = 0) -> StoreSta
     weakness = core.pair.find_weakness(configuration) if configuration else ""
     if configuration and configuration.sole:  # the other texts have the hosts' own names
         weakness = show(weakness)
+    members, view = _list_members(driver, configuration, expected_index), core.view
+    primary = view.participants[view.primary].member.hex() if view and driver.is_synced else ""
     return StoreStatus(
         cluster=configuration.cluster.hex() if configuration else "",
         member=state.member.hex(),
@@ -160,13 +164,14 @@ def describe_cluster(driver: ReplicaDriver, expected_index: int = 0) -> StoreSta
         size=configuration.size if configuration and configuration.cluster else core.settings.size,
         is_available=driver.is_synced,
         reason=driver.explain_unavailability(),
-        members=_list_members(driver, configuration, expected_index),
+        members=members,
         removed=tuple(map(show, configuration.removed)) if configuration else (),
         level=configuration.level if configuration else 0,
         mismatches=driver.mismatches,
         failover=authority.name.lower() if authority else "",
         warning=BOTH_WROTE if state.has_split else weakness,
         waits=list_waits(driver),
+        primary=next((each.name for each in members if each.id == primary), ""),
     )
 
 

@@ -34,6 +34,7 @@ from unisono.replicated._limits import LEASES_PER_ENTRY_MAX, REMOTE_LEASE_SECOND
 from unisono.replicated._log.driver import LOG, ReplicaDriver
 from unisono.replicated._log.events import Synced
 from unisono.replicated._log.interfaces import MemberHost, Store
+from unisono.replicated._log.latency import LatencyMeter
 from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._log.protocol.log import LogEntry, ViewRecord
 from unisono.replicated._log.protocol.settings import ReplicaSettings
@@ -163,6 +164,7 @@ class Member:
         self.key_watches: dict[bytes, Watches] = {}
         self.idle_consumers: dict[bytes, IdleConsumers] = {}
         self.stopwatch = Stopwatch()
+        self.read_latency, self.write_latency = LatencyMeter(), LatencyMeter()
         self.connection_demand, self.identity_demand = Demand(), Demand()
         self._loop = asyncio.get_running_loop()
         self._gateways: dict[Frontend, None] = {}
@@ -271,10 +273,12 @@ class Member:
         """Log a request, and call back once that is over, whatever the outcome."""
         key = request.lease, request.attempt, request.number
         execution = self._executions[key] = Execution()
+        started_at = self._loop.time()
 
         def finish(_unknown: CommitUnknown | None) -> None:
             self._executions.pop(key, None)
             callback(execution)
+            self.write_latency.record(started_at, self._loop.time())
 
         self.submit(request, finish)
 

@@ -74,15 +74,15 @@ class Row(NamedTuple):
         return max(self.backoff_ms, min(doubled, limits.JOB_BACKOFF_SECONDS_MAX * 1000))
 
 
-class QueueSummary(NamedTuple):
+class JobCounts(NamedTuple):
     """The number of jobs in each state."""
 
-    ready: int
-    delayed: int
-    reserved: int
-    dead: int
-    oldest_seconds: float
-    """How long ago the job at the head of the queue was first due, or 0 if none is ready."""
+    ready: int = 0
+    delayed: int = 0
+    reserved: int = 0
+    dead: int = 0
+    due_at: int | None = None
+    """The `Row.due_at` of the job at the head of the queue, or None if none is ready."""
 
 
 class JobIndexes:
@@ -232,12 +232,11 @@ class QueueState(ObjectState):
         row = self._row(job)
         return job, self._items[job], row.attempt, row.error.decode(errors="ignore")
 
-    def summarize(self, now_seconds: float) -> QueueSummary:
-        """Count the jobs, in constant time. `now_seconds` is the wall-clock time."""
+    def summarize(self) -> JobCounts:
+        """Count the jobs, in constant time."""
         ready, suspects, delayed, reserved, dead = self.indexes.counts
-        first = self.indexes.find_ready(0)
-        age = max(0.0, now_seconds - self._row(first).due_at) if first else 0.0
-        return QueueSummary(ready + suspects, delayed, reserved, dead, age)
+        due_at = self._row(self.indexes.find_ready(0)).due_at if ready or suspects else None
+        return JobCounts(ready + suspects, delayed, reserved, dead, due_at)
 
     def export(self) -> Iterator[Any]:
         """Return the ID, state, attempt, last error and value of each job, as plain values."""

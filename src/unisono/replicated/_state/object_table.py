@@ -21,8 +21,9 @@ from unisono.replicated._log.protocol.snapshot import LastInChunk
 from unisono.replicated._state.collection_types import CounterState, SetState
 from unisono.replicated._state.commands import ImageLoader, ObjectState
 from unisono.replicated._state.dictionary import DictState
-from unisono.replicated._state.job_queue import QueueState
+from unisono.replicated._state.job_queue import JobCounts, QueueState
 from unisono.replicated._state.leases import LeaseTable
+from unisono.replicated._state.queue_index import QueueIndex
 from unisono.replicated._state.sorted_list import SortedList
 
 BUILTIN_TYPES: Final[dict[str, type[ObjectState]]] = {
@@ -53,6 +54,8 @@ class ObjectRow(Struct, array_like=True):
     """The size with which the catalog has last counted the watch history of a `Dict`."""
     history_epoch: int = 0
     """When that size last changed, as `ObjectTable` measures time."""
+    jobs: JobCounts | None = None
+    """The summary of a `Queue`."""
 
 
 class ObjectRecord(Struct, array_like=True):
@@ -103,6 +106,7 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
         self.running: dict[bytes, CatalogObject] = {}
         """The objects that are not packed. They include all that have timers."""
         self.names = SortedList()
+        self.queues = QueueIndex()
         self.history_bytes = 0
         """The size of all watch histories."""
         self.history_growth = 0
@@ -147,6 +151,8 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
         del self.running[name]
         self._cache.pop(name, None)
         self.names.remove(name)
+        if target.row.jobs:
+            self.queues.update(name, target.row.jobs, None)
         if target.row.history_bytes:
             self._histories.remove(_rank_history(target.row))
             self.history_bytes -= target.row.history_bytes
@@ -161,6 +167,8 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
 
     def _index(self, row: ObjectRow) -> None:
         self.names.add(row.name)
+        if row.jobs:
+            self.queues.update(row.name, None, row.jobs)
         if row.history_bytes:
             self._histories.add(_rank_history(row))
             self.history_bytes += row.history_bytes
@@ -175,6 +183,9 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
             if epoch != row.history_epoch:
                 self._move_history(row, epoch)
             row.history_bytes = history_bytes
+        if type(target.state) is QueueState:
+            old, row.jobs = row.jobs, target.state.summarize()
+            self.queues.update(row.name, old, row.jobs)
         if row.name not in self._cache:
             self._admit(row.name)
 
@@ -203,6 +214,8 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
         )
         for target in self.running.values():
             assert target.row.charged_bytes == target.measure(), "the quota would miss a change"
+            if type(target.state) is QueueState:
+                assert target.row.jobs == target.state.summarize(), "monitoring would miss a change"
             if target.row.charged_bytes <= limits.PACKED_BYTES_MAX:  # or it takes too long
                 target.state.check_invariants()
 

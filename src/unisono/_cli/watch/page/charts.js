@@ -74,6 +74,20 @@ export function graphs({ series, nodes, name }, now) {
   ].filter(({ lines }) => lines.length).map((definition) => graph(definition, series.time, span));
 }
 
+/* `samples` are pairs of a time and the store's figures, which are missing during an outage. */
+export function storeGraphs(samples) {
+  const times = samples.map(([time]) => time);
+  const lines = (names, suffix = "") => names
+    .map((name) => ({ name, values: samples.map(([, sample]) => sample?.[name + suffix] ?? null) }))
+    .filter(({ name }) => samples.some(([, sample]) => sample && name + suffix in sample));
+  return [
+    { id: "store-requests", title: "Requests", unit: "per second", floor: 10, lines: lines(["reads", "writes"]) },
+    { id: "store-latency", title: "Median latency", unit: "ms", floor: 1, lines: lines(["reads", "writes"], "_ms") },
+    { id: "store-space", title: "Space in use", unit: "%", floor: 100, lines: lines(["quota", "budget", "volume", "memory"]) },
+    { id: "store-jobs", title: "Jobs", unit: "in all queues", floor: 10, lines: lines(["ready", "dead"]) },
+  ].map((definition) => graph(definition, times, period(times[0], times.at(-1))));
+}
+
 /* -- timeline ---------------------------------------------------------------------------------- */
 
 export const severity = (event) => (!event.is_warning ? "info" : event.is_ongoing ? "bad" : "warn");

@@ -1,7 +1,10 @@
 /* The store's section of the page. The server has already formatted every value. */
 
+import { storeGraphs } from "./charts.js";
 import { $, html, note, update } from "./dom.js";
 
+const SAMPLES_MAX = 600;
+const samples = [];
 const STATE_CLASSES = { present: "present", lagging: "lagging", absent: "absent" };
 
 function table({ title, columns, rows, total }) {
@@ -26,6 +29,8 @@ export function drawStore(store) {
   update($("store-problems"), problems.map((text) => html("li", {}, text)));
   $("store-problems").hidden = !problems.length;
   update($("store-facts"), facts.map(([label, text]) => html("div", { class: "card" }, html("dt", {}, label), html("dd", {}, text))));
+  if (samples.push([Date.now() / 1000, store.sample]) > SAMPLES_MAX) samples.shift();
+  update($("store-graphs"), storeGraphs(samples));
   update($("store-tables"), tables.map(table));
   document.title = `Store: ${verdict}`;
 }

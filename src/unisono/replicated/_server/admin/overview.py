@@ -44,17 +44,33 @@ class ClientSummary:
     has_previous_key: bool
 
 
+@dataclass(frozen=True, slots=True)
+class QueueSummary:
+    """The jobs in each state, and how long the first ready one has been due."""
+
+    ready: int
+    delayed: int
+    reserved: int
+    dead: int
+    oldest_seconds: float
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Overview(StoreStatus):
     """The status with measurements. The lists are bounded and filtered, but the counts are not."""
 
     name: str
     namespace: str
+    read_latency: Latency
+    write_latency: Latency
     commit_latency: Latency
     disk_latency: Latency
     used_bytes: int
     quota_bytes: int
     object_count: int
+    queue_count: int
+    jobs: QueueSummary
+    queues: dict[str, QueueSummary]
     lock_count: int
     lock_requests: int
     locks: tuple[LockSummary, ...]

@@ -27,8 +27,11 @@ from unisono.replicated._wire import messages
 from unisono.replicated._wire.payloads import encode_error, encode_value
 from unisono.replicated._wire.plain_values import check_client_batch, decode_unchecked
 
-Accepted: TypeAlias = tuple[messages.Read, Callable[..., Any], int]
-"""A read, its handler, and the value of `Writes.finished` from which it may run."""
+Accepted: TypeAlias = tuple[messages.Read, Callable[..., Any], int, float | None]
+"""A read, its handler, the value of `Writes.finished` from which it may run, and when it arrived.
+
+Administrative requests are not timed, so that monitoring does not measure itself.
+"""
 _READ: Final = Need.READ
 
 
@@ -67,11 +70,12 @@ class Reads:
         self.count += 1
         self.size += len(read.arguments)
         if not handler.needs_majority:
-            self.ready.append((read, handler.function, 0))
+            self.ready.append((read, handler.function, 0, None))
             self._peer.wake()
             return
         self._peer.identity.add_in_flight(len(read.arguments) + limits.READ_OVERHEAD_BYTES)
-        accepted = read, handler.function, self._writes.finished + self._writes.count
+        position = self._writes.finished + self._writes.count
+        accepted = read, handler.function, position, self._loop.time()
         if self.batch is None:
             self.batch = [accepted]
             self._host.member.read(partial(self._on_confirmed, self.batch))
@@ -88,7 +92,7 @@ class Reads:
 
     def _on_confirmed(self, batch: list[Accepted], unknown: CommitUnknown | None) -> None:
         size, self.batch = limits.READ_OVERHEAD_BYTES * len(batch), None
-        for read, _, _ in batch:
+        for read, _, _, _ in batch:
             size += len(read.arguments)
         self._peer.identity.add_in_flight(-size)
         if unknown is not None:
@@ -106,12 +110,14 @@ class Reads:
     def answer_ready(self, ends_at: float) -> None:
         """Run handlers until the stopwatch has passed `ends_at`."""
         while self.ready and self._peer.stream.unsent_bytes <= limits.WRITE_BYTES:
-            read, function, _ = self.ready.popleft()
+            read, function, _, started_at = self.ready.popleft()
             self.count -= 1
             self.size -= len(read.arguments)
             if self._open.get(read.id) is read:
                 del self._open[read.id]
                 self._run(read, function)
+                if started_at is not None:
+                    self._host.member.read_latency.record(started_at, self._loop.time())
             if self.ready and self._host.stopwatch.start() > ends_at:
                 return
 

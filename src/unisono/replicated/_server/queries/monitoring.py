@@ -6,7 +6,7 @@ It needs no majority, and its cost does not depend on the number of objects or l
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from dataclasses import fields
+from dataclasses import fields, replace
 from itertools import islice
 from math import inf
 from typing import Final
@@ -23,11 +23,13 @@ from unisono.replicated._server.admin.overview import (
     HolderSummary,
     LockSummary,
     Overview,
+    QueueSummary,
 )
 from unisono.replicated._server.admin.waiting import observe, wait_until
 from unisono.replicated._server.member import Member
 from unisono.replicated._server.queries import Need, Query, answers
 from unisono.replicated._server.queries.locks import describe_holders, list_readable
+from unisono.replicated._state.job_queue import JobCounts
 from unisono.replicated._wire.lock_info import LockHolder
 
 ROWS_MAX: Final = 100
@@ -42,7 +44,8 @@ VIEW_CHANGE_SECONDS_MAX: Final = 0.5
 async def _answer(query: Query) -> bytes:
     status = await measure_replica(query.member.driver)
     await query.take_turn()
-    return msgpack.encode(summarize_member(query.member, status, query))
+    overview = summarize_member(query.member, status, query.client.permissions.read)
+    return msgpack.encode(replace(overview, locks=tuple(_list_locks(query))))
 
 
 async def measure_replica(driver: ReplicaDriver) -> StoreStatus:
@@ -66,8 +69,10 @@ async def _wait(driver: ReplicaDriver, condition: Callable[[], object], seconds:
             await wait_until(driver, condition)
 
 
-def summarize_member(member: Member, status: StoreStatus, query: Query | None = None) -> Overview:
-    """Add the member's measurements to `status`, and the names that the query may read."""
+def summarize_member(
+    member: Member, status: StoreStatus, prefixes: tuple[bytes, ...] = ()
+) -> Overview:
+    """Add the member's measurements to `status`, and the queues with one of `prefixes`."""
     driver, catalog = member.driver, member.catalog
     now = asyncio.get_running_loop().time()
     status = member.complete_status(status)
@@ -77,18 +82,31 @@ def summarize_member(member: Member, status: StoreStatus, query: Query | None = 
         **inherited,
         name=driver.names.show(driver.core.settings.name),
         namespace=member.settings.namespace,
+        read_latency=member.read_latency.summarize(now),
+        write_latency=member.write_latency.summarize(now),
         commit_latency=driver.commit_latency.summarize(now),
         disk_latency=driver.disk_latency.summarize(now),
         used_bytes=catalog.used_bytes,
         quota_bytes=catalog.quota_bytes,
         object_count=len(catalog.objects),
+        queue_count=catalog.objects.queues.count,
+        jobs=_summarize_jobs(catalog.objects.queues.totals),
+        queues={
+            _text(name): _summarize_jobs(catalog.objects.peek(name).jobs or JobCounts())
+            for name in catalog.objects.queues.select(prefixes, ROWS_MAX)
+        },
         lock_count=len(catalog.locks.queues),
         lock_requests=len(catalog.locks.tickets),
-        locks=tuple(_list_locks(query)) if query else (),
+        locks=(),
         connected_clients=_list_clients(member),
         keys=dict(member.keyring.fingerprints),
         events=dict(driver.core.counters),
     )
+
+
+def _summarize_jobs(jobs: JobCounts) -> QueueSummary:
+    age = 0 if jobs.due_at is None else max(0, wall_time() // 10**9 - jobs.due_at)
+    return QueueSummary(jobs.ready, jobs.delayed, jobs.reserved, jobs.dead, age)
 
 
 def _text(name: bytes) -> str:
