@@ -60,9 +60,9 @@ def trace_steps(plan: Plan, *steps: Step) -> str:
 @each_cluster
 @each_role
 def test_hung_member_is_evicted_before_the_retry_timeout(plan: Plan, host: int) -> None:
-    """The writes fill the window, so a backup holds them up as well."""
-    hang, writes = Step(Action.DELAY_PROCESS, (host,), inf), Step(Action.WRITE, (3,), 8)
-    trace = trace_steps(plan, hang, writes, Step(Action.EXPECT_SERVICE, value=1.6))
+    """The writes fill the window, so a backup is missed as well."""
+    hang, writes = Step(Action.DELAY_PROCESS, (host,), inf), Step(Action.WRITE, (3,), 8, pause=1.5)
+    trace = trace_steps(plan, hang, writes, Step(Action.EXPECT_SERVICE, value=0.1))
     assert trace.count("StartView ") == 1
 
 
@@ -93,7 +93,7 @@ def test_hung_disk_delays_no_member(plan: Plan, host: int) -> None:
     ids=["links", "disks", "backup"],
 )
 def test_slowness_with_a_full_window_causes_no_view_change(plan: Plan, fault: Step) -> None:
-    trace = trace_steps(plan, fault, Step(Action.WRITE, (1, 3), 8, pause=10))
+    trace = trace_steps(plan, fault, Step(Action.WRITE, (1, 3), 8, pause=15))
     assert trace.count(": write ") == 16
     assert "DoViewChange" not in trace
 

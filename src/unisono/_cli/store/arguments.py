@@ -42,6 +42,7 @@ _VERBS: Final = {
     "add-member": ("make a running member a voter", "member name", "timeout"),
     "remove-member": ("take away a member's vote", "member name", "timeout"),
     "replace-member": ("replace a voter with a running member", "member old new", "timeout"),
+    "move-primary": ("make a voter the primary", "member name", "timeout"),
     "raise-level": ("complete an upgrade, which rules out a rollback", "member", "yes timeout"),
     "force-new-cluster": (
         "start over from one member's data, without a majority",

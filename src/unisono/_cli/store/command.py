@@ -254,6 +254,11 @@ def _change_voters(options: Namespace, *names: str) -> _Outcome:
     return _Outcome([*map(asdict, status.members)], format_members(status))
 
 
+def _move_primary(options: Namespace) -> _Outcome:
+    status = request(options, "move_primary", (options.name,), StoreStatus)
+    return _Outcome({"primary": status.primary}, [f"The primary is {status.primary}."])
+
+
 # -- upgrades --------------------------------------------------------------------------------------
 
 
@@ -284,6 +289,7 @@ _VERBS: Final[dict[str, Callable[[Namespace], _Outcome]]] = {
     "add-member": lambda options: _change_voters(options, options.name),
     "remove-member": lambda options: _change_voters(options, options.name),
     "replace-member": lambda options: _change_voters(options, options.old, options.new),
+    "move-primary": _move_primary,
     "raise-level": _raise_level,
     "force-new-cluster": _force_new_cluster,
 }

@@ -317,6 +317,26 @@ class Admin:
         """
         return self._change_cluster("replace_member", (old, new), timeout)
 
+    def move_primary(self, name: str, *, timeout: float | None = TIMEOUT_SECONDS) -> StoreStatus:
+        """Make a voter the primary, as soon as it has caught up. This is idempotent.
+
+        Every call takes a round trip to the primary, so it belongs near the clients. It keeps the
+        role until it fails or restarts. Requests pause for one view change, and locks are kept.
+        If the call is cancelled or times out, the change may still take effect.
+
+        Args:
+            name: The member's name, as in `StoreMember.name`.
+            timeout: Maximum time to wait, in seconds. None waits indefinitely.
+
+        Returns:
+            The status after the change was committed.
+
+        Raises:
+            CommitUnknown: If there is no majority, or the member does not catch up in time.
+            UsageError: If no running voter has that name.
+        """
+        return self._change_cluster("move_primary", (name,), timeout)
+
     def end_lock_delay(self, *, timeout: float | None = TIMEOUT_SECONDS) -> bool:
         """Grant locks again after a restore, an upgrade or a loss of data. This is idempotent.
 

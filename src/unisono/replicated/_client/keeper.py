@@ -20,7 +20,7 @@ class Keeper(LeaseKeeper):
     def __init__(self, roster: Roster, data: Channel, step: Callable[..., Any]) -> None:
         super().__init__(roster.host.clock, step)
         self.channel = Channel(roster, self)
-        self._data = data
+        self._roster, self._data = roster, data
 
     def begin_closing(self) -> list[Hold]:
         """Lose all holds, and return those whose owners need their grace period."""
@@ -32,11 +32,19 @@ class Keeper(LeaseKeeper):
     def _on_idle(self) -> None:
         self.channel.stop()
 
+    @property
+    def _may_forward(self) -> bool:
+        """Whether a member that is out of sync can be expected to pass a renewal to the primary."""
+        status = self.channel.status
+        is_ours = self.channel.is_greeted and status.cluster == self._roster.cluster_id
+        is_hopeless = status.lacks_majority or status.is_stopping
+        return is_ours and bool(status.problem) and not is_hopeless
+
     def _renew(self, state: LeaseState, now: float) -> None:
         if not self.channel.is_started:
             self.channel.target = self._data.target
             self.channel.start()
-        elif self.channel.is_ready:
+        elif self.channel.is_ready or self._may_forward:
             self.channel.send(
                 messages.Renew(self._begin_renewal(state, now), state.id, state.secret)
             )

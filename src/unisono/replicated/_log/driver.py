@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import deque
 from collections.abc import AsyncGenerator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from contextvars import ContextVar
@@ -52,6 +53,10 @@ KEY_MISSING: Final = (
     "the members of this namespace have a key, and this replica has none: give a member the same "
     "--key-file, or let the program be a client of its node's member"
 )
+NOTE: Final = b"\xc0note"
+"""The start of a message between the owners of the replicas, which bypasses the log."""
+NOTES_MAX: Final = 1_024
+"""The number of those that may wait for the group. The oldest are dropped."""
 _EXITS: Final = Reason.LEAVE, Reason.PROCDOWN
 core_factory: Final[ContextVar[Callable[..., ReplicaCore]]] = ContextVar(
     "unisono_core_factory", default=ReplicaCore
@@ -102,6 +107,9 @@ class ReplicaDriver:
         self.on_vote: Callable[[int], object] = lambda quorum: None
         """Called with `core.voting_quorum` when that has changed."""
         self._voting_quorum = 0
+        self.on_note: Callable[[bytes], object] = lambda note: None
+        """Called with what any replica in the group has passed to `send_note`."""
+        self._notes: deque[bytes] = deque(maxlen=NOTES_MAX)
         self.stopped = asyncio.Event()
         self.me: ProcessId = (0, 0)
         self._store = store
@@ -252,6 +260,18 @@ class ReplicaDriver:
             self.core.client.after_pending(lambda _: self.commit_latency.stop(self._loop.time()))
         self.poll()
 
+    def submit_urgent(self, operation: bytes, callback: CommitCallback) -> None:
+        """Like `submit`, for a small operation that may overtake those that are still unsent."""
+        self._check_usable("submit operations")
+        self.core.client.submit_urgent(operation, callback)
+        self.poll()
+
+    def send_note(self, note: bytes) -> None:
+        """Multicast a message to the `on_note` of all replicas. It may be lost."""
+        if self._members:
+            self._notes.append(NOTE + note)
+            self._may_multicast.set()
+
     def commit(self, *operations: bytes) -> asyncio.Future[None]:
         """Submit operations, or a barrier if there are none, and return a future for the commit."""
         future = self._loop.create_future()
@@ -366,6 +386,8 @@ class ReplicaDriver:
         if self._is_running:
             needs_tick = self.core.needs_tick
             try:
+                for peer in self._links.poll_transfers():
+                    self.core.on_transfer(peer)
                 self.core.tick()
             except Exception as error:  # noqa: BLE001  # raised again by `run`
                 self.abort(error)
@@ -621,6 +643,8 @@ class ReplicaDriver:
                         self._links.receive_multicast(message, event.sender)
                     elif bytes(message[: len(SURVEY)]) == SURVEY:
                         self.survey.receive(bytes(message), event.sender)
+                    elif bytes(message[: len(NOTE)]) == NOTE:
+                        self.on_note(bytes(message[len(NOTE) :]))
                     else:
                         self._deliver(message, event.sender, is_safe)
                 self._report_status()
@@ -689,6 +713,8 @@ class ReplicaDriver:
                 raise self._failure
             is_safe = self.core.needs_safe_delivery
             messages = self._links.take_multicasts() + self.core.take_messages()
+            while self._notes:
+                messages.append(self._notes.popleft())
             while self.survey.output:
                 messages.append(self.survey.output.popitem()[1])
             if messages:

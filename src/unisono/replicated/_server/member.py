@@ -30,7 +30,7 @@ from unisono._base.lease_timing import (
 from unisono._base.limits import GROUP_NAME_BYTES_MAX, REPLICA_GROUP_PREFIX
 from unisono._os import forks
 from unisono.replicated._levels import LEVELS
-from unisono.replicated._limits import LEASES_PER_ENTRY_MAX, REMOTE_LEASE_SECONDS_MAX
+from unisono.replicated._limits import REMOTE_LEASE_SECONDS_MAX
 from unisono.replicated._log.driver import LOG, ReplicaDriver
 from unisono.replicated._log.events import Synced
 from unisono.replicated._log.interfaces import MemberHost, Store
@@ -52,15 +52,14 @@ from unisono.replicated._server.key_expiry import KeyExpiry
 from unisono.replicated._server.key_watches import Watches
 from unisono.replicated._server.keyring import Keyring
 from unisono.replicated._server.lease_expiry import LeaseExpiry
+from unisono.replicated._server.renewals import Renewals
 from unisono.replicated._state import effects, heap
 from unisono.replicated._state.catalog import Catalog, CatalogReceiver
 from unisono.replicated._state.lease_records import Outcome
-from unisono.replicated._state.operations import ClientWrite, Renewal, encode_operation
+from unisono.replicated._state.operations import ClientWrite, encode_operation
 
 STALL_WARNING_SECONDS: Final = 5.0
 """How long a member waits for a view before it logs the reason."""
-RENEWAL_SPACING_SECONDS: Final = 0.02
-"""The minimum time between a member's entries with renewals, so that many share one."""
 LEASE_SECONDS: Final = 10.0
 _SESSION_SHARE: Final = 0.8
 """The part of its `lease` for which a client asks, so that its work moves within the whole."""
@@ -170,8 +169,6 @@ class Member:
         self._gateways: dict[Frontend, None] = {}
         self._executions: dict[tuple[int, int, int], Execution] = {}
         """The requests in flight, by lease, attempt and number."""
-        self._renewals: list[tuple[int, CommitCallback]] = []
-        self._renewed_at = -inf
         self._task: asyncio.Task[None] | None = None
         self._closing = asyncio.Event()
         self._end_reason: Exception | None = None
@@ -182,6 +179,7 @@ class Member:
         self._is_freeing = False
         self.audit = Audit(self.driver)
         self.expiry = LeaseExpiry(self.driver, self.catalog, self.lease_seconds * _SESSION_SHARE)
+        self.renewals = Renewals(self.driver, self.catalog.leases)
         self.key_expiry = KeyExpiry(self.driver, self.catalog)
         self.admin = StoreAdmin(
             self.driver,
@@ -257,7 +255,7 @@ class Member:
         """Leave the replica to the parent in a forked child."""
         self._task = None
 
-    # -- writes, reads and renewals ----------------------------------------------------------------
+    # -- writes and reads --------------------------------------------------------------------------
 
     def submit(self, operation: object, callback: CommitCallback) -> None:
         """Log an operation, and call back right after it has been executed here.
@@ -293,19 +291,6 @@ class Member:
             self._loop.call_soon(callback, CommitUnknown("the member has stopped"))
         else:
             self.driver.read(callback)
-
-    def renew(self, lease: int, callback: CommitCallback) -> None:
-        """Log a renewal. It does not wait for earlier ones, or an expiry could overtake it."""
-        if not self._renewals:
-            due = max(self._loop.time(), self._renewed_at + RENEWAL_SPACING_SECONDS)
-            self._loop.call_at(due, self._send_renewals)
-        self._renewals.append((lease, callback))
-
-    def _send_renewals(self) -> None:
-        renewals, self._renewals, self._renewed_at = self._renewals, [], self._loop.time()
-        for start in range(0, len(renewals), LEASES_PER_ENTRY_MAX):
-            leases, callbacks = zip(*renewals[start : start + LEASES_PER_ENTRY_MAX], strict=True)
-            self.submit(Renewal(leases), partial(_call_all, [*callbacks]))
 
     # -- the state machine that the log drives -----------------------------------------------------
 
@@ -466,6 +451,7 @@ class Member:
         if self.is_stopping:
             self._closing.set()
         self.expiry.on_status()
+        self.renewals.on_status()
         self._update_gateways()
         self._schedule_warning()
 
@@ -517,8 +503,3 @@ class _Restore:
 
     def finish(self) -> None:
         self._perform(self._receiver.finish())
-
-
-def _call_all(callbacks: list[CommitCallback], unknown: CommitUnknown | None) -> None:
-    for callback in callbacks:
-        callback(unknown)

@@ -268,25 +268,40 @@ def test_records_survive_any_chunk_size(records: list[bytes], size: int) -> None
 
 
 def test_client_resends_only_what_was_not_executed() -> None:
-    sender, outcomes = Client(client("a")), list[CommitUnknown | None]()
+    sender, outcomes = Client(client("a"), 8_000), list[CommitUnknown | None]()
     sender.start_view(ClientRow(0, 1))
     for operation in (b"1", b"2"):
         sender.submit((operation,), outcomes.append)
-    sender.take_request(b"old", 1_000)
+    sender.take_request(b"old")
     sender.start_view(ClientRow(1, 1))
     assert outcomes == [None]
-    assert sender.take_request(b"new", 1_000) == Request(b"new", 2, [b"2"])
+    assert sender.take_request(b"new") == Request(b"new", 2, [b"2"])
+
+
+def test_urgent_operation_overtakes_only_what_has_never_been_sent() -> None:
+    sender, done, bulk = Client(client("a"), 8_000), list[str](), bytes(1_000)
+    sender.start_view(ClientRow(0, 1))
+    sender.submit((bulk, b"unsent"), lambda _: done.append("bulk"))
+    sender.after_pending(lambda _: done.append("barrier"))
+    assert sender.take_request(b"old") == Request(b"old", 1, [bulk])
+    sender.start_view(ClientRow(0, 1))
+    sender.submit_urgent(b"urgent", lambda _: done.append("urgent"))
+    assert sender.take_request(b"new") == Request(b"new", 1, [bulk, b"urgent"])
+    sender.acknowledge(ClientRow(2, 1))
+    assert sender.take_request(b"new") == Request(b"new", 3, [b"unsent"])
+    sender.acknowledge(ClientRow(3, 1))
+    assert done == ["urgent", "bulk", "barrier"]
 
 
 def test_forgotten_client_does_not_retry_what_it_has_sent() -> None:
-    sender, outcomes = Client(client("a")), list[CommitUnknown | None]()
+    sender, outcomes = Client(client("a"), 8_000), list[CommitUnknown | None]()
     sender.start_view(ClientRow(0, 1))
     sender.submit((b"sent",), outcomes.append)
-    sender.take_request(b"old", 1_000)
+    sender.take_request(b"old")
     sender.submit((b"unsent",), outcomes.append)
     sender.start_view(ClientRow(0, 900))
     assert [type(each) for each in outcomes] == [CommitUnknown]
-    assert sender.take_request(b"new", 1_000) == Request(b"new", 1, [b"unsent"])
+    assert sender.take_request(b"new") == Request(b"new", 1, [b"unsent"])
 
 
 def test_client_that_was_evicted_and_has_returned_is_not_a_conflict() -> None:

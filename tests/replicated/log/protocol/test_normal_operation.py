@@ -131,13 +131,51 @@ def test_only_the_primary_prepares() -> None:
     assert (backup.core.state.log.head.index, backup.core.counters["malformed_messages"]) == (1, 1)
 
 
-def test_primary_stays_within_a_window_of_the_slowest_backup() -> None:
+def test_primary_stays_within_a_window_of_the_fastest_majority() -> None:
     primary = Harness(primary="a", is_durable=False, window_bytes=4_000).establish()
     primary.deliver(Request(VIEW, 1, [KILOBYTE] * 9))
     assert prepared(primary) == [("bc", 4, 5, 1)]
     primary.deliver(PrepareOk(VIEW, 5, 4_000, 5), "b")
-    primary.deliver(PrepareOk(VIEW, 2, 1_000, 2), "c")
-    assert prepared(primary) == [("bc", 1, 6, 5)]
+    assert prepared(primary) == [("b", 4, 9, 5)]
+    primary.deliver(PrepareOk(VIEW, 5, 4_000, 5), "c")
+    assert prepared(primary) == [("c", 4, 9, 5)]
+
+
+@pytest.mark.parametrize(("count", "is_kept"), [(15, True), (40, False)])
+def test_log_is_kept_for_a_slow_backup_up_to_a_limit(count: int, is_kept: bool) -> None:
+    sizes = {"window_bytes": 4_000, "retained_bytes": 1_000, "retained_bytes_max": 20_000}
+    primary = Harness(primary="a", is_durable=False, is_mergeable=False, **sizes).establish()
+    backup = Harness(primary="b", is_durable=False, is_mergeable=False, **sizes).establish()
+    for number in range(1, count + 1):
+        primary.deliver(Request(VIEW, number, [KILOBYTE]))
+        backup.deliver(primary.direct(Prepare)[0][1])
+        primary.deliver(PrepareOk(VIEW, number + 1, number * 1_000, number + 1))
+    for each in primary, backup:
+        assert len(each.executed) == count
+        assert (each.core.state.log.base.index <= 1) == is_kept
+    proposals = []
+    for _ in range(Tuning().eviction_ticks):
+        primary.core.on_transfer(process("c"))
+        proposals += primary.wait(1)
+    assert bool(proposals) != is_kept
+
+
+def test_view_starts_without_a_backup_that_is_fetching_its_log() -> None:
+    primary = Harness(primary="a")
+    start = primary.start_message()
+    a, b, c = start.record.participants
+    record = replace(
+        start.record, participants=(a, b, c._replace(was_behind=True)), is_forced=False
+    )
+    primary.deliver(StartViewChange(VIEW, 5))
+    primary.deliver(replace(start, record=record))
+    primary.store()
+    primary.acknowledge("ab")
+    assert primary.core.is_synced
+    primary.deliver(Request(VIEW, 1, [b"x"]))
+    assert prepared(primary) == [("b", 1, 1, 1)]
+    primary.acknowledge("c")
+    assert prepared(primary) == [("c", 1, 1, 1)]
 
 
 def test_slow_disk_does_not_close_the_window() -> None:
@@ -146,13 +184,13 @@ def test_slow_disk_does_not_close_the_window() -> None:
     assert backup.direct(PrepareOk) == [("b", PrepareOk(VIEW, 2, 1_000, 1))]
 
 
-def test_replica_keeps_one_window_of_requests_in_flight() -> None:
-    backup = Harness(window_bytes=4_000).establish()
+def test_window_for_requests_grows_with_each_commit() -> None:
+    backup = Harness(window_bytes=32_000).establish()
     backup.core.client.submit((KILOBYTE,) * 9, lambda _: None)
     assert backup.direct(Request) == [("b", Request(VIEW, 1, [KILOBYTE] * 4))]
     entry = make_entry(backup.core.state.log.head, backup.core.client.id, 1, process("a"), KILOBYTE)
     backup.deliver(Prepare(VIEW, [entry], 2, 2))
-    assert backup.direct(Request) == [("b", Request(VIEW, 5, [KILOBYTE]))]
+    assert backup.direct(Request) == [("b", Request(VIEW, 5, [KILOBYTE] * 2))]
 
 
 def test_silent_backup_is_left_out_while_commits_continue() -> None:

@@ -143,6 +143,10 @@ class Links:
         if self._deadline < self._armed_at:
             self._arm()
 
+    def poll_transfers(self) -> list[ProcessId]:
+        """Return the peers to or from which a large message has advanced since the last call."""
+        return [peer for peer, link in self._links.items() if link.poll_transfer()]
+
     def attract_token(self) -> None:
         """Queue a multicast for nobody, since an idle ring keeps its token at the last sender."""
         if any(link.is_direct for link in self._links.values()) and not self._relay.multicasts:

@@ -29,7 +29,7 @@ from typing import Final, TypeAlias
 
 from unisono._base.errors import WireError
 from unisono._base.limits import KIB, MIB
-from unisono.replicated._log.links.congestion import ACK_DELAY_US_MAX, Congestion
+from unisono.replicated._log.links.congestion import ACK_DELAY_US_MAX, WINDOW_BYTES_MIN, Congestion
 from unisono.replicated._log.links.wire import (
     ACK,
     BACKLOG_BYTES_MAX,
@@ -234,6 +234,11 @@ class Inbound:
         self._missing = 0
         """The number of bytes that complete that message, or its prefix."""
 
+    @property
+    def is_within_message(self) -> bool:
+        """Whether only the start of a message has arrived."""
+        return bool(self._partial)
+
     def add(self, offset: int, data: Data) -> list[Data]:
         """Add a segment and return the messages that it completes. Raises CorruptStream."""
         if offset != self.received or self.early:
@@ -313,7 +318,7 @@ class Link:
         "_ack_at", "_acks_by_group", "_echo", "_echo_at", "_echoed", "_fell_back_at", "_gap_at",
         "_group_probed_at", "_inbound", "_is_reachable", "_nonce", "_outputs", "_peer_nonce",
         "_peer_session", "_probe_at", "_probe_interval_us", "_session", "_stamp", "deadline",
-        "is_direct", "outbound", "peer",
+        "is_direct", "outbound", "peer", "_polled",
     )  # fmt: skip
 
     def __init__(self, peer: ProcessId, nonce: int, outputs: Outputs, now: int) -> None:
@@ -334,6 +339,7 @@ class Link:
         self._session = (3 * self._nonce + peer_nonce) % (1 << 64)
         self._peer_session = (3 * peer_nonce + self._nonce) % (1 << 64) if peer_nonce else -1
         self._inbound = Inbound()
+        self._polled = 0, 0
         self._is_reachable = False
         """Whether both ends know the session and have a direct channel."""
         self._acks_by_group = False
@@ -513,6 +519,14 @@ class Link:
         self.outbound.abandon_flight()
 
     # -- timers ------------------------------------------------------------------------------------
+
+    def poll_transfer(self) -> bool:
+        """Return True if a large message is under way, and has advanced since the last call."""
+        inbound, outbound, (received, acknowledged) = self._inbound, self.outbound, self._polled
+        self._polled = inbound.received, outbound.acknowledged
+        if inbound.is_within_message and inbound.received > received:
+            return True
+        return acknowledged < outbound.acknowledged < outbound.length - WINDOW_BYTES_MIN
 
     def expire(self, now: int) -> None:
         """Send whatever is due, and move `deadline` into the future."""

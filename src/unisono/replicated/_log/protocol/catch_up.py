@@ -14,7 +14,7 @@ from unisono.replicated._log.protocol.settings import ReplicaSettings
 from unisono.replicated._log.protocol.transfer import Fetch, Trailer
 
 STAGNANT_ROUNDS_MAX: Final = 8
-"""How many fetches may fail to narrow the gap before a replica joins, pausing the writers."""
+"""How many fetches may fail to narrow the gap before a replica joins nevertheless."""
 RECENT_ENTRIES: Final = 64
 """How many entries show which replica is busy."""
 
@@ -33,7 +33,6 @@ class CatchUp:
     def reset(self) -> None:
         """Discard the progress so far."""
         self.received_bytes = 0
-        self.has_snapshot = False
         self.is_done = False
         self.wait_ticks = 0
         self._remaining = 0

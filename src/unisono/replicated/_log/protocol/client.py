@@ -10,6 +10,7 @@ from unisono.replicated._limits import OPERATIONS_BYTES_MAX
 from unisono.replicated._log.protocol.log import ENTRY_OVERHEAD_BYTES
 from unisono.replicated._log.protocol.messages import BATCH_BYTES, Request
 from unisono.replicated._log.protocol.snapshot import ClientRow
+from unisono.replicated._log.protocol.window import Window
 
 REQUEST_OVERHEAD_BYTES: Final = 32
 OPERATION_BYTES_MAX: Final = CPG_ATOMIC_BYTES_MAX - REQUEST_OVERHEAD_BYTES
@@ -21,8 +22,13 @@ CommitCallback: TypeAlias = Callable[[CommitUnknown | None], object]
 class Client:
     """The operations that this replica has submitted and not yet seen executed."""
 
-    def __init__(self, client_id: bytes, operation_bytes_max: int = OPERATION_BYTES_MAX) -> None:
+    def __init__(
+        self, client_id: bytes, window_bytes: int, operation_bytes_max: int = OPERATION_BYTES_MAX
+    ) -> None:
         self.id = client_id
+        self.window = Window(window_bytes // 8, window_bytes)
+        """It keeps a backlog here, where urgent operations can overtake it."""
+        self._sent_bytes_max = window_bytes + OPERATION_BYTES_MAX
         self._bytes_max = operation_bytes_max
         self.pending: deque[tuple[bytes, CommitCallback | None]] = deque()
         self._pending_bytes = 0
@@ -36,7 +42,7 @@ class Client:
         self._completed = 0
         self._barriers: deque[tuple[int, CommitCallback]] = deque()
         self._ever_sent = 0
-        """The number of pending operations that have been sent in any view."""
+        """The number of pending operations whose numbers are fixed: sent in any view, or urgent."""
 
     @property
     def is_full(self) -> bool:
@@ -59,6 +65,19 @@ class Client:
             self._pending_bytes += len(operation) + REQUEST_OVERHEAD_BYTES
         self.unsent += operations
 
+    def submit_urgent(self, operation: bytes, callback: CommitCallback) -> None:
+        """Queue a small operation that does not wait for the window.
+
+        It overtakes only those that have never been sent. Another would get a new number, under
+        which it could be executed a second time.
+        """
+        place, completed = self._ever_sent, self._completed
+        self.unsent.insert(place - len(self.pending) + len(self.unsent), operation)
+        self.pending.insert(place, (operation, callback))
+        self._pending_bytes += len(operation) + REQUEST_OVERHEAD_BYTES
+        self._ever_sent += 1
+        self._barriers = deque((n + (n > completed + place), each) for n, each in self._barriers)
+
     def after_pending(self, callback: CommitCallback) -> None:
         """Call back, perhaps immediately, once the operations submitted so far have ended."""
         if self.pending:
@@ -66,12 +85,14 @@ class Client:
         else:
             callback(None)
 
-    def take_request(self, view_id: bytes, window_bytes: int) -> Request | None:
+    def take_request(self, view_id: bytes) -> Request | None:
         """Return the next operations to send in this view, if the window allows any."""
         unsent, operations = self.unsent, []
         sent = len(self.pending) - len(unsent)
-        end = min(window_bytes, self._sent_bytes + BATCH_BYTES)
+        end = min(self._sent_bytes_max, self._sent_bytes + BATCH_BYTES)
         while unsent and self._sent_bytes < end:
+            if self._sent_bytes >= self.window.size and sent + len(operations) >= self._ever_sent:
+                break
             operations.append(unsent.popleft())
             self._sent_bytes += len(operations[-1]) + ENTRY_OVERHEAD_BYTES
         self._ever_sent = max(self._ever_sent, sent + len(operations))
@@ -108,6 +129,7 @@ class Client:
                 self.unsent.popleft()
             else:
                 self._sent_bytes -= len(operation) + ENTRY_OVERHEAD_BYTES
+                self.window.on_completed(len(operation) + ENTRY_OVERHEAD_BYTES)
             self._ever_sent, self.idle_ticks = max(self._ever_sent - 1, 0), 0
             self._completed += 1
             if callback is not None:

@@ -99,8 +99,9 @@ def is_quorum(configurations: Iterable[Configuration], members: Collection[bytes
 
 
 class Reconfiguration(NamedTuple):
-    """An operator's request to change the voters, by name, or to raise the format level."""
+    """An operator's request to change the voters or the primary, by name, or the format level."""
 
     add: tuple[str, ...] = ()
     remove: tuple[str, ...] = ()
     level: int = 0
+    primary: str = ""

@@ -98,6 +98,8 @@ class LocalState:
         """The size of the executed entries to keep in memory for other replicas."""
         self.retained_bytes_limit = sys.maxsize
         """The most of them that the process has memory for."""
+        self.lag_bytes = 0
+        """How far the slowest participant is behind. Up to a limit, that much is kept too."""
         self.writes = WriteQueue(settings)
         self.cluster = b""
         """The ID of the cluster that the log belongs to, or empty if there is none yet."""
@@ -258,7 +260,8 @@ class LocalState:
             if executor.execute(entry):
                 self.should_yield = True
                 break
-        retained_bytes = min(self.retained_bytes, self.retained_bytes_limit)
+        lag_bytes = min(self.lag_bytes, self._tuning.retained_bytes_max)
+        retained_bytes = min(max(self.retained_bytes, lag_bytes), self.retained_bytes_limit)
         if log.size > retained_bytes * 5 // 4:
             log.trim(retained_bytes, executor.position.index)
 

@@ -60,6 +60,8 @@ class Prepare(_Message, tag=_TAG + 8, frozen=True):
     entries: list[LogEntry]
     stored: Number
     commit: Number
+    lag_bytes: Number = 0
+    """The size of the entries that the slowest backup lacks, which the next primary must have."""
 
 
 class PrepareOk(_Message, tag=_TAG + 1, frozen=True):
@@ -150,7 +152,7 @@ class DoViewChange(_Message, tag=_TAG + 3, frozen=True):
     has_slow_disk: bool = False
     """A hint that the view should not depend on this replica's disk."""
     was_participant: bool = False
-    """Whether it took part in `normal_view`, and so lacks at most one window of its entries."""
+    """Whether it took part in `normal_view`, and so stays however far it lags."""
     is_busy: bool = False
     """Whether it submitted most of the recent operations, which makes it a poor donor."""
     authority: Authority | None = None
@@ -163,6 +165,8 @@ class DoViewChange(_Message, tag=_TAG + 3, frozen=True):
     """The wall time since which it, or the running majority that it joined, has served, or 0."""
     clock_us: Number = 0
     """Its clock at the time of this report, by which the others correct `serving_since_us`."""
+    was_primary: bool = False
+    """Whether it was the primary of the last view in which it took part."""
 
 
 class StartView(_Message, tag=_TAG + 4, frozen=True):

@@ -8,8 +8,12 @@ The primary sends entries while it stores them (Ongaro, "Consensus: Bridging The
 section 10.2.1), and tells the backups how far it has stored. With up to three voters, a voting
 backup and the primary are a majority, so that backup commits without another round trip.
 
-The view record must also have reached every participant, which each announces through the group.
-Point-to-point messages are sent only after that, so none can arrive before its view.
+Each backup has its own cursor in the primary's log, as in Raft, so only the fastest majority sets
+the pace. Every participant keeps the entries that the slowest one lacks, up to a limit.
+
+Each participant announces the view record through the group. The view starts once those that had
+its log have done so. One that has to fetch the log first is sent entries after its announcement, so
+that none can arrive before its view.
 
 If partitions merge, any one replica can start a view. Commits and reads then need an answer from
 every participant, so that the quorums still intersect (Howard et al., "Flexible Paxos").
@@ -34,6 +38,7 @@ from unisono.replicated._log.protocol.messages import (
     ViewStarted,
     encode_message,
 )
+from unisono.replicated._log.protocol.window import Window
 
 _PAIR: Final = 2
 
@@ -66,8 +71,15 @@ class ActiveView:
         """Whether the view record has been executed here, after which requests may be sent."""
         self.commit_index = 0
         """The highest index that this view is known to have committed, or 0."""
-        self.awaited = {*self.participants}
-        """The participants that are not known to have the view record."""
+        may_trail = not (needs_all or start.record.is_forced)
+        self.trailing = {
+            process
+            for process, each in self.participants.items()
+            if may_trail and each.was_behind and process != self.primary
+        }
+        """The participants that are fetching the log. The view waits for them only for a quorum."""
+        self.awaited = self.participants.keys() - self.trailing
+        """The other participants that are not known to have the view record."""
         self.stored = dict.fromkeys(self.voters, 0)
         """The last index of this view that each voter has acknowledged. A spare's disk does not
         count, because the next view need not ask it."""
@@ -84,6 +96,7 @@ class ActiveView:
         later view could still prefer a log without them.
         """
         self.awaited.discard(process)
+        self.trailing.discard(process)
         if is_stored:
             self._have_stored_record.add(self.participants[process].member)
         if not self.awaited and is_quorum(self._configurations, self._have_stored_record):
@@ -165,11 +178,15 @@ class _Progress:
     commits_by_itself: bool
     told_stored: int
     told_commit: int
+    cursor: int
+    """The last index that it has been sent."""
+    window: Window
+    sent_bytes: int = 0
     needed: int = 0
     """The highest index whose commit the backup is known to be waiting for."""
     received_bytes: int = 0
     has_answered: bool = False
-    """Whether it has acknowledged anything since the last tick."""
+    """Whether it has acknowledged anything since the last tick, if only part of a message."""
 
 
 class Primary:
@@ -180,15 +197,18 @@ class Primary:
         self._state = state
         self._window_bytes = window_bytes
         first, is_pair = view.first_index, view.quorum_size == _PAIR and not view.needs_all
+        # These windows exceed those for requests, so that healthy backups share their messages.
+        sizes = window_bytes // 2, 2 * window_bytes
         self._progress = {
-            process: _Progress(is_pair and process in view.voters, first, first)
+            process: _Progress(
+                is_pair and process in view.voters, first, first, first, Window(*sizes)
+            )
             for process in view.participants
             if process != view.primary
         }
-        self._backups = tuple(self._progress)
         self._may_trail_backups = is_pair
         self._queue: deque[tuple[ProcessId, int, bytes]] = deque()
-        self._queued_bytes = self._sent_bytes = self._awaited_at_tick = 0
+        self._queued_bytes = self._ordered_bytes = self._awaited_at_tick = 0
         self._queued_bytes_max = len(view.participants) * (window_bytes + 2 * OPERATION_BYTES_MAX)
 
     def on_request(self, request: Request, sender: ProcessId) -> bool:
@@ -203,12 +223,19 @@ class Primary:
     def on_prepare_ok(self, message: PrepareOk, sender: ProcessId) -> None:
         """Count a backup's acknowledgement."""
         if progress := self._progress.get(sender):
-            progress.received_bytes = max(progress.received_bytes, message.received_bytes)
+            if message.received_bytes > progress.received_bytes:
+                progress.window.on_completed(message.received_bytes - progress.received_bytes)
+                progress.received_bytes = message.received_bytes
             progress.has_answered = True
             # Counting what is only received would lose a committed entry in a power failure.
             received = min(message.received, self._state.log.head.index)
             self._view.on_received(sender, received)
             self._view.on_stored(sender, min(message.stored, received))
+
+    def on_transfer(self, peer: ProcessId) -> None:
+        """Record that a large message to or from a participant is making progress."""
+        if progress := self._progress.get(peer):
+            progress.has_answered = True
 
     def choose_read_index(self, reader: ProcessId) -> int:
         """Return an index that covers everything that any participant has committed."""
@@ -223,12 +250,18 @@ class Primary:
     def send(self, outbox: list[Addressed]) -> None:
         """Order the queued operations that the window allows, and add the messages that are due."""
         view = self._view
-        while self._queue and (entries := self._order()):
-            self._prepare(self._backups, entries, outbox)
+        if self._queue:
+            self._order()
+        head = self._state.log.head.index
+        for each in self._progress.values():
+            while each.cursor < head and self._send_entries(each.cursor, outbox):
+                pass
         stored, commit = view.stored[view.primary], view.commit_index
         uninformed = []
         for process, each in self._progress.items():
-            if not each.commits_by_itself:
+            if each.cursor < head:
+                is_due = False  # its next entries will tell it
+            elif not each.commits_by_itself:
                 is_due = commit > each.told_commit
             elif max(stored, commit) > max(each.told_stored, each.told_commit):
                 is_due = True
@@ -243,27 +276,49 @@ class Primary:
         if uninformed:
             self._prepare(tuple(uninformed), [], outbox)
 
-    def _order(self) -> list[LogEntry]:
+    def _order(self) -> None:
+        """Append operations, up to one window beyond what the fastest quorum has received."""
         view, state, queue = self._view, self._state, self._queue
-        start = self._sent_bytes
-        end = start + BATCH_BYTES
-        for each in self._progress.values():
-            end = min(end, each.received_bytes + self._window_bytes)
-        entries = []
-        while queue and self._sent_bytes < end:
+        start = self._ordered_bytes
+        received = {process: each.received_bytes for process, each in self._progress.items()}
+        counted = sorted([received.get(process, start) for process in view.confirmers])
+        end = counted[-view.confirmations_needed] + self._window_bytes
+        while queue and (self._ordered_bytes < end or view.confirmations_needed == 1):
             sender, number, data = queue.popleft()
             client = view.participants[sender].client
             entry = make_entry(state.log.head, client, number, sender, data)
             state.append(entry)
-            entries.append(entry)
-            self._sent_bytes += len(data) + ENTRY_OVERHEAD_BYTES
+            self._ordered_bytes += len(data) + ENTRY_OVERHEAD_BYTES
             if progress := self._progress.get(sender):
                 progress.needed = entry.index
-        self._queued_bytes -= self._sent_bytes - start
+        self._queued_bytes -= self._ordered_bytes - start
+        if not view.trailing:
+            state.lag_bytes = self._ordered_bytes - min(received.values(), default=start)
         view.on_received(view.primary, state.log.head.index)
         if not view.is_durable:
             view.on_stored(view.primary, state.log.head.index)
-        return entries
+
+    def _send_entries(self, cursor: int, outbox: list[Addressed]) -> bool:
+        """Send a batch to the backups at `cursor` that have room. Return False if none has."""
+        log = self._state.log
+        ready = {
+            process: each
+            for process, each in self._progress.items()
+            if each.cursor == cursor
+            and each.sent_bytes - each.received_bytes < each.window.size
+            and process not in self._view.trailing
+        }
+        if not ready or cursor < log.base.index:
+            return False
+        entries, size, size_max = [], 0, min(BATCH_BYTES, self._window_bytes)
+        while cursor < log.head.index and size < size_max:
+            cursor += 1
+            entries.append(log[cursor])
+            size += len(entries[-1].data) + ENTRY_OVERHEAD_BYTES
+        for each in ready.values():
+            each.cursor, each.sent_bytes = cursor, each.sent_bytes + size
+        self._prepare((*ready,), entries, outbox)
+        return True
 
     def _prepare(
         self, backups: tuple[ProcessId, ...], entries: list[LogEntry], outbox: list[Addressed]
@@ -273,39 +328,43 @@ class Primary:
         for process in backups:
             progress = self._progress[process]
             progress.told_stored, progress.told_commit = stored, commit
-        if backups:
-            message = Prepare(view.id, entries, stored, commit)
-            outbox.append((backups, encode_message(message), not entries))
+        message = Prepare(view.id, entries, stored, commit, self._state.lag_bytes)
+        outbox.append((backups, encode_message(message), not entries))
 
     @property
     def needs_tick(self) -> bool:
-        """Whether operations are queued, or a backup may not know of a commit."""
-        view = self._view
-        if self._queue or not view.is_durable:
-            return bool(self._queue)
-        return any(
+        """Whether entries are waiting or have been, or a backup may not know of a commit."""
+        view, head = self._view, self._state.log.head.index
+        backups = self._progress.values()
+        if self._queue or any(each.cursor < head or each.window.needs_tick for each in backups):
+            return True
+        return view.is_durable and any(
             each.commits_by_itself
             and view.commit_index > max(each.told_commit, view.stored[process])
             for process, each in self._progress.items()
         )
 
     def tick(self, outbox: list[Addressed]) -> set[ProcessId]:
-        """Return the backups that have been silent since the last tick and may hold others up.
+        """Return the backups that are behind and silent, or need entries that have been trimmed.
 
-        If nothing has committed since then, ask them for an answer, which reveals any lost report.
+        If one is silent or nothing commits, ask for an answer, which reveals any lost report.
         """
-        commit = self._view.commit_index
-        awaited = commit + 1 if self._queue or commit < self._state.log.head.index else 0
-        if awaited and awaited == self._awaited_at_tick and self._backups:
-            outbox.append((self._backups, encode_message(CheckView(self._view.id, 0)), False))
-        self._awaited_at_tick = awaited
-        silent, lag_bytes_max = set(), 0 if self._view.needs_all else self._window_bytes // 4
+        view, log, commit = self._view, self._state.log, self._view.commit_index
+        awaited = commit + 1 if self._queue or commit < log.head.index else 0
+        is_stalled, self._awaited_at_tick = 0 < awaited == self._awaited_at_tick, awaited
+        late, asked, lag_bytes_max = set(), [], 0 if view.needs_all else self._window_bytes // 4
         for process, each in self._progress.items():
-            is_behind = self._sent_bytes - each.received_bytes > lag_bytes_max
-            if is_behind and not each.has_answered:
-                silent.add(process)
+            is_behind = each.sent_bytes - each.received_bytes > lag_bytes_max
+            is_silent = is_behind and not each.has_answered
+            if is_silent or each.cursor < log.base.index:
+                late.add(process)
+            if is_stalled or is_silent:
+                asked.append(process)
             each.has_answered, each.needed = False, max(each.needed, commit)
-        return silent
+            each.window.tick()
+        if asked:
+            outbox.append(((*asked,), encode_message(CheckView(view.id, 0)), False))
+        return late
 
 
 class Backup:
@@ -325,6 +384,13 @@ class Backup:
         """The last index that has been acknowledged, if that is beyond the view record."""
         self.silent_ticks = 0
         """How long this replica has waited without hearing from the primary."""
+        self.is_behind = False
+        """Whether the primary has committed entries that it has yet to send."""
+
+    def on_transfer(self, peer: ProcessId) -> None:
+        """Record that a large message to or from a participant is making progress."""
+        if peer == self._view.primary:
+            self.silent_ticks = 0
 
     def on_prepare(self, message: Prepare) -> bool:
         """Append the primary's entries. Return False if they do not continue the log."""
@@ -338,6 +404,7 @@ class Backup:
                 state.append(entry)
                 self._received_bytes += len(entry.data) + ENTRY_OVERHEAD_BYTES
         head = log.head.index
+        self.is_behind, state.lag_bytes = message.commit > head, message.lag_bytes
         # Entries may have been lost on the way, and the last ones here may not be committed yet.
         if message.commit > view.commit_index:
             view.on_committed(min(message.commit, head))

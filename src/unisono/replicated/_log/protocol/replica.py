@@ -35,7 +35,6 @@ from unisono.replicated._log.protocol.messages import (
     Message,
     MoreState,
     NewState,
-    Part,
     Prepare,
     PrepareOk,
     Request,
@@ -102,7 +101,7 @@ class ReplicaCore:
         """Create an empty replica. If it has a store, call `state.load` before anything else."""
         self.settings = settings
         self.state = LocalState(settings, machine, random_bytes)
-        self.client = Client(random_bytes(ID_BYTES))
+        self.client = Client(random_bytes(ID_BYTES), settings.tuning.window_bytes)
         self.reads = ReadIndex()
         self.pair = Pair()
         """Call `on_members` or `on_pair_changed` after passing it an event."""
@@ -115,7 +114,7 @@ class ReplicaCore:
         self.is_suspended = False
         """Whether the replica has withdrawn until its disk catches up."""
         self.reconfiguration: Reconfiguration | None = None
-        """The change of voters or of the level to make in any view that this replica starts."""
+        """The operator's change to make in any view that this replica starts."""
         self.peers: dict[ProcessId, DoViewChange] = {}
         """The latest report of each process in the group. It is kept only to inform operators."""
         self.mismatches: dict[ProcessId, str] = {}
@@ -150,6 +149,7 @@ class ReplicaCore:
         """How much has arrived since a message last found every committed entry executed."""
         self._last_view = 0
         """The number of the last view in which this process has taken part."""
+        self._was_primary = False
         self._suspects: set[ProcessId] = set()
         """The participants that have been late ever since the peer timer started."""
         self._view_change: ViewChange | None = None
@@ -181,6 +181,16 @@ class ReplicaCore:
             return 0
         known = (self.view.record.configuration,) if self.view else state.configurations
         return known[-1].quorum_size if known and state.member in known[-1].current_ids else 0
+
+    @property
+    def is_primary(self) -> bool:
+        """Whether the replica is the primary of an established view."""
+        return self.is_synced and isinstance(self._role, Primary)
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether the replica is out of sync, or has yet to receive entries that are committed."""
+        return not self.is_synced or (isinstance(self._role, Backup) and self._role.is_behind)
 
     @property
     def responsive_peers(self) -> list[DoViewChange]:
@@ -347,8 +357,8 @@ class ReplicaCore:
     # -- normal operation --------------------------------------------------------------------------
 
     def _send_requests(self, view: ActiveView) -> None:
-        client, window_bytes = self.client, self._tuning.window_bytes
-        while client.unsent and (request := client.take_request(view.id, window_bytes)):
+        client = self.client
+        while client.unsent and (request := client.take_request(view.id)):
             if view.primary == self._me:
                 self._on_request(request, self._me, view)
             else:
@@ -519,6 +529,7 @@ class ReplicaCore:
             is_current=pair.relies_on(Authority.FENCING),
             serving_since_us=self._serving_since_us,
             clock_us=max(self.steady_time_ns() // 1_000, 0),
+            was_primary=self._was_primary,
         )
 
     def _try_to_start_view(self) -> None:
@@ -636,7 +647,8 @@ class ReplicaCore:
         self.view = view = ActiveView(
             start, state.configurations, needs_all=self.settings.is_mergeable
         )
-        self._last_view = start.record.number
+        self._last_view, self._was_primary = start.record.number, view.primary == self._me
+        state.lag_bytes = self._tuning.retained_bytes_max if view.trailing else 0
         if view.primary == self._me:
             self._role = Primary(view, state, window_bytes)
         else:
@@ -719,6 +731,9 @@ class ReplicaCore:
         if is_participant and not state.is_damaged and state.log.contains(start.position):
             self._enter_view(start)
             return
+        if is_participant and state.executor.view == start.record.number and not state.is_damaged:
+            self._finish_catching_up()  # a snapshot has taken it past the start of the view
+            return
         transfer = self._random_bytes(ID_BYTES)
         if self.settings.is_mergeable and not is_participant:
             self._finish_catching_up()  # states are merged only while all writers are paused
@@ -739,21 +754,16 @@ class ReplicaCore:
             if fetch.until is None:
                 self._direct.append(((fetch.donor,), encode_message(credit), False))
             else:
-                self._outbox.append(credit)  # all participants wait for as long as it progresses
+                self._outbox.append(credit)  # a view that needs it waits while it progresses
 
     def _on_more_state(self, message: MoreState, sender: ProcessId) -> None:
-        if self.view is not None and sender in self.view.awaited:
+        if (view := self.view) and not view.commit_index and sender in view.participants:
             self._reset_timeouts()
         self._donations.on_credit(message, sender)
 
     def _on_new_state(self, message: NewState, sender: ProcessId) -> None:
         fetch = self._catch_up.fetch
         if fetch is None or (message.transfer, sender) != (fetch.id, fetch.donor):
-            return
-        if message.part is Part.HEADER and fetch.until is None and self._catch_up.has_snapshot:
-            # The writers outran the last snapshot and would outrun this one, so pause them.
-            self._catch_up.end_fetch()
-            self._finish_catching_up()
             return
         self._catch_up.received_bytes += len(message.data)
         self.counters["received_bytes"] += len(message.data)
@@ -765,7 +775,6 @@ class ReplicaCore:
             return  # the retry timer starts over
         if trailer is not None:
             self.counters["received_snapshots"] += fetch.has_snapshot
-            self._catch_up.has_snapshot |= fetch.has_snapshot
             self._catch_up.end_fetch()
             self._on_fetched(fetch, trailer)
 
@@ -846,7 +855,7 @@ class ReplicaCore:
     def needs_tick(self) -> bool:
         """Whether any timeout is running. An idle replica needs no timer."""
         state = self.state
-        if self._donations.active or state.needs_tick:
+        if self._donations.active or state.needs_tick or self.client.window.needs_tick:
             return True
         if not self.is_synced:
             return bool(self._members) and not self.is_suspended
@@ -860,10 +869,22 @@ class ReplicaCore:
         state = self.state
         return bool(self.client.pending or self.reads.rounds) or state.commit < state.log.head.index
 
+    def on_transfer(self, peer: ProcessId) -> None:
+        """Record that a large message to or from `peer` has made progress since the last tick.
+
+        On a slow line, one message can take longer than the timeouts for a silent replica.
+        """
+        if (fetch := self._catch_up.fetch) and fetch.donor == peer:
+            fetch.idle_ticks = 0
+        if self.view and self._role and peer in self.view.participants:
+            self._role.on_transfer(peer)
+            self._stalled_ticks = 0
+
     def tick(self) -> None:
         """Advance all timeouts by `TICK_SECONDS`."""
         self.state.tick()
         self._donations.tick()
+        self.client.window.tick()
         self._stalled_ticks += 1
         if self._catch_up.fetch is not None:
             self._tick_fetch(self._catch_up.fetch)
@@ -898,7 +919,9 @@ class ReplicaCore:
         self._watch_peers(view, late | self.reads.tick(view, self._me, self._direct))
         if view.is_established:
             self._catch_up.join_delay = max(self._catch_up.join_delay - 1, 0)
-            self.client.idle_ticks += is_waiting and bool(self.client.pending)
+            self.client.idle_ticks += (
+                is_waiting and bool(self.client.pending) and not self.is_behind
+            )
         if self.client.idle_ticks >= self._tuning.backoff_ticks_max:
             self.client.idle_ticks = 0
             self.propose_view()  # a request is lost, and the commits of others hide the stall

@@ -27,7 +27,7 @@ class Tuning:
     """How long a stalled step waits before a new view is proposed. It doubles with each attempt."""
     backoff_ticks_max: int = 300
     window_bytes: int = 2 * MIB
-    """How far the primary's log may be ahead of a backup's, and a replica's requests of its log.
+    """How far the primary's log may be ahead of a quorum's, and a replica's requests of its log.
 
     It is well below `retained_bytes`, so that a view change needs no snapshot.
     """
@@ -37,7 +37,7 @@ class Tuning:
     round_bytes: int = 4 * MIB
     """The size of the entries that a replica fetches per request while it catches up."""
     join_entries_max: int = 64
-    """How far a replica may lag and still join a view directly, which pauses the others."""
+    """How far a replica may lag and still join a view without catching up first."""
     execute_bytes: int = 128 * KIB
     """The size of the entries that are executed before the event loop gets control again."""
     retained_bytes: int = 4 * MIB

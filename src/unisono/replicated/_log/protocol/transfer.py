@@ -79,6 +79,8 @@ class Donation:
             # The executed entries must cover all that earlier views committed, because they may
             # replace a damaged log that held some of those.
             return state.executor.view >= self._request.view
+        if state.executor.view == self._request.view:  # it has started without the recipient
+            return True
         return state.log.contains(until) and state.executor.position.index <= until.index
 
     def _respond(self, state: LocalState) -> Iterator[tuple[Part, bytes]]:

@@ -119,10 +119,15 @@ class ViewChange:
             admitted = [report for process, report in reports.items() if process not in rejected]
             configuration = raise_level(configuration, admitted, proposal.request)
         bystanders = () if is_mergeable else find_bystanders(reports, configuration)
-        return self._announce(plan._replace(configuration=configuration), rejected, bystanders)
+        plan = plan._replace(configuration=configuration)
+        return self._announce(plan, proposal, rejected, bystanders)
 
     def _announce(
-        self, plan: Plan, rejected: dict[ProcessId, str], bystanders: tuple[ProcessId, ...]
+        self,
+        plan: Plan,
+        proposal: Proposal,
+        rejected: dict[ProcessId, str],
+        bystanders: tuple[ProcessId, ...],
     ) -> StartView:
         reports, configuration = self.reports, plan.configuration
         position, commit = reports[plan.donor].head, reports[plan.donor].commit
@@ -145,7 +150,7 @@ class ViewChange:
             record,
             position,
             plan.donor,
-            _choose_primary(record, reports),
+            _choose_primary(record, reports, proposal.request.primary if proposal.request else ""),
             tuple(each for each in rejected.items() if each[0] not in bystanders),
             plan.warning,
             commit,
@@ -166,13 +171,19 @@ def _choose_mode(reports: Reports, *, default: bool) -> bool:
     return max(default, not default, key=support)
 
 
-def _choose_primary(record: ViewRecord, reports: Reports) -> ProcessId:
-    """Return a voter, if possible one that has a fast disk and has not just been absent."""
+def _choose_primary(record: ViewRecord, reports: Reports, requested: str) -> ProcessId:
+    """Return the voter that an operator has named, or else keep the primary if it is healthy.
+
+    A healthy voter has a fast disk and the whole log, so one that returns does not resume the role.
+    """
     behind = {each.process for each in record.participants if each.was_behind}
-    return min(
-        record.voting_processes,
-        key=lambda each: (reports[each].has_slow_disk, each in behind, each),
-    )
+
+    def drawbacks(process: ProcessId) -> tuple[bool, ...]:
+        report = reports[process]
+        is_other = report.name != requested
+        return is_other, report.has_slow_disk, process in behind, not report.was_primary
+
+    return min(sorted(record.voting_processes), key=drawbacks)
 
 
 def _plan(

@@ -25,7 +25,11 @@ from unisono.replicated._server.admin.backup import Downloads
 from unisono.replicated._server.admin.json_values import to_json
 from unisono.replicated._server.admin.key_rotation import KeyCensus, rotate, take_census
 from unisono.replicated._server.admin.overview import MemoryQuota
-from unisono.replicated._server.admin.reconfiguration import change_voters, raise_level
+from unisono.replicated._server.admin.reconfiguration import (
+    change_voters,
+    move_primary,
+    raise_level,
+)
 from unisono.replicated._server.admin.waiting import observe, time_limit, wait_until
 from unisono.replicated._server.keyring import Keyring
 from unisono.replicated._state.catalog import Catalog, ObjectPage
@@ -54,6 +58,7 @@ REQUESTS: Final = {
     "add_member": AdminRequest(tuple[str]),
     "remove_member": AdminRequest(tuple[str]),
     "replace_member": AdminRequest(tuple[str, str]),
+    "move_primary": AdminRequest(tuple[str]),
     "raise_level": AdminRequest(),
     "end_lock_delay": AdminRequest(),
     "keys": AdminRequest(),
@@ -113,6 +118,14 @@ class LogAdmin:
         return await change_voters(
             self._driver, Reconfiguration(add=(new,), remove=(old,)), timeout
         )
+
+    async def move_primary(
+        self, name: str, *, timeout: float | None = TIMEOUT_SECONDS
+    ) -> StoreStatus:
+        """Make a voter the primary, as soon as it has caught up."""
+        async with time_limit(self._driver, timeout, "move the primary"):
+            await move_primary(self._driver, name)
+        return await self.status()
 
     async def flush(self, *, timeout: float | None) -> int:
         """Wait until the member has stored all committed writes, and return the last index."""

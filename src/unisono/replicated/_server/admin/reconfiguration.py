@@ -1,4 +1,4 @@
-"""Changes of the voters and of the format level, at an operator's request.
+"""Changes of the voters, the primary and the format level, at an operator's request.
 
 The protocol ignores a request that it cannot grant safely. Most checks here exist only to explain
 that to the operator, so it does not matter if the cluster changes right after them. The exception
@@ -73,7 +73,8 @@ async def propose(driver: ReplicaDriver, request: Reconfiguration) -> None:
     core = driver.core
     promised = core.state.view
     add, remove = (tuple(map(driver.names.find_stored, x)) for x in (request.add, request.remove))
-    core.reconfiguration = request._replace(add=add, remove=remove)
+    primary = driver.names.find_stored(request.primary)
+    core.reconfiguration = request._replace(add=add, remove=remove, primary=primary)
     try:
         core.propose_view()
         driver.poll()
@@ -142,6 +143,27 @@ def _check_majority(request: Reconfiguration, promoted: int, status: StoreStatus
             f"would be present, and {majority(total)} are needed; first start, replace or remove "
             f"{', '.join(missing)}"
         )
+
+
+async def move_primary(driver: ReplicaDriver, name: str) -> None:
+    """Make a voter the primary. It has to catch up first, or all writers would wait for it.
+
+    Raises:
+        UsageError: If no running voter has that name.
+    """
+    while True:
+        await catch_up(driver)
+        status = await observe(driver)
+        if status.primary == name:
+            return
+        running = {x.name: x for x in status.members if x.role == "voter" and x.state != "absent"}
+        if status.is_available and driver.core.reconfiguration is None:
+            if name not in running:
+                raise UsageError(f"{name} is not a running voter: choose from {', '.join(running)}")
+            if running[name].state == "present":
+                await propose(driver, Reconfiguration(primary=name))
+        if describe_cluster(driver).primary != name:
+            await asyncio.sleep(RETRY_SECONDS)
 
 
 async def raise_level(driver: ReplicaDriver, catalog: Catalog) -> None:

@@ -19,6 +19,7 @@ from unisono.replicated._server.gateway import limits
 from unisono.replicated._server.gateway.host import Peer
 from unisono.replicated._server.gateway.write_permissions import DATA_KINDS, authorize
 from unisono.replicated._server.member import Execution
+from unisono.replicated._server.renewals import Notices
 from unisono.replicated._state.lease_records import LeaseRecord, Outcome
 from unisono.replicated._state.leases import check_seconds, derive_verifier
 from unisono.replicated._state.operations import ClientWrite, Connect
@@ -216,20 +217,22 @@ class Writes:
     def _authorize(self, request: messages.Renew, unknown: CommitUnknown | None) -> None:
         row = self._table.find(request.lease)
         if unknown is None and row is not None and self._may_renew(row, request.secret):
-            self._member.renew(row.id, partial(self._on_renewed, request))
+            self._member.renewals.renew(row.id, partial(self._on_renewed, request))
         else:
-            self._on_renewed(request, unknown)
+            self._on_renewed(request, [], unknown)
 
-    def _on_renewed(self, request: messages.Renew, unknown: CommitUnknown | None) -> None:
+    def _on_renewed(
+        self, request: messages.Renew, notices: Notices, unknown: CommitUnknown | None
+    ) -> None:
         self.renewals -= 1
         self._peer.identity.add_renewals(-1)
         peer, row = self._peer, self._table.find(request.lease)
         if unknown is not None:
             peer.refuse(CsError.TRY_AGAIN, "the renewal was not confirmed")
-        elif row is None:
+        elif row is None or notices is None:
             peer.reply(request.id, encode_value(None))
         elif self._may_renew(row, request.secret):
-            peer.reply(request.id, encode([*row.notices]))
+            peer.reply(request.id, encode(notices))
         else:
             what = "is the session of" if row.client else "belongs to"
             problem = f"may not renew lease {row.id}, which {what} another client"
