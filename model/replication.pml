@@ -93,7 +93,7 @@ inline choose_suffix(i) {
 }
 
 /* Commit up to `entries` if a quorum has stored them. normal_case.pml shows that no replica commits
- * more. The code also waits until all participants have the record, but not for safety. */
+ * more. The code also waits for participants that need no transfer, but not for safety. */
 inline try_to_commit(entries) {
     holders = 0;
     EACH_REPLICA(r) {

@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from bench.growth import capacity, objects
+from bench.growth import capacity, objects, slow_backup
 from bench.growth.rows import HEADING, Row
 
 TRIALS: Final[dict[str, Callable[[], Iterable[Row]]]] = {
@@ -14,6 +14,7 @@ TRIALS: Final[dict[str, Callable[[], Iterable[Row]]]] = {
     "sessions": capacity.measure_sessions,
     "steps": capacity.measure_steps,
     "consumers": capacity.measure_consumers,
+    "slow-backup": slow_backup.measure_slow_backup,
     "connections": objects.measure_connections,
 }
 

@@ -20,6 +20,7 @@ from tests.replicated.store import (
     test_random_deletions,
     test_remote_faults,
     test_remote_locks,
+    test_slow_members,
     test_survival,
 )
 from tests.replicated.support.workload import disable_direct_channel
@@ -101,6 +102,11 @@ def survival(seed: int) -> Counter[str]:
 
 def full_disks(seed: int) -> Counter[str]:
     return test_full_disks.run_random_faults(seed, rounds=6)
+
+
+def slow_members(seed: int) -> Counter[str]:
+    with TemporaryDirectory() as directory:
+        return test_slow_members.check(seed, Path(directory))
 
 
 def leases(seed: int) -> Counter[str]:

@@ -125,8 +125,10 @@ class ModelMember:
         configuration = SimpleNamespace(
             cluster=log.cluster, voters=(), predecessor=b"", is_restored=False
         )
-        state = SimpleNamespace(executor=SimpleNamespace(configuration=configuration))
+        executor = SimpleNamespace(configuration=configuration)
+        state, self.client_id = SimpleNamespace(executor=executor, cluster=log.cluster), self.client
         self.core = SimpleNamespace(state=state, client=SimpleNamespace(id=self.client))
+        self.core.is_behind, self.core.is_primary = False, True
         self.gateway = SkewedHost(rate, offset).create_context().run(self._start)
         log.members.append(self)
         _closers.append(self.gateway.close)
@@ -146,6 +148,9 @@ class ModelMember:
     def submit(self, operations: tuple[bytes, ...], callback: CommitCallback) -> None:
         self._pending.append(Operation(self.client, operations[0], callback))
         self.sending.schedule()
+
+    def submit_urgent(self, operation: bytes, callback: CommitCallback) -> None:
+        self.submit((operation,), callback)
 
     def read(self, callback: CommitCallback) -> None:
         self.submit((b"",), callback)

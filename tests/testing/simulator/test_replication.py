@@ -87,7 +87,7 @@ def test_hung_disk_delays_no_member(plan: Plan, host: int) -> None:
     "fault",
     [
         Step(Action.DELAY_LINKS, HOSTS, 0.3),
-        Step(Action.DELAY_DISK, HOSTS, 1.5),
+        Step(Action.DELAY_DISK, HOSTS, 1.4),
         Step(Action.DELAY_PROCESS, (2,), 0.15),
     ],
     ids=["links", "disks", "backup"],

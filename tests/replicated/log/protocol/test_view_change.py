@@ -375,6 +375,21 @@ def test_primary_is_a_voter_that_is_neither_slow_nor_behind() -> None:
     assert start(spare, slow, report("d", cde, length=9), report("e", cde)).primary == process("e")
 
 
+@pytest.mark.parametrize(
+    ("changes", "requested", "expected"),
+    [({}, "", "c"), ({}, "b", "b"), ({"length": 9}, "", "a"), ({"has_slow_disk": True}, "", "a")],
+)
+def test_healthy_primary_stays_unless_it_is_moved(
+    changes: Any, requested: str, expected: str
+) -> None:
+    reports = (
+        report("a", THREE),
+        report("b", THREE),
+        report("c", THREE, was_primary=True, **changes),
+    )
+    assert start(*reports, request=Reconfiguration(primary=requested)).primary == process(expected)
+
+
 def test_spare_replaces_only_an_absent_voter() -> None:
     a, b, c = (report(name, THREE) for name in "abc")
     assert voter_ids(start(a, b, c, report("d"))) == "abc"

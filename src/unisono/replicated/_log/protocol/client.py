@@ -87,7 +87,7 @@ class Client:
 
     def take_request(self, view_id: bytes) -> Request | None:
         """Return the next operations to send in this view, if the window allows any."""
-        unsent, operations = self.unsent, []
+        unsent, operations = self.unsent, list[bytes]()
         sent = len(self.pending) - len(unsent)
         end = min(self._sent_bytes_max, self._sent_bytes + BATCH_BYTES)
         while unsent and self._sent_bytes < end:
