@@ -30,7 +30,7 @@ CASES = {
     "watch histories": (ObjectTable, "__delitem__", "-= target.row.history_bytes", "-= 0"),
     "admit different clients": (LeaseTable, "end", "self._discount(lease.identity)", "pass"),
     "would drift": (Table, "overwrite", "len(entry) != len(old)", "False"),
-    "expire early": (Timers, "drop", "del self._unstarted[cells[SERIAL]]", "pass"),
+    "expire early": (Timers, "set", "del self._unstarted[cells[SERIAL]]", "pass"),
     "two consumers": (JobIndexes, "add_tickets", "self._remove_many(state, jobs)", "pass"),
     "more holders": (LockQueue, "admits", "< self.permits", "<= self.permits"),
     "wait forever": (LockTable, "_remove", "self._grant(ticket.name)", "pass"),

@@ -1,5 +1,6 @@
 """What objects cost as they multiply. These tests count calls, containers and bytes."""
 
+import asyncio
 import gc
 import json
 import sys
@@ -10,15 +11,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.replicated.support.lab import CLIENT, NAME, Requests, restore
+from tests.replicated.support.lab import CLIENT, NAME, Members, Requests, restore, simulate
 from tests.support import forked
+from unisono import Dict
 from unisono._base.limits import KIB, MIB
 from unisono.replicated import _limits as limits
 from unisono.replicated._log.protocol.snapshot import RecordAssembler, cut_into_chunks
 from unisono.replicated._server.key_watches import read_changes
-from unisono.replicated._state import object_table
+from unisono.replicated._state import heap, object_table, tables
 from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.operations import Evict, Expire, SetQuota
+from unisono.replicated._state.operations import Delete, Evict, Expire, SetQuota, Tick
 
 
 @pytest.fixture(autouse=True)
@@ -113,6 +115,94 @@ def test_empty_object_is_charged_about_its_memory(kind: str) -> None:
     size = sum(each.size for each in allocations if "object_table" in each.traceback[0].filename)
     assert 0 < size <= copy.used_bytes <= count * KIB
     assert (len(copy.objects), len(log.catalogs[0].objects.running)) == (count, 2)
+
+
+ITEMS = 4_000
+FILLS: dict[str, Callable[[str], tuple[object, ...]]] = {
+    "Dict": lambda key: ("put", key, bytes(100), 60_000),
+    "Set": lambda key: ("add", key),
+    "Queue": lambda _: ("put", bytes(100), 60_000, 1, 0),
+}
+
+
+def fill(kind: str, count: int = ITEMS) -> Requests:
+    """Create an object whose timers have started, without a watch history."""
+    log = Requests()
+    for first in range(0, count, 100):
+        keys = [f"{number * 7919 % count:032}" for number in range(first, first + 100)]
+        log.call(*map(FILLS[kind], keys), kind=kind)
+    for _ in range(0, count, limits.TIMERS_PER_STEP_MAX):
+        log.append(Tick(NAME, 0, 0, count, 0))
+    if kind == "Dict":
+        log.catalogs[0]._drop_history(NAME)
+    return log
+
+
+def count_visits(root: object) -> int:
+    """Return the number of references that a full collection follows because of `root`."""
+    seen, pending, count = set[int](), [root], 0
+    while pending:
+        if id(each := pending.pop()) not in seen and not callable(each):
+            seen.add(id(each))
+            children = gc.get_referents(each)
+            count += len(children) * gc.is_tracked(each)
+            pending += [each.entries] if isinstance(each, tables._Page) else children
+    return count
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", FILLS)
+def test_large_object_is_compact_and_hidden_from_the_collector(kind: str) -> None:
+    (original,), copy = fill(kind).catalogs, Catalog()
+    if kind != "Queue":  # it has to index its jobs
+        assert count_calls(map(restore, [Catalog()], [original])) < ITEMS
+    tracemalloc.start()
+    try:
+        restore(copy, original)
+        size, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert sum(map(len, copy.snapshot())) < size < 1.1 * copy.used_bytes < 1.4 * size
+    assert size / ITEMS < {"Dict": 240, "Set": 90, "Queue": 340}[kind]
+    assert max(map(count_visits, [original, copy])) < ITEMS / 4
+
+
+@pytest.mark.parametrize("how", ["clear", "delete", "transfer"])
+def test_large_object_is_freed_in_steps(monkeypatch: pytest.MonkeyPatch, how: str) -> None:
+    monkeypatch.setattr(tables, "PAGE_ENTRIES_MAX", 2)
+    log = fill("Dict", 300)
+    entry = log.items._items._pages[-1].entries[0]
+    if how == "clear":
+        log.call(("clear",))
+    elif how == "delete":
+        log.append(Delete(NAME))
+    else:
+        restore(log.catalogs[0], Catalog())
+    heap.free_blocks()
+    assert any(entry in getattr(each, "entries", ()) for each in heap.discarded.copy())
+
+
+def test_idle_member_frees_a_cleared_dict(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def work(members: Members) -> None:
+        items = await members.running[1].open("items", Dict)
+        await items.update(dict.fromkeys(range(2_000)))
+        await items.clear()
+        await asyncio.sleep(0.1)
+        assert not heap.discarded
+
+    monkeypatch.setattr(tables, "PAGE_ENTRIES_MAX", 2)
+    simulate(work, size=1)
+
+
+def test_repeated_tick_continues_an_expiry_without_moving_the_clock() -> None:
+    step = limits.TIMERS_PER_STEP_MAX
+    log = fill("Dict", 2 * step)
+    log.append(Tick(NAME, 0, 10**6, 0, 0))
+    assert log.items.count("") == 2 * step
+    tick = Tick(NAME, log.items.timers.tick_id, 10**6, 0, 0)
+    for left in step, 0:
+        log.append(tick)
+        assert (log.items.count(""), log.has_yielded) == (left, True)
 
 
 def test_idlest_history_is_reclaimed_and_none_is_charged(monkeypatch: pytest.MonkeyPatch) -> None:

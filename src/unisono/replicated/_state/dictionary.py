@@ -266,12 +266,12 @@ class DictState(ObjectState):
         until = self.history.revision if until is None else until
         validate_number("revision", until, 0)
         count = self._claim_removals()
-        strings = takewhile(lambda key: type(key) is str, self._items.scan(prefix, start))
-        keys = [*islice(strings, count + 1)]
-        doomed = [key for key in keys[:count] if self._revision_of(key) <= until]
-        self._context.keys_swept += len(keys[:count])
+        items = self._items.scan_items(prefix, start, _VALUE_START)
+        rows = [*islice(takewhile(lambda row: type(row[0]) is str, items), count + 1)]
+        doomed = [key for key, data in rows[:count] if _REVISION.unpack(data)[0] <= until]
+        self._context.keys_swept += len(rows[:count])
         self._commit({}, {}, doomed)
-        return [len(doomed), [keys[count], until] if len(keys) > count else None]
+        return [len(doomed), [rows[count][0], until] if len(rows) > count else None]
 
     @command(level=3)
     def set_limits(self, keys_max: int | None, bytes_max: int | None, evicts: bool) -> bool:
@@ -355,8 +355,8 @@ class DictState(ObjectState):
         elif not deletes:
             return self.history.revision
         revision = self.history.next_revision(context.token_base)
-        for key in deletes:
-            self._discard(key)
+        if deletes:
+            self._discard(deletes)
         for key, value in puts.items():
             self._store(key, value, revision, expiries.get(key))
         self.history.record((removal, deletes, [*puts], [*puts.values()]), context.token_base)
@@ -387,11 +387,15 @@ class DictState(ObjectState):
         cells = array("Q", (UNSET, UNSET, UNSET, revision))
         self._items.insert(key, _REVISION.pack(revision) + value, cells)
 
-    def _discard(self, key: Any) -> None:
-        if self._leased.size_bytes and (lease := self._lease_of(key)):
-            self._leave_lease(lease, key)
-        self.timers.drop(key)
-        del self._items[key]
+    def _discard(self, keys: Sequence[Any]) -> None:
+        cells, width = self._items.delete_many(keys), self._items.width
+        self.timers.on_deleted(cells)
+        by_lease: dict[int, list[Any]] = {}
+        for index, key in enumerate(keys if self._leased.size_bytes else ()):
+            if lease := _find_lease(cells[index * width : (index + 1) * width]):
+                by_lease.setdefault(lease, []).append(key)
+        for lease, own in by_lease.items():
+            self._leave_lease(lease, own)
 
     def _discard_all(self) -> None:
         """Remove all keys. If they are many, watches fail instead of reporting each of them."""
@@ -414,7 +418,8 @@ class DictState(ObjectState):
         if self._leased.size_bytes and (old := self._lease_of(key)):
             if lease and self._claim_lease(lease) == old:
                 return
-            self._leave_lease(old, key)
+            self._items.write_cells(key, array("Q", (UNSET, UNSET, UNSET)))
+            self._leave_lease(old, [key])
         self.timers.set(key, None if ttl_ms == NO_EXPIRY else ttl_ms, self._context.token_base)
         if lease:
             self._join_lease(self._claim_lease(lease), key)
@@ -436,10 +441,9 @@ class DictState(ObjectState):
         self._leased[_index_key(lease, key)] = b""
         self._lease_counts[lease] = encode(self._count_keys(lease) + 1)
 
-    def _leave_lease(self, lease: int, key: Any) -> None:
-        self._items.write_cells(key, array("Q", (UNSET, UNSET, UNSET)))
-        del self._leased[_index_key(lease, key)]
-        if count := self._count_keys(lease) - 1:
+    def _leave_lease(self, lease: int, keys: list[Any]) -> None:
+        self._leased.delete_many([_index_key(lease, key) for key in keys])
+        if count := self._count_keys(lease) - len(keys):
             self._lease_counts[lease] = encode(count)
         else:
             del self._lease_counts[lease]

@@ -436,8 +436,7 @@ class QueueState(ObjectState):
         lease = self._context.lease
         found = self.indexes.remove_tickets(lease, tickets)
         if jobs := [*filter(None, found)]:
-            self.timers.drop_many(jobs)
-            self._rows.delete_many(jobs)
+            self.timers.on_deleted(self._rows.delete_many(jobs))
             self._items.delete_many(jobs)
             self.leases.detach(lease)
         return [*map(bool, found)]

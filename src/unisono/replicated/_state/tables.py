@@ -18,10 +18,10 @@ are therefore part of the format level.
 import sys
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from heapq import heappop, heappush
 from itertools import chain, islice, takewhile
-from operator import add, attrgetter
+from operator import add, attrgetter, methodcaller
 from struct import Struct as Layout
 from typing import Any, Final, TypeAlias
 
@@ -89,7 +89,8 @@ class Table(Collection, Mapping[Any, bytes]):
         """The total length of the entries."""
         self.overhead_bytes = ENTRY_BYTES + CELL_BYTES * columns
         self._journal = journal
-        self._width = columns
+        self.width = columns
+        """The number of columns."""
         self._unset = array("Q", [UNSET] * columns)
         self._rankings = {column: _Ranking() for column in ranked}
         self._count = self._epoch = 0
@@ -137,6 +138,20 @@ class Table(Collection, Mapping[Any, bytes]):
         self._last_place = place = head, number, index, entry
         return place
 
+    def _find_runs(self, keys: Sequence[Any]) -> Iterator[tuple[int, int, int]]:
+        """Yield the page and the range of indexes of each run of adjacent keys. Raises KeyError."""
+        done, pack = 0, self.pack
+        while done < len(keys):
+            _, number, start, entry = self._locate(keys[done])
+            if entry is None:
+                raise KeyError(keys[done])
+            entries, end, offset = self._pages[number].entries, start + 1, done - start
+            limit = min(len(entries), len(keys) - offset)
+            while end < limit and entries[end].startswith(pack(keys[offset + end])):
+                end += 1
+            done = offset + end
+            yield number, start, end
+
     def __len__(self) -> int:
         return self._count
 
@@ -156,12 +171,11 @@ class Table(Collection, Mapping[Any, bytes]):
         head, _, _, entry = self._locate(key)
         return entry and entry[len(head) + start : end and len(head) + end]
 
-    def _list_entries(self, low: bytes, prefix: bytes = b"") -> Iterator[bytes]:
-        """Iterate from `low` on, while the entries have `prefix`. The table must not change."""
+    def _list_entries(self, low: bytes) -> Iterator[bytes]:
+        """Iterate over the entries from `low` on. The table must not change."""
         pages, first = self._pages, bisect_right(self._bounds, low) - 1
         entries = chain.from_iterable(pages[each].entries for each in range(first, len(pages)))
-        rest = islice(entries, bisect_left(pages[first].entries, low), None)
-        return takewhile(lambda entry: entry.startswith(prefix), rest) if prefix else rest
+        return islice(entries, bisect_left(pages[first].entries, low), None)
 
     # -- writing -----------------------------------------------------------------------------------
 
@@ -186,7 +200,7 @@ class Table(Collection, Mapping[Any, bytes]):
         """Add a key that is missing."""
         head, number, index, _ = self._locate(key)
         self._journal.undo.append((Table.__delitem__, self, key))
-        entry, page, start = head + value, self._open_page(number), index * self._width
+        entry, page, start = head + value, self._open_page(number), index * self.width
         page.entries.insert(index, entry)
         page.cells[start:start] = cells
         self._count += 1
@@ -200,8 +214,15 @@ class Table(Collection, Mapping[Any, bytes]):
             raise KeyError(key)
         self._remove(number, index, index + 1)
 
-    def _remove(self, number: int, start: int, end: int) -> None:
-        page, span = self._open_page(number), slice(start * self._width, end * self._width)
+    def delete_many(self, keys: Sequence[Any]) -> Cells:
+        """Remove keys that exist, and return their columns. Adjacent keys go in one step."""
+        cells = array("Q")
+        for run in self._find_runs(keys):
+            cells += self._remove(*run)
+        return cells
+
+    def _remove(self, number: int, start: int, end: int) -> Cells:
+        page, span = self._open_page(number), slice(start * self.width, end * self.width)
         entries, cells = page.entries[start:end], page.cells[span]
         self._journal.undo.append((Table._restore, self, cells, *entries))
         del page.entries[start:end], page.cells[span]
@@ -209,16 +230,17 @@ class Table(Collection, Mapping[Any, bytes]):
         self._last_key = _NO_KEY
         self._note_cells(number, cells)
         self._resize(number, -sum(map(len, entries)))
+        return cells
 
     def _restore(self, cells: "Cells | None", *entries: bytes) -> None:
         """Bring back entries that have been removed with their cells, or else overwritten."""
         for index, entry in enumerate(entries):
-            key, start = self.unpack(entry), index * self._width
+            key, start = self.unpack(entry), index * self.width
             value = entry[len(self.pack(key)) :]
             if cells is None:
                 self[key] = value
             else:
-                self.insert(key, value, cells[start : start + self._width])
+                self.insert(key, value, cells[start : start + self.width])
 
     # -- pages -------------------------------------------------------------------------------------
 
@@ -265,7 +287,7 @@ class Table(Collection, Mapping[Any, bytes]):
             if page.size_bytes <= IMAGE_RECORD_BYTES or len(entries) == 1:
                 return [page]
         half = len(entries) // 2
-        cut = half * self._width
+        cut = half * self.width
         return self._divide(entries[:half], cells[:cut]) + self._divide(entries[half:], cells[cut:])
 
     # -- columns -----------------------------------------------------------------------------------
@@ -273,15 +295,15 @@ class Table(Collection, Mapping[Any, bytes]):
     def read_cells(self, key: Any) -> Cells:
         """Return a copy of the columns of a key. A missing key's are unset."""
         _, number, index, entry = self._locate(key)
-        start = index * self._width
-        return self._pages[number].cells[start : start + self._width] if entry else self._unset[:]
+        start = index * self.width
+        return self._pages[number].cells[start : start + self.width] if entry else self._unset[:]
 
     def write_cells(self, key: Any, cells: Cells) -> None:
         """Set the first columns of a key. Column 0 is the only ranked one that may change."""
         _, number, index, entry = self._locate(key)
         if entry is None:
             raise KeyError(key)
-        stored, start = self._open_page(number).cells, index * self._width
+        stored, start = self._open_page(number).cells, index * self.width
         old = stored[start : start + len(cells)]
         self._journal.undo.append((Table.write_cells, self, key, old))
         stored[start : start + len(cells)] = cells
@@ -292,7 +314,7 @@ class Table(Collection, Mapping[Any, bytes]):
 
     def _note_cells(self, number: int, cells: Cells) -> None:
         """Keep the rankings right after a page has gained or lost entries with these cells."""
-        bound, width = self._bounds[number], self._width
+        bound, width = self._bounds[number], self.width
         for column, ranking in self._rankings.items():
             lowest = cells[column] if len(cells) == width else min(cells[column::width])
             if lowest != UNSET and lowest <= ranking.minima.get(bound, UNSET):
@@ -310,7 +332,7 @@ class Table(Collection, Mapping[Any, bytes]):
         for bound in ranking.stale:
             number = bisect_right(self._bounds, bound) - 1
             cells = self._pages[number].cells if self._bounds[number] == bound else ()
-            ranking.move(bound, min(cells[column :: self._width], default=UNSET))
+            ranking.move(bound, min(cells[column :: self.width], default=UNSET))
         ranking.stale.clear()
         return ranking.order.starting_at(())
 
@@ -323,7 +345,7 @@ class Table(Collection, Mapping[Any, bytes]):
 
         The page with the lowest value comes first. This is several times faster than `list_ranked`.
         """
-        width = self._width
+        width = self.width
         for _, bound in takewhile(lambda each: each[0] <= highest, self._rank_pages(column)):
             page = self._pages[bisect_left(self._bounds, bound)]
             for index, value in enumerate(page.cells[column::width]):
@@ -340,7 +362,7 @@ class Table(Collection, Mapping[Any, bytes]):
             lowest, bound = first
             if first is following:
                 page = self._pages[bisect_left(self._bounds, bound)]
-                values, entries = page.cells[column :: self._width].tolist(), page.entries
+                values, entries = page.cells[column :: self.width].tolist(), page.entries
                 following = next(pages, end)
             else:
                 _, _, values, entries = heappop(opened)
@@ -360,7 +382,7 @@ class Table(Collection, Mapping[Any, bytes]):
         """Append the page of a record, without any work in Python for each entry."""
         bound, cells = fields
         page = self._new_page(entries, _swap_if_big_endian(array("Q", cells)))
-        if len(page.cells) != self._width * len(entries):
+        if len(page.cells) != self.width * len(entries):
             raise ValueError("the entries and columns of a page do not match")
         if not self._bounds[-1] <= bound <= entries[0] or bool(bound) != bool(self):
             raise ValueError("the pages are out of order")
@@ -379,7 +401,7 @@ class Table(Collection, Mapping[Any, bytes]):
         assert (self._count, self.size_bytes) == sizes, "the quota would drift"
         assert all(map(self.__contains__, keys)), "a read would miss a key"
         for column in self._rankings:
-            minima = (min(x.cells[column :: self._width], default=UNSET) for x in self._pages)
+            minima = (min(x.cells[column :: self.width], default=UNSET) for x in self._pages)
             pages = sorted(x for x in zip(minima, self._bounds, strict=True) if x[0] != UNSET)
             assert [*self._rank_pages(column)] == pages, "a key would expire or be evicted late"
 
@@ -422,15 +444,25 @@ class KeyTable(Table):
             data = data.replace(b"\1\1", b"\0").replace(b"\1\2", b"\1")
         return data[1:] if data >= _AFTER_STRINGS else data.decode("utf-8", "surrogatepass")
 
+    def scan_items(self, prefix: str, start: str, bytes_max: int) -> Iterator[tuple[Any, bytes]]:
+        """Iterate like `scan`, over the keys and the first bytes of their values."""
+        for entry in self._scan_entries(prefix, start):
+            offset = entry.index(0) + 1
+            yield self.unpack(entry), entry[offset : offset + bytes_max]
+
+    def _scan_entries(self, prefix: StoredKey, start: StoredKey) -> Iterator[bytes]:
+        stem = self.pack(prefix)[:-1]
+        entries = self._list_entries(max(stem, self.pack(start)))
+        return takewhile(methodcaller("startswith", stem), entries)
+
     def scan(self, prefix: StoredKey, start: StoredKey = "") -> Iterator[Any]:
         """Iterate over the keys from `start` on that have `prefix`. All have the empty string."""
-        stem = self.pack(prefix)[:-1]
-        return map(self.unpack, self._list_entries(max(stem, self.pack(start)), stem))
+        return map(self.unpack, self._scan_entries(prefix, start))
 
     def read_page(self, prefix: str, start: StoredKey) -> tuple[list[Any], Any]:
         """Return the first keys of a `scan` that fill a reply, and the next key or None."""
-        stem, keys, size = self.pack(prefix)[:-1], list[Any](), 0
-        for entry in self._list_entries(max(stem, self.pack(start)), stem):
+        keys, size = list[Any](), 0
+        for entry in self._scan_entries(prefix, start):
             if size >= KEY_PAGE_BYTES or len(keys) == KEYS_PER_PAGE_MAX:
                 return keys, self.unpack(entry)
             keys.append(self.unpack(entry))
@@ -447,7 +479,7 @@ class KeyTable(Table):
 
 
 class NumberTable(Table):
-    """A table of unsigned 64-bit keys. It handles consecutive ones a page at a time."""
+    """A table of unsigned 64-bit keys, which are mostly consecutive."""
 
     pack = staticmethod(_NUMBER.pack)
 
@@ -471,30 +503,11 @@ class NumberTable(Table):
     def _append(self, entries: list[bytes], size: int) -> None:
         page = self._open_page(number := len(self._pages) - 1)
         page.entries += entries
-        if self._width:
+        if self.width:
             page.cells += self._unset * len(entries)
         self._count += len(entries)
         self._last_key = _NO_KEY
         self._resize(number, size)
-
-    def _find_runs(self, keys: list[int]) -> Iterator[tuple[int, int, int]]:
-        """Yield the page and the range of indexes for each run of keys. Raises KeyError."""
-        done = 0
-        while done < len(keys):
-            _, number, index, entry = self._locate(first := keys[done])
-            if entry is None:
-                raise KeyError(first)
-            entries = self._pages[number].entries
-            count = min(len(entries) - index, len(keys) - done)
-            if count > 1 and not (
-                keys[done + count - 1]
-                == first + count - 1
-                == self.unpack(entries[index + count - 1])
-                and keys[done : done + count] == [*range(first, first + count)]
-            ):
-                count = 1
-            yield number, index, index + count
-            done += count
 
     def read_many(self, keys: list[int], bytes_max: int = 2**32) -> list[bytes]:
         """Return the values of keys that exist, each cut off after `bytes_max`."""
@@ -514,8 +527,3 @@ class NumberTable(Table):
             self._journal.undo.append((Table._restore, self, None, *old))
             page.entries[start:end], self._last_key = new, _NO_KEY
             self._resize(number, sum(map(len, new)) - sum(map(len, old)))
-
-    def delete_many(self, keys: list[int]) -> None:
-        """Remove keys that exist."""
-        for run in self._find_runs(keys):
-            self._remove(*run)

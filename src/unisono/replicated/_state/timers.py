@@ -54,7 +54,7 @@ class Timer(NamedTuple):
 class Timers(Tracked):
     """An object's logical clock, and at most one timer for each of its keys.
 
-    A timer is stored in the first columns of its key, so it must be cancelled before the key goes.
+    A timer is stored in the first columns of its key, in the table of its object.
     """
 
     __slots__ = ("_table",)
@@ -104,7 +104,11 @@ class Timers(Tracked):
 
         The command must not fail afterwards, since the counters have no undo records.
         """
-        had_timer, fields = self.drop(key), self.__dict__
+        cells, fields = self._table.read_cells(key), self.__dict__
+        if had_timer := cells[SERIAL] != UNSET:
+            fields["count"] -= 1
+            if cells[DUE] == UNSET:
+                del self._unstarted[cells[SERIAL]]
         if ttl_ms is not None:
             fields["serial"] = serial = max(self.serial, token_base) + 1
             fields["count"] += 1
@@ -112,15 +116,6 @@ class Timers(Tracked):
             self._unstarted.append(serial, self._table.pack(key))
         elif had_timer:
             self._table.write_cells(key, _NO_TIMER)
-
-    def drop(self, key: Any) -> bool:
-        """Cancel the timer of a key that is about to be deleted. Return False if it has none."""
-        if not self.count or (cells := self._table.read_cells(key))[SERIAL] == UNSET:
-            return False
-        if cells[DUE] == UNSET:
-            del self._unstarted[cells[SERIAL]]
-        self.__dict__["count"] -= 1
-        return True
 
     def add_many(self, keys: list[Any], ttl_ms: int, token_base: int) -> None:
         """Give an unstarted timer to each of some keys that have none."""
@@ -130,13 +125,13 @@ class Timers(Tracked):
         self._unstarted.extend([*range(first, first + len(keys))], [*map(self._table.pack, keys)])
         self.serial, self.count = first + len(keys) - 1, self.count + len(keys)
 
-    def drop_many(self, keys: list[Any]) -> None:
-        """Cancel the timers of keys that are about to be deleted."""
+    def on_deleted(self, cells: Sequence[int]) -> None:
+        """Cancel the timers in the columns that `Table.delete_many` has returned."""
         if self.count:
-            timers = [
-                cells for cells in map(self._table.read_cells, keys) if cells[SERIAL] != UNSET
-            ]
-            self._unstarted.delete_many([cells[SERIAL] for cells in timers if cells[DUE] == UNSET])
+            width = self._table.width
+            pairs = zip(cells[DUE::width], cells[SERIAL::width], strict=True)
+            timers = {serial: due for due, serial in pairs if serial != UNSET}
+            self._unstarted.delete_many([each for each, due in timers.items() if due == UNSET])
             self.count -= len(timers)
 
     def reset(self, table: Table) -> None:
@@ -156,7 +151,7 @@ class Timers(Tracked):
         seen = takewhile(self.serial_seen.__ge__, self._unstarted)
         self._start([*islice(seen, TIMERS_PER_STEP_MAX)])
         due = islice(self._table.list_at_most(DUE, self.clock_ms), TIMERS_PER_STEP_MAX)
-        return sorted((timer, key) for cells, key in due if (timer := Timer.from_cells(cells)))
+        return [(timer, key) for cells, key in due if (timer := Timer.from_cells(cells))]
 
     def _start(self, serials: list[int]) -> None:
         table = self._table
