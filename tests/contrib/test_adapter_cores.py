@@ -65,7 +65,7 @@ def test_cache_evicts_only_for_new_keys(entries: Any) -> None:
 
 
 def test_cache_restores_limits_that_the_cluster_has_lost(entries: Any) -> None:
-    store = Store(entries, Limits(bytes_max=300))
+    store = Store(entries, Limits(bytes_max=150))
     store.write({"a": 0}, inf)
     entries.set_limits()
     store._limited_at -= 60
