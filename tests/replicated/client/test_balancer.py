@@ -87,8 +87,8 @@ def test_idle_holder_and_watcher_leave_a_failed_member(fault: Callable[[Members]
     cluster.run(main(), hours=0.1)
 
 
-@pytest.mark.parametrize(("size", "reconnections_max"), [(1, 0), (3, 4)])
-def test_client_stays_with_a_slow_member(size: int, reconnections_max: int) -> None:
+@pytest.mark.parametrize(("size", "scouts_max"), [(1, 0), (3, 8)])
+def test_client_stays_with_a_slow_member(size: int, scouts_max: int) -> None:
     cluster = Cluster(size)
 
     async def main() -> None:
@@ -96,7 +96,7 @@ def test_client_stays_with_a_slow_member(size: int, reconnections_max: int) -> N
         async with unisono.connect(URL, lease=10) as client, client.lock("report"):
             visits = await client.open("visits", unisono.Counter)
             await asyncio.sleep(2)
-            balancer.connections = 0
+            balancer.connections, established = 0, {*members.gateways[1].connections}
             for number in range(1, 7):
                 freeze(members)
                 result = visits.add()
@@ -104,12 +104,15 @@ def test_client_stays_with_a_slow_member(size: int, reconnections_max: int) -> N
                 thaw(members)
                 assert await result == number
                 await asyncio.sleep(1)
-            assert balancer.connections <= reconnections_max
+            assert balancer.connections <= scouts_max
+            assert established <= {*members.gateways[1].connections}
 
     cluster.run(main(), hours=0.1)
 
 
-def test_member_without_majority_is_left_ever_less_often(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_member_without_majority_gets_ever_fewer_handshakes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """An operator's slow request to that member is not interrupted at all."""
     cluster, call = Cluster(3), StoreAdmin.call
 
@@ -123,9 +126,8 @@ def test_member_without_majority_is_left_ever_less_often(monkeypatch: pytest.Mon
             await client.ready()
             members.kill(2, 3)
             await client.admin.status()
-            assert balancer.connections == 1
             await asyncio.sleep(60)
-            assert 1 < balancer.connections < 25
+            assert 1 < balancer.connections < 15
 
     monkeypatch.setattr(StoreAdmin, "call", call_slowly)
     cluster.run(main(), hours=0.1)

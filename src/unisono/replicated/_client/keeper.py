@@ -15,8 +15,6 @@ from unisono.replicated._wire.payloads import decode_error, decode_value
 class Keeper(LeaseKeeper):
     """Renews the leases that have holds, on a connection that carries nothing else."""
 
-    needs_majority = True
-
     def __init__(self, roster: Roster, data: Channel, step: Callable[..., Any]) -> None:
         super().__init__(roster.host.clock, step)
         self.channel = Channel(roster, self)

@@ -310,7 +310,7 @@ class Driver(BaseDriver):
         if self._is_flush_scheduled and not core.keeper.callbacks and self._loop.is_running():
             return result  # sending now would split the batch
         core.advance()
-        for channel in (core.keeper.channel, core.channel):
+        for channel in core.channels:
             if channel.output and channel.transport is not None:
                 channel.transport.flush()
         if core.due < self._timer_due or (self._is_timer_weak and not core.is_idle):

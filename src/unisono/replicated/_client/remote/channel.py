@@ -104,12 +104,7 @@ TIMEOUT_FACTOR_MAX: Final = 4
 SLOWNESS_MAX: Final = 8
 """They also grow with the time that the last handshake took: overloaded members need fewer."""
 BALANCED_MEMBERS: Final = 3
-"""How many members a client's only TCP address counts as, because it may be a load balancer's."""
-RETURNS_PER_STEP: Final = 4
-"""How often that address may lead back to a member that cannot commit before the client waits
-longer there. The first step covers the default lease."""
-SLOW_MEMBER_SECONDS: Final = 60.0
-"""How long the longest timeouts apply after that address has led back to a member that was slow."""
+"""How many members a client's only TCP address counts as, once it has led to different ones."""
 PROBE_SECONDS: Final = 1.0
 """The time without an answer after which a member has to answer a ping before it gets a write."""
 RETRY_SECONDS_MIN: Final = 0.02
@@ -143,10 +138,6 @@ class User(Protocol):
     @property
     def is_owed(self) -> bool:
         """Whether a request is outstanding that a healthy member answers promptly."""
-
-    @property
-    def needs_majority(self) -> bool:
-        """False while all that it waits for can come from a member that cannot commit."""
 
     def on_answer(self, answer: messages.Reply | messages.Failed) -> None:
         """Handle the outcome of a request. Raises WireError."""
@@ -183,19 +174,17 @@ class Roster:
         """What to tell the user if no member answers."""
         self.versions = LEVELS, VERSION
         self._count = count
-        self._has_other_voters = False
-
-    @property
-    def may_be_balanced(self) -> bool:
-        """Whether there is one address, at which a new connection may reach a better member."""
-        first, *others = self.addresses
-        return self._has_other_voters and not others and is_tcp(first) and self._count(first) == 1
+        self._first_node: int | None = None
+        self._has_met_several = False
+        self.may_reach_others = False
+        """Whether the cluster has other voters, to which a TCP address may lead as well."""
 
     def list_targets(self) -> list[Target]:
         """Return the members in the order in which they are tried."""
-        if self.may_be_balanced:
+        targets = [Target(x, turn) for x in self.addresses for turn in range(self._count(x))]
+        if len(targets) == 1 and self.may_reach_others and self._has_met_several:
             return [Target(self.addresses[0], turn) for turn in range(BALANCED_MEMBERS)]
-        return [Target(each, turn) for each in self.addresses for turn in range(self._count(each))]
+        return targets
 
     def admit(self, channel: Channel, status: messages.Status) -> Exception | None:
         """Return why a member is the wrong one, or else record its cluster."""
@@ -203,7 +192,9 @@ class Roster:
         address, now = channel.target.address, self.host.clock()
         error = self.pin.admit(address, status, now, is_last_resort=is_last_resort)
         if not error:
-            self._has_other_voters = status.voters != 1  # a member without data reports 0
+            self._first_node = self._first_node or status.node_id
+            self._has_met_several |= status.node_id != self._first_node
+            self.may_reach_others = is_tcp(address) and status.voters != 1  # 0 if it has no data
         if error or status.problem:
             return error
         if self.cluster_id not in {b"", status.cluster}:
@@ -220,7 +211,6 @@ class _Watch:
         self.is_throttled = self.is_pinging = False
         self.answered_at = -inf
         self.resume_id = self.credentials = 0
-        self.slow_until = -inf
         self.is_outdated = False
         """Whether the credentials have changed, so that only the answers due are waited for."""
 
@@ -265,6 +255,8 @@ class Channel:
         self.is_started = self.is_greeted = False
         self.is_ready = False
         """Whether the member can commit, and accepts new requests."""
+        self.needs_scout = False
+        """Whether it would have left its member by now, if it knew of another."""
         self.due = inf
         """When `on_timer` has to be called."""
         self.problems: dict[Target, str] = {}
@@ -278,10 +270,6 @@ class Channel:
         self._watch, self._decoder = _Watch(), _create_decoder()
         self._failures: list[Exception] = []
         self._slowness = 1
-        self._left_for: Exception | None = None
-        """Why the channel has left the last member that had greeted it."""
-        self._returns = 0
-        """How many times in a row it has come back to that member in vain."""
         self._delay, self._factor = RETRY_SECONDS_MIN, 1
 
     @property
@@ -296,7 +284,9 @@ class Channel:
         """Return what is wrong with each member, or an empty string if the channel is ready."""
         if self.is_ready:
             return ""
-        problems = {self.target: "no answer yet", **self.problems}
+        problems = {**self.problems}
+        if all(each.address != self.target.address for each in problems):
+            problems[self.target] = "no answer yet"
         if self.is_greeted:
             problems[self.target] = self.status.problem or _STOPPING
         reasons = sorted({f"{each.address}: {text}" for each, text in problems.items()})
@@ -388,8 +378,6 @@ class Channel:
         else:
             self._responders.discard(self.target)
         self._failures.append(error)
-        if self.is_greeted:
-            self._left_for = error
         self._disconnect()
         targets = self._roster.list_targets()
         is_round_over = len(self._failures) >= len(targets)
@@ -413,22 +401,19 @@ class Channel:
             watch.is_outdated, self.is_ready = True, False
         if self._is_connected or is_tcp(self.target.address):  # an embedded member may be busy
             watch.silent, watch.age = watch.silent + 1, watch.age + 1
-        is_unavailable = self.is_greeted and not self.is_ready
-        if is_unavailable and self._roster.may_be_balanced:  # an operator may mean this very member
-            is_unavailable = self._user.needs_majority
-        watch.unavailable = watch.unavailable + 1 if is_unavailable else 0
+        watch.unavailable = watch.unavailable + 1 if self.is_greeted and not self.is_ready else 0
         watch.stalled = watch.stalled + 1 if is_owed else 0
         self._is_idle = self.is_ready and not (is_owed or watch.is_pinging)
         self.due = self._now() + TICK_SECONDS * (IDLE_TICKS if self._is_idle else 1)
         problem, members = self.status.problem or _STOPPING, len(self._roster.list_targets())
-        factor = TIMEOUT_FACTOR_MAX if self._now() < watch.slow_until else self._factor
-        slowness = max(
-            self._slowness, min(1 + self._returns // RETURNS_PER_STEP, TIMEOUT_FACTOR_MAX)
-        )
-        if error := watch.judge(problem, factor, slowness, has_alternative=members > 1):
+        if error := watch.judge(problem, self._factor, self._slowness, has_alternative=members > 1):
             self.is_ready = False
             self.on_failure(error)
-        elif self.is_greeted and watch.silent > 1:
+            return
+        self.needs_scout = self._roster.may_reach_others and bool(
+            watch.judge(problem, self._factor, self._slowness, has_alternative=True)
+        )
+        if self.is_greeted and watch.silent > 1:
             self._ping()
 
     def _handle(self, message: messages.FromMember) -> None:
@@ -447,7 +432,7 @@ class Channel:
             is_useful = message.id != watch.resume_id  # a slow request must get longer each round
             self._user.on_answer(message)
         if is_useful and self.is_ready:
-            self._was_useful, self._factor, self._returns = True, 1, 0
+            self._was_useful, self._factor = True, 1
             if watch.age > FAILOVER_TICKS * self._slowness:
                 self._slowness = 1
 
@@ -458,21 +443,12 @@ class Channel:
         if not self.is_greeted:
             self._watch.answered_at = self._now()
             self._slowness = min(1 + self._watch.age, SLOWNESS_MAX)
-            self._note_return(status)
         self._watch.is_throttled = self.is_greeted and status == self.status
         self.status, self.is_greeted = status, True
         self.is_ready = not (status.problem or status.is_stopping)
         self.due = min(self.due, self._now() + TICK_SECONDS)
         if self.is_ready:
             self.problems.clear()
-
-    def _note_return(self, status: messages.Status) -> None:
-        """Back off if the only address has led to the same member, which handshakes only burden."""
-        reason, self._left_for = self._left_for, None
-        is_back = self._roster.may_be_balanced and status.node_id == self.status.node_id
-        self._returns = self._returns + 1 if is_back and isinstance(reason, _NoMajority) else 0
-        if is_back and isinstance(reason, TimeoutError):
-            self._watch.slow_until = self._now() + SLOW_MEMBER_SECONDS
 
     def _on_refusal(self, refusal: messages.Refusal) -> None:
         self.is_ready = False
@@ -503,6 +479,7 @@ class Channel:
 
     def _disconnect(self) -> None:
         self.is_ready = self.is_greeted = self._is_connected = self._was_useful = False
+        self.needs_scout = False
         if self.transport is not None:
             self.transport.close()
             self.transport = None

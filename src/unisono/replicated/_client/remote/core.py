@@ -25,6 +25,7 @@ from unisono.replicated._client.remote.requests import (
     Condition,
     PendingCall,
 )
+from unisono.replicated._client.remote.scout import Scout
 from unisono.replicated._client.remote.writer import CommandWriter, describe_doubt
 from unisono.replicated._wire import messages
 from unisono.replicated._wire.payloads import decode_error, decode_value
@@ -68,6 +69,8 @@ class ClientCore:
         self.keeper = Keeper(roster, self.channel, step)
         self.writer = CommandWriter(owner, self.channel, self.keeper, self._ids, lease)
         roster.on_replaced, self.writer.on_refused = self._on_replaced, self.on_refused
+        self.scout = Scout(roster)
+        self.channels = self.keeper.channel, self.channel, self.scout.channel
         self.index = 0
         self.due = inf
         """When `advance` has to be called again at the latest."""
@@ -107,12 +110,6 @@ class ClientCore:
         if self.writer.handshake or (self.writer.sent and self.writer.is_attached):
             return True
         return any(not each.waits and each.kind != _ADMIN for each in self._asked.values())
-
-    @property
-    def needs_majority(self) -> bool:
-        """False while only administrative requests are outstanding."""
-        kinds = {each.kind for each in chain(self._asked.values(), self._unsent)}
-        return kinds != {_ADMIN} or self.writer.has_callers
 
     # -- calls -------------------------------------------------------------------------------------
 
@@ -180,7 +177,12 @@ class ClientCore:
         self._has_news = False
         while self._clean_ups and self._clean_ups[0].waiter.done():
             self._clean_ups.popleft()
-        self.has_background_work = bool(keeper.due < inf or self._clean_ups or self.timers)
+        needs_scout = channel.needs_scout or keeper.channel.needs_scout
+        if needs_scout or self.scout.channel.is_started:
+            self.scout.advance(now, is_needed=needs_scout)
+        self.has_background_work = bool(
+            keeper.due < inf or self._clean_ups or self.timers or self.scout.channel.is_started
+        )
         self.due = min(self._sweep_due, channel.due, keeper.due, keeper.channel.due)
 
     def _send_queries(self) -> None:
@@ -328,17 +330,18 @@ class ClientCore:
                 call.fail(describe_doubt(error) if is_in_doubt else error)
 
     def _on_replaced(self, witness: Channel) -> None:
-        """End all leases, and leave the old cluster on the other channel too."""
+        """End all leases, and leave the old cluster on the other channels too."""
         keeper, address = self.keeper, witness.target.address
         self.warnings.append(
             f"The cluster at {address} has been created again, and data may be lost"
         )
         for state in filter(None, [*keeper.leases, self.writer.session]):
             keeper.end(state, "the cluster has been created again")
-        other = keeper.channel if witness is self.channel else self.channel
-        other.stop()
-        other.target, self.index = witness.target, 0
-        self._sweep_due = -inf
+        for other in self.channels:
+            if other is not witness:
+                other.stop()
+                other.target = witness.target
+        self.index, self._sweep_due = 0, -inf
 
     # -- lifecycle ---------------------------------------------------------------------------------
 
@@ -346,6 +349,7 @@ class ClientCore:
         """Continue on new connections, after a step was aborted or the event loop has changed."""
         self.channel.stop()
         self.keeper.channel.stop()
+        self.scout.channel.stop()
         self.writer.repair()
         self._sweep_due = self.keeper.due = -inf
 

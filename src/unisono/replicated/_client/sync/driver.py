@@ -433,9 +433,10 @@ class Driver(BaseDriver):
     def _plan_keeper(self) -> list[Wait]:
         """Return what the thread polls. It leaves the callers' connection to them if it can."""
         core = self._core
+        waits = _list_waits(core.keeper.channel) + _list_waits(core.scout.channel)
         if self._leader is None and core.needs_attention:
-            return _list_waits(core.keeper.channel) + _list_waits(core.channel)
-        return _list_waits(core.keeper.channel)
+            return waits + _list_waits(core.channel)
+        return waits
 
     def _keep(self, token: object) -> None:
         try:
