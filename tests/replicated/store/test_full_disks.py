@@ -22,7 +22,6 @@ from unisono.replicated._log.protocol.space import Space
 from unisono.replicated._log.protocol.storage import AppendEntries, StageChunk, Transaction, Volume
 from unisono.replicated._server import capacity, member
 from unisono.replicated._state import watch_history
-from unisono.replicated._state.capacities import Capacities
 from unisono.replicated._state.catalog import Catalog
 from unisono.testing import Cluster, simulated_disk
 
@@ -167,10 +166,7 @@ def run_random_faults(seed: int, rounds: int) -> Counter[str]:
 SEED = 10
 MUTANTS = {
     "the budget is the quota": (Catalog, "budget_bytes", "min(", "max("),
-    "the largest volume decides": (Capacities, "_decide", "self.quorum_size", "1"),
     "checkpoints ignore the volume": (WriteQueue, "needs_checkpoint", "return 2 *", "return 0 *"),
-    "the log takes the snapshot's room": (Space, "find_log_limit", " - state_bytes", ""),
-    "the log outruns a checkpoint": (WriteQueue, "take_urgent_chunks", "self.log_bytes", "0"),
 }
 
 

@@ -39,8 +39,10 @@ from unisono.replicated._log.protocol.log import (
 from unisono.replicated._log.protocol.messages import GetState, NewState, Part, Request, StartView
 from unisono.replicated._log.protocol.settings import Tuning
 from unisono.replicated._log.protocol.snapshot import ClientRow, RecordAssembler, cut_into_chunks
-from unisono.replicated._log.protocol.storage import Contents, InstallSnapshot
+from unisono.replicated._log.protocol.space import Space
+from unisono.replicated._log.protocol.storage import AppendEntries, Contents, InstallSnapshot
 from unisono.replicated._log.protocol.transfer import Donation, Fetch
+from unisono.testing.simulated_disk import VirtualLog
 
 
 def executed(state: LocalState) -> list[bytes]:
@@ -197,6 +199,26 @@ def test_checkpoint_keeps_the_later_entries() -> None:
     install = transaction.changes[-1]
     assert isinstance(install, InstallSnapshot)
     assert (install.header.position.index, install.discards_log) == (2, False)
+
+
+def test_entries_wait_for_a_checkpoint_whose_room_they_would_take() -> None:
+    state = local_state(*[bytes(1_000)] * 10, commit=11, chunk_bytes=1_000, window_bytes=100)
+    state.writes.measure_state, disk = lambda: 11_000, VirtualLog()
+
+    def write() -> set[type]:
+        transaction = state.take_transaction()
+        assert transaction is not None
+        disk.write(transaction)
+        state.on_stored()
+        return {*map(type, transaction.changes)}
+
+    write()
+    state.writes.space = Space(23_000, 2_000)
+    state.append(entry := make_entry(state.log.head, client("a"), 11, process("a"), b"held"))
+    while InstallSnapshot not in (changes := write()):
+        assert AppendEntries not in changes
+        assert state.stored_index == disk.read().metadata.head.index == 11
+    assert (state.stored_index, disk.read().entries) == (12, [entry])
 
 
 def test_lagging_replica_receives_only_the_committed_entries_that_it_lacks() -> None:
