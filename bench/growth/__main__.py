@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from bench.growth import capacity, objects, slow_backup
+from bench.growth import busy, capacity, objects, slow_backup
 from bench.growth.rows import HEADING, Row
 
 TRIALS: Final[dict[str, Callable[[], Iterable[Row]]]] = {
@@ -16,6 +16,9 @@ TRIALS: Final[dict[str, Callable[[], Iterable[Row]]]] = {
     "consumers": capacity.measure_consumers,
     "slow-backup": slow_backup.measure_slow_backup,
     "connections": objects.measure_connections,
+    "hogs": busy.measure_hogs,
+    "cpu-limit": busy.measure_cpu_limit,
+    "reconnection": busy.measure_reconnection,
 }
 
 
