@@ -69,7 +69,7 @@ GRAY: Final = (
             "One end of a broken pair is removed although the token gets around it.",
             Exclusions,
             "_eviction_time",
-            "now >= self.stalled_until",
+            "not is_stalled",
             "False",
         ),
         ("cut 1 out peers=3",),

@@ -63,7 +63,7 @@ def test_write_survives_if_the_others_pause_before_it_is_delivered(loses_quorum:
             cluster.resume(2)
             cluster.resume(3)
             if loses_quorum:
-                await asyncio.sleep(2)  # their daemons stop waiting for each other
+                await asyncio.sleep(4)  # their daemons, and then they, stop waiting
                 assert not members[1]._member.is_synced
             cluster.heal()
             cluster.partition([1], [2, 3])

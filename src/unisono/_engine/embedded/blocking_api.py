@@ -142,7 +142,9 @@ class _PairDialer(Dialer):
         super().__init__(None, None)
         self._accept = accept
 
-    def connect(self, address: str, turn: int, opened: list[socket.socket]) -> Steps[RawSocket]:
+    def connect(
+        self, address: str, turn: int, opened: list[socket.socket], *, renews: bool
+    ) -> Steps[RawSocket]:
         ours, theirs = socket.socketpair()
         opened.append(ours)
         for end in (ours, theirs):

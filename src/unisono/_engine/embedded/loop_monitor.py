@@ -113,7 +113,7 @@ class LoopMonitor:
 
 def describe_frame(frame: FrameType) -> str:
     """Format the innermost application frame and the innermost frame, as `reserve (shop.py:42)`."""
-    entries = traceback.extract_stack(frame)
+    entries = traceback.StackSummary.extract(traceback.walk_stack(frame), lookup_lines=False)[::-1]
     application_frames = [
         entry for entry in entries if not entry.filename.startswith(LIBRARY_PATHS)
     ]

@@ -32,7 +32,7 @@ class Template(NamedTuple):
 
 QUORUM_MESSAGES: Final = {
     True: "Majority reached",
-    False: "No majority: operations cannot be committed on this member",
+    False: "No majority of the ring has answered in time",
 }
 EMBEDDED_TEMPLATES: Final = {
     LogEvent.SOCKET_BUFFER_REFUSED: Template(

@@ -1,11 +1,12 @@
 """The renewal of a client's leases, by the rules in `unisono._base.holds`. No I/O."""
 
 from collections.abc import Callable
+from itertools import count
 from math import inf
 from typing import Any
 
 from unisono._base.errors import PermissionDenied, WireError
-from unisono._base.holds import Hold, LeaseKeeper, LeaseState
+from unisono._base.holds import RENEWALS_PER_LEASE, Hold, LeaseKeeper, LeaseState
 from unisono.replicated._client.remote.channel import Channel, Roster
 from unisono.replicated._client.remote.requests import CLOSED
 from unisono.replicated._wire import messages
@@ -13,11 +14,20 @@ from unisono.replicated._wire.payloads import decode_error, decode_value
 
 
 class Keeper(LeaseKeeper):
-    """Renews the leases that have holds, on a connection that carries nothing else."""
+    """Renews the leases that have holds, on a connection that carries nothing else.
 
-    def __init__(self, roster: Roster, data: Channel, step: Callable[..., Any]) -> None:
+    A busy member may take longer than a lease to accept that connection. Until it has, a renewal
+    that is overdue takes a detour over the connection for data.
+    """
+
+    def __init__(
+        self, roster: Roster, data: Channel, ids: "count[int]", step: Callable[..., Any]
+    ) -> None:
         super().__init__(roster.host.clock, step)
-        self.channel = Channel(roster, self)
+        self.channel = Channel(roster, self, renews=True)
+        self.detours: dict[int, tuple[LeaseState, float]] = {}
+        """The lease and the sending time of each unanswered detour, by request ID."""
+        self._ids = ids
         self._roster, self._data = roster, data
 
     def begin_closing(self) -> list[Hold]:
@@ -46,22 +56,31 @@ class Keeper(LeaseKeeper):
             self.channel.send(
                 messages.Renew(self._begin_renewal(state, now), state.id, state.secret)
             )
+        elif self._data.is_ready and self._needs_detour(state, now):
+            self.detours[number := next(self._ids)] = state, now
+            self._data.send(messages.Renew(number, state.id, state.secret))
+
+    def _needs_detour(self, state: LeaseState, now: float) -> bool:
+        is_overdue = now >= state.confirmed_at + 1.5 * state.seconds / RENEWALS_PER_LEASE
+        return is_overdue and all(each is not state for each, _ in self.detours.values())
 
     def on_answer(self, answer: messages.Reply | messages.Failed) -> None:
         """Extend or end a lease. After a failure, the next renewal is sent when it is due."""
-        if answer.id not in self._renewals:
+        renewals = self.detours if answer.id in self.detours else self._renewals
+        if answer.id not in renewals:
             return
-        state, sent_at = self._renewals[answer.id]
+        state, sent_at = renewals[answer.id]
         if isinstance(answer, messages.Reply):
             if (notices := decode_value(answer.value)) is None:
                 self.end(state)
-            else:
+            elif answer.id >= state.answered:  # or its notices are out of date
                 self._confirm(state, sent_at, notices)
                 state.answered = answer.id
         elif isinstance(error := decode_error(answer.error), PermissionDenied):
             self.lose_holds(state, str(error))
-        state.pending = 0
-        del self._renewals[answer.id]
+        if state.pending == answer.id:
+            state.pending = 0
+        del renewals[answer.id]
 
     def _confirm(self, state: LeaseState, sent_at: float, notices: Any) -> None:
         try:

@@ -47,6 +47,11 @@ from unisono.replicated._log.survey import SURVEY, Survey
 LOG: Final = logging.getLogger("unisono")
 CLOSE_SECONDS_MAX: Final = 30.0
 """How long shutdown waits for the disk. Everything that was acknowledged is already on it."""
+LAPSE_SECONDS_MAX: Final = 2.0
+"""How long a replica that counts only its own voters keeps its view while the ring has no quorum.
+
+Otherwise each late token on a busy host would cost a view change, and send the clients elsewhere.
+"""
 NAMES_SECONDS: Final = 30.0
 """How long the renaming of a host may go unnoticed."""
 KEY_MISSING: Final = (
@@ -124,6 +129,7 @@ class ReplicaDriver:
         self._was_synced = False
         self._is_in_doubt = False
         """Whether the daemon has lost its quorum, and perhaps its ring, since the view started."""
+        self._lapse_timer: asyncio.TimerHandle | None = None
         self._is_paused = False
         """Whether the daemon lacks a quorum that this replica needs. It then joins no view."""
         self._is_disconnected = False
@@ -697,14 +703,27 @@ class ReplicaDriver:
         A change of quorum alone is a local event. Messages that others have committed may still
         follow it, and leaving now would discard them.
         """
+        if self._lapse_timer is not None:
+            self._lapse_timer.cancel()
         was_paused, self._is_paused = self._is_paused, quorate is False and self._needs_ring_quorum
         if members != self._members:
             self._members = () if self._is_paused else members
             self.core.on_members(self.me, self._members)
-        elif quorate is False or was_paused:
-            self._is_in_doubt = True
-            if not self._is_paused:
-                self.core.propose_view()
+        elif self._is_paused or was_paused:
+            self._doubt_view()
+        elif quorate is False:
+            self._lapse_timer = self._loop.call_later(LAPSE_SECONDS_MAX, self._on_long_lapse)
+
+    def _doubt_view(self) -> None:
+        self._is_in_doubt = True
+        if not self._is_paused:
+            self.core.propose_view()
+
+    def _on_long_lapse(self) -> None:
+        if self._is_running:
+            self._doubt_view()
+            self._report_status()
+            self.poll()
 
     async def _multicast(self, group: OrderedGroup) -> None:
         while not self.stopped.is_set():

@@ -33,6 +33,8 @@ if TYPE_CHECKING:
 
 ACCEPTED: Final = b"\x01"
 """The member's first byte. In TLS 1.3, a client's handshake ends before it has been verified."""
+RENEWALS_PREFIX: Final = "renewals."
+"""Starts the server name of a connection for renewals, which then does not wait behind a crowd."""
 READ_BYTES: Final = 32 * KIB
 RECORD_BYTES_MAX: Final = 16 * KIB
 WRITE_BYTES: Final = 64 * KIB
@@ -42,13 +44,22 @@ SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 class TlsStream:
     """A `RawSocket`. Its methods raise BlockingIOError, or another OSError such as SSLError."""
 
-    def __init__(self, stream: socket.socket, context: ssl.SSLContext, host: str | None) -> None:
+    def __init__(
+        self,
+        stream: socket.socket,
+        context: ssl.SSLContext,
+        host: str | None,
+        *,
+        renews: bool = False,
+    ) -> None:
         """Wrap a non-blocking socket. `host` is the name that was dialled, or None on a member."""
         self._stream = stream
         self.fileno, self.close = stream.fileno, stream.close
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self.context = context
         name = host if context.check_hostname or host is None else name_authority(context) or None
+        if renews and name and not context.check_hostname:
+            name = RENEWALS_PREFIX + name
         self._tls = context.wrap_bio(self._incoming, self._outgoing, host is None, name)
         self._read: Callable[..., Any] = self._tls.read
         """Given a buffer, it returns the size of one record. The stubs do not say so."""

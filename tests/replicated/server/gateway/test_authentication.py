@@ -3,18 +3,21 @@
 import asyncio
 import json
 import os
+import select
 import socket
 import ssl
 import subprocess
 import sys
 import tempfile
+import threading
+from collections import defaultdict
 from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager, suppress
 from datetime import UTC, datetime
 from itertools import count
 from pathlib import Path
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -26,8 +29,10 @@ from unisono._base.errors import ConfigError
 from unisono._base.ids import Pid
 from unisono._base.ipc_interface import Credentials
 from unisono._cli import credentials as command
+from unisono.replicated._client.keeper import Keeper
 from unisono.replicated._client.remote import dial
 from unisono.replicated._server.gateway import access, limits, listeners, server
+from unisono.replicated._server.gateway.handshakes import Handshakes, _Handshake
 from unisono.replicated._server.gateway.server import Gateway
 from unisono.replicated._wire import tls
 
@@ -219,6 +224,72 @@ async def test_strangers_do_not_lock_out_a_client(
             monkeypatch.setattr(limits, "HANDSHAKE_SECONDS_MAX", 0.001)
             await asyncio.to_thread(connect, f"{LOOP}.73.4")
             await until(lambda: gateway.counters["expired_handshakes"])
+
+
+async def test_backlog_of_handshakes_starts_with_renewals_and_the_newest(site: Site) -> None:
+    """The first peer has given up, and the second is a holder."""
+    context = await asyncio.to_thread(tls.load_credentials, site.pem)
+    accepted: list[socket.socket] = []
+    order: list[int] = []
+
+    def choose_context(stream: socket.socket) -> ssl.SSLContext:
+        order.append(accepted.index(stream))
+        raise ConnectionError
+
+    def connect() -> None:
+        with socket.create_server((HOST, 0)) as listener:
+            for number in range(6):
+                stream = stack.enter_context(socket.create_connection(listener.getsockname()))
+                accepted.append(listener.accept()[0])
+                stream.setblocking(False)
+                with suppress(BlockingIOError):
+                    tls.TlsStream(stream, context, HOST, renews=number == 1).handshake()
+                if number == 0:
+                    stream.close()
+                arrival = select.poll()
+                arrival.register(accepted[-1], select.POLLIN if number else select.POLLRDHUP)
+                arrival.poll()
+
+    with ExitStack() as stack:
+        await asyncio.to_thread(connect)
+        host = Mock(counters=defaultdict(int))
+        handshakes = Handshakes(choose_context, Mock(), host, len(accepted))
+        for each in accepted:
+            each.setblocking(False)
+            handshakes.accept(each, (HOST, 0))
+        await until(lambda: host.counters["failed_handshakes"] == len(accepted))
+    assert order == [5, 1, 4, 3, 2]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_blocking", [False, True])
+async def test_holder_renews_while_its_second_handshake_waits(
+    site: Site, monkeypatch: pytest.MonkeyPatch, *, is_blocking: bool
+) -> None:
+    """That handshake is marked as one for renewals, and does not parse the credentials again."""
+    proceed, confirm, is_renewed = _Handshake._continue, Keeper._confirm, threading.Event()
+    load = Mock(wraps=tls.load_credentials)
+
+    def on_renewed(keeper: Keeper, *arguments: Any) -> None:
+        confirm(keeper, *arguments)
+        if not keeper.channel.is_greeted:
+            is_renewed.set()
+
+    def hold() -> None:
+        url = f"tls://{site.address}"
+        with blocking.connect(url, credentials=site.pem) as client, client.lock("report"):
+            assert is_renewed.wait(30)
+
+    monkeypatch.setattr(_Handshake, "_continue", lambda self: self._renews or proceed(self))
+    monkeypatch.setattr(Keeper, "_confirm", on_renewed)
+    monkeypatch.setattr(tls, "load_credentials", load)
+    async with site.serve():
+        if is_blocking:
+            await asyncio.to_thread(hold)
+        else:
+            async with site.client() as client, client.lock("report"):
+                await until(is_renewed.is_set)
+    assert load.call_count == 1
 
 
 @pytest.mark.long

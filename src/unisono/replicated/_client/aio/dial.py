@@ -17,12 +17,12 @@ class Dialer(BaseDialer):
 
     _may_read_files = False
 
-    async def __call__(self, address: str, turn: int = 0) -> Socket:
+    async def __call__(self, address: str, turn: int = 0, *, renews: bool = False) -> Socket:
         """Connect to a member, and authenticate it."""
         if (simulated := dialer.get()) is not None:
             return await simulated(address)
         opened: list[socket.socket] = []
-        steps = self.connect(address, turn, opened)
+        steps = self.connect(address, turn, opened, renews=renews)
         try:
             while True:
                 await _wait(next(steps))

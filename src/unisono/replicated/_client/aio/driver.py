@@ -167,8 +167,10 @@ class _LoopTransport:
 
     async def _open(self, dial: Any) -> None:
         target = self._channel.target
+        if isinstance(dial, Dialer):
+            dial = partial(dial, turn=target.turn, renews=self._channel.renews)
         try:
-            stream = await (dial(*target) if isinstance(dial, Dialer) else dial(target.address))
+            stream = await dial(target.address)
         except Exception as error:  # noqa: BLE001  # the channel retries it, or passes it on
             self._report(self._channel.on_failure, error)
             return

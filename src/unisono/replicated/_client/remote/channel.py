@@ -102,7 +102,9 @@ SILENT_TICKS_MAX: Final = 24
 TIMEOUT_FACTOR_MAX: Final = 4
 """The timeouts double after each round in vain, so that a crowd does not keep members too busy."""
 SLOWNESS_MAX: Final = 8
-"""They also grow with the time that the last handshake took: overloaded members need fewer."""
+"""They also grow with the time that the last handshake took, or double if it was abandoned."""
+ANSWER_SLOWNESS_MAX: Final = 3
+"""How far they grow with the time that answers take. A holder must still be able to fail over."""
 BALANCED_MEMBERS: Final = 3
 """How many members a client's only TCP address counts as, once it has led to different ones."""
 PROBE_SECONDS: Final = 1.0
@@ -218,8 +220,6 @@ class _Watch:
         self, problem: str, factor: int, slowness: int, *, has_alternative: bool
     ) -> Exception | None:
         factor = max(factor, slowness)
-        if factor == TIMEOUT_FACTOR_MAX and self.answered_at == -inf:
-            factor = SLOWNESS_MAX  # an abandoned handshake is wasted work for the member
         if self.silent > max(
             FAILOVER_TICKS * factor + 1, 0 if has_alternative else SILENT_TICKS_MAX
         ):
@@ -245,7 +245,9 @@ class _Refused(OSError):
 class Channel:
     """Tries the members in turn, and pauses after each round in vain."""
 
-    def __init__(self, roster: Roster, user: User) -> None:
+    def __init__(self, roster: Roster, user: User, *, renews: bool = False) -> None:
+        self.renews = renews
+        """Whether the channel carries only renewals."""
         self.target = Target(roster.addresses[0])
         self.transport: Transport | None = None
         self.output: list[bytes] = []
@@ -378,6 +380,8 @@ class Channel:
         else:
             self._responders.discard(self.target)
         self._failures.append(error)
+        if isinstance(error, TimeoutError) and not self.is_greeted:
+            self._slowness = min(2 * self._slowness, SLOWNESS_MAX)
         self._disconnect()
         targets = self._roster.list_targets()
         is_round_over = len(self._failures) >= len(targets)
@@ -425,6 +429,7 @@ class Channel:
             return
         watch = self._watch
         watch.answered_at = self._now()
+        slowness = min(1 + watch.stalled // 2, ANSWER_SLOWNESS_MAX)
         if message.id == _PING.id:
             watch.is_pinging, is_useful = False, not self._user.is_owed
         else:
@@ -433,8 +438,8 @@ class Channel:
             self._user.on_answer(message)
         if is_useful and self.is_ready:
             self._was_useful, self._factor = True, 1
-            if watch.age > FAILOVER_TICKS * self._slowness:
-                self._slowness = 1
+            if slowness >= self._slowness or watch.age > FAILOVER_TICKS * self._slowness:
+                self._slowness, watch.age = slowness, 0
 
     def _on_status(self, status: messages.Status) -> None:
         if error := self._roster.admit(self, status):

@@ -66,7 +66,7 @@ class ClientCore:
         self.roster, self.now = roster, roster.host.clock
         self._ids = count(1)
         self.channel = Channel(roster, self)
-        self.keeper = Keeper(roster, self.channel, step)
+        self.keeper = Keeper(roster, self.channel, self._ids, step)
         self.writer = CommandWriter(owner, self.channel, self.keeper, self._ids, lease)
         roster.on_replaced, self.writer.on_refused = self._on_replaced, self.on_refused
         self.scout = Scout(roster)
@@ -102,7 +102,8 @@ class ClientCore:
     @property
     def needs_attention(self) -> bool:
         """Whether something can be sent only after the member's next message."""
-        return bool(self.writer.queue or self.writer.handshake or not self.channel.is_ready)
+        is_waiting = self.writer.queue or self.writer.handshake or self.keeper.detours
+        return bool(is_waiting or not self.channel.is_ready)
 
     @property
     def is_owed(self) -> bool:
@@ -296,7 +297,7 @@ class ClientCore:
         if isinstance(answer, messages.Reply) and answer.index > self.index:
             self.index = answer.index
         if (query := self._asked.get(answer.id)) is None:
-            self.writer.on_answer(answer)
+            (self.keeper if answer.id in self.keeper.detours else self.writer).on_answer(answer)
             return
         if (self.writer.sent or self.writer.queue) and self._is_premature(query):
             self._repeat([query])
@@ -321,6 +322,7 @@ class ClientCore:
         self.writer.is_attached, self.writer.handshake = False, None
         self._repeat([*self._asked.values()])
         self._asked.clear()
+        self.keeper.detours.clear()
 
     def on_refused(self, error: Exception) -> None:
         """Fail the calls that are waiting. Later ones try again, and clean-up keeps trying."""

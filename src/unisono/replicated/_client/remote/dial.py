@@ -123,6 +123,8 @@ class _CredentialsFile:
         from unisono.replicated._wire.tls import load_credentials
 
         self.check()
+        if self.accepted and self.accepted[0] == self.version:
+            return self.accepted  # parsing it costs more than the handshake
         return self.version, load_credentials(self.path)
 
 
@@ -178,12 +180,14 @@ class BaseDialer:
                     self._share_job("", file.check)
         return file.version
 
-    def connect(self, address: str, turn: int, opened: list[socket.socket]) -> Steps[RawSocket]:
+    def connect(
+        self, address: str, turn: int, opened: list[socket.socket], *, renews: bool
+    ) -> Steps[RawSocket]:
         """Connect to a member, and authenticate it. The caller closes the `opened` sockets."""
         target = parse_address(address)
         if isinstance(target, str):
             return self._connect_unix(target, _create_socket(socket.AF_UNIX, opened))
-        connect = partial(self._connect_tls, address, target, turn, opened)
+        connect = partial(self._connect_tls, address, target, turn, opened, renews=renews)
         if (file := self._file) is None:
             return (yield from connect(self._credentials))
         try:
@@ -207,7 +211,14 @@ class BaseDialer:
         return stream
 
     def _connect_tls(
-        self, address: str, target: TcpAddress, turn: int, opened: list[socket.socket], context: Any
+        self,
+        address: str,
+        target: TcpAddress,
+        turn: int,
+        opened: list[socket.socket],
+        context: Any,
+        *,
+        renews: bool,
     ) -> Steps[RawSocket]:
         from unisono.replicated._wire import tls
 
@@ -215,7 +226,7 @@ class BaseDialer:
         family, *_, peer = candidates[(self._offset + os.getpid() + turn) % len(candidates)]
         stream = _create_socket(family, opened)
         yield from _connect_tcp(stream, peer)
-        secured = tls.TlsStream(stream, context, target.host)
+        secured = tls.TlsStream(stream, context, target.host, renews=renews)
         for is_writing in secured.authenticate():
             yield Wait(stream, is_writing)
         return secured

@@ -25,11 +25,11 @@ Dial: TypeAlias = Dialer | Callable[[str], socket.socket]
 
 
 def start_dial(
-    dial: Dial, address: str, turn: int, opened: list[socket.socket]
+    dial: Dial, address: str, turn: int, opened: list[socket.socket], *, renews: bool
 ) -> Steps[RawSocket]:
     """Return the steps of connecting, whether with a `Dialer` or with a function that blocks."""
     if isinstance(dial, Dialer):
-        return (yield from dial.connect(address, turn, opened))
+        return (yield from dial.connect(address, turn, opened, renews=renews))
     yield from BackgroundCall(lambda: opened.append(dial(address))).wait()
     opened[-1].setblocking(False)
     return PlainStream(opened[-1])

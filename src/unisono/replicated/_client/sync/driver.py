@@ -55,7 +55,7 @@ class _PolledTransport:
         self.is_closed = False
         self.wait = Wait(None, seconds=0)
         self.opened = opened
-        self._steps = start_dial(dial, *channel.target, opened)
+        self._steps = start_dial(dial, *channel.target, opened, renews=channel.renews)
         self._stream: RawSocket | None = None
         self._sending: bytes | memoryview = b""
         self._error: Exception | None = None

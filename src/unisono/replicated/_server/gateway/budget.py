@@ -43,13 +43,16 @@ class Demand:
 class Budget:
     """Work is recorded after it is done, so the balance can be negative. Further work waits."""
 
-    def __init__(self, share: limits.Share, demand: Demand) -> None:
-        """Create a full budget, which competes with the others that have the same `demand`."""
+    def __init__(self, share: limits.Share, demand: Demand, *, is_lifo: bool = False) -> None:
+        """Create a full budget, which competes with the others that have the same `demand`.
+
+        With `is_lifo`, each party's newest callback runs first.
+        """
         self.is_held = False
         """Whether work has to wait regardless of the balance."""
         self.is_contended = False
         """Whether new work has to `wait`, either for the balance or for its turn."""
-        self._share, self._demand = share, demand
+        self._share, self._demand, self._is_lifo = share, demand, is_lifo
         self._loop = asyncio.get_running_loop()
         self._balance = share.burst_seconds
         self._updated_at = self._loop.time()
@@ -132,7 +135,7 @@ class Budget:
                     break
                 party = next(iter(self._waiting))
                 callbacks = self._waiting[party] = self._waiting.pop(party)
-                callback = next(iter(callbacks))
+                callback = next(reversed(callbacks) if self._is_lifo else iter(callbacks))
                 self.cancel(callback, party)
                 callback()
         finally:

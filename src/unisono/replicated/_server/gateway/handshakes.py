@@ -2,6 +2,9 @@
 
 Source addresses take turns, and the one with the most handshakes loses its oldest when there is no
 room. A flood therefore slows down only the clients that share its address.
+
+Each source's newest message is handled first (Maurer, "Fail at Scale", 2015). In the order of
+arrival, a backlog would make every handshake too late for its client, which would then add another.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ import asyncio
 import socket
 import ssl
 from collections.abc import Callable
+from contextlib import suppress
 from time import thread_time
 from typing import Any
 
@@ -18,9 +22,10 @@ from unisono._os.watched_socket import Socket, WatchedSocket
 from unisono.replicated._server.gateway import limits
 from unisono.replicated._server.gateway.budget import Budget, Demand
 from unisono.replicated._server.gateway.host import Host
-from unisono.replicated._wire.tls import ACCEPTED, TlsStream
+from unisono.replicated._wire.tls import ACCEPTED, RECORD_BYTES_MAX, RENEWALS_PREFIX, TlsStream
 
 _IPV6_PREFIX_BYTES = 8
+_TCP_ESTABLISHED = 1
 
 
 class Handshakes:
@@ -37,7 +42,7 @@ class Handshakes:
         self.choose_context = choose_context
         self.on_authenticated = on_authenticated
         self.counters, self.audit = host.counters, host.member.audit
-        self.budget = Budget(limits.HANDSHAKE_SHARE, Demand())
+        self.budget = Budget(limits.HANDSHAKE_SHARE, Demand(), is_lifo=True)
         self._count_max = count_max
         self._count = 0
         self._by_source: dict[object, dict[_Handshake, None]] = {}
@@ -69,6 +74,7 @@ class _Handshake:
     def __init__(self, owner: Handshakes, stream: socket.socket, host: str) -> None:
         self.source = _source_of(host)
         self._host = host
+        self._renews = False
         self._owner = owner
         self._stream = stream
         self._watched = WatchedSocket(stream)
@@ -79,6 +85,11 @@ class _Handshake:
         )
         self._watched.watch_readable(self._on_ready)
         forks.watch(self)
+
+    @property
+    def _party(self) -> object:
+        """Renewals, and handshakes that have begun, have turns of their own within a source."""
+        return self.source, self._renews, self._tls is None
 
     def fail(self, counter: str) -> None:
         self._owner.counters[counter] += 1
@@ -91,7 +102,7 @@ class _Handshake:
     def _end(self) -> None:
         self._timer.cancel()
         self._unwatch()
-        self._owner.budget.cancel(self._continue, self.source)
+        self._owner.budget.cancel(self._continue, self._party)
         self._owner.remove(self)
 
     def _unwatch(self) -> None:
@@ -100,12 +111,17 @@ class _Handshake:
 
     def _on_ready(self) -> None:
         self._unwatch()
-        self._owner.budget.wait(self._continue, self.source)
+        if self._tls is None:
+            with suppress(OSError):
+                hello = self._stream.recv(RECORD_BYTES_MAX, socket.MSG_PEEK)
+                self._renews = RENEWALS_PREFIX.encode() in hello
+        self._owner.budget.wait(self._continue, self._party)
 
     def _continue(self) -> None:
         started_at, owner = thread_time(), self._owner
         try:
             if self._tls is None:
+                _check_established(self._stream)
                 self._stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 self._tls = TlsStream(self._stream, owner.choose_context(self._stream), None)
             self._tls.handshake()
@@ -125,6 +141,12 @@ class _Handshake:
             tls = self._tls
             owner.on_authenticated(WatchedSocket(tls), tls, self._host)
         owner.budget.charge(thread_time() - started_at)
+
+
+def _check_established(stream: socket.socket) -> None:
+    """Raise OSError if the peer has given up, which shows only after its unread ClientHello."""
+    if stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] != _TCP_ESTABLISHED:
+        raise ConnectionAbortedError
 
 
 def _source_of(host: str) -> object:

@@ -16,8 +16,11 @@ class Share(NamedTuple):
 # -- before authentication -------------------------------------------------------------------------
 HANDSHAKES_MAX: Final = 1_024
 HANDSHAKE_SECONDS_MAX: Final = 10.0
-HANDSHAKE_SHARE: Final = Share(0.25, 0.005)
-"""The CPU time for all TLS handshakes, each of which takes about a millisecond."""
+HANDSHAKE_SHARE: Final = Share(0.5, 0.02)
+"""The CPU time for all TLS handshakes, which take one to several milliseconds each.
+
+The burst is all that they get in one iteration of the loop, however long that takes.
+"""
 REVOCATION_POLL_SECONDS: Final = 1.0
 
 # -- requests --------------------------------------------------------------------------------------
