@@ -53,8 +53,10 @@ class Resource(NamedTuple):
     @property
     def usage(self) -> str:
         """The figures as text."""
-        free = max(0, self.limit - self.used)
-        return f"{self.share:.0%} of {_format_size(self.limit)}, {_format_size(free)} free"
+        used, limit, free = map(_format_size, (self.used, self.limit, self.limit - self.used))
+        if self.cause is Cause.STORAGE:  # most of a volume's contents may not be the member's
+            return f"{self.share:.0%} of {limit}, {free} free"
+        return f"{used} of {limit} ({self.share:.0%})"
 
     def describe(self) -> Finding:
         """Return the finding for a shortage."""
