@@ -12,6 +12,7 @@ from random import Random
 from typing import Any, Final, NamedTuple
 
 import pytest
+from msgspec import msgpack
 
 import unisono
 from tests.mutants.mutant import Mutant
@@ -22,6 +23,7 @@ from unisono._base.ids import NodeId
 from unisono._base.limits import KIB, MIB
 from unisono.replicated._log.protocol.settings import ReplicaSettings, Tuning
 from unisono.replicated._server import member
+from unisono.replicated._server.renewals import _Request
 
 VALUE_BYTES: Final = 50_000
 VALUES_PER_ROUND: Final = 40
@@ -170,6 +172,12 @@ def test_store_serves_beside_a_slow_disk(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+def test_congested_link_does_not_move_its_backlog_to_the_ring(tmp_path: Path) -> None:
+    """With this seed, the primary takes the full line for a failed path."""
+    play(Scenario("view change", size=5, seed=81768908), tmp_path)
+
+
+@pytest.mark.slow
 def test_locks_are_kept_on_a_slow_ring_without_direct_links(tmp_path: Path) -> None:
     play(Scenario("relayed", RELAYED_BYTES_S), tmp_path)
 
@@ -205,6 +213,21 @@ def test_lagging_member_reports_a_broken_lock_before_it_has_the_entry() -> None:
         assert trial.cores[trial.slow].state.commit < index
         with pytest.raises(unisono.LeaseLost, match="broken"):
             await holder
+
+    simulate(main)
+
+
+@pytest.mark.long
+def test_primary_renews_leases_only_for_its_own_cluster() -> None:
+    async def main(members: Members) -> None:
+        trial = Trial(Scenario(), members)
+        state, backup = trial.cores[trial.primary].state, members.running[trial.slow]._member
+        await asyncio.sleep(1)
+        for cluster, entries in (b"another", 0), (state.cluster, 1):
+            before = state.commit
+            backup.driver.send_note(msgpack.encode(_Request((b"client", 1), cluster, (1,))))
+            await asyncio.sleep(0.5)
+            assert state.commit - before == entries
 
     simulate(main)
 

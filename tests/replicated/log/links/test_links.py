@@ -112,7 +112,7 @@ def test_failed_path_falls_back_to_the_group_and_returns(cut: Any) -> None:
     world = World()
     world.network.cut(cut)
     world.send(1, SMALL, CHUNK)
-    world.settle(200 * MS)
+    world.settle(300 * MS)
     for _ in range(2):
         for _ in range(20):
             world.send(1, SMALL)
@@ -123,6 +123,17 @@ def test_failed_path_falls_back_to_the_group_and_returns(cut: Any) -> None:
     world.send(1, CHUNK)
     world.settle(20 * MS)
     assert (world.multicasts, world.count("link_fallbacks")) == ([], 1)
+
+
+def test_fallback_does_not_flood_the_group() -> None:
+    """The path may only be congested, and the ring shares it."""
+    world = World()
+    world.network.cut([(1, 2)])
+    world.send(1, CHUNK)
+    while not world.count("link_fallbacks"):
+        world.run(MS)
+    world.run(MS)
+    assert 0 < sum(map(len, world.multicasts)) < 40_000
 
 
 def test_hung_peer_costs_little_traffic_and_loses_nothing() -> None:

@@ -52,6 +52,10 @@ from unisono.replicated._log.protocol.configuration import ProcessId
 FLIGHT_SEGMENTS_MAX: Final = 256
 """The limit for small datagrams, each of which takes about a kilobyte of a socket's buffer."""
 RELAYED_SEGMENT_BYTES: Final = 128 * KIB
+DETOUR_SEGMENTS_MAX: Final = 4
+DETOUR_SEGMENT_BYTES: Final = 8 * KIB
+"""The limits in the group for a link that has a direct path. That path may only be congested, and
+its backlog would then hold up the ring for all members."""
 
 Segment: TypeAlias = tuple[int, bytes, int, int]
 """The offset and the bytes of a segment, its stamp, and the delay allowed for acknowledging it."""
@@ -125,9 +129,8 @@ class Outbound:
         flight.append(segment := (offset, data, stamp, delay))
         return segment
 
-    def take_relayed(self, stamp: int) -> tuple[int, bytes]:
+    def take_relayed(self, stamp: int, size: int) -> tuple[int, bytes]:
         """Return the next offset and bytes for the group, which has its own flow control."""
-        size = RELAYED_SEGMENT_BYTES
         offset, data = self._take_lost(size) if self.lost else self._take_new(size, stamp)
         self.demand(stamp)
         self.relayed.append((offset, data, stamp, 0))
@@ -399,11 +402,15 @@ class Link:
 
     def _flush_to_group(self, now: int) -> None:
         outbound = self.outbound
+        size = DETOUR_SEGMENT_BYTES if self._is_reachable else RELAYED_SEGMENT_BYTES
         while self._peer_nonce and (outbound.queue or outbound.lost):
             self._try_direct(now)
+            if self._is_reachable and len(outbound.relayed) >= DETOUR_SEGMENTS_MAX:
+                break
             self._stamp = max(now, self._stamp + 1)
-            offset, data = outbound.take_relayed(self._stamp)
+            offset, data = outbound.take_relayed(self._stamp, size)
             is_bulk = outbound.sent - outbound.acknowledged > RELAYED_BYTES_MAX
+            is_bulk |= self._is_reachable and 2 * len(outbound.relayed) >= DETOUR_SEGMENTS_MAX
             self._relay(DATA, data, offset, 0 if is_bulk else ACK_DELAY_US_MAX)
         self.deadline = min(self.deadline, self._group_probe_due())
 
