@@ -6,6 +6,7 @@ and fails. Never change the file of a released level.
 
 import asyncio
 import json
+import os
 from collections.abc import Iterable
 from pathlib import Path
 from typing import get_args
@@ -81,6 +82,8 @@ async def test_state_directory_is_unchanged(tmp_path: Path) -> None:
         check_state_format(tmp_path)
         assert (tmp_path / COPY_NAME).read_bytes() == (tmp_path / FILE_NAME).read_bytes()
         (tmp_path / COPY_NAME).unlink()
+        assert (tmp_path / "host-name").read_text() == os.uname().nodename
+        (tmp_path / "host-name").unlink()
         files = sorted(path for path in tmp_path.rglob("*") if path.is_file())
         lines = (f"{path.relative_to(tmp_path)} {path.read_bytes()!r}" for path in files)
         compare(f"state-level-{STATE_LEVELS.low}.txt", (x.replace(VERSION, "X") for x in lines))

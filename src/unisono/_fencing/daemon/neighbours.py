@@ -12,6 +12,7 @@ from unisono._fencing.core.announcements import HOST_ID_BYTES
 from unisono._fencing.limits import FENCING_HOSTS_MAX
 
 FILE_NAME: Final = "other-hosts"
+NAME_FILE: Final = "host-name"
 
 
 class Neighbours:
@@ -62,5 +63,21 @@ def _read_seed(state_dir: Path) -> bytes:
     machine_id = b""
     with suppress(OSError):
         machine_id = Path("/etc/machine-id").read_bytes()
-    parts = machine_id, os.fsencode(os.uname().nodename), os.fsencode(state_dir)
+    parts = machine_id, _recall_name(state_dir / NAME_FILE), os.fsencode(state_dir)
     return b"\0".join(parts)
+
+
+def _recall_name(path: Path) -> bytes:
+    """Return the host name, in its stored form if it has only gained or lost its domain.
+
+    After a change of identity, the other hosts wait for the old one for ever. Ignoring the domain
+    instead would make clones in different domains discard each other's reports as their own.
+    """
+    name = os.fsencode(os.uname().nodename)
+    with suppress(OSError):
+        stored = path.read_bytes()
+        if name in (stored, stored.partition(b".")[0]) or stored == name.partition(b".")[0]:
+            return stored
+    with suppress(OSError):  # fencing must work even if the disk is full or read-only
+        path.write_bytes(name)
+    return name

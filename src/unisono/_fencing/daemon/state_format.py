@@ -21,7 +21,7 @@ _DATA_FILES: Final = (
     "other-hosts", "saved-domains-*", "discarded-images-*",
     "hook-unused",
     "owners-copy.json", "autostart.json",
-    "last-runs.json",
+    "last-runs.json", "host-name",
     LOCK_NAME,
 )  # fmt: skip
 """What a daemon may have stored after it had failed to write `FILE_NAME`."""
