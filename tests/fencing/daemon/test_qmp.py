@@ -473,6 +473,46 @@ async def test_only_an_exit_that_the_daemon_caused_ends_the_run(
     assert not inventory.ended
 
 
+async def test_killing_a_source_with_a_busy_monitor_does_not_end_the_run(
+    start: Start, backend: StandaloneBackend
+) -> None:
+    qemu = start("web.sock", "postmigrate")
+    await backend.inventory()
+    qemu.mode = "silent"
+    assert (await backend.execute(OFF, "web")).outcome is not Outcome.DONE
+    inventory = await backend.inventory()
+    assert (inventory.ended, inventory.migrated) == (set(), {UUID})
+
+
+async def test_stop_does_not_end_the_run_of_a_process_that_started_meanwhile(
+    start: Start, tmp_path: Path, virtual_time: None
+) -> None:
+    start("old.sock", "stubborn")
+    hypervisor = QmpHypervisor(str(tmp_path))
+    stop = asyncio.create_task(hypervisor.stop(*(await hypervisor.inventory()).machines))
+    await asyncio.sleep(1)
+    qemu = start("new.sock")
+    await hypervisor.inventory()
+    await stop
+    qemu.close()
+    inventory = await hypervisor.inventory()
+    await hypervisor.close()
+    assert not inventory.ended
+
+
+async def test_migration_within_the_host_is_accounted_for(
+    start: Start, backend: StandaloneBackend
+) -> None:
+    source = start("old.sock", "postmigrate")
+    target = start("new.sock", "inmigrate", "-incoming", "defer")
+    await backend.inventory()
+    source.close()
+    target.mode = "running"
+    await backend.inventory()
+    target.close()
+    assert not (await backend.inventory()).migrated
+
+
 @pytest.mark.parametrize("action", [OFF, REBOOT])
 async def test_clone_with_the_same_uuid_is_left_alone(
     start: Start, backend: StandaloneBackend, action: int

@@ -63,6 +63,11 @@ class _Process(NamedTuple):
     command: CommandLine
 
     @property
+    def is_incoming(self) -> bool:
+        """Whether the process was started as the target of a migration."""
+        return "-incoming" in self.command.arguments
+
+    @property
     def is_running(self) -> bool:
         """Whether the process is still running. A zombie counts as exited."""
         poll = select.poll()
@@ -104,7 +109,7 @@ class QmpHypervisor:
         whether it is known to have sent the VM away.
         """
         self._stopped: set[int] = set()
-        """The pidfds of the processes that this driver has terminated while they ran their VM."""
+        """The pidfds of the processes whose VM this driver has stopped while it ran here."""
         self._users = {0, os.geteuid()}
         """The users whose processes can be VMs: these two, and any found behind a socket."""
         self._changed: Callable[[], None] = lambda: None
@@ -146,7 +151,11 @@ class QmpHypervisor:
         # Any other exit may follow a migration between two scans. Calling that the end of the run
         # would report a VM as off while it runs on a silent host.
         ended = frozenset(self._known[each].machine.identity for each in self._stopped)
-        ended -= {machine.identity for machine in machines if machine.is_on}
+        ended -= {
+            each.machine.identity
+            for each in self._known.values()
+            if each.is_running or each.descriptor not in self._stopped
+        }
         sources = (self._known[each] for each, has_sent in self._handed_over.items() if has_sent)
         migrated = frozenset(process.machine.identity for process in sources)
         errors = tuple(self._unresponsive.values())
@@ -155,16 +164,18 @@ class QmpHypervisor:
     async def stop(self, machine: Machine) -> Stopped:
         """End all of the VM's processes; there are two during a migration within the host."""
         processes = self._find(machine)
-        booted = (each.command for each in processes if "-incoming" not in each.command.arguments)
+        booted = (each.command for each in processes if not each.is_incoming)
         if len({command.machine.name for command in booted}) > 1:
             raise HypervisorError(CLONED_TEXT)
-        results = await asyncio.gather(*map(_quit, processes))
+        known = [each for each in self._known.values() if each.machine.identity == machine.identity]
+        results = await asyncio.gather(
+            *(_quit(each, was_idle=each.descriptor in self._handed_over) for each in processes)
+        )
         for process, is_local in zip(processes, results, strict=True):
             self._note_handover(process, is_idle=not is_local)
-            if is_local and self._is_known(process):
-                self._stopped.add(process.descriptor)
-                self._changed()  # a scan may already have found the process gone
-        was_stopped = any(results)
+        if was_stopped := any(results):
+            self._stopped.update(each.descriptor for each in known if self._is_known(each))
+            self._changed()  # a scan may already have found the process gone
         return Stopped(was_stopped, has_migrated=bool(results) and not was_stopped)
 
     async def find_ending(self, machine: Machine) -> Ending:
@@ -275,8 +286,16 @@ class QmpHypervisor:
                 state = await _run_state(monitor)
                 is_idle = state in MIGRATED_STATES
                 self._note_handover(process, is_idle=is_idle, has_sent=state == "postmigrate")
+                if process.is_incoming and not is_idle:
+                    self._forget_sources(process)
                 return is_idle
         return True
+
+    def _forget_sources(self, target: _Process) -> None:
+        """Forget the exited sources of a VM that has arrived here, or it would count as gone."""
+        for other in [self._known[each] for each in self._handed_over]:
+            if other.machine.identity == target.machine.identity and not other.is_running:
+                self._forget(other)
 
     def _is_known(self, process: _Process) -> bool:
         known = self._known.get(process.descriptor)
@@ -381,14 +400,15 @@ def _socket_id(path: Path) -> _SocketId:
     return status.st_ino, status.st_ctime_ns
 
 
-async def _quit(process: _Process) -> bool:
+async def _quit(process: _Process, *, was_idle: bool) -> bool:
     """Send `quit` to QEMU, and kill it if it does not exit in time.
 
-    Return False if the process may have been one end of a migration.
+    Return False if the process may have been one end of a migration. `was_idle` is its last known
+    state, which stands if the monitor is busy: killing a source does not stop the VM.
     """
     # The driver closes its own pidfd as soon as the VM has a new process.
     process = process._replace(descriptor=os.dup(process.descriptor))
-    is_local = "-incoming" not in process.command.arguments
+    is_local = not (was_idle or process.is_incoming)
     try:
         with suppress(HypervisorError):  # an unresponsive process is killed below
             async with _monitor(process) as monitor:
