@@ -70,12 +70,17 @@ class Migration(Enum):
 
 
 def list_domains(
-    connection: Any, libvirt: ModuleType, pid_files: Path | None, were_saved: Collection[str]
+    connection: Any,
+    libvirt: ModuleType,
+    pid_files: Path | None,
+    were_saved: Collection[str],
+    had_image: Collection[str],
 ) -> list[Domain]:
     """Return all domains.
 
     `pid_files` is the directory of QEMU's pid files, if it is local. The domains in `were_saved`
-    still count as saved if libvirtd has forgotten why they are shut off.
+    still count as saved if libvirtd has forgotten why they are shut off. Those in `had_image` had
+    a managed image in the previous scan.
     """
     states = _read_states(connection, libvirt)
     is_any_off = any(state == libvirt.VIR_DOMAIN_SHUTOFF for _, state, _ in states)
@@ -85,13 +90,17 @@ def list_domains(
         name, uuid = domain.name(), domain.UUIDString()
         is_active = state != libvirt.VIR_DOMAIN_SHUTOFF
         why = "" if is_active else _name_reason(libvirt, reason, name, uuid, pid_files)
+        is_forgotten = reason == libvirt.VIR_DOMAIN_SHUTOFF_UNKNOWN and uuid in were_saved
+        is_saved = not is_active and (why == "saved" or is_forgotten)
+        may_have_image = uuid not in without_image  # or it has just been started or undefined
+        if may_have_image and is_saved and uuid not in had_image:
+            # A file that is mistaken for a managed image would count as gone with the definition.
+            may_have_image = _has_image(connection, libvirt, uuid)
         if is_active:
             condition = Condition.ACTIVE
-        elif uuid not in without_image:
-            condition = Condition.MANAGED_SAVE  # or it has just been started or undefined
-        elif why == "saved" or (
-            reason == libvirt.VIR_DOMAIN_SHUTOFF_UNKNOWN and uuid in were_saved
-        ):
+        elif may_have_image:
+            condition = Condition.MANAGED_SAVE
+        elif is_saved:
             condition = Condition.SAVED
         elif pid_files is not None and _has_process(pid_files / f"{name}.pid", uuid):
             condition, why = Condition.ORPHANED, ""
@@ -226,16 +235,18 @@ def destroy(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
 
 def discard_image(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
     """Remove the domain's managed save image; return False if it had none."""
+    if has_image := _has_image(connection, libvirt, machine.uuid):
+        connection.lookupByUUIDString(machine.uuid).managedSaveRemove()
+    return has_image
+
+
+def _has_image(connection: Any, libvirt: ModuleType, uuid: str) -> bool:
     try:
-        domain = connection.lookupByUUIDString(machine.uuid)
-        if not domain.hasManagedSaveImage():
-            return False
+        return bool(connection.lookupByUUIDString(uuid).hasManagedSaveImage())
     except libvirt.libvirtError as error:
         if error.get_error_code() not in (libvirt.VIR_ERR_NO_SUPPORT, libvirt.VIR_ERR_NO_DOMAIN):
             raise
         return False
-    domain.managedSaveRemove()
-    return True
 
 
 def find_reason(

@@ -85,7 +85,7 @@ class LibvirtHypervisor:
 
         libvirt reports such a domain as paused for migration.
         """
-        self._rescan: asyncio.Task[None] | None = None
+        self._rescan: asyncio.Task[list[Domain]] | None = None
         self._endings: dict[str, Ending] = {}
         """How each domain stopped while connected. A transient one leaves no state behind."""
         self._with_image: dict[str, str] = {}
@@ -188,9 +188,8 @@ class LibvirtHypervisor:
     async def _list(self) -> list[Domain]:
         # A scan that overlaps `stop` or an event is out of date, so it must not undo their records.
         were_discarded, were_saved = set(self._discarded.names), set(self._saved_to_file.names)
-        found = await self._call(
-            self._queries, domains.list_domains, self._libvirt, self._pid_files, were_saved
-        )
+        arguments = self._libvirt, self._pid_files, were_saved, set(self._with_image)
+        found = await self._call(self._queries, domains.list_domains, *arguments)
         found += self._find_unlisted(found)
         saved = {
             domain.uuid: domain.name for domain in found if domain.condition is Condition.SAVED
@@ -199,7 +198,7 @@ class LibvirtHypervisor:
             self._saved_to_file.add(uuid, name)
         for uuid in were_saved - saved.keys():
             self._saved_to_file.discard(uuid)
-        self._update_discarded(found, were_discarded - saved.keys(), were_saved)
+        self._update_discarded(found, were_discarded - saved.keys())
         self._retry_writes()
         return [
             domain._replace(condition=Condition.OFF)
@@ -208,9 +207,7 @@ class LibvirtHypervisor:
             for domain in found
         ]
 
-    def _update_discarded(
-        self, found: list[Domain], unsaved: set[str], were_saved: set[str]
-    ) -> None:
+    def _update_discarded(self, found: list[Domain], unsaved: set[str]) -> None:
         """Keep the marks of undefined domains, whose logs go on saying that they were saved."""
         listed = {domain.uuid for domain in found}
         for uuid in [*(unsaved & listed), *sorted(unsaved - listed)[ENDINGS_MAX:]]:
@@ -220,7 +217,7 @@ class LibvirtHypervisor:
         self._with_image = {
             domain.uuid: domain.name
             for domain in found
-            if domain.condition is Condition.MANAGED_SAVE and domain.uuid not in were_saved
+            if domain.condition is Condition.MANAGED_SAVE
         }
 
     def _retry_writes(self) -> None:
@@ -395,16 +392,8 @@ class LibvirtHypervisor:
         """Record a save. The event is the same for a managed image, which only a scan reveals."""
         if len(self._saved_to_file.names) < FENCING_MACHINES_MAX:
             self._saved_to_file.add(uuid, name)
-        self._rescan = asyncio.create_task(self._look_for_image())
+        self._rescan = asyncio.create_task(self._list())
         self._rescan.add_done_callback(_retrieve_exception)
-
-    async def _look_for_image(self) -> None:
-        """Scan twice, because a domain that is being undefined seems to have an image at first.
-
-        Waiting for the next poll would leave a domain that is undefined before then saved for ever.
-        """
-        await self._list()
-        await self._list()
 
 
 def _set_directory(state_dir: Path | None, name: str, uri: str) -> Path | None:
