@@ -318,6 +318,14 @@ def test_only_the_guests_own_host_excuses_a_refusal() -> None:
     assert not follow("two", ((OLD,), HEALTHY), ((), LOST)).can_account(FIRST, LOST)
 
 
+def test_either_side_of_a_partition_may_have_run_a_guest_last() -> None:
+    split, on_1 = HEALTHY._replace(groups=(FIRST, BOTH - FIRST), isolated=2), OLD._replace(host=1)
+    both, stopped = [((NEW,), split), ((on_1,), split)], [((), split), ((), HEALTHY)]
+    assert not follow("two", *both, *stopped).can_account(FIRST, LOST)
+    assert follow("two", both[1], *stopped).can_account(FIRST, LOST)
+    assert follow("two", *both, ((on_1,), HEALTHY), ((), HEALTHY)).can_account(FIRST, LOST)
+
+
 def test_transient_guest_of_a_fenced_host_must_be_served() -> None:
     fenced = LOST._replace(fenced={2: FIRST})
     knowledge = follow("two", ((OLD,), HEALTHY), ((), LOST), ((), fenced))

@@ -80,6 +80,8 @@ class Knowledge:
         """The hosts that have a saved image, or have not been able to report its removal."""
         self._kept: set[int] = set()
         """The hosts that have resigned while they had the guest's memory."""
+        self._sides: dict[int, bool] = {}
+        """The hosts that had the guest during a partition, each with whether it was isolated."""
         self._changed_at = 0.0
 
     def note_reinstallation(self, host: int) -> None:
@@ -110,6 +112,11 @@ class Knowledge:
         shows_run = guest.live if self._layout.is_cluster else guest.processes
         if shows_run and is_settled and all(map(conditions.contacts, live)):
             self._current, self._is_seen = live, True
+            if not conditions.isolated:
+                self._sides.clear()
+        if conditions.isolated:
+            self._sides |= {n: n == conditions.isolated for n in live}
+        self._sides = {n: side for n, side in self._sides.items() if n not in conditions.fenced}
         for n, view in self._views.items():
             view.suspects |= self._current
             view.owners &= self._owners()
@@ -133,6 +140,9 @@ class Knowledge:
             return False
         if not self._guest.processes and (self._is_unsure(group) or not self._is_seen):
             return False
+        is_split = len({*self._sides.values()}) > 1 and not self._guest.live
+        if is_split and not self._sides.keys() <= accounted:
+            return False  # only clocks could tell on which side it ran last
         # A fenced host may have handed the guest over, and only a majority is sure to know that.
         return self._suspects(group) <= (accounted if self._is_majority(group) else group)
 

@@ -44,7 +44,9 @@ class Observation(NamedTuple):
     faults: Mapping[int, str] = {}
     is_healthy: bool = True
     is_saved_to_file: bool = False
-    """Whether the guest has not run since `virsh save`. No daemon can remove that file."""
+    """Whether the guest has not run since it was saved to a file. No daemon can remove that file,
+    and QEMU reports such a save exactly like a migration to another machine.
+    """
     is_disturbed: bool = False
     """Whether an earlier request that was given up may still start or stop the guest."""
     able_hosts: frozenset[int] = frozenset()

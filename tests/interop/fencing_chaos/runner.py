@@ -276,7 +276,7 @@ class Runner:
             self._judge_refusal(action, str(error))
         else:
             if isinstance(action, GuestAction) and action.verb == "save":
-                self._histories[action.uuid].is_saved_to_file = self._site.mode is not Mode.QMP
+                self._histories[action.uuid].is_saved_to_file = True
         self.summary.actions[kind] += 1
         for uuid in [action.uuid] if isinstance(action, GuestAction) else UUIDS:
             if action.verb != "detect":

@@ -30,6 +30,8 @@ RECOVERY_SECONDS: Final = 15
 """Time that the daemons get to reconnect and rejoin after the ring has followed a change."""
 POLL_SECONDS: Final = 4
 """Time that the daemons get to read a fencing history."""
+_ENDED_IF_STRICT: Final = {FENCED: ("confirm",), RING: ("confirm", "fence")}
+"""The confirmations that a daemon's return ends under the strict rule."""
 _TCP_LISTENER: Final = ":04CD 00000000:0000 0A"
 """How /proc/net/tcp shows a socket that listens on port 1229."""
 
@@ -56,6 +58,8 @@ class Site:
         self._groups: tuple[Hosts, ...] = ()
         self._joined_at: dict[int, float] = {}
         self._fenced: dict[int, Hosts] = {}
+        self._verbs: dict[int, str] = {}
+        """The action by which each host was last fenced."""
         self._changed_at = 0.0
         self._unisono = str(programs / "unisono")
         self._key = os.urandom(4096)
@@ -206,6 +210,9 @@ class Site:
         host = self.hosts[action.host]
         if action.argument != "libvirtd":
             self._resigned.pop(action.host, None)
+        if self.layout.is_strict and not host.is_responsive(action.argument):
+            ended = _ENDED_IF_STRICT.get(action.argument, ())
+            self._fenced = {n: x for n, x in self._fenced.items() if self._verbs[n] not in ended}
         host.start(action.argument)
         if action.argument == "libvirtd":  # it serves clients once autostart has finished
             assert wait_until(lambda: _succeeds(host, "virsh", "-c", URI, "list"))
@@ -273,6 +280,7 @@ class Site:
         time.sleep(POLL_SECONDS)
         if not action.argument and self.history.agent == POWER_AGENT:
             self._fenced[action.host] = frozenset().union(*self._groups)
+            self._verbs[action.host] = action.verb
 
     def use_agent(self, action: HostAction) -> None:
         self.history.use_agent(action.argument)
@@ -297,6 +305,7 @@ class Site:
                 survivor.run(*argv)
                 break
         self._fenced[action.host] = self.conditions().contacts(survivor.number) | {survivor.number}
+        self._verbs[action.host] = action.verb
 
     retire = confirm
 
