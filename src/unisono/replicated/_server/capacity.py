@@ -29,6 +29,8 @@ PROCESS_BYTES: Final = 64 * MIB
 """The memory of a member without data."""
 _SMALLEST_SHARE: Final = 32
 """The fraction of a tiny volume or memory limit that objects may use despite the fixed costs."""
+_WINDOWS: Final = 8
+"""How many members' windows fit into a transaction. More in flight would suspend all replicas."""
 _TOLERANCE: Final = 1 / 16
 """The relative change that is not reported, since the free space of a volume is never constant."""
 
@@ -93,6 +95,8 @@ class CapacityMonitor:
         if volume is None:
             return False
         writes.space = Space.within(volume.room_bytes, self._tuning)
+        window_bytes = min(writes.space.transaction_bytes // _WINDOWS, self._tuning.window_bytes)
+        self._driver.core.client.window.bytes_max = window_bytes
         if writes.needs_checkpoint:  # no write may follow a deletion
             writes.is_dirty = True
             self._driver.poll()

@@ -12,7 +12,7 @@ class Window:
 
     def __init__(self, bytes_min: int, bytes_max: int) -> None:
         self.size = self._bytes_min = max(bytes_min, 1)
-        self._bytes_max = bytes_max
+        self.bytes_max = bytes_max
 
     @property
     def needs_tick(self) -> bool:
@@ -21,7 +21,7 @@ class Window:
 
     def on_completed(self, size: int) -> None:
         """Grow by the bytes that have left the window."""
-        self.size = min(self.size + size, self._bytes_max)
+        self.size = min(self.size + size, self.bytes_max)
 
     def tick(self) -> None:
         """Discount what has been completed so far."""
