@@ -23,7 +23,7 @@ from unisono._base.ids import NodeId
 from unisono._base.limits import KIB, MIB
 from unisono.replicated._log.protocol.settings import ReplicaSettings, Tuning
 from unisono.replicated._server import member
-from unisono.replicated._server.renewals import _Request
+from unisono.replicated._server.renewals import _RenewalRequest
 
 VALUE_BYTES: Final = 50_000
 VALUES_PER_ROUND: Final = 40
@@ -225,7 +225,7 @@ def test_primary_renews_leases_only_for_its_own_cluster() -> None:
         await asyncio.sleep(1)
         for cluster, entries in (b"another", 0), (state.cluster, 1):
             before = state.commit
-            backup.driver.send_note(msgpack.encode(_Request((b"client", 1), cluster, (1,))))
+            backup.driver.send_note(msgpack.encode(_RenewalRequest((b"client", 1), cluster, (1,))))
             await asyncio.sleep(0.5)
             assert state.commit - before == entries
 

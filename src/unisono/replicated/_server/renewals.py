@@ -36,19 +36,19 @@ _BatchId: TypeAlias = tuple[bytes, int]
 """A replica's client ID and a number. If one were reused, an old answer could extend a lease."""
 
 
-class _Request(Struct, frozen=True, array_like=True, tag=0):
+class _RenewalRequest(Struct, frozen=True, array_like=True, tag=0):
     id: _BatchId
     cluster: bytes
     leases: Annotated[tuple[int, ...], Meta(max_length=LEASES_PER_ENTRY_MAX)]
 
 
-class _Answer(Struct, frozen=True, array_like=True, tag=1):
+class _RenewalAnswer(Struct, frozen=True, array_like=True, tag=1):
     id: _BatchId
     notices: dict[int, Notices]
     """It leaves out the leases that have ended."""
 
 
-_decode: Final = msgpack.Decoder(_Request | _Answer).decode
+_decode: Final = msgpack.Decoder(_RenewalRequest | _RenewalAnswer).decode
 
 
 class Renewals:
@@ -59,7 +59,7 @@ class Renewals:
         self._loop = asyncio.get_running_loop()
         self._queue: list[tuple[int, RenewalCallback]] = []
         self._sent_at, self._count = -inf, 0
-        self._waiting: dict[_BatchId, tuple[_Request, tuple[RenewalCallback, ...]]] = {}
+        self._waiting: dict[_BatchId, tuple[_RenewalRequest, tuple[RenewalCallback, ...]]] = {}
         self._logged: set[_BatchId] = set()
         """The batches of any member that this one has submitted and not yet executed."""
         driver.on_note = self._on_note
@@ -76,11 +76,11 @@ class Renewals:
         for start in range(0, len(queue), LEASES_PER_ENTRY_MAX):
             leases, callbacks = zip(*queue[start : start + LEASES_PER_ENTRY_MAX], strict=True)
             self._count += 1
-            request = _Request((core.client.id, self._count), core.state.cluster, leases)
+            request = _RenewalRequest((core.client.id, self._count), core.state.cluster, leases)
             self._waiting[request.id] = request, callbacks
             self._keep_trying(request)
 
-    def _keep_trying(self, request: _Request) -> None:
+    def _keep_trying(self, request: _RenewalRequest) -> None:
         if request.id in self._waiting:
             self._loop.call_later(HEDGE_SECONDS, self._keep_trying, request)
             self._attempt(request)
@@ -91,30 +91,30 @@ class Renewals:
             if request.id not in self._logged:
                 self._loop.call_soon(self._attempt, request)
 
-    def _attempt(self, request: _Request) -> None:
+    def _attempt(self, request: _RenewalRequest) -> None:
         driver = self._driver
         if driver.stopped.is_set():
-            self._finish(_Answer(request.id, {}), CommitUnknown("the member has stopped"))
+            self._finish(_RenewalAnswer(request.id, {}), CommitUnknown("the member has stopped"))
         elif not (driver.core.is_behind or request.id in self._logged):
             self._log(request)
         elif not (driver.core.is_primary or driver.is_blocked or driver.storage_error):
             driver.send_note(msgpack.encode(request))
 
-    def _log(self, request: _Request) -> None:
+    def _log(self, request: _RenewalRequest) -> None:
         self._logged.add(request.id)
         operation = encode_operation(Renewal(request.leases))
         self._driver.submit_urgent(operation, partial(self._on_executed, request))
 
-    def _on_executed(self, request: _Request, unknown: CommitUnknown | None) -> None:
+    def _on_executed(self, request: _RenewalRequest, unknown: CommitUnknown | None) -> None:
         self._logged.remove(request.id)
         live = filter(None, map(self._table.find, request.leases))
-        answer = _Answer(request.id, {lease.id: [*lease.notices] for lease in live})
+        answer = _RenewalAnswer(request.id, {lease.id: [*lease.notices] for lease in live})
         if request.id[0] == self._driver.client_id:
             self._finish(answer, unknown)
         elif unknown is None:
             self._driver.send_note(msgpack.encode(answer))
 
-    def _finish(self, answer: _Answer, unknown: CommitUnknown | None) -> None:
+    def _finish(self, answer: _RenewalAnswer, unknown: CommitUnknown | None) -> None:
         if answer.id in self._waiting:
             request, callbacks = self._waiting.pop(answer.id)
             for lease, callback in zip(request.leases, callbacks, strict=True):
@@ -127,7 +127,7 @@ class Renewals:
         except (DecodeError, UnicodeError, RecursionError):
             core.counters["malformed_messages"] += 1
             return
-        if isinstance(note, _Answer):
+        if isinstance(note, _RenewalAnswer):
             self._finish(note, None)
         # The primary of another cluster in this group would answer for the wrong leases.
         elif core.is_primary and note.cluster == core.state.cluster and note.id not in self._logged:
