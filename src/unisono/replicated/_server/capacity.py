@@ -20,6 +20,7 @@ from unisono.replicated._state.catalog import Catalog
 from unisono.replicated._state.operations import Capacity, encode_operation
 
 VOLUME_POLL_SECONDS: Final = 1.0
+REFRESH_SECONDS_MAX: Final = 0.2
 MEMORY_POLL_SECONDS: Final = 10.0
 DISK_FACTOR: Final = 5
 """Two snapshots, as much log, and the watch histories, results and locks in each of the four."""
@@ -44,7 +45,7 @@ class CapacityMonitor:
         self._state.writes.measure_state = catalog.measure_snapshot
         self.credit_bytes = 0
         """The size of the entries that may be executed before `wake` is due."""
-        self._is_due = asyncio.Event()
+        self._is_due, self._is_fresh = asyncio.Event(), asyncio.Event()
         self._volume: Volume | None = None
         self._memory_limit_bytes, self._memory_read_at = 0, -inf
         self._is_reporting = self._is_short = False
@@ -63,6 +64,15 @@ class CapacityMonitor:
         self.credit_bytes = max(self._tuning.window_bytes, self._catalog.used_bytes // 16)
         self._is_due.set()
 
+    async def refresh(self) -> None:
+        """Wait for a new measurement, unless the disk is too busy or hangs."""
+        if self._volume is not None:
+            self._is_fresh.clear()
+            self.wake()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(REFRESH_SECONDS_MAX):
+                    await self._is_fresh.wait()
+
     def complete_status(self, status: StoreStatus) -> StoreStatus:
         """Add the budget and the latest measurements to a status."""
         volume = self._volume
@@ -78,6 +88,7 @@ class CapacityMonitor:
     async def _run(self) -> None:
         try:
             while await self._measure():
+                self._is_fresh.set()
                 with suppress(TimeoutError):
                     async with asyncio.timeout(VOLUME_POLL_SECONDS):
                         await self._is_due.wait()

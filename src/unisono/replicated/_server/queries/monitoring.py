@@ -42,6 +42,7 @@ VIEW_CHANGE_SECONDS_MAX: Final = 0.5
 
 @answers("admin", "overview", needs=Need.ANYONE, needs_majority=False)
 async def _answer(query: Query) -> bytes:
+    await query.member.capacity.refresh()
     status = await measure_replica(query.member.driver)
     await query.take_turn()
     overview = summarize_member(query.member, status, query.client.permissions.read)
