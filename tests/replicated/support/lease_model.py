@@ -135,7 +135,7 @@ class ModelMember:
 
     def _start(self) -> Gateway:
         settings = MemberSettings(Path(), "default", "model", 1, "model", LEASE, LEASE_SECONDS)
-        with patch.object(Member, "_create_driver", lambda _: self):
+        with patch.object(Member, "_create_driver", lambda *_: self):
             member = Member(cast(Any, None), settings, Keyring())
         self._member, self.catalog = member, member.catalog
         self._receive()
