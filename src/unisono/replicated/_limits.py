@@ -92,7 +92,7 @@ KEYS_PER_PAGE_MAX: Final = 1_000
 KEY_PAGE_BYTES: Final = 256 * KIB
 """Size at which a page of a scan or a watch ends. The item that reaches it is included."""
 KEYS_PER_COMMAND_MAX: Final = 10_000
-"""Maximum number of keys in an update or a transaction, which then takes about 50 ms."""
+"""Maximum number of keys in an update or a transaction, which then takes 100 ms or more."""
 KEYS_PER_STEP_MAX: Final = 2_000
 """Number of keys that a small log entry may remove, in about 10 ms, and that a lease may have."""
 TIMERS_PER_STEP_MAX: Final = 500

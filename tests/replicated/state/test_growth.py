@@ -146,7 +146,7 @@ def count_visits(root: object) -> int:
             seen.add(id(each))
             children = gc.get_referents(each)
             count += len(children) * gc.is_tracked(each)
-            pending += [each.entries] if isinstance(each, tables._Page) else children
+            pending += [each.entries] if isinstance(each, tables._Leaf) else children
     return count
 
 

@@ -53,7 +53,7 @@ _Place: TypeAlias = tuple[bytes, int, int, bytes | None]
 """A head, the number of its page, its index there, and its entry if it has one."""
 
 
-class _Page(Struct, gc=False):
+class _Leaf(Struct, gc=False):
     entries: list[bytes]
     cells: Cells
     """The columns of the first entry, then those of the second, and so on."""
@@ -244,14 +244,14 @@ class Table(Collection, Mapping[Any, bytes]):
 
     # -- pages -------------------------------------------------------------------------------------
 
-    def _new_page(self, entries: list[bytes], cells: Cells) -> _Page:
-        return _Page(new_block(entries), cells, sum(map(len, entries)), self._epoch)
+    def _new_page(self, entries: list[bytes], cells: Cells) -> _Leaf:
+        return _Leaf(new_block(entries), cells, sum(map(len, entries)), self._epoch)
 
-    def _open_page(self, number: int) -> _Page:
+    def _open_page(self, number: int) -> _Leaf:
         """Return a page that may be changed, because no image has it."""
         page = self._pages[number]
         if page.epoch != self._epoch:
-            page = _Page(new_block(page.entries[:]), page.cells[:], page.size_bytes, self._epoch)
+            page = _Leaf(new_block(page.entries[:]), page.cells[:], page.size_bytes, self._epoch)
             self._pages[number] = page
         return page
 
@@ -281,7 +281,7 @@ class Table(Collection, Mapping[Any, bytes]):
         for column in self._rankings:
             self._mark_stale(column, *old, *new)
 
-    def _divide(self, entries: list[bytes], cells: Cells) -> list[_Page]:
+    def _divide(self, entries: list[bytes], cells: Cells) -> list[_Leaf]:
         if len(entries) <= PAGE_ENTRIES_MAX:
             page = self._new_page(entries, cells)
             if page.size_bytes <= IMAGE_RECORD_BYTES or len(entries) == 1:
@@ -407,7 +407,7 @@ class Table(Collection, Mapping[Any, bytes]):
 
 
 def _stream_pages(
-    labels: tuple[Any, ...], bounds: list[bytes], pages: list[_Page]
+    labels: tuple[Any, ...], bounds: list[bytes], pages: list[_Leaf]
 ) -> Iterator[bytes]:
     """Encode a stack of pages, and let go of each, since the table may have replaced it."""
     while pages:
