@@ -135,9 +135,13 @@ class ModelMember:
 
     def _start(self) -> Gateway:
         settings = MemberSettings(Path(), "default", "model", 1, "model", LEASE, LEASE_SECONDS)
-        with patch.object(Member, "_create_driver", lambda *_: self):
+        with (
+            patch.object(Member, "_create_driver", lambda *_: self),
+            patch(f"{Member.__module__}.CapacityMonitor"),
+        ):
             member = Member(cast(Any, None), settings, Keyring())
         self._member, self.catalog = member, member.catalog
+        member.capacity.credit_bytes = 0
         self._receive()
         member.expiry.on_status()
         return Gateway(member, is_public=True)
@@ -176,6 +180,7 @@ class ModelMember:
 
     def _create_view(self, base: int) -> Any:
         settings = SimpleNamespace(cluster=self.log.cluster, token_base=base, level=LEVELS.high)
+        settings.voters, settings.current_ids, settings.quorum_size = (), (), 1
         return SimpleNamespace(is_forced=True, configuration=settings, participants=(), lagging=())
 
 
