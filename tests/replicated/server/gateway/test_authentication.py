@@ -10,6 +10,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+import traceback
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager, suppress
@@ -32,6 +33,7 @@ from unisono._cli import credentials as command
 from unisono.replicated._client.keeper import Keeper
 from unisono.replicated._client.remote import dial
 from unisono.replicated._server.gateway import access, limits, listeners, server
+from unisono.replicated._server.gateway.budget import Budget
 from unisono.replicated._server.gateway.handshakes import Handshakes, _Handshake
 from unisono.replicated._server.gateway.server import Gateway
 from unisono.replicated._wire import tls
@@ -259,6 +261,31 @@ async def test_backlog_of_handshakes_starts_with_renewals_and_the_newest(site: S
             handshakes.accept(each, (HOST, 0))
         await until(lambda: host.counters["failed_handshakes"] == len(accepted))
     assert order == [5, 1, 4, 3, 2]
+
+
+async def test_handshakes_of_a_starved_member_are_charged_their_elapsed_time(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each step seems to take a minute, which must not count in full."""
+    monkeypatch.setattr(f"{Handshakes.__module__}.monotonic", count(step=60).__next__)
+    monkeypatch.setattr(Budget, "charge", charge := Mock())
+    async with site.serve(), site.client():
+        charge.assert_any_call(limits.HANDSHAKE_CHARGE_SECONDS_MAX)
+
+
+async def test_redial_does_not_wait_for_a_thread_to_start(site: Site) -> None:
+    start, callers = threading.Thread.start, []
+
+    def record(thread: threading.Thread) -> None:
+        callers.extend(frame.f_code.co_filename for frame, _ in traceback.walk_stack(None))
+        start(thread)
+
+    async with site.serve() as gateway, site.client() as client:
+        with patch.object(threading.Thread, "start", record):
+            for connection in [*gateway.connections]:
+                connection.close("the test has broken it")
+            await visit(client)
+    assert dial.__file__ not in callers
 
 
 @pytest.mark.long

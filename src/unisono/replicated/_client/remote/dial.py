@@ -57,10 +57,17 @@ Steps: TypeAlias = Generator[Wait, None, T]
 class BackgroundCall:
     """A blocking call in a thread of its own, since the application's pool may be full."""
 
-    def __init__(self, work: Callable[[], Any]) -> None:
+    def __init__(self, work: Callable[[], Any], *, is_bare: bool = False) -> None:
+        """Start the call. With `is_bare`, it has no `Thread` object, and so must not log.
+
+        On a busy host, `Thread.start` blocks the event loop until the thread is scheduled.
+        """
         self._outcome: tuple[Any, Exception | None] | None = None
         self._process = forks.current()
-        native.start_thread(partial(self._run, work), "unisono-dial")
+        if is_bare:
+            native.original("_thread", "start_new_thread")(self._run, (work,))
+        else:
+            native.start_thread(partial(self._run, work), "unisono-dial")
 
     @property
     def is_running(self) -> bool:
@@ -123,8 +130,6 @@ class _CredentialsFile:
         from unisono.replicated._wire.tls import load_credentials
 
         self.check()
-        if self.accepted and self.accepted[0] == self.version:
-            return self.accepted  # parsing it costs more than the handshake
         return self.version, load_credentials(self.path)
 
 
@@ -191,11 +196,7 @@ class BaseDialer:
         if (file := self._file) is None:
             return (yield from connect(self._credentials))
         try:
-            loaded = (
-                file.load()
-                if self._may_read_files
-                else (yield from BackgroundCall(file.load).wait())
-            )
+            loaded = yield from self._load(file)
             stream = yield from connect(loaded[1])
         except (ConfigError, PermissionDenied, PermissionError) as error:
             if file.accepted is None or file.accepted[0] == file.version:
@@ -209,6 +210,19 @@ class BaseDialer:
         else:
             file.accepted = loaded
         return stream
+
+    def _load(self, file: _CredentialsFile) -> Steps[tuple[int, ssl.SSLContext]]:
+        """Parse the file only if it has changed, since that costs more than a handshake."""
+        if file.accepted:
+            if self._may_read_files:
+                file.check()
+            else:
+                yield from self._share_job("", file.check).wait()
+            if file.accepted[0] == file.version:
+                return file.accepted
+        return (
+            file.load() if self._may_read_files else (yield from BackgroundCall(file.load).wait())
+        )
 
     def _connect_tls(
         self,
@@ -234,7 +248,7 @@ class BaseDialer:
     def _share_job(self, address: str, work: Callable[[], Any]) -> BackgroundCall:
         """Start a job, unless one is still running for this address."""
         if address not in self._jobs or not self._jobs[address].is_running:
-            self._jobs[address] = BackgroundCall(work)
+            self._jobs[address] = BackgroundCall(work, is_bare=True)
         return self._jobs[address]
 
     def _resolve(self, address: str, target: TcpAddress) -> Steps[Sequence[Any]]:

@@ -14,7 +14,7 @@ import socket
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
-from time import thread_time
+from time import monotonic
 from typing import Any
 
 from unisono._os import forks
@@ -118,7 +118,7 @@ class _Handshake:
         self._owner.budget.wait(self._continue, self._party)
 
     def _continue(self) -> None:
-        started_at, owner = thread_time(), self._owner
+        started_at, owner = monotonic(), self._owner
         try:
             if self._tls is None:
                 _check_established(self._stream)
@@ -140,7 +140,8 @@ class _Handshake:
             self._end()
             tls = self._tls
             owner.on_authenticated(WatchedSocket(tls), tls, self._host)
-        owner.budget.charge(thread_time() - started_at)
+        # A share of CPU time could be all that a starved process gets, and leave none for the ring.
+        owner.budget.charge(min(monotonic() - started_at, limits.HANDSHAKE_CHARGE_SECONDS_MAX))
 
 
 def _check_established(stream: socket.socket) -> None:

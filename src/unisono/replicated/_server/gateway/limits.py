@@ -16,11 +16,15 @@ class Share(NamedTuple):
 # -- before authentication -------------------------------------------------------------------------
 HANDSHAKES_MAX: Final = 1_024
 HANDSHAKE_SECONDS_MAX: Final = 10.0
-HANDSHAKE_SHARE: Final = Share(0.5, 0.02)
-"""The CPU time for all TLS handshakes, which take one to several milliseconds each.
+HANDSHAKE_SHARE: Final = Share(0.5, 0.05)
+"""The elapsed time for all TLS handshakes, which take one to several milliseconds each.
 
 The burst is all that they get in one iteration of the loop, however long that takes.
 """
+HANDSHAKE_CHARGE_SECONDS_MAX: Final = 0.25
+"""The most that one step counts for, so that a pause of the member does not lock clients out."""
+ACCEPTS_PER_TURN_MAX: Final = 64
+"""Enough to empty the kernel's queue quickly, in which renewals have no priority."""
 REVOCATION_POLL_SECONDS: Final = 1.0
 
 # -- requests --------------------------------------------------------------------------------------

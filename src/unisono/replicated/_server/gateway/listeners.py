@@ -91,7 +91,9 @@ class _Accepting:
     ) -> None:
         self._stream, self._release = stream, release
         stream.listen(socket.SOMAXCONN)
-        self.acceptor = Acceptor(stream, on_accept, watches_path=False)
+        self.acceptor = Acceptor(
+            stream, on_accept, batch_max=limits.ACCEPTS_PER_TURN_MAX, watches_path=False
+        )
         self.acceptor.start()
         forks.watch(self)
 
