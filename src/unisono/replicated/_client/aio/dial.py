@@ -2,7 +2,6 @@
 
 import asyncio
 import socket
-from collections.abc import Callable
 
 from unisono._os.watched_socket import Socket, WatchedSocket
 from unisono.replicated._client.remote.dial import (
@@ -18,14 +17,7 @@ class Dialer(BaseDialer):
 
     _may_read_files = False
 
-    async def __call__(
-        self,
-        address: str,
-        turn: int = 0,
-        *,
-        renews: bool = False,
-        on_accepted: Callable[[], object] = bool,
-    ) -> Socket:
+    async def __call__(self, address: str, turn: int = 0, *, renews: bool = False) -> Socket:
         """Connect to a member, and authenticate it."""
         if (simulated := dialer.get()) is not None:
             return await simulated(address)
@@ -33,9 +25,7 @@ class Dialer(BaseDialer):
         steps = self.connect(address, turn, opened, renews=renews)
         try:
             while True:
-                if (wait := next(steps)).is_accepted:
-                    on_accepted()
-                await _wait(wait)
+                await _wait(next(steps))
         except StopIteration as stop:
             for refused in opened[:-1]:
                 refused.close()

@@ -166,11 +166,9 @@ class _LoopTransport:
         self.task = driver._loop.create_task(self._open(dial), context=context)
 
     async def _open(self, dial: Any) -> None:
-        channel, target = self._channel, self._channel.target
+        target = self._channel.target
         if isinstance(dial, Dialer):
-            dial = partial(
-                dial, turn=target.turn, renews=channel.renews, on_accepted=channel.on_accepted
-            )
+            dial = partial(dial, turn=target.turn, renews=self._channel.renews)
         try:
             stream = await dial(target.address)
         except Exception as error:  # noqa: BLE001  # the channel retries it, or passes it on
