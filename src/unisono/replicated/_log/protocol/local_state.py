@@ -543,7 +543,7 @@ class WriteQueue:
             return False
         state_bytes = self.measure_state()
         live_bytes = min(state_bytes, self.snapshot_bytes)
-        if tuning.checkpoint_bytes < stored_bytes - live_bytes > 2 * live_bytes:
+        if tuning.checkpoint_bytes < stored_bytes - live_bytes > live_bytes:
             return True
         return 2 * self.log_bytes > self._find_log_limit(state_bytes)
 
