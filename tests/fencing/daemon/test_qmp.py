@@ -513,6 +513,19 @@ async def test_migration_within_the_host_is_accounted_for(
     assert not (await backend.inventory()).migrated
 
 
+async def test_cluster_does_not_take_a_busy_monitor_for_a_running_vm(
+    start: Start, tmp_path: Path, virtual_time: None
+) -> None:
+    qemu, hypervisor = start("web.sock"), QmpHypervisor(str(tmp_path), is_clustered=True)
+    (machine,) = (await hypervisor.inventory()).machines
+    qemu.mode = "silent"
+    stopped = await hypervisor.stop(machine)
+    assert qemu.process.wait() == -signal.SIGKILL
+    inventory = await hypervisor.inventory()
+    await hypervisor.close()
+    assert not (stopped.was_stopped or inventory.ended or inventory.migrated)
+
+
 @pytest.mark.parametrize("action", [OFF, REBOOT])
 async def test_clone_with_the_same_uuid_is_left_alone(
     start: Start, backend: StandaloneBackend, action: int

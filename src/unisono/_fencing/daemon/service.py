@@ -342,7 +342,8 @@ class FencingService:
         if kind == "libvirt":
             return LibvirtHypervisor(location, self._log_message, self._state_dir)
         if kind == "qmp":
-            return QmpHypervisor(location, self._qmp_locations, lists_exited=self._cluster is None)
+            is_clustered = self._cluster is not None
+            return QmpHypervisor(location, self._qmp_locations, is_clustered=is_clustered)
         return NullHypervisor(location)
 
     def _qmp_locations(self) -> list[str]:

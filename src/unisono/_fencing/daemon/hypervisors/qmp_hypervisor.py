@@ -83,17 +83,17 @@ class QmpHypervisor:
         location: str,
         all_locations: Callable[[], Iterable[str]] = tuple,
         *,
-        lists_exited: bool = True,
+        is_clustered: bool = False,
     ) -> None:
         """Create the driver. It leaves processes with a socket in `all_locations` to others.
 
-        With `lists_exited`, a VM whose process has exited is listed as off. Cluster mode keeps its
+        Unless `is_clustered`, a VM whose process has exited is listed as off. A cluster keeps its
         own record of such VMs, and would treat a listed VM as defined on this host. The name would
         then be ambiguous as soon as another host ran a different VM under it.
         """
         self.location = location
         self._all_locations = all_locations
-        self._lists_exited = lists_exited
+        self._is_clustered = is_clustered
         self._known: dict[int, _Process] = {}
         """The running processes and the last process of each VM that is off, by pidfd."""
         self._superseded: deque[str] = deque(maxlen=FENCING_MACHINES_MAX)
@@ -124,7 +124,7 @@ class QmpHypervisor:
         return "; ".join(self._unresponsive.values())
 
     async def inventory(self) -> Inventory:
-        """Return the running VMs and, with `lists_exited`, known VMs that have since exited."""
+        """Return the running VMs and, outside a cluster, known VMs that have since exited."""
         try:
             return await self._scan()
         except OSError as error:
@@ -147,7 +147,7 @@ class QmpHypervisor:
         self._adopt_processes_without_socket()
         migrating = await self._find_migrating()
         known = (each.machine._replace(is_on=each.is_running) for each in self._known.values())
-        machines = tuple(machine for machine in known if machine.is_on or self._lists_exited)
+        machines = tuple(machine for machine in known if machine.is_on or not self._is_clustered)
         # Any other exit may follow a migration between two scans. Calling that the end of the run
         # would report a VM as off while it runs on a silent host.
         ended = frozenset(self._known[each].machine.identity for each in self._stopped)
@@ -168,8 +168,12 @@ class QmpHypervisor:
         if len({command.machine.name for command in booted}) > 1:
             raise HypervisorError(CLONED_TEXT)
         known = [each for each in self._known.values() if each.machine.identity == machine.identity]
+        # A busy monitor can hide a migration. A cluster settles that by asking all of its hosts.
         results = await asyncio.gather(
-            *(_quit(each, was_idle=each.descriptor in self._handed_over) for each in processes)
+            *(
+                _quit(each, assume_idle=self._is_clustered or each.descriptor in self._handed_over)
+                for each in processes
+            )
         )
         for process, is_local in zip(processes, results, strict=True):
             self._note_handover(process, is_idle=not is_local)
@@ -400,15 +404,15 @@ def _socket_id(path: Path) -> _SocketId:
     return status.st_ino, status.st_ctime_ns
 
 
-async def _quit(process: _Process, *, was_idle: bool) -> bool:
+async def _quit(process: _Process, *, assume_idle: bool) -> bool:
     """Send `quit` to QEMU, and kill it if it does not exit in time.
 
-    Return False if the process may have been one end of a migration. `was_idle` is its last known
-    state, which stands if the monitor is busy: killing a source does not stop the VM.
+    Return False if the process may have been one end of a migration. `assume_idle` decides that
+    if the monitor is busy: killing a source does not stop the VM.
     """
     # The driver closes its own pidfd as soon as the VM has a new process.
     process = process._replace(descriptor=os.dup(process.descriptor))
-    is_local = not (was_idle or process.is_incoming)
+    is_local = not (assume_idle or process.is_incoming)
     try:
         with suppress(HypervisorError):  # an unresponsive process is killed below
             async with _monitor(process) as monitor:
