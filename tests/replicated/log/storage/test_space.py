@@ -1,6 +1,7 @@
 """Tests of the memory and the disk space that a real store takes."""
 
 import asyncio
+import shutil
 import subprocess
 import tracemalloc
 from collections.abc import Iterator
@@ -61,6 +62,13 @@ async def test_idle_store_shrinks(
     finally:
         await store.close()
     assert load(tmp_path) == model.contents
+
+
+def test_volume_without_a_size_is_not_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    usage = shutil.disk_usage(tmp_path)._replace(total=0, used=0, free=0)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+    with opened(tmp_path) as store:
+        assert store.reserve(Space(MIB, MIB)).room_bytes > 2**40
 
 
 @pytest.fixture

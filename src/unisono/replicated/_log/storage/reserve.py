@@ -4,6 +4,7 @@ import errno
 import os
 import shutil
 import sqlite3
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -66,6 +67,8 @@ class Reserve:
         """Return the state of the volume. Raises OSError."""
         files = self._files
         usage = shutil.disk_usage(files.directory)
+        if not usage.total:  # ramfs and some FUSE file systems report no size, and are not full
+            return Volume(0, 0, sys.maxsize)
         own = sum(map(_size, (files.database, files.wal, files.journal)))
         with suppress(FileNotFoundError):  # a file system that compresses allocates nothing
             own += files.reserve.stat().st_blocks * 512
