@@ -3,6 +3,7 @@
 import io
 import json
 import sys
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -65,6 +66,10 @@ def read_files(directory: Path) -> dict[str, bytes]:
 
 def test_quota_is_shown_and_changed(store: Store, node: blocking.Cluster, data_dir: Path) -> None:
     assert "of 1,024.0 MiB" in store("quota", data_dir).out
+    store("quota", data_dir, "--set", 2**30)
+    while json.loads(store("status", data_dir, "--json").out)["budget_bytes"] == 2**50:
+        time.sleep(0.01)
+    assert "volumes or memory limit them to" in store("quota", data_dir).out
     changed = json.loads(store("quota", data_dir, "--set", 2, "--json").out)
     assert changed == node.admin.quota()._asdict()
     assert changed["bytes_max"] == 2 * 2**20

@@ -210,6 +210,8 @@ def test_backlog_drains_although_producers_and_other_writers_fill_the_store() ->
         async with members.connect() as web, members.connect() as worker:
             jobs, logins = await web.open("jobs", Queue), await web.open("logins", Dict)
             backlog = await fill(lambda _: jobs.put(bytes(10 * KIB)))
+            with pytest.raises(QuotaExceeded, match="new jobs are refused from 90%"):
+                await jobs.put(b"")
             assert await fill(lambda n: logins.set(n, bytes(10 * KIB))) > 5
             jobs, results = await worker.open("jobs", Queue), await worker.open("results", Dict)
             for _ in range(backlog):

@@ -136,6 +136,8 @@ def _quota(options: Namespace) -> _Outcome:
     method, arguments = ("set_quota", (options.set * MIB,)) if options.set else ("quota", ())
     quota = request(options, method, arguments, MemoryQuota)
     line = f"The objects use {quota.used_bytes / MIB:,.1f} of {quota.bytes_max / MIB:,.1f} MiB."
+    if (budget := request(options, "status", (), StoreStatus).budget_bytes) < quota.bytes_max:
+        line += f" The members' volumes or memory limit them to {budget / MIB:,.1f} MiB."
     return _Outcome(quota._asdict(), [line])
 
 

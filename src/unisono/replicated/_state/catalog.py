@@ -94,6 +94,9 @@ _OBJECT_COST: Final = 16
 """The number of holdings that take as long to remove as an object takes to unpack and visit."""
 _HOLDINGS_SEARCHED_MAX: Final = 32
 """The number of a session's latest holdings among which a write looks for a reserved job."""
+_PRODUCER_NOTE: Final = (
+    f" (new jobs are refused from {limits.PRODUCER_PERCENT_MAX}%, so that consumers can catch up)"
+)
 _ROWS_CHECKED_MAX: Final = 64
 """The number of objects, leases and tickets beyond which invariants are checked only at times."""
 
@@ -360,6 +363,8 @@ class Catalog:
         room = self._find_room(session, request.kind)
         if self.capacities.bytes_max < self.quota_bytes:
             context.refusal = self.capacities.refusal
+        if request.kind == QueueState.kind:
+            context.refusal += _PRODUCER_NOTE
         empty = [*target.state.snapshot()] if is_new else []
         results = target.state.run_commands(context, runs, self.level, room)
         self._keys_named = context.keys_named
