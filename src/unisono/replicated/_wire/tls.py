@@ -13,7 +13,7 @@ import ssl
 import stat
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -72,30 +72,32 @@ class TlsStream:
         """Whether the last call was interrupted by a full socket rather than an empty one."""
         return bool(self._unsent)
 
+    @cached_property
+    def _certificate(self) -> dict[str, Any]:
+        return dict(self._tls.getpeercert() or {})
+
     @property
     def peer_name(self) -> str:
         """The common name in the peer's certificate, or else its serial number."""
-        certificate: dict[str, object] = dict(self._tls.getpeercert() or {})
-        subject = certificate.get("subject")
+        subject = self._certificate.get("subject")
         fields = dict(each[0] for each in subject) if isinstance(subject, tuple) else {}
-        return str(fields.get("commonName") or certificate.get("serialNumber"))
+        return str(fields.get("commonName") or self._certificate.get("serialNumber"))
 
     @property
     def peer_serial(self) -> int:
         """The serial number of the peer's certificate."""
-        return int(str((self._tls.getpeercert() or {})["serialNumber"]), 16)
+        return int(str(self._certificate["serialNumber"]), 16)
 
     @property
     def peer_expiry_ns(self) -> int:
         """When the peer's certificate expires, in nanoseconds since the Unix epoch."""
-        certificate: dict[str, object] = dict(self._tls.getpeercert() or {})
-        return ssl.cert_time_to_seconds(str(certificate["notAfter"])) * 10**9
+        return ssl.cert_time_to_seconds(str(self._certificate["notAfter"])) * 10**9
 
     @property
     def peer_uris(self) -> list[str]:
         """The URIs among the subject alternative names in the peer's certificate."""
-        certificate: dict[str, Any] = dict(self._tls.getpeercert() or {})
-        return [value for kind, value in certificate.get("subjectAltName", ()) if kind == "URI"]
+        names = self._certificate.get("subjectAltName", ())
+        return [value for kind, value in names if kind == "URI"]
 
     def handshake(self) -> None:
         """Continue the handshake, and return if it is complete."""
@@ -193,6 +195,10 @@ def create_context(*, is_server: bool) -> ssl.SSLContext:
     context.check_hostname = False  # the authority issues server certificates to members only
     context.verify_mode = ssl.CERT_REQUIRED
     context.verify_flags |= ssl.VERIFY_X509_STRICT
+    if ssl.OPENSSL_VERSION_INFO < (3, 5):  # later versions add a post-quantum exchange
+        # This is as strong as the certificates. P-384, which some hosts prefer, is several times
+        # as slow, so that a crowd of clients could not reconnect within its leases.
+        context.set_ecdh_curve("prime256v1")
     if is_server:
         context.num_tickets = 0  # a resumed session would outlast its certificate
     return context
