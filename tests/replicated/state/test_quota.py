@@ -212,10 +212,13 @@ def test_backlog_drains_although_producers_and_other_writers_fill_the_store() ->
             backlog = await fill(lambda _: jobs.put(bytes(10 * KIB)))
             with pytest.raises(QuotaExceeded, match="new jobs are refused from 90%"):
                 await jobs.put(b"")
-            assert await fill(lambda n: logins.set(n, bytes(10 * KIB))) > 5
+            assert await fill(lambda n: logins.set(n, bytes(2 * KIB))) > 25
             jobs, results = await worker.open("jobs", Queue), await worker.open("results", Dict)
+            next_stage = await worker.open("next", Queue)
             for _ in range(backlog):
-                async with jobs.reserve() as job:
+                async with jobs.reserve():
+                    await next_stage.put("follow-up")
+                async with next_stage.reserve() as job:
                     await results.set(job.id, "done")
             assert (await jobs.count(), await results.count()) == (0, backlog)
 

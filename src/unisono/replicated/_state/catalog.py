@@ -360,7 +360,7 @@ class Catalog:
             time=request.time,
             creation_bytes=target.measure() if is_new else 0,
         )
-        room = self._find_room(session, request.kind)
+        room = self._find_room(session, target.row)
         if self.capacities.bytes_max < self.quota_bytes:
             context.refusal = self.capacities.refusal
         if request.kind == QueueState.kind:
@@ -377,18 +377,20 @@ class Catalog:
         self._settle(target)
         return results
 
-    def _find_room(self, session: LeaseRecord, kind: str) -> int:
-        """Return by how much a client may grow the objects of a type.
+    def _find_room(self, session: LeaseRecord, row: ObjectRow) -> int:
+        """Return by how much a client may grow an object.
 
         Producers are refused first and consumers last. A backlog could otherwise take the room that
         its own jobs need for their results, and would never drain.
         """
         room, percent = self.budget_bytes - self.used_bytes, self.budget_bytes // 100
-        if kind == QueueState.kind:
-            room -= (100 - limits.PRODUCER_PERCENT_MAX) * percent
-        if room < BATCH_GROWTH_BYTES_MAX and self._has_reservation(session):
-            room += limits.CONSUMER_EXTRA_PERCENT * percent
-        return room
+        is_queue = row.kind == QueueState.kind
+        withheld = (100 - limits.PRODUCER_PERCENT_MAX) * percent if is_queue else 0
+        if room - withheld >= BATCH_GROWTH_BYTES_MAX or not self._has_reservation(session):
+            return room - withheld
+        room += limits.CONSUMER_EXTRA_PERCENT * percent
+        # A short queue takes a consumer's jobs regardless, or a pipeline would stop at that stage.
+        return max(room - withheld, min(room - percent, percent - row.charged_bytes))
 
     def _has_reservation(self, session: LeaseRecord) -> bool:
         names = islice(reversed(session.holdings), _HOLDINGS_SEARCHED_MAX)
