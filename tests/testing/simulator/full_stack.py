@@ -344,7 +344,8 @@ class FullStack:
 
 
 def _read_ledger(catalog: Catalog) -> list[int]:
-    return catalog.export("ledger") if b"ledger" in catalog.objects else []
+    jobs = catalog.export("ledger") if b"ledger" in catalog.objects else []
+    return [job["value"] for job in jobs]
 
 
 def _replace_directory(target: Path, source: Path) -> None:
