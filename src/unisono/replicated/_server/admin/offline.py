@@ -97,7 +97,8 @@ def read_object(path: StrPath, name: str, *, progress: Progress | None = None) -
         progress: As in `inspect_store`.
 
     Returns:
-        A dict for a `Dict`, a list for a `Set` or `Queue`, and an int for a `Counter`.
+        A dict for a `Dict`, a list for a `Set`, and an int for a `Counter`. For a `Queue`, a list
+        of dicts with the keys `id`, `state`, `attempt`, `error` and `value`.
 
     Raises:
         StorageError: If the files are unreadable or damaged.
