@@ -69,6 +69,23 @@ def test_slow_handshake_succeeds_within_the_deadline_of_a_call() -> None:
     members.run(main)
 
 
+def test_client_whose_connection_was_closed_keeps_its_place_in_the_queue() -> None:
+    members = SlowMembers()
+
+    async def main() -> None:
+        async with unisono.connect(members.url) as client:
+            members.handshake_seconds = 6
+            for gateway in members.gateways.values():
+                for each in [*gateway.connections]:
+                    each.close("a proxy has restarted")
+            await asyncio.sleep(0.1)
+            client._session.core.channel.on_accepted()  # the simulator has no TCP
+            await client.ready()
+            assert members.handshakes == 2
+
+    members.run(main)
+
+
 def test_holder_needs_no_second_connection_to_keep_or_lose_its_lock() -> None:
     members = SlowMembers()
 

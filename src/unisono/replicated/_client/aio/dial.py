@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+from collections.abc import Callable
 
 from unisono._os.watched_socket import Socket, WatchedSocket
 from unisono.replicated._client.remote.dial import (
@@ -17,7 +18,14 @@ class Dialer(BaseDialer):
 
     _may_read_files = False
 
-    async def __call__(self, address: str, turn: int = 0, *, renews: bool = False) -> Socket:
+    async def __call__(
+        self,
+        address: str,
+        turn: int = 0,
+        *,
+        renews: bool = False,
+        on_accepted: Callable[[], object] = bool,
+    ) -> Socket:
         """Connect to a member, and authenticate it."""
         if (simulated := dialer.get()) is not None:
             return await simulated(address)
@@ -25,7 +33,9 @@ class Dialer(BaseDialer):
         steps = self.connect(address, turn, opened, renews=renews)
         try:
             while True:
-                await _wait(next(steps))
+                if (wait := next(steps)).is_accepted:
+                    on_accepted()
+                await _wait(wait)
         except StopIteration as stop:
             for refused in opened[:-1]:
                 refused.close()

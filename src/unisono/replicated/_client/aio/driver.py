@@ -166,9 +166,11 @@ class _LoopTransport:
         self.task = driver._loop.create_task(self._open(dial), context=context)
 
     async def _open(self, dial: Any) -> None:
-        target = self._channel.target
+        channel, target = self._channel, self._channel.target
         if isinstance(dial, Dialer):
-            dial = partial(dial, turn=target.turn, renews=self._channel.renews)
+            dial = partial(
+                dial, turn=target.turn, renews=channel.renews, on_accepted=channel.on_accepted
+            )
         try:
             stream = await dial(target.address)
         except Exception as error:  # noqa: BLE001  # the channel retries it, or passes it on

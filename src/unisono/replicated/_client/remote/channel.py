@@ -210,7 +210,7 @@ class _Watch:
 
     def __init__(self) -> None:
         self.silent = self.unavailable = self.stalled = self.age = 0
-        self.is_throttled = self.is_pinging = False
+        self.is_throttled = self.is_pinging = self.is_queued = False
         self.answered_at = -inf
         self.resume_id = self.credentials = 0
         self.is_outdated = False
@@ -220,6 +220,8 @@ class _Watch:
         self, problem: str, factor: int, slowness: int, *, has_alternative: bool
     ) -> Exception | None:
         factor = max(factor, slowness)
+        if self.is_queued and self.answered_at == -inf:
+            factor = SLOWNESS_MAX
         if self.silent > max(
             FAILOVER_TICKS * factor + 1, 0 if has_alternative else SILENT_TICKS_MAX
         ):
@@ -336,6 +338,16 @@ class Channel:
             self.send(_PING)
 
     # -- events from the driver --------------------------------------------------------------------
+
+    def on_accepted(self) -> None:
+        """Note that the member's host has accepted the connection, and TLS is waiting for it.
+
+        If the last one was closed, so were those of a crowd, and all members have a queue. Renewals
+        bypass it. After a timeout, a balancer may have led back to the member that hangs.
+        """
+        kinds = {*map(type, self._failures)}
+        was_closed = bool(kinds) and kinds.isdisjoint((TimeoutError, _NoMajority))
+        self._watch.is_queued = was_closed and not self.renews
 
     def on_connected(self) -> None:
         """Greet the member."""

@@ -50,6 +50,11 @@ class Wait(NamedTuple):
     is_writing: bool = False
     seconds: float = inf
 
+    @property
+    def is_accepted(self) -> bool:
+        """Whether the connection exists, and the dial is waiting for the member's answer."""
+        return self.stream is not None and not self.is_writing
+
 
 Steps: TypeAlias = Generator[Wait, None, T]
 

@@ -87,6 +87,8 @@ class _PolledTransport:
         except (OSError, UnisonoError) as error:
             self.channel.on_failure(_check_origin(error))
         else:
+            if self.wait.is_accepted:
+                self.channel.on_accepted()
             return False
         return True
 
