@@ -61,11 +61,12 @@ class Socket(_SocketIo, Protocol):
 class WatchedSocket:
     """A `Socket` that registers a non-blocking socket with the running event loop."""
 
-    __slots__ = ("_loop", "_socket", "recv_into", "sendmsg")
+    __slots__ = ("_is_writing", "_loop", "_socket", "recv_into", "sendmsg")
 
     def __init__(self, stream: RawSocket) -> None:
         self._loop = asyncio.get_running_loop()
         self._socket = stream
+        self._is_writing = False
         self.recv_into = stream.recv_into
         self.sendmsg = stream.sendmsg
 
@@ -78,10 +79,11 @@ class WatchedSocket:
 
     def watch_writable(self, call: Watcher) -> None:
         """Register or unregister the write callback."""
-        if call is None:
-            self._loop.remove_writer(self._socket)
-        else:
+        if call is not None:
             self._loop.add_writer(self._socket, call)
+        elif self._is_writing:  # the selector formats an error for a socket that it does not know
+            self._loop.remove_writer(self._socket)
+        self._is_writing = call is not None
 
     def close(self) -> None:
         """Unregister the callbacks and close the socket."""
