@@ -121,7 +121,7 @@ class StoreStatus:
     primary: str = ""
     """The name of the member that orders the writes, or empty if this one is in no view."""
     budget_bytes: int = field(default=0, compare=False)
-    """The size of the objects from which growth is refused: the quota, or less if the volumes or
+    """The size from which growth is refused. It is the quota, or less if the volumes or
     the memory of a majority hold less. It is 0 if the status was read from files."""
     disk_free_bytes: int = field(default=0, compare=False)
     """The free space on the member's volume, not counting what the member has reserved."""
