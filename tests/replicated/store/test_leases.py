@@ -88,6 +88,7 @@ def run_random_faults(seed: int, kind: str) -> Exclusion:
                 member = ModelMember(log, random.choice((1.0, 1.1)), random.uniform(0, 1e6))
                 for _ in range(2):
                     each = ModelClient(member, random.choice((1.0, 1.1)), random.uniform(0, 1e6))
+                    await each.ready()  # a client that no member has ever answered gives up
                     running[each] = asyncio.create_task(contend(each, exclusion, kind, random))
             await inject_fault(log, random.choice(processes), random)
             await asyncio.sleep(random.uniform(0, LEASE))
