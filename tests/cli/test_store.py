@@ -71,8 +71,8 @@ def test_quota_is_shown_and_changed(store: Store, node: blocking.Cluster, data_d
         time.sleep(0.01)
     assert "volumes or memory limit them to" in store("quota", data_dir).out
     changed = json.loads(store("quota", data_dir, "--set", 2, "--json").out)
+    assert changed.pop("budget_bytes") == changed["bytes_max"] == 2 * 2**20
     assert changed == node.admin.quota()._asdict()
-    assert changed["bytes_max"] == 2 * 2**20
     with pytest.raises(blocking.UsageError, match="the quota must be from"):
         node.admin.set_quota(5)
     assert "no member is running" in store("quota", data_dir.parent).err

@@ -15,6 +15,7 @@ import unisono
 from tests.cli.scrapes import read_values
 from unisono._cli.doctor.member import examine_member
 from unisono._cli.doctor.report import Cause, State
+from unisono._cli.doctor.store_rules import find_risks
 from unisono._cli.http_server import Request
 from unisono._cli.member.health import Health
 from unisono._cli.target import Reading
@@ -166,6 +167,13 @@ def test_each_problem_has_a_cause_and_a_verdict() -> None:
         assert text in (shown := " ".join(format_panel(panel)))
         assert shown.isprintable()
     assert not causes(replace(healthy, disk_free_bytes=50 << 30, disk_total_bytes=1 << 40))
+
+
+def test_doctor_says_when_queues_refuse_jobs() -> None:
+    healthy = simulate(Cluster(1), read)
+    for percent in (85, 95):
+        (finding,) = find_risks(replace(healthy, used_bytes=percent, budget_bytes=100))
+        assert ("refuse new jobs" in str(finding)) == (percent == 95)
 
 
 def test_latency_summary_forgets_but_its_histogram_does_not() -> None:

@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 from unisono._base.limits import MIB
 from unisono._cli.doctor.report import Cause, Finding
 from unisono._cli.health import format_duration
+from unisono.replicated._limits import PRODUCER_PERCENT_MAX
 from unisono.replicated._log.protocol.pair import BOTH_WROTE
 from unisono.replicated._log.status import StoreWait
 from unisono.replicated._server.admin.overview import STALL_SECONDS, Overview
@@ -73,6 +74,8 @@ def list_resources(store: Overview) -> Iterator[Resource]:
     label, remedy = "quota", f"{_DELETE}, or raise the quota with `unisono admin quota --set MIB`"
     if (limit := store.budget_bytes) < store.quota_bytes:
         label, remedy = "budget", f"{_DELETE}, or enlarge the members' volumes or memory limits"
+    if 100 * store.used_bytes >= PRODUCER_PERCENT_MAX * limit:
+        remedy += ". Until then, queues refuse new jobs"
     sizes = store.used_bytes, BUDGET_SHARE_MAX * limit, limit
     yield Resource(label, f"The store's {label}", *sizes, remedy, Cause.QUOTA)
     if limit := store.disk_total_bytes:

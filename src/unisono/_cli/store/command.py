@@ -138,7 +138,7 @@ def _quota(options: Namespace) -> _Outcome:
     line = f"The objects use {quota.used_bytes / MIB:,.1f} of {quota.bytes_max / MIB:,.1f} MiB."
     if (budget := request(options, "status", (), StoreStatus).budget_bytes) < quota.bytes_max:
         line += f" The members' volumes or memory limit them to {budget / MIB:,.1f} MiB."
-    return _Outcome(quota._asdict(), [line])
+    return _Outcome({**quota._asdict(), "budget_bytes": budget}, [line])
 
 
 def _verify(options: Namespace) -> _Outcome:
