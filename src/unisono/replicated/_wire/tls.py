@@ -206,8 +206,9 @@ def create_context(*, is_server: bool) -> ssl.SSLContext:
 
 def name_authority(context: ssl.SSLContext) -> str:
     """Return the server name that stands for the cluster's authority in `context`, if any."""
-    match = re.search(r"Unisono cluster ([0-9a-f]{16})", str(context.get_ca_certs()))
-    return f"{match[1]}.unisono.invalid" if match else ""
+    certificates = b"".join(context.get_ca_certs(binary_form=True))  # decoding them is slow
+    match = re.search(rb"Unisono cluster ([0-9a-f]{16})", certificates)
+    return f"{match[1].decode()}.unisono.invalid" if match else ""
 
 
 def check_context(context: ssl.SSLContext) -> None:

@@ -23,6 +23,7 @@ from unisono._base.permissions import UNRESTRICTED
 from unisono._cli import credentials, keyring
 from unisono._cli.peers import count_key_faults
 from unisono._linux.key_file import write_key_file
+from unisono.replicated._client.aio.dial import Dialer
 from unisono.replicated._client.remote import channel, dial
 from unisono.replicated._server import keyring as member_keyring
 from unisono.replicated._server.admin import key_rotation
@@ -184,3 +185,19 @@ async def test_rotation_is_refused_beside_another_cluster(
         assert await run(*arguments) == 1
         assert "two is foreign" in capsys.readouterr().err
         assert await run(*arguments, "--force") == 0
+
+
+async def test_clients_share_the_checks_of_a_file_but_not_its_previous_contents(
+    tmp_path: Path,
+) -> None:
+    site, pem = Site(tmp_path), tmp_path / "shared.pem"
+    first, second = Dialer(pem, None), Dialer(pem, None)
+    async with site.serve():
+        for _ in range(2):
+            issue(pem, KEY)
+            (await first(site.address)).close()
+        assert second.poll_credentials() > 0
+        put(pem, b"garbage" * 20)
+        (await first(site.address)).close()
+        with pytest.raises(unisono.ConfigError, match="not a credentials file"):
+            await second(site.address)

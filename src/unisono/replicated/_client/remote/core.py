@@ -244,15 +244,15 @@ class ClientCore:
     def _sweep(self, now: float) -> None:
         """Fail the calls that have run out of time, drop the finished ones, and fire timers."""
         self._check_conditions()
-        reason = self.channel.explain() or f"no answer from {self.channel.target.address}"
-        problem, deadlines = f"the call timed out ({reason})", []
+        problem, deadlines = "", []
         has_given_up = self._has_given_up(now)
         for call, is_in_doubt in self._list_calls():
             if has_given_up and call.deadline == inf:
-                call.fail(Unavailable(f"no member answered in time ({reason})"))
+                call.fail(Unavailable(f"no member answered in time ({self._explain_delay()})"))
             elif now < call.deadline:
                 deadlines.append(call.deadline)
             else:
+                problem = problem or f"the call timed out ({self._explain_delay()})"
                 call.fail(describe_doubt(problem) if is_in_doubt else Unavailable(problem))
         self.writer.queue = deque([each for each in self.writer.queue if not each.waiter.done()])
         self._unsent = deque([each for each in self._unsent if not each.waiter.done()])
@@ -269,6 +269,9 @@ class ClientCore:
             self._sweep_by(max(min(deadlines), now + len(deadlines) * SWEEP_SECONDS_PER_CALL))
         if has_given_up or not deadlines:
             self._gives_up_at = inf
+
+    def _explain_delay(self) -> str:
+        return self.channel.explain() or f"no answer from {self.channel.target.address}"
 
     def _has_given_up(self, now: float) -> bool:
         """Return True if calls have waited for a whole timeout, and no member has ever answered.

@@ -17,6 +17,7 @@ from math import inf
 from pathlib import Path
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
+from weakref import WeakValueDictionary
 
 from unisono._base.errors import ConfigError, PermissionDenied, UsageError
 from unisono._os import forks, native
@@ -110,15 +111,20 @@ class PlainStream:
 
 
 class _CredentialsFile:
-    """A file that may be replaced while the client runs. Its methods block."""
+    """A file that may be replaced while clients run. `check` and `load` block."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
         self.version = 0
         """The number of changes that have been noticed."""
-        self.accepted: tuple[int, ssl.SSLContext] | None = None
-        """The version and the contents with which a handshake last succeeded."""
+        self.poll_due = -inf
         self._stamp: object = None
+        self._job: BackgroundCall | None = None
+
+    def check_in_background(self) -> BackgroundCall:
+        if self._job is None or not self._job.is_running:
+            self._job = BackgroundCall(self.check, is_bare=True)
+        return self._job
 
     def check(self) -> None:
         try:
@@ -138,6 +144,10 @@ class _CredentialsFile:
         return self.version, load_credentials(self.path)
 
 
+_files: Final[WeakValueDictionary[Path, _CredentialsFile]] = WeakValueDictionary()
+"""The clients of a process share the checks of a file, each of which may take a thread."""
+
+
 class BaseDialer:
     """The credentials of a client, and the addresses to which its members' names have resolved."""
 
@@ -146,9 +156,11 @@ class BaseDialer:
 
     def __init__(self, credentials: Credentials | None, member_uid: int | None) -> None:
         self._file: _CredentialsFile | None = None
-        self._poll_due = -inf
+        self._accepted: tuple[int, ssl.SSLContext] | None = None
+        """The version and the contents of the file with which a handshake last succeeded."""
         if isinstance(credentials, str | os.PathLike):
-            self._file = _CredentialsFile(Path(credentials).absolute())
+            path = Path(credentials).absolute()
+            self._file = _files.setdefault(path, _CredentialsFile(path))
         elif credentials is not None:
             from unisono.replicated._wire.tls import check_context
 
@@ -181,13 +193,13 @@ class BaseDialer:
         """Return a number that changes soon after the credentials file has been replaced."""
         if (file := self._file) is None:
             return 0
-        if file.accepted and (now := time.monotonic()) >= self._poll_due:
-            self._poll_due = now + CREDENTIALS_POLL_SECONDS
+        if self._accepted and (now := time.monotonic()) >= file.poll_due:
+            file.poll_due = now + CREDENTIALS_POLL_SECONDS
             if self._may_read_files:
                 file.check()
             else:
                 with suppress(RuntimeError):  # no thread can start
-                    self._share_job("", file.check)
+                    file.check_in_background()
         return file.version
 
     def connect(
@@ -204,27 +216,27 @@ class BaseDialer:
             loaded = yield from self._load(file)
             stream = yield from connect(loaded[1])
         except (ConfigError, PermissionDenied, PermissionError) as error:
-            if file.accepted is None or file.accepted[0] == file.version:
+            if self._accepted is None or self._accepted[0] == file.version:
                 raise
             import logging
 
             # A mistake in the replacement must not cost the client its locks.
-            stream = yield from connect(file.accepted[1])
+            stream = yield from connect(self._accepted[1])
             text = "Keeping the previous credentials, because the new %s is unusable: %s"
             logging.getLogger("unisono").warning(text, file.path, error)
         else:
-            file.accepted = loaded
+            self._accepted = loaded
         return stream
 
     def _load(self, file: _CredentialsFile) -> Steps[tuple[int, ssl.SSLContext]]:
         """Parse the file only if it has changed, since that costs more than a handshake."""
-        if file.accepted:
+        if self._accepted:
             if self._may_read_files:
                 file.check()
             else:
-                yield from self._share_job("", file.check).wait()
-            if file.accepted[0] == file.version:
-                return file.accepted
+                yield from file.check_in_background().wait()
+            if self._accepted[0] == file.version:
+                return self._accepted
         return (
             file.load() if self._may_read_files else (yield from BackgroundCall(file.load).wait())
         )

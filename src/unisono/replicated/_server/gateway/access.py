@@ -30,7 +30,8 @@ def create_member_context(cluster_key: bytes) -> ssl.SSLContext:
     authority, context = Authority(cluster_key), create_context(is_server=True)
     context.load_verify_locations(cadata=authority.certificate.decode())
     with os.fdopen(memfd_create("unisono-tls"), "wb", buffering=0) as file:
-        file.write(authority.issue_member())
+        # Given an incomplete chain, OpenSSL would build and verify it in every handshake.
+        file.write(authority.issue_member() + authority.certificate)
         context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
     return context
 

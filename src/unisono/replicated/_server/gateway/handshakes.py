@@ -77,13 +77,14 @@ class _Handshake:
         self._renews = False
         self._owner = owner
         self._stream = stream
-        self._watched = WatchedSocket(stream)
+        self._loop, self._descriptor = asyncio.get_running_loop(), stream.fileno()
+        """Given the socket, the selector would format it, with system calls, at every change."""
         self._tls: TlsStream | None = None
         """Created when the first bytes arrive, so that an idle peer costs only a descriptor."""
-        self._timer = asyncio.get_running_loop().call_later(
+        self._timer = self._loop.call_later(
             limits.HANDSHAKE_SECONDS_MAX, self.fail, "expired_handshakes"
         )
-        self._watched.watch_readable(self._on_ready)
+        self._loop.add_reader(self._descriptor, self._on_ready)
         forks.watch(self)
 
     @property
@@ -106,8 +107,8 @@ class _Handshake:
         self._owner.remove(self)
 
     def _unwatch(self) -> None:
-        self._watched.watch_readable(None)
-        self._watched.watch_writable(None)
+        self._loop.remove_reader(self._descriptor)
+        self._loop.remove_writer(self._descriptor)
 
     def _on_ready(self) -> None:
         self._unwatch()
@@ -128,9 +129,9 @@ class _Handshake:
             self._tls.sendmsg([ACCEPTED], (), 0)
         except BlockingIOError:
             if self._tls is not None and self._tls.is_write_blocked:
-                self._watched.watch_writable(self._on_ready)
+                self._loop.add_writer(self._descriptor, self._on_ready)
             else:
-                self._watched.watch_readable(self._on_ready)
+                self._loop.add_reader(self._descriptor, self._on_ready)
         except OSError as error:
             if isinstance(error, ssl.SSLCertVerificationError):
                 text = f"Rejected the credentials of a client on {self._host}: "
