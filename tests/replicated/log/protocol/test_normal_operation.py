@@ -14,6 +14,7 @@ from unisono.replicated._log.protocol.messages import (
     StartViewChange,
     ViewOk,
     ViewStarted,
+    decode_message,
 )
 from unisono.replicated._log.protocol.settings import Tuning
 
@@ -158,6 +159,20 @@ def test_log_is_kept_for_a_slow_backup_up_to_a_limit(count: int, is_kept: bool) 
         primary.core.on_transfer(process("c"))
         proposals += primary.wait(1)
     assert bool(proposals) != is_kept
+
+
+def test_backup_that_needs_trimmed_entries_does_not_wait_for_a_timeout() -> None:
+    sizes = {"window_bytes": 4_000, "retained_bytes": 1_000, "retained_bytes_max": 2_000}
+    primary = Harness(primary="a", is_durable=False, is_mergeable=False, **sizes).establish()
+    for number in range(1, 20):
+        primary.deliver(Request(VIEW, number, [KILOBYTE]))
+        primary.direct(Prepare)
+        primary.deliver(PrepareOk(VIEW, number + 1, number * 1_000, number + 1))
+    assert not primary.core.take_messages()
+    primary.deliver(PrepareOk(VIEW, 3, 2_000, 3), "c")
+    for expected in [StartViewChange], []:
+        primary.core.take_direct()
+        assert [type(decode_message(each)) for each in primary.core.take_messages()] == expected
 
 
 def test_view_starts_without_a_backup_that_is_fetching_its_log() -> None:

@@ -206,6 +206,8 @@ class Primary:
             for process in view.participants
             if process != view.primary
         }
+        self.stranded: set[ProcessId] = set()
+        """The backups whose next entries were due, but had been trimmed. They need a transfer."""
         self._may_trail_backups = is_pair
         self._queue: deque[tuple[ProcessId, int, bytes]] = deque()
         self._queued_bytes = self._ordered_bytes = self._awaited_at_tick = 0
@@ -309,6 +311,7 @@ class Primary:
             and process not in self._view.trailing
         }
         if not ready or cursor < log.base.index:
+            self.stranded.update(ready)
             return False
         entries, size, size_max = [], 0, min(BATCH_BYTES, self._window_bytes)
         while cursor < log.head.index and size < size_max:

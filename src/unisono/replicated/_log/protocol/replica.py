@@ -345,6 +345,8 @@ class ReplicaCore:
             if view.is_established and self.client.unsent:
                 self._send_requests(view)
             role.send(self._direct)
+            if type(role) is Primary and role.stranded and role.stranded - self._unresponsive:
+                self._evict(role.stranded)  # waiting cannot help, and only a view starts a transfer
             if view.commit_index > self.state.commit:
                 self._commit(view.commit_index)
             if view.is_durable and self.state.writes.is_overrun:
@@ -939,9 +941,12 @@ class ReplicaCore:
         if late and self._me not in late and view.can_spare(late):
             self._tick_peer_timer()
             if self._peer_timer.has_expired:
-                self._unresponsive |= self._suspects
-                self._peer_timer.reset()
-                self.propose_view()
+                self._evict(self._suspects)
+
+    def _evict(self, processes: set[ProcessId]) -> None:
+        self._unresponsive |= processes
+        self._peer_timer.reset()
+        self.propose_view()
 
     def _tick_view_change(self, view_change: ViewChange) -> None:
         if view_change.silent and not view_change.has_decided:
