@@ -24,7 +24,7 @@ from unisono._base.levels import Levels
 from unisono._base.log_events import LogEvent
 from unisono._base.wire import batch, relay
 from unisono._base.wire import stream_protocol as stream
-from unisono._base.wire.announcement import RING_LEVELS, Announcement
+from unisono._base.wire.announcement import Announcement
 from unisono._base.wire.service import extension, keyring, reload
 from unisono._client.metrics import metric_table
 from unisono._engine.daemon import nodelist_check
@@ -148,6 +148,12 @@ def _control_messages() -> dict[str, bytes]:
     }
 
 
+def describe_store_vote() -> Iterator[str]:
+    """Describe what ring level 3 adds."""
+    report = health.Report(store_quorum=2, is_store_guest=True)
+    yield f"health report: {health.encode_report(health.Envelope(ONE, 2, 3, report)).hex()}"
+
+
 def describe_ring_protocol() -> Iterator[str]:
     yield from _hex(_ring_messages() | _transport_packets() | _control_messages())
     yield from _fingerprints()
@@ -230,7 +236,8 @@ def list_events() -> Iterator[str]:
 
 Describe = Callable[[], Iterator[str]]
 LAYOUTS: dict[str, Describe] = {
-    f"ring-level-{RING_LEVELS.high}.txt": describe_ring_protocol,
+    "ring-level-2.txt": describe_ring_protocol,
+    "ring-level-3.txt": describe_store_vote,
     f"stream-level-{stream.STREAM_LEVELS.high}.txt": describe_stream_protocol,
     f"blackbox-{ring.VERSION}-dump-{dump_file.VERSION}.txt": describe_blackbox,
 }

@@ -107,7 +107,7 @@ class _Daemon:
                 reply(stream.encode_reply(stream.Kind.LEAVE))
             case stream.Query(what=stream.QueryType.STATUS):
                 reply(stream.encode_answer(request.request, self._status))
-            case stream.Query(what=stream.QueryType.REPLICA):
+            case stream.Query(what=stream.QueryType.REPLICA | stream.QueryType.VOTE):
                 reply(stream.encode_answer(request.request))
             case _:
                 raise NotImplementedError(f"the model does not support {request}")

@@ -172,6 +172,16 @@ class RingInstalled:
 
 
 @event
+class StoreVote:
+    """Notification for the transport of whether this node's member of the store can vote."""
+
+    quorum: int
+    """The number of voters that the store needs, or 0 if the member cannot be one of them."""
+    is_guest: bool = False
+    """Whether the ring is a daemon's, and so has other users than the store."""
+
+
+@event
 class DeadlineMissed:
     """Notification for the transport that a delivery deadline has passed without progress."""
 

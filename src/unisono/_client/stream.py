@@ -152,6 +152,12 @@ class BatchingCore(Core):
         self._queue_query(request_id, stream_protocol.QueryType.STATUS, argument)
         return request_id
 
+    def request_vote(self, quorum: int) -> int:
+        """Queue a VOTE query and return its request ID."""
+        request_id = self._new_request_id()
+        self._queue_query(request_id, stream_protocol.QueryType.VOTE, bytes([quorum]))
+        return request_id
+
     def request_members(self, name: bytes) -> int:
         """Queue a query for a group's members and return its request ID."""
         request_id = self._new_request_id()

@@ -9,10 +9,10 @@ from typing import Final
 
 from unisono._base.errors import ConnectionLost, UsageError
 from unisono._base.ids import NodeId
+from unisono._base.ring_interface import StoreVote
 from unisono._client.aio.stream import StreamConnection
 from unisono._engine.embedded.direct import DirectChannels
 from unisono._engine.embedded.running_member import MemberSpec
-from unisono._engine.net.links.events import StoreVote
 from unisono.testing._simulator.linked_node import LinkedNode
 from unisono.testing.process import ProcessState
 

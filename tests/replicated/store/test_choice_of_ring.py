@@ -1,4 +1,4 @@
-"""A member that cannot vote must not keep a working voter out of the store's own ring."""
+"""A member that cannot vote must not keep a working voter out of the ring."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -19,10 +19,13 @@ HUB = 2
 
 
 class Members:
-    def __init__(self, directory: Path, count: int, voters: int | None = None) -> None:
-        self.cluster = Cluster(count, daemons=False, failover_timeout=0.4)
+    def __init__(
+        self, directory: Path, count: int, voters: int | None = None, *, daemons: bool = False
+    ) -> None:
+        self.cluster = Cluster(count, daemons=daemons, failover_timeout=0.4)
         self.clients: dict[int, Any] = {}
         self.processes: dict[int, Process] = {}
+        self._has_daemons = daemons
         self._directory = directory
         self._voters = voters or count
 
@@ -31,10 +34,10 @@ class Members:
 
     async def _serve(self, process: Process) -> None:
         peers = [f"10.0.0.{node}:7001" for node in self.cluster.nodes]
+        ring: dict[str, Any] = {"listen": peers[process.node - 1], "peers": peers}
         async with unisono.embedded(
-            "t",
-            listen=peers[process.node - 1],
-            peers=peers,
+            process if self._has_daemons else "t",
+            **({} if self._has_daemons else ring),
             key=bytes(range(256)),
             data_dir=self._directory / str(process.node),
             voters=self._voters,
@@ -71,8 +74,9 @@ class Members:
 
 
 @pytest.mark.parametrize("fault", ["failed", "hung"])
-def test_ring_follows_the_working_disk(fault: str, tmp_path: Path) -> None:
-    members = Members(tmp_path, 3)
+@pytest.mark.parametrize("daemons", [False, True])
+def test_ring_follows_the_working_disk(fault: str, daemons: bool, tmp_path: Path) -> None:
+    members = Members(tmp_path, 3, daemons=daemons)
 
     async def main() -> None:
         await members.cut(1, 3)
@@ -97,6 +101,24 @@ def test_broken_link_removes_the_end_without_a_disk(fault: str, tmp_path: Path) 
         await members.cut(1, 3)
         await members.write()
         members.break_disk(1, "")
+
+    members.run(main)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_daemon_whose_member_has_died_makes_way(restarts: bool, tmp_path: Path) -> None:
+    members = Members(tmp_path, 3, daemons=True)
+
+    async def main() -> None:
+        if restarts:
+            members.cluster.crash(HUB)
+            members.cluster.start(HUB)
+            await asyncio.sleep(4)
+        await members.cut(1, 3)
+        await members.write()
+        (kept,) = members.ring - {HUB}
+        members.processes[kept].kill()
+        await members.write()
 
     members.run(main)
 

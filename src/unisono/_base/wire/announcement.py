@@ -11,8 +11,10 @@ from unisono._base.levels import Levels, clean_release, common, describe_mismatc
 from unisono._base.ring_interface import Buffer
 from unisono._base.version import VERSION
 
-RING_LEVELS: Final = Levels(2, 2)
+RING_LEVELS: Final = Levels(2, 3)
 """The levels of everything that nodes send to each other, beyond what Corosync defines."""
+STORE_VOTE_LEVEL: Final = 3
+"""The level from which daemons consider the store's voters when they choose the ring."""
 COROSYNC_LEVEL: Final = 0
 """The level of a ring whose members have only Corosync's protocol in common."""
 RING_PROTOCOL: Final = "ring protocol"

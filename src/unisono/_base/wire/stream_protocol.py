@@ -57,6 +57,8 @@ class Kind(IntEnum):
     INCOMPATIBLE = 71
 
 
+MEMBER_GRANT_PREFIX: Final = "uidgid.member."
+"""Followed by a uid, the CMAP key with which root lets another user send VOTE queries."""
 WITH_DIAGNOSIS: Final = b"diagnosis"
 """The argument of a STATUS query that requests the diagnosis too."""
 
@@ -74,6 +76,11 @@ class QueryType(IntEnum):
     """Declare that this connection is a replica, for which its group waits only briefly.
 
     This is not a flag of JOIN, so that a daemon that does not know it still accepts the client.
+    """
+    VOTE = 6
+    """Declare, until the connection closes, whether this node's member of the store can vote.
+
+    The argument is one byte: the size of the store's quorum, or 0 if the member cannot vote.
     """
 
 

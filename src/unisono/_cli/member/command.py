@@ -227,6 +227,7 @@ def _read_variable(
 
 def _admit(user: str, instance: Path | None) -> int:
     """Grant access through CMAP, so that no file has to be edited and no daemon reloaded."""
+    from unisono._base.wire.stream_protocol import MEMBER_GRANT_PREFIX
     from unisono._client.cmap_client import TYPE_NAMES, CmapClient, Value
     from unisono._client.url import find_instance
 
@@ -237,7 +238,8 @@ def _admit(user: str, instance: Path | None) -> int:
     directory = find_instance(instance)
     try:
         with CmapClient(None if directory is None else str(directory)) as cmap:
-            cmap.set(f"uidgid.uid.{uid}", Value(TYPE_NAMES["u8"], b"\1"))
+            for prefix in MEMBER_GRANT_PREFIX, "uidgid.uid.":
+                cmap.set(f"{prefix}{uid}", Value(TYPE_NAMES["u8"], b"\1"))
     except UnisonoError as error:
         return report_error("member", f"cannot let the daemon admit {user}: {error}", as_json=False)
     return 0

@@ -7,6 +7,7 @@ from contextlib import suppress
 from types import TracebackType
 
 from unisono._base.errors import ClusterError, ConnectionLost, UsageError
+from unisono._base.ring_interface import StoreVote
 from unisono._client.aio.backend import Connection, now
 from unisono._client.aio.node import Node
 from unisono._client.aio.session import handshake
@@ -16,7 +17,6 @@ from unisono._engine.embedded.running_member import (
     start_member,
     starter,
 )
-from unisono._engine.net.links.events import StoreVote
 from unisono._os import forks
 from unisono.replicated._log.interfaces import DirectChannel, DirectReceiver, PairedReplica
 from unisono.replicated._log.protocol.configuration import Authority, ProcessId

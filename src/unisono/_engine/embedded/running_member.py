@@ -16,6 +16,7 @@ from typing import Final, Protocol, TypeAlias
 
 from unisono._base.config.settings import Failover, Settings
 from unisono._base.errors import AddressUnavailable, UnisonoError
+from unisono._base.ring_interface import StoreVote
 from unisono._client.aio.backend import Connection
 from unisono._engine.embedded.addresses import Addresses, NotResolved
 from unisono._engine.embedded.background_log import BACKGROUND_LOG
@@ -27,7 +28,6 @@ from unisono._engine.embedded.membership import PeerTracker
 from unisono._engine.embedded.names import NameResolver
 from unisono._engine.embedded.peer_table import PeerTable
 from unisono._engine.embedded.settings import make_settings
-from unisono._engine.net.links.events import StoreVote
 from unisono._linux.cluster_key import ensure_key_file
 from unisono.replicated._server.keyring import Keyring
 

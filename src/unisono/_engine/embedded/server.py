@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager, closing
@@ -15,6 +16,7 @@ from unisono._base.errors import ClusterError, CsError, UsageError
 from unisono._client.aio.node import Node
 from unisono._client.destination import TIMEOUT_SECONDS
 from unisono._client.url import DAEMON, Url, resolve_url
+from unisono._engine.embedded.daemon_vote import DaemonVote
 from unisono._engine.embedded.node import EmbeddedNode
 from unisono._engine.embedded.peer_table import PeerTable
 from unisono._engine.embedded.preload import GATEWAY_MODULES, MEMBER_MODULES, RING_MODULES, preload
@@ -90,7 +92,7 @@ class Server:
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(self.node)
             if data_dir is not None:
-                self.member = await self._start_member(await self._open_host(stack), data_dir)
+                self.member = await self._start_member(stack, data_dir)
                 stack.push_async_callback(self.member.close)
             self._stack = stack.pop_all()
         return self
@@ -111,9 +113,10 @@ class Server:
         await stack.enter_async_context(keyring.follow_source())
         return SealedHost(self.node, keyring)
 
-    async def _start_member(self, host: MemberHost, data_dir: Path) -> Member:
+    async def _start_member(self, stack: AsyncExitStack, data_dir: Path) -> Member:
         from unisono.replicated._server.member import Member, MemberSettings, choose_lease
 
+        host = await self._open_host(stack)
         namespace = self.options.namespace
         settings = MemberSettings(
             data_dir,
@@ -126,8 +129,12 @@ class Server:
             follows_node_list=not (self.options.voters or isinstance(self.node, EmbeddedNode)),
         )
         member = Member(host, settings, self._keyring, self._read_blackbox)
-        if isinstance(self.node, EmbeddedNode):  # a daemon's ring must not lose a node to the store
+        if isinstance(self.node, EmbeddedNode):
             member.driver.on_vote = self.node.report_vote
+        elif self.node.protocol != "qb":
+            vote = DaemonVote(self.node)
+            member.driver.on_vote = vote.report
+            stack.callback(asyncio.create_task(vote.run()).cancel)
         try:
             await member.start()
         except ClusterError as error:

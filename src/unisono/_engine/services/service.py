@@ -49,6 +49,7 @@ from unisono._base.ring_interface import (
     Log,
     Multicast,
     ReformRing,
+    StoreVote,
     SyncFinished,
 )
 from unisono._base.wire.announcement import COROSYNC_LEVEL, THIS_NODE
@@ -67,6 +68,7 @@ Effect: TypeAlias = (
     | Leave
     | ReformRing
     | Electorate
+    | StoreVote
     | Reply
     | Notify
     | NotifyAll

@@ -401,7 +401,7 @@ class ReplicaDriver:
                 self.poll()
             if not self._has_sent_last:
                 self._attract_token()
-            self._report_vote(self.core.voting_quorum)
+            self._report_vote(0 if self._is_disconnected else self.core.voting_quorum)
 
     def _report_vote(self, quorum: int) -> None:
         if quorum != self._voting_quorum:
@@ -492,6 +492,7 @@ class ReplicaDriver:
     def on_daemon_lost(self) -> None:
         """Leave the view now, because the group's `Gap` arrives only after it has reconnected."""
         self._handle(Gap(0))
+        self._report_vote(0)  # so that a restarted daemon is told again
 
     # -- lifecycle ---------------------------------------------------------------------------------
 

@@ -19,6 +19,7 @@ from unisono._base.ring_interface import (
     NodeDown,
     SendAll,
     SendTo,
+    StoreVote,
 )
 from unisono._engine.core import run_effects
 from unisono._engine.core.node_core import Services
@@ -33,7 +34,6 @@ from unisono._engine.net.links.events import (
     PeerGone,
     RingNotification,
     Shutdown,
-    StoreVote,
     Transmit,
     Unreachable,
 )

@@ -57,6 +57,7 @@ from unisono._base.ring_interface import (
     SendLease,
     SendTo,
     StoreRingSeq,
+    StoreVote,
     SyncFinished,
 )
 from unisono._engine.core import NodeCore
@@ -258,6 +259,7 @@ class SimulatedNode:
             RingInstalled: self._ignore,
             DeadlineMissed: self._ignore,
             Electorate: self._ignore,
+            StoreVote: self._ignore,
             Multicast: self._sent,
             SyncFinished: self._sync_finished,
             Reply: self._client_effect,

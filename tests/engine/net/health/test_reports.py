@@ -47,6 +47,11 @@ def test_report_round_trips(envelope: Envelope) -> None:
     assert decode_report(encode_report(envelope)) == envelope
 
 
+def test_vote_of_a_guest_round_trips() -> None:
+    envelope = Envelope(ONE, 0, 1, Report(store_quorum=1, is_store_guest=True))
+    assert decode_report(encode_report(envelope)) == envelope
+
+
 def test_largest_report_fits_in_a_control_message() -> None:
     report = Report(silent(*map(NodeId, range(2, 2 + ENTRIES_MAX))).entries, store_quorum=2)
     assert len(encode_report(Envelope(ONE, 0, 1, report))) <= CONTROL_BYTES_MAX

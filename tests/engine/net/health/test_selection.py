@@ -31,6 +31,7 @@ def select(
             {NodeId(n): entry for n, entry in entries.get(author, {}).items()},
             ring,
             store_quorum=2 * (author in store_voters),
+            is_store_guest=True,
         )
         for author in weights
         if author not in corosync
@@ -78,6 +79,17 @@ def test_degraded_voter_is_called_back_only_if_the_store_needs_it() -> None:
 def test_member_without_a_vote_stays_while_the_store_has_a_quorum() -> None:
     entries = {2: {1: OUTSIDE}, 3: {1: SILENT}}
     assert select(4, entries, me=2, store_voters=(1, 2, 4)).best == {2, 3, 4}
+
+
+def test_store_that_cannot_serve_does_not_change_the_ring() -> None:
+    entries = {2: {1: OUTSIDE}, 3: {1: SILENT}}
+    assert select(3, entries, me=2, store_voters=(1,)).best == {2, 3}
+    assert select(3, {1: {3: REMOVED}, 2: {3: REMOVED}}, store_voters=(1,)).best == {1, 2}
+
+
+def test_store_does_not_cost_the_ring_its_majority() -> None:
+    entries = {author: {1: SILENT} for author in (3, 4, 5)}
+    assert select(5, entries, me=2, store_voters=(1, 2)).best == {2, 3, 4, 5}
 
 
 def test_newcomer_displaces_a_member_if_that_gives_quorum() -> None:

@@ -21,6 +21,7 @@ from unisono._base.ring_interface import (
     NodeDown,
     RingInstalled,
     SendLease,
+    StoreVote,
 )
 from unisono._base.scaling import extra_nodes
 from unisono._engine.net.health.exclusions import Exclusions
@@ -42,7 +43,6 @@ from unisono._engine.net.links.events import (
     ALL_NODES,
     RingNotification,
     SendControl,
-    StoreVote,
     Topic,
 )
 from unisono._engine.net.links.link_config import LinkConfig
@@ -69,7 +69,7 @@ class HealthMonitor:
         "_config", "_evaluate_at", "_evaluated_at", "_exclude", "_exclusions", "_gossip",
         "_is_refused", "_is_unisono", "_journal", "_me", "_outbox", "_pace", "_peers",
         "_quorum", "_ring_seq", "_successor", "_timing", "deadline", "excluded", "malformed",
-        "_cut_off", "_has_served", "_store_quorum",
+        "_cut_off", "_has_served", "_store_vote",
     )  # fmt: skip
 
     def __init__(self, me: NodeId, now: Nanos, is_unisono: Callable[[NodeId], bool]) -> None:
@@ -86,7 +86,8 @@ class HealthMonitor:
         self._journal = Journal(me, self._peers)
         self._quorum: Electorate | None = None
         """The votes and options of the quorum service, if there is one."""
-        self._store_quorum = self._ring_seq = 0
+        self._store_vote = StoreVote(0)
+        self._ring_seq = 0
         self._has_served = False
         """Whether this node has been in a ring with a majority; a large one must have synced."""
         self._is_refused = False
@@ -133,7 +134,7 @@ class HealthMonitor:
             case Electorate():
                 self._quorum = request
             case StoreVote():
-                self._store_quorum = request.quorum
+                self._store_vote = request
             case LeasesRefused():
                 self._is_refused = request.is_refused
             case NodeDown():
@@ -424,7 +425,8 @@ class HealthMonitor:
     def _make_report(self, verdicts: Mapping[NodeId, Verdict], electorate: Electorate) -> Report:
         entries = make_entries(self._peers, verdicts, self._exclusions.decided)
         quorate_ring = self._ring_seq if self._exclusions.has_quorum(electorate) else 0
-        return Report(entries, quorate_ring, self._failover_ns // MS, self._store_quorum)
+        vote = self._store_vote
+        return Report(entries, quorate_ring, self._failover_ns // MS, vote.quorum, vote.is_guest)
 
     def status(self) -> "TransportStatus":
         """Return the monitor's part of the transport's status."""

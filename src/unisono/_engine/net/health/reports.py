@@ -61,7 +61,9 @@ class Report:
     failover_ms: int = 0
     """The author's `totem.failover_timeout`."""
     store_quorum: int = 0
-    """The number of voters that the ring's own store needs, if the author can vote, or else 0."""
+    """The number of voters that the store needs, if the author can vote, or else 0."""
+    is_store_guest: bool = False
+    """Whether the store runs on a daemon's ring. It is sent only with a `store_quorum`."""
 
     def nodes(self, verdicts: frozenset[Verdict]) -> set[NodeId]:
         """Return the peers with one of these verdicts."""
@@ -101,7 +103,11 @@ _ENTRY: Final = Struct(">IB")
 _VERDICT_MASK: Final = 0x0F
 _EXCLUDED: Final = 0x10
 _STORE_QUORUM: Final = 0x40 | Verdict.UNCHECKED
-"""Marks an entry that holds `store_quorum` in place of a node ID. `unisonod` never sends one."""
+"""Marks an entry that holds `store_quorum`, XORed with the author's ID, in place of a node ID.
+
+Release 0.3.0 takes it for an entry without a complaint, but would refuse one about the author.
+"""
+_STORE_GUEST: Final = 0x80
 _VERDICTS: Final = {int(verdict): verdict for verdict in Verdict}
 ENTRIES_MAX: Final = (CONTROL_BYTES_MAX - _HEADER.size) // _ENTRY.size - 1
 """The most entries that fit in a report. A node with more to say is cut off from the rest."""
@@ -114,7 +120,8 @@ def encode_report(envelope: Envelope) -> bytes:
         _FORMAT, author, incarnation, sequence, report.quorate_ring, report.failover_ms
     )
     if report.store_quorum:
-        header += _ENTRY.pack(report.store_quorum, _STORE_QUORUM)
+        bits = _STORE_QUORUM | _STORE_GUEST * report.is_store_guest
+        header += _ENTRY.pack(report.store_quorum ^ author, bits)
     return header + b"".join(
         _ENTRY.pack(node, verdict | _EXCLUDED * is_excluded)
         for node, (verdict, is_excluded) in report.entries.items()
@@ -132,13 +139,14 @@ def decode_report(payload: bytes) -> Envelope:
     if version != _FORMAT:
         raise WireError(f"unknown health report format {version}: expected {_FORMAT}")
     entries: dict[NodeId, Entry] = {}
-    store_quorum = 0
+    store_quorum, is_guest = 0, False
     for node, bits in _ENTRY.iter_unpack(payload[_HEADER.size :]):
-        if bits == _STORE_QUORUM:
-            store_quorum = node
+        if bits & ~_STORE_GUEST == _STORE_QUORUM:
+            store_quorum, is_guest = node ^ author, bool(bits & _STORE_GUEST)
             continue
         verdict = _VERDICTS.get(bits & _VERDICT_MASK)
         if verdict is None or node == author:
             raise WireError(f"invalid entry {bits:#x} for node {node} in the report of {author}")
         entries[node] = Entry(verdict, bool(bits & _EXCLUDED))
-    return Envelope(author, incarnation, sequence, Report(entries, ring, failover_ms, store_quorum))
+    report = Report(entries, ring, failover_ms, store_quorum, is_guest)
+    return Envelope(author, incarnation, sequence, report)

@@ -2,7 +2,7 @@
 
 The choice depends only on the reports, so nodes with the same reports agree without a vote. The
 ring is the best clique of the connectivity graph. Degraded nodes are left out of it, unless their
-votes are needed for quorum. On a store's own ring, that includes the quorum of the store.
+votes are needed for quorum. That includes the quorum of the store.
 """
 
 from bisect import bisect_left
@@ -74,7 +74,13 @@ class Selection:
         self.blamed: set[NodeId] = set()
         self._blame_degraded_paths()
         self.sick = self.degraded.keys() - self._exempt
-        self.best = self._keep_unless_cured(self._keep_needed_members(self._choose()))
+        clique = self._choose()
+        is_guest = any(self._reports[node].is_store_guest for node in self._store_voters)
+        if is_guest and not self._can_serve(clique):
+            # The ring's other users must not lose their majority, or lose a node for nothing.
+            self._store_voters, self._store_quorum = set(), 0
+            clique = self._choose()
+        self.best = self._keep_unless_cured(self._keep_needed_members(clique))
         self.group = self.best
         if me not in self.best:
             others = {n: weight for n, weight in self._weights().items() if n not in self.best}

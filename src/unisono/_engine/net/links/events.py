@@ -22,6 +22,7 @@ from unisono._base.ring_interface import (
     SendAll,
     SendLease,
     SendTo,
+    StoreVote,
 )
 from unisono._engine.net.links.link_config import LinkConfig
 
@@ -104,14 +105,6 @@ class SendControl:
     topic: Topic
     payload: bytes
     """At most `CONTROL_BYTES_MAX` bytes."""
-
-
-@event
-class StoreVote:
-    """Notification from a member of the store to the health monitor of its own ring."""
-
-    quorum: int
-    """The number of voters that the store needs, or 0 if this member cannot be one of them."""
 
 
 RingNotification: TypeAlias = (

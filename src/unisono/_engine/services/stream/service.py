@@ -19,8 +19,9 @@ from unisono._base.ipc_interface import Service as ServiceId
 from unisono._base.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
 from unisono._base.limits import BATCH_BYTES_MAX, CPG_ATOMIC_BYTES_MAX
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Buffer, Delivered, Guarantee, Multicast
+from unisono._base.ring_interface import Buffer, Delivered, Guarantee, Multicast, StoreVote
 from unisono._base.wire import stream_protocol as stream
+from unisono._base.wire.announcement import STORE_VOTE_LEVEL
 from unisono._base.wire.batch import HEADER_BYTES, WORD_BYTES, count_batch, decode_batch
 from unisono._base.wire.ipc.cpg import Fragment
 from unisono._base.wire.relay import OFFER
@@ -57,6 +58,9 @@ class Stream(Service):
         super().__init__(context)
         self._cpg = context.find(Cpg)
         self._reload = context.find(Cfg).reload
+        self._store_quorums: dict[ClientId, int] = {}
+        """The argument of each connection's last VOTE query."""
+        self._published_quorum = 0
         self.in_flight = 0
         """The number of this node's batches that have not been ordered yet."""
         self.delivered = 0
@@ -74,6 +78,7 @@ class Stream(Service):
             stream.QueryType.STATUS: (self._on_status, Role.READ),
             stream.QueryType.MEMBERS: (self._on_members, Role.READ),
             stream.QueryType.REPLICA: (self._on_replica, Role.READ),
+            stream.QueryType.VOTE: (self._on_vote, Role.WRITE),
             stream.QueryType.DUMP: (self._on_dump, Role.ADMIN),
             stream.QueryType.RELOAD: (self._on_reload, Role.ADMIN),
         }
@@ -88,8 +93,10 @@ class Stream(Service):
         self._cpg.connected(connection)
 
     def disconnected(self, connection: StreamClient) -> None:
-        """Remove the client from its group."""
+        """Remove the client from its group, and withdraw its vote."""
         self._cpg.disconnected(connection)
+        if self._store_quorums.pop(connection.client, 0):
+            self._publish_vote()
 
     def reject(self, connection: Connection, handler_id: int) -> Buffer:
         """Disconnect the client by raising WireError; the protocol has no generic error reply."""
@@ -105,6 +112,7 @@ class Stream(Service):
     def quorum_known(self) -> None:
         """Pause clients on a mixed ring until the in-flight batches have been resent."""
         self.context.holds_clients = self.in_flight > 0 and not self.context.all_unisono
+        self._publish_vote()
 
     def status(self) -> "Status":
         """Return the numbers of CPG messages and batches received, and the supported levels."""
@@ -342,6 +350,27 @@ class Stream(Service):
         client.is_replica = True
         client.uses_relay = query.argument == OFFER and self.context.relayed is not None
         return OFFER if client.uses_relay else b""
+
+    def _on_vote(self, client: StreamClient, query: stream.Query) -> bytes | None:
+        # A vote can take another node out of the ring, so the right to connect is not enough.
+        grant = f"{stream.MEMBER_GRANT_PREFIX}{client.credentials.uid}"
+        if Role.ADMIN not in client.roles and self.context.key(grant) != 1:
+            refusal = stream.encode_answer(query.request, b"", CsError.ACCESS)
+            self.context.reply(client.client, refusal)
+            return None
+        if len(query.argument) != 1:
+            raise WireError(f"invalid vote of {len(query.argument)} bytes: expected 1")
+        self._store_quorums[client.client] = query.argument[0]
+        self._publish_vote()
+        return b""
+
+    def _publish_vote(self) -> None:
+        """Notify the health monitor, unless a member would ignore votes and choose another ring."""
+        is_shared = self.context.level >= STORE_VOTE_LEVEL
+        quorum = max(self._store_quorums.values(), default=0) if is_shared else 0
+        if quorum != self._published_quorum:
+            self._published_quorum = quorum
+            self.context.effects.append(StoreVote(quorum, is_guest=True))
 
     def on_dumped(self, connection: StreamClient, report: DumpReport) -> None:
         """Send the response to a DUMP query."""
