@@ -18,6 +18,8 @@ from unisono.replicated._client.member_options import DEFAULT_NAMESPACE, parse_m
 from unisono.replicated._wire.addresses import UNIX, parse_address
 
 URL_VARIABLE: Final = "UNISONO_URL"
+TEST_URL_VARIABLE: Final = "UNISONO_TEST_URL"
+"""Set by the pytest plugin. It overrides the settings of Django and Celery, in subprocesses too."""
 INSTANCE_VARIABLE: Final = "UNISONO_INSTANCE"
 """The environment variable that names the default instance directory."""
 CREDENTIALS_VARIABLE: Final = "UNISONO_CREDENTIALS"

@@ -1,10 +1,43 @@
-"""What the adapters share: reading a list of members, and reading a prefix at one revision."""
+"""What the adapters share: their connections, and reading a prefix at one revision."""
 
+import os
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
 
 from unisono import blocking
+from unisono._client.url import CREDENTIALS_VARIABLE, TEST_URL_VARIABLE, URL_VARIABLE
+
+_connections: Final[dict[tuple[object, ...], blocking.Cluster]] = {}
+
+
+def find_connection(
+    url: str | None = None, *, credentials: Any = None, **options: Any
+) -> blocking.Cluster:
+    """Return this process's connection for the arguments of `blocking.connect`, without I/O.
+
+    Frameworks create an adapter for each thread or request, and sharing saves each a handshake.
+    Adapters ask at every use, and never close the result. In a test, the fixture's store replaces
+    the one in the settings, so that the test cannot write to a real cluster.
+    """
+    if test_url := os.environ.get(TEST_URL_VARIABLE):
+        url, credentials = test_url, None
+    url = url or os.environ.get(URL_VARIABLE) or None
+    key = url, credentials or os.environ.get(CREDENTIALS_VARIABLE), *sorted(options.items())
+    # A thread that loses the race has not connected yet, and so has nothing to close.
+    return _connections.get(key) or _connections.setdefault(
+        key, blocking.connect(url, credentials=credentials, **options)
+    )
+
+
+def close_connections() -> None:
+    """Close the connections that the adapters for Django and Celery share in this process.
+
+    This happens automatically when the process exits. An adapter that is used again reconnects.
+    """
+    for key in [*_connections]:
+        if connection := _connections.pop(key, None):
+            connection.close()
 
 
 def to_url(members: str | Iterable[str]) -> str | None:
