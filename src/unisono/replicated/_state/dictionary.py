@@ -194,8 +194,12 @@ class DictState(ObjectState):
         self._charge_keys(len(required) + len(puts) + len(deletes), len(expiries))
         if not _check_dict(puts).keys().isdisjoint(_check_dict(deletes)):
             raise UsageError("a transaction cannot both put and delete a key")
-        if not _check_dict(expiries).keys() <= puts.keys():
-            raise UsageError("a transaction can only change the expiry of keys that it puts")
+        renewed = {key: each for key, each in _check_dict(expiries).items() if key not in puts}
+        for key, (ttl_ms, lease) in renewed.items():
+            validate_key(key)
+            validate_ttl(ttl_ms)
+            if lease is not None:
+                raise UsageError("a transaction can only give a lease to keys that it puts")
         for key in _check_dict(required):
             check_stored_key(key)
         for key in deletes:
@@ -204,7 +208,12 @@ class DictState(ObjectState):
             return None
         for key in puts:
             validate_key(key)
-        return self._commit(puts, expiries, [key for key in deletes if key in self._items])
+        if renewed and self._context.is_full:
+            self._require_room(self._measure_expiries(renewed))
+        revision = self._commit(puts, expiries, [key for key in deletes if key in self._items])
+        for key in filter(self._items.__contains__, renewed):
+            self._change_expiry(key, *renewed[key])
+        return revision
 
     @command(level=3)
     def increment(self, key: Any, amount: int, ttl_ms: int | None, creates: bool) -> int | None:

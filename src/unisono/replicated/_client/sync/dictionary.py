@@ -210,6 +210,7 @@ class Dict(Generic[K, V]):
         require: Mapping[K, int] | None = None,
         put: Mapping[K, V | Put[V]] | None = None,
         delete: Iterable[K] = (),
+        expire: Mapping[K, float] | None = None,
     ) -> int | None:
         """Atomically check revisions, and write and delete keys. It may name 10,000 keys.
 
@@ -219,6 +220,7 @@ class Dict(Generic[K, V]):
             put: The keys to set, with their values. Wrap a value in `Put` to change its expiry,
                 for up to 2,000 keys.
             delete: The keys to remove if they exist. They must not be in `put`.
+            expire: New TTLs for keys that exist, as in `expire`. They count towards the 2,000.
 
         Returns:
             The revision of the dictionary after the transaction, or None if a requirement was not
@@ -231,7 +233,8 @@ class Dict(Generic[K, V]):
         required = {encode_key(key): each for key, each in (require or {}).items()}
         for revision in required.values():
             validate_number("revision", revision, 0)
-        puts, expiries = {}, {}
+        puts = {}
+        expiries = {encode_key(x): [_encode_ttl(ttl), None] for x, ttl in (expire or {}).items()}
         for key, each in (put or {}).items():
             value, ttl, lease, ephemeral = each if isinstance(each, Put) else Put(each)
             puts[stored := encode_key(key)] = self._values.encode(value)

@@ -1,0 +1,196 @@
+"""Values and batches that exceed one command, for Django's cache and for Celery.
+
+A large value is stored as immutable chunks under a random name, and its key holds a *reference*
+to them, as in shadow paging (Lorie, "Physical Integrity in a Large Segmented Database", 1977):
+
+* Chunks are uploaded under a lease, so those of a writer that dies or gives up are removed.
+* One transaction stores the reference, gives the chunks the key's TTL and deletes those of the
+  previous value. A reader therefore never mixes two values, and no chunk outlives its key.
+* The *marker* `(key,)` repeats the reference. A writer first assumes that there is none, and lets
+  the transaction check that, so that a small value takes a single round trip.
+
+Only markers and chunks have tuples as keys, and only references are strings.
+"""
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from math import inf
+from typing import Any, Final, TypeAlias
+from uuid import uuid4
+
+from unisono import blocking
+
+Value: TypeAlias = bytes | int
+
+CHUNK_BYTES: Final = 512 * 1024
+"""The largest value that is stored in one piece, which is half of a command."""
+_BATCH_BYTES: Final = 900_000
+_BATCH_KEYS: Final = 2_000
+"""The number of keys to which one transaction can give a TTL."""
+_UPLOAD_LEASE_SECONDS: Final = 10.0
+
+
+class LargeValues:
+    """A view of a `Dict` whose values may have any size. A `ttl` is in seconds, or infinite.
+
+    An operation is repeated only if another client has changed its key in the meantime.
+    """
+
+    def __init__(self, cluster: blocking.Cluster, name: str) -> None:
+        self.cluster = cluster
+        self.entries: blocking.Dict[Any, Any] = cluster.open(name, blocking.Dict)
+
+    # -- values under a key ------------------------------------------------------------------------
+
+    def get(self, key: str) -> Any:
+        """Return the value of `key`, or None if it is missing."""
+        return self.get_many([key]).get(key)
+
+    def get_many(self, keys: Iterable[str]) -> dict[str, Any]:
+        """Return those of `keys` that exist, with their values."""
+        found = {key: self.resolve(key, stored) for key, stored in self._read([*keys]).items()}
+        return {key: value for key, value in found.items() if value is not None}
+
+    def resolve(self, key: str, stored: Value | str | None) -> Value | None:
+        """Return the value for what was read from `key`, or a later one if it has been replaced."""
+        while isinstance(stored, str):
+            if (data := self.load(stored)) is not None:
+                return data
+            previous, stored = stored, self.entries.get(key)
+            if stored == previous:  # it is about to expire or to be evicted
+                return None
+        return stored
+
+    def set(
+        self, key: str, value: Value, ttl: float = inf, *, if_revision: int | None = None
+    ) -> bool:
+        """Store a value. Return False if the key's revision is not `if_revision`."""
+        required = {} if if_revision is None else {key: if_revision}
+        if isinstance(value, int) or len(value) <= CHUNK_BYTES:
+            return self._replace([key], {key: blocking.Put(value, ttl)}, required, {})
+        with self._upload(value) as (reference, chunks):
+            puts = dict.fromkeys([key, (key,)], blocking.Put(reference, ttl))
+            return self._replace([key], puts, required | chunks, dict.fromkeys(chunks, ttl))
+
+    def set_many(self, values: Mapping[str, Value], ttl: float = inf) -> None:
+        """Store several values. That is atomic if they fit into one command."""
+        sizes = {key: measure(value) for key, value in values.items()}
+        for key in values:
+            if sizes[key] > CHUNK_BYTES:
+                self.set(key, values[key], ttl)
+                del sizes[key]
+        for keys in split_batch(sizes):
+            self._replace(keys, {key: blocking.Put(values[key], ttl) for key in keys}, {}, {})
+
+    def expire(self, key: str, ttl: float) -> bool:
+        """Replace the TTL of `key`, and return whether it exists."""
+        while entry := self.entries.entry(key):
+            ttls = dict.fromkeys(list_parts(key, entry.value), ttl)
+            if self.entries.transaction(require={key: entry.revision}, expire=ttls):
+                return True
+        return False
+
+    def delete(self, key: str) -> bool:
+        """Delete `key`, and return whether it existed."""
+        while entry := self.entries.entry(key):
+            parts = list_parts(key, entry.value)
+            if self.entries.transaction(require={key: entry.revision}, delete=parts):
+                return True
+        return False
+
+    def delete_many(self, keys: Iterable[str]) -> None:
+        """Delete several keys. That is atomic if they fit into one command."""
+        for batch in split_batch(dict.fromkeys(keys, 0)):
+            self._replace(batch, {}, {}, {})
+
+    def _read(self, keys: list[Any]) -> dict[Any, Any]:
+        return self.entries.get_many(keys)
+
+    def _replace(
+        self,
+        keys: Collection[str],
+        puts: Mapping[Any, Any],
+        required: dict[Any, int],
+        ttls: Mapping[Any, float],
+    ) -> bool:
+        """Atomically delete all parts of `keys` and apply `puts`, unless `required` fails."""
+        entries, absent = self.entries, {(key,): 0 for key in keys}
+        markers: list[blocking.Entry[Any, str]] = []
+        while True:
+            old = [*keys, *(part for x in markers for part in list_parts(x.key[0], x.value))]
+            if entries.transaction(
+                require=required | absent | {each.key: each.revision for each in markers},
+                put=puts,
+                delete=[part for part in old if part not in puts],
+                expire=ttls,
+            ):
+                return True
+            if required and not entries.transaction(require=required):
+                return False
+            markers = [*filter(None, map(entries.entry, entries.get_many(absent)))]
+
+    # -- values whose reference is kept elsewhere --------------------------------------------------
+
+    @contextmanager
+    def attach(self, data: bytes) -> Iterator[str]:
+        """Yield a reference to `data`. If the block succeeds, it is valid until `discard`."""
+        with self._upload(data) as (reference, chunks):
+            yield reference
+            # This fails if a reader has already discarded them, or if `_upload` is about to raise.
+            self.entries.transaction(require=chunks, expire=dict.fromkeys(chunks, inf))
+
+    def load(self, reference: str) -> bytes | None:
+        """Return the data of a reference, or None if it is gone."""
+        keys = _list_chunks(reference)
+        chunks = self.entries.get_many(keys)
+        return b"".join(chunks.values()) if len(chunks) == len(keys) else None
+
+    def discard(self, reference: str) -> None:
+        """Delete the data of a reference. This is idempotent."""
+        self.entries.transaction(delete=_list_chunks(reference))
+
+    @contextmanager
+    def _upload(self, data: bytes) -> Iterator[tuple[str, dict[Any, Any]]]:
+        """Yield a reference and the revisions of its chunks, which go unless they get a TTL.
+
+        Raises:
+            LeaseLost: If the chunks may have been removed before the end of the block.
+        """
+        starts = range(0, len(data), CHUNK_BYTES)
+        reference = f"{uuid4().hex}/{len(starts)}"
+        with self.cluster.grant_lease(_UPLOAD_LEASE_SECONDS) as lease:
+            revisions = {
+                key: self.entries.set(key, data[start : start + CHUNK_BYTES], lease=lease)
+                for key, start in zip(_list_chunks(reference), starts, strict=True)
+            }
+            yield reference, revisions
+            lease.renew()  # in an outage, the end of the block would not report a loss
+
+
+def measure(value: Value) -> int:
+    """Return the approximate size of a value in bytes."""
+    return 8 if isinstance(value, int) else len(value)
+
+
+def list_parts(key: str, stored: Value | str) -> list[Any]:
+    """Return all keys that a value occupies, given what is stored under `key`."""
+    return [key, (key,), *_list_chunks(stored)] if isinstance(stored, str) else [key]
+
+
+def split_batch(sizes: Mapping[Any, int]) -> Iterator[list[Any]]:
+    """Divide keys among commands, given the sizes of their values."""
+    batch, total = list[Any](), 0
+    for key, value_bytes in sizes.items():
+        size = value_bytes + 4 * len(ascii(key)) + 48  # a transaction names a key up to four times
+        if batch and (len(batch) == _BATCH_KEYS or total + size > _BATCH_BYTES):
+            yield batch
+            batch, total = [], 0
+        batch.append(key)
+        total += size
+    if batch:
+        yield batch
+
+
+def _list_chunks(reference: str) -> list[tuple[str, int]]:
+    name, count = reference.split("/")
+    return [(name, number) for number in range(int(count))]
