@@ -31,7 +31,12 @@ CASES = {
     "admit different clients": (LeaseTable, "end", "self._discount(lease.identity)", "pass"),
     "would drift": (Table, "overwrite", "len(entry) != len(old)", "False"),
     "expire early": (Timers, "set", "del self._unstarted[cells[SERIAL]]", "pass"),
-    "two consumers": (JobIndexes, "add_tickets", "self._remove_many(state, jobs)", "pass"),
+    "two consumers": (
+        JobIndexes,
+        "add_tickets",
+        "self._remove_many(READY, priority, jobs)",
+        "pass",
+    ),
     "more holders": (LockQueue, "admits", "< self.permits", "<= self.permits"),
     "wait forever": (LockTable, "_remove", "self._grant(ticket.name)", "pass"),
     "still fence writes": (LockTable, "_dequeue", "del self._grants[ticket.token]", "pass"),

@@ -139,6 +139,15 @@ CONSUMER_EXTRA_PERCENT: Final = 2
 JOB_ATTEMPTS_MAX: Final = 1_000_000
 JOB_BACKOFF_SECONDS_MAX: Final = 3_600
 """The pause between two attempts at which the doubling stops."""
+JOB_PROMPT_RETURNS_MAX: Final = 3
+"""How often an interrupted job returns without a pause, which covers a short rolling restart."""
+JOB_INTERRUPTIONS_MAX: Final = 25
+"""The interruptions after which a running job is taken for their cause. They span about 8 hours."""
+JOB_PRIORITY_MAX: Final = 255
+"""The highest priority, as in AMQP."""
+JOBS_PER_STEP_MAX: Final = 256
+"""Number of jobs that one command reserves or purges, in a few milliseconds."""
+QUEUES_PER_WAIT_MAX: Final = 100
 JOB_ERROR_BYTES_MAX: Final = 500
 RESERVATIONS_PER_LEASE_MAX: Final = 10_000
 """Maximum number of jobs of one queue that a connection has reserved at a time."""

@@ -173,9 +173,10 @@ def test_holdings_go_in_steps_across_a_state_transfer(monkeypatch: pytest.Monkey
 def test_session_holds_nothing_once_it_has_let_go() -> None:
     client = Client(Log())
     client.reserve(2)
-    client.write("Queue", ("finish", 1))
+    last = client.log.catalogs[0].last_job
+    client.write("Queue", ("finish", 1, client.row.id, last - 1))
     assert client.row.holdings
-    client.write("Queue", ("finish", 2))
+    client.write("Queue", ("finish", 2, client.row.id, last))
     assert not client.row.holdings
 
 
@@ -252,7 +253,7 @@ def test_object_can_be_emptied_and_deleted_while_an_ended_lease_is_swept(
         removal: tuple[Any, ...] = ("delete", "key")
     else:
         holder.reserve(1)
-        removal = ("discard", holder.catalog.read_builtin(kind, NAME)._last_id)
+        removal = ("discard", holder.catalog.read_builtin(kind, NAME).last_id)
     holder.lock()
     log.append(holder.expiry)  # this step removes only the lock
     assert other.write(kind, removal)

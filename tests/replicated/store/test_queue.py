@@ -14,7 +14,7 @@ import pytest
 import unisono
 from unisono import CommitUnknown, Job, LeaseLost, Queue, QuotaExceeded, Unavailable, UsageError
 from unisono.replicated import _limits as store_limits
-from unisono.replicated._client.aio.reservation import Reservation
+from unisono.replicated._client.aio.reservation import Consumer
 from unisono.replicated._state.catalog import Catalog
 from unisono.testing import Cluster, Process
 
@@ -132,7 +132,8 @@ async def test_overlapping_blocks_have_their_own_deadlines(lab: Lab, jobs: Queue
 @simulated
 async def test_concurrent_jobs_share_writes_at_any_size(lab: Lab, jobs: Queue[Any]) -> None:
     values = [bytes(size if size % 10 else 5_000) for size in range(200)]
-    await asyncio.gather(*map(jobs.put, values))
+    await asyncio.gather(*map(jobs.put, ["reveals the backlog", *values]))
+    await take(jobs)
     writer = lab.cluster._session.core.writer
     before = writer._number
     assert await asyncio.gather(*(take(jobs) for _ in values)) == [(x, 1) for x in values]
@@ -279,20 +280,20 @@ def test_listing_spans_pages(limit: str, monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_job_wakes_one_consumer_and_others_if_that_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
-    calls, request = Counter[str](), Reservation.request
+    calls, request = Counter[str](), Consumer.request
 
     def count(*arguments: Any) -> Any:
         calls["request"] += 1
         return request(*arguments)
 
     async def scenario(lab: Lab, jobs: Queue[Any]) -> None:
-        hung = asyncio.ensure_future(lab.cluster._session.read("Queue", "jobs", "wait", (0,)))
+        hung = asyncio.ensure_future(lab.cluster._session.read("Queue", "jobs", "wait"))
         waiting = asyncio.gather(*(take(jobs) for _ in range(6)))
         await asyncio.sleep(1)
         await jobs.put(0)
         await asyncio.gather(hung, asyncio.sleep(0.5))
         assert await jobs.count() == 0
-        monkeypatch.setattr(Reservation, "request", count)
+        monkeypatch.setattr(Consumer, "request", count)
         for number in range(5):
             await asyncio.gather(jobs.put(number), asyncio.sleep(0.2))
         assert len(await waiting) - 1 == calls["request"]
@@ -326,7 +327,7 @@ def test_idle_consumers_take_turns_and_add_no_work(
 @simulated
 async def test_many_frozen_consumers_delay_a_job_only_briefly(lab: Lab, jobs: Queue[Any]) -> None:
     read = lab.cluster._session.read
-    frozen = asyncio.gather(*(read("Queue", "jobs", "wait", (0,)) for _ in range(100)))
+    frozen = asyncio.gather(*(read("Queue", "jobs", "wait") for _ in range(100)))
     consumer = asyncio.create_task(take(jobs))
     await asyncio.sleep(1)
     await jobs.put("job")

@@ -10,7 +10,8 @@ class Job(Generic[V]):
     """A job of a `Queue`.
 
     Attributes:
-        id: The number that `put` returned. It is unique in the queue and the same in each attempt.
+        id: The number that `put` returned. It is unique in the cluster, and never changes.
+        queue: The name of its queue.
         attempt: The number of the current or last attempt, starting at 1.
         error: Why the last unsuccessful attempt ended, or None if there has been none.
 
@@ -22,9 +23,11 @@ class Job(Generic[V]):
         resize 1 None
     """
 
-    __slots__ = ("_data", "_decode", "_value", "attempt", "error", "id")
+    __slots__ = ("_data", "_decode", "_reservation", "_value", "attempt", "error", "id", "queue")
 
-    def __init__(self, row: Sequence[Any], decode: Callable[[bytes], V]) -> None:
+    def __init__(self, queue: str, row: Sequence[Any], decode: Callable[[bytes], V]) -> None:
+        self.queue = queue
+        self._reservation: object = None
         self.id: int = row[0]
         self._data: bytes | None = row[1]
         self.attempt: int = row[2]

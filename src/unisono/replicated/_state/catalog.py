@@ -151,6 +151,8 @@ class Catalog:
 
         New objects start from it, so nothing has to be kept about the names of deleted ones.
         """
+        self.last_job = 0
+        """Queues share one sequence of IDs, or idempotency keys would collide between them."""
         self.malformed_operations = 0
         self._keys_named = 0
         """The `CommandContext.keys_named` of the current entry."""
@@ -358,6 +360,7 @@ class Catalog:
             self.token_base,
             lease=session.id,
             time=request.time,
+            last_job=self.last_job,
             creation_bytes=target.measure() if is_new else 0,
         )
         room = self._find_room(session, target.row)
@@ -368,6 +371,8 @@ class Catalog:
         empty = [*target.state.snapshot()] if is_new else []
         results = target.state.run_commands(context, runs, self.level, room)
         self._keys_named = context.keys_named
+        if type(target.state) is QueueState:
+            self.last_job = max(self.last_job, target.state.last_id)
         if is_new:
             if [*target.state.snapshot()] == empty:
                 return results
@@ -601,6 +606,7 @@ class Catalog:
             self.floor,
             self.objects.history_growth,
             self.capacities,
+            self.last_job,
         )
         return chain(
             [_HEADER_TAG + msgpack.encode(header)],
@@ -624,7 +630,7 @@ class Catalog:
         self.floor, self.used_bytes = header.floor, snapshot.objects.charged_bytes
         self.objects = snapshot.objects.finish()
         self.objects.history_growth = header.history_growth
-        self.capacities = header.capacities
+        self.capacities, self.last_job = header.capacities, header.last_job
         self._limit_tables()
 
     # -- invariants --------------------------------------------------------------------------------
@@ -673,6 +679,7 @@ class CatalogHeader(_Format, frozen=True):
     floor: int
     history_growth: int
     capacities: Capacities
+    last_job: int
 
 
 class CatalogReceiver:

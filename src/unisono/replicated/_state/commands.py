@@ -57,6 +57,8 @@ class CommandContext(Struct, gc=False):
     """The ID of the caller's session, or 0 if it has none."""
     time: int = 0
     """The request's `ClientWrite.time`."""
+    last_job: int = 0
+    """The highest ID that any queue had given to a job before the batch."""
     creation_bytes: int = 0
     """What an object that does not exist yet is charged once a command changes it."""
     keys_named: int = 0

@@ -4,10 +4,11 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from math import ceil, inf
-from typing import Any, Final, Generic
+from typing import Any, Final, Generic, Protocol
 
 from unisono._base.errors import (
     CommitUnknown,
@@ -30,6 +31,15 @@ KIND: Final = "Queue"
 LOG: Final = logging.getLogger("unisono")
 DEADLINE_SECONDS_PER_BLOCK: Final = 5e-6
 """The pause between two searches for overdue blocks, which keeps their total cost linear."""
+_STORE_ERRORS: Final = QuotaExceeded, Unavailable, CommitUnknown
+"""The errors in a block that are not the fault of its job."""
+
+
+class StopFlag(Protocol):
+    """An event of `threading`, `asyncio` or `multiprocessing`."""
+
+    def is_set(self) -> bool:
+        """Return True if the consumer should stop."""
 
 
 def to_ms(name: str, seconds: object, low: float = 0) -> int:
@@ -52,25 +62,101 @@ class Consumer(Generic[V]):
 
     def __init__(self, session: Session, name: str, decode: Callable[[bytes], V]) -> None:
         self.session, self.name, self.decode = session, name, decode
-        self.shared: SharedHold | None = None
+        self.destination = Destination(KIND, encode_name(name))
+        self.has_backlog = False
+        """Whether the last request got all of its jobs, so that the next need not read first."""
+        self._shared: SharedHold | None = None
 
-    def poll(self, lease: int, end: float) -> None:
-        """Wait until a job may be ready. Raises Unavailable at the time `end`."""
-        session = self.session
-        if (left := end - session.now()) > 0:
-            limit = None if end == inf else left
+    def find_ready(
+        self, others: Sequence[Consumer[V]], end: float, stop: StopFlag | None
+    ) -> Consumer[V] | None:
+        """Wait for a queue that may have a job. Return None at the time `end`, or when stopped."""
+        if stop is not None and stop.is_set():
+            return None
+        if self.has_backlog:
+            return self
+        position = self._wait([each.destination.name for each in others], end, stop)
+        is_stopped = stop is not None and stop.is_set()
+        return None if position is None or is_stopped else [self, *others][position]
+
+    def _wait(self, others: list[bytes], end: float, stop: StopFlag | None) -> Any:
+        read, is_stopped = self.session.read, None if stop is None else stop.is_set
+        wait = partial(read, KIND, self.name, "wait", others, waits=True, is_stopped=is_stopped)
+        if end == inf:
+            return wait()
+        if (seconds := end - self.session.now()) > 0:
             with suppress(Unavailable):
-                session.read(KIND, self.name, "wait", (lease,), waits=True, timeout=limit)
-            if session.now() < end:
-                return
-        reason = "none is ready" if session.is_synced else session.explain_unavailability()
-        raise Unavailable(f"timed out waiting for a job of queue {self.name!r}: {reason}")
+                return wait(timeout=seconds)
+        # Only an answer tells an empty queue from an outage.
+        return read(KIND, self.name, "find_ready", others, is_stopped=is_stopped)
+
+    def take(
+        self,
+        count: int | None,
+        deadline_ms: int | None,
+        timeout: float | None,
+        others: Sequence[Consumer[V]] = (),
+        stop: StopFlag | None = None,
+    ) -> list[tuple[Job[V], Reservation]]:
+        """Wait for jobs, and reserve them as `request` does."""
+        timeout = seconds_left(timeout)
+        end = inf if timeout is None else self.session.now() + timeout
+        while consumer := self.find_ready(others, end, stop):
+            if taken := consumer.request(count, deadline_ms, end):
+                return taken
+        return []
+
+    def request(
+        self, count: int | None, deadline_ms: int | None, end: float = inf
+    ) -> list[tuple[Job[V], Reservation]]:
+        """Reserve up to `count` jobs, or with None, one that runs immediately.
+
+        In an outage, return none before the time `end`, and raise Unavailable after it.
+        """
+        reservations: list[Reservation] = []
+        try:
+            shared = self._join(ticket := self.session.next_number())
+            reservations.append(Reservation(self, shared, ticket))
+            for _ in range(1, count or 1):
+                shared.add(ticket := self.session.next_number())
+                reservations.append(Reservation(self, shared, ticket))
+            rows = self._reserve(reservations, deadline_ms, is_running=count is None)
+            self.has_backlog = len(rows) == len(reservations)
+            while len(reservations) > len(rows):
+                shared.leave(reservations.pop().ticket)
+            pairs = zip(reservations, rows, strict=True)
+            return [(job, each) for each, row in pairs if (job := each.load(row))]
+        except BaseException as error:
+            self.has_backlog = False
+            for each in reservations:
+                each.end("release")
+            has_lapsed = isinstance(error, LeaseLost) and reservations and shared.hold.loss
+            if not (has_lapsed or isinstance(error, Unavailable | CommitUnknown)):
+                raise
+            if has_lapsed or self.session.now() < end:
+                return []
+            raise Unavailable(f"cannot reserve a job of queue {self.name!r}: {error}") from None
+
+    def _join(self, ticket: int) -> SharedHold:
+        if (shared := self._shared) is None or not shared.join(ticket):
+            hold = self.session.hold()
+            shared = self._shared = SharedHold(self.session, self.name, hold, ticket)
+        return shared
+
+    def _reserve(
+        self, reservations: list[Reservation], deadline_ms: int | None, *, is_running: bool
+    ) -> Any:
+        to, tickets = reservations[0].shared.destination, [each.ticket for each in reservations]
+        if is_running:
+            arguments = tickets[0], deadline_ms
+            return self.session.write(to, "reserve", arguments, lambda row: [row] if row else [])
+        return self.session.write(to, "take", (tickets, deadline_ms))
 
 
 class SharedHold:
     """One hold on the connection's lease, and one timer, for reservations that overlap in time.
 
-    Threads need no mutex: `join` and `leave` each write before they read what the other writes.
+    `join` and `leave` need no mutex: each writes before it reads what the other writes.
     """
 
     def __init__(self, session: Session, name: str, hold: Hold, first: int) -> None:
@@ -91,8 +177,12 @@ class SharedHold:
             return False
         return True
 
+    def add(self, ticket: int) -> None:
+        """Add a ticket for a caller that has already joined with another one."""
+        self._tickets[ticket] = None
+
     def leave(self, ticket: int) -> None:
-        """Undo `join` and `watch`. This is idempotent."""
+        """Undo `join`, `add` and `watch`. This is idempotent."""
         self._tickets.pop(ticket, None)
         if not self._tickets:
             self._is_closed = True
@@ -105,9 +195,10 @@ class SharedHold:
         guard, due = LossGuard(), inf
         if deadline_ms is not None and not IS_BLOCKING:
             due = self._session.now() + deadline_ms / 1000
-        self._tickets[ticket] = guard, due
-        if due < self._due:
-            self._set_timer(due)
+        with self._session.mutex:
+            self._tickets[ticket] = guard, due
+            if due < self._due:
+                self._set_timer(due)
         return guard
 
     def _set_timer(self, due: float) -> None:
@@ -119,7 +210,7 @@ class SharedHold:
 
     def _on_timer(self) -> None:
         now, next_due = self._session.now(), inf
-        for guard, due in filter(None, self._tickets.values()):
+        for guard, due in filter(None, [*self._tickets.values()]):
             if due <= now:
                 guard.cancel("the deadline has passed")
             else:
@@ -131,128 +222,135 @@ class SharedHold:
             guard.cancel(reason)
 
 
-class Reservation(Generic[V]):
-    """The block of `Queue.reserve`. Each request for a job has a ticket of its own."""
+class Reservation:
+    """A request for one job, and then the claim to it. Only the first way of ending it counts."""
 
-    __slots__ = ("_consumer", "_deadline_ms", "_guard", "_job", "_shared", "_ticket", "_timeout")
-    _shared: SharedHold
+    __slots__ = ("_consumer", "_has_ended", "_job", "shared", "ticket")
+
+    def __init__(self, consumer: Consumer[Any], shared: SharedHold, ticket: int) -> None:
+        self._consumer, self.shared, self.ticket = consumer, shared, ticket
+        self._job, self._has_ended = 0, False
+
+    def __str__(self) -> str:
+        return f"job {self._job} of queue {self._consumer.name!r}"
+
+    @property
+    def _is_open(self) -> bool:
+        return not (self._has_ended or self.shared.hold.is_inherited)
+
+    def load(self, row: list[Any]) -> Job[Any] | None:
+        """Return the job, or end the reservation if the job is lost or cannot be decoded."""
+        consumer, hold, self._job = self._consumer, self.shared.hold, row[0]
+        if row[1] is None:
+            arguments = hold.lease, self.ticket
+            row[1] = consumer.session.read(KIND, consumer.name, "value", arguments)
+        if row[1] is None or hold.loss:
+            self.end("release")
+            return None
+        job = Job(consumer.name, row, consumer.decode)
+        try:
+            _ = job.value
+        except Exception as error:  # noqa: BLE001  # the application's validators have run
+            self.fail(error, is_interrupted=False)
+            LOG.warning("Cannot decode %s: %s", self, error)
+            return None
+        return job
+
+    def acknowledge(self, *, wait: bool = True) -> None:
+        """Delete the job. Raises LeaseLost or CommitUnknown."""
+        try:
+            is_done = self._send("finish", self.shared.hold.lease, self._job, wait=wait)
+        except UsageError as error:
+            raise LeaseLost(f"lost {self}, which may run again: {error}") from None
+        if is_done is False:
+            reason = "it was discarded, or taken over after its deadline or lease had ended"
+            raise LeaseLost(f"lost {self}, which may run again: {reason}")
+
+    def release(self, delay_ms: int, *, wait: bool) -> None:
+        """Return the job to its queue. Raises CommitUnknown."""
+        with suppress(UsageError):  # closing the connection has returned it
+            self._send("release", delay_ms, wait=wait)
+
+    def fail(self, error: BaseException, *, is_interrupted: bool) -> None:
+        """End the attempt in the background."""
+        reason = describe_error(error).encode(errors="replace")[:JOB_ERROR_BYTES_MAX]
+        if isinstance(error, _STORE_ERRORS) or isinstance(error.__cause__, _STORE_ERRORS):
+            self.end("postpone", reason)
+        else:
+            self.end("fail", reason, is_interrupted)
+
+    def _send(self, command: str, *arguments: object, wait: bool) -> Any:
+        """End the reservation with an idempotent command. If it fails, retry in the background."""
+        session, to, result = self._consumer.session, self._consumer.destination, None
+        try:
+            if wait and self._is_open:
+                result = session.write(to, command, (self.ticket, *arguments), is_fenced=False)
+                self._has_ended = True
+        except UsageError:
+            raise
+        except UnisonoError as error:
+            problem = f"the cluster has not confirmed the request to {command} {self}"
+            raise CommitUnknown(f"{problem}: it may run again") from error
+        finally:
+            self.end(command, *arguments)
+        return result
+
+    def end(self, command: str, *arguments: object) -> None:
+        """End the reservation in the background. Only an acknowledgement outlives the lease."""
+        if self._is_open:
+            consumer, lease = self._consumer, 0 if command == "finish" else self.shared.hold.lease
+            arguments = self.ticket, *arguments
+            consumer.session.clean_up(KIND, consumer.name, command, arguments, lease=lease)
+        self._has_ended = True
+        self.shared.leave(self.ticket)
+
+
+class Attempt:
+    """A block that runs a reserved job, and whose outcome ends the reservation."""
+
+    __slots__ = ("_deadline_ms", "_guard", "_reservation")
+
+    def __init__(self, reservation: Reservation, deadline_ms: int | None) -> None:
+        self._reservation, self._deadline_ms = reservation, deadline_ms
+
+    def __enter__(self) -> None:
+        self._guard = self._reservation.shared.watch(self._reservation.ticket, self._deadline_ms)
+
+    def __exit__(self, _type: object, error: BaseException | None, _trace: object) -> None:
+        reservation = self._reservation
+        try:
+            self._guard.close("" if error is None else str(reservation), error)
+        except LeaseLost as loss:
+            if error is not None:  # otherwise, the cluster decides whether the job is done
+                reservation.fail(loss, is_interrupted=bool(reservation.shared.hold.loss))
+                raise
+        if error is None:
+            reservation.acknowledge()
+        else:
+            reservation.fail(error, is_interrupted=not isinstance(error, Exception))
+
+
+class NextAttempt(Generic[V]):
+    """The block of `Queue.reserve`, which first waits for a job."""
+
+    __slots__ = ("_attempt", "_consumer", "_deadline_ms", "_is_used", "_timeout")
 
     def __init__(
         self, consumer: Consumer[V], deadline_ms: int | None, timeout: float | None
     ) -> None:
         self._consumer, self._deadline_ms, self._timeout = consumer, deadline_ms, timeout
-        self._ticket = self._job = 0
+        self._is_used = False
 
     def __enter__(self) -> Job[V]:
-        if self._ticket:
+        if self._is_used:
             raise UsageError("a reservation can be entered only once: call reserve() again")
-        consumer, timeout = self._consumer, seconds_left(self._timeout)
-        session = consumer.session
-        end = inf if timeout is None else session.now() + timeout
-        while True:
-            limit = None if end == inf else max(end - session.now(), session.timeout or inf)
-            limit = None if limit == inf else limit
-            shared, self._ticket = consumer.shared, session.next_number()
-            if shared is None or not shared.join(self._ticket):
-                hold = session.hold(waits=True, timeout=limit)
-                shared = consumer.shared = SharedHold(session, consumer.name, hold, self._ticket)
-            self._shared = shared
-            try:
-                if row := self.request(limit):
-                    if row[1] is None:
-                        row[1] = self._read_value(limit)
-                    if job := self._begin(row):
-                        return job
-                    continue
-                shared.leave(self._ticket)
-            except CommitUnknown:
-                self._clean_up("release")
-            except BaseException as error:
-                has_lapsed = isinstance(error, LeaseLost) and shared.hold.loss
-                self._clean_up("release")
-                if not has_lapsed:
-                    raise
-                continue
-            consumer.poll(shared.hold.lease, end)
-
-    def request(self, timeout: float | None) -> Any:
-        """Reserve a job and return its row, or None if no job is ready."""
-        to, arguments = self._shared.destination, (self._ticket, self._deadline_ms)
-        return self._consumer.session.write(to, "reserve", arguments, waits=True, timeout=timeout)
-
-    def _read_value(self, timeout: float | None) -> Any:
-        consumer, arguments = self._consumer, (self._shared.hold.lease, self._ticket)
-        seconds = inf if timeout is None else timeout
-        return consumer.session.read(KIND, consumer.name, "value", arguments, timeout=seconds)
-
-    def _begin(self, row: list[Any]) -> Job[V] | None:
-        """Return the job, or end the reservation if the job is lost or cannot be decoded."""
-        if row[1] is None or self._shared.hold.loss:
-            self._clean_up("release")
-            return None
-        job = Job(row, self._consumer.decode)
-        self._job = job.id
-        try:
-            _ = job.value
-        except Exception as error:  # noqa: BLE001  # the application's validators have run
-            self._fail(error, is_interrupted=False)
-            LOG.warning("Cannot decode %s: %s", self._description, error)
-            return None
-        self._guard = self._shared.watch(self._ticket, self._deadline_ms)
+        self._is_used, name = True, self._consumer.name
+        if not (taken := self._consumer.take(None, self._deadline_ms, self._timeout)):
+            raise Unavailable(f"timed out waiting for a job of queue {name!r}: none is ready")
+        ((job, reservation),) = taken
+        self._attempt = Attempt(reservation, self._deadline_ms)
+        self._attempt.__enter__()
         return job
 
-    def __exit__(self, _type: object, error: BaseException | None, _trace: object) -> None:
-        if error is not None:
-            self._abort(error)
-            return
-        try:  # noqa: SIM105  # cheaper than `suppress`
-            self._guard.close("", None)
-        except LeaseLost:
-            pass  # the cluster decides whether the acknowledgement is in time
-        session, to = self._consumer.session, self._shared.destination
-        if self._shared.hold.is_inherited:
-            return
-        try:
-            is_in_time = session.write(to, "finish", (self._ticket,), is_fenced=False)
-        except BaseException as failure:
-            self._clean_up("finish")  # it is idempotent
-            if isinstance(failure, LeaseLost | UsageError):
-                raise self._describe_loss(failure) from None
-            if isinstance(failure, UnisonoError):
-                problem = f"the cluster has not confirmed that {self._description} is done"
-                raise CommitUnknown(f"{problem}: it may run again") from failure
-            raise
-        self._shared.leave(self._ticket)
-        if not is_in_time:
-            raise self._describe_loss("its deadline has passed, or it has been discarded")
-
-    @property
-    def _description(self) -> str:
-        return f"job {self._job} of queue {self._consumer.name!r}"
-
-    def _describe_loss(self, reason: object) -> LeaseLost:
-        return LeaseLost(f"lost {self._description}, which may run again: {reason}")
-
-    def _abort(self, error: BaseException) -> None:
-        """Handle the exception that has ended the block. Raises LeaseLost if that was the cause."""
-        try:
-            self._guard.close(self._description, error)
-        except LeaseLost as loss:
-            self._fail(loss, is_interrupted=bool(self._shared.hold.loss))
-            raise
-        self._fail(error, is_interrupted=not isinstance(error, Exception))
-
-    def _fail(self, error: BaseException, *, is_interrupted: bool) -> None:
-        reason = describe_error(error).encode(errors="replace")[:JOB_ERROR_BYTES_MAX]
-        if isinstance(error, QuotaExceeded) or isinstance(error.__cause__, QuotaExceeded):
-            self._clean_up("postpone", reason)
-        else:
-            self._clean_up("fail", reason, is_interrupted)
-
-    def _clean_up(self, command: str, *arguments: object) -> None:
-        """End the reservation in the background."""
-        consumer, lease = self._consumer, self._shared.hold.lease
-        arguments = self._ticket, *arguments
-        if not self._shared.hold.is_inherited:
-            consumer.session.clean_up(KIND, consumer.name, command, arguments, lease=lease)
-        self._shared.leave(self._ticket)
+    def __exit__(self, *outcome: Any) -> None:
+        return self._attempt.__exit__(*outcome)

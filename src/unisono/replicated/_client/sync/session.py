@@ -37,6 +37,7 @@ from unisono.replicated._wire.plain_values import encode_plain
 GOODBYE_SECONDS_MAX: Final = 2.0
 """How long closing waits for the end of the session, which otherwise expires."""
 CLEAN_UPS_PER_BATCH_MAX: Final = 32
+STOP_POLL_SECONDS: Final = 0.1
 
 
 class Completion(Event):
@@ -133,8 +134,12 @@ class Session(Driver):
         waits: bool = False,
         timeout: float | None = None,
         hold: Hold | None = None,
+        is_stopped: Callable[[], bool] | None = None,
     ) -> Any:
-        """Ask a member, and return `convert(answer)`. Raises LeaseLost once `hold` is lost."""
+        """Ask a member, and return `convert(answer)`. Raises LeaseLost once `hold` is lost.
+
+        The answer is None once `is_stopped` returns True.
+        """
         if not forks.IS_CHECKED[0]:
             forks.check()
         if self._core.backlog >= COMMANDS_WAITING_MAX:
@@ -149,7 +154,16 @@ class Session(Driver):
                 if loss := hold.poll():
                     raise LeaseLost(f"cannot keep waiting: {loss}")
                 hold.queries = [query, *[each for each in hold.queries if not each.waiter.done()]]
+        if is_stopped is not None:
+            self._poll_stop(query, is_stopped)
         return self._call(query)
+
+    def _poll_stop(self, query: ClientQuery, is_stopped: Callable[[], bool]) -> None:
+        """Watch a flag. Polling works with every kind of event, and with signal handlers."""
+        if is_stopped():
+            query.finish(None)
+        elif not query.waiter.done():
+            self.call_later(STOP_POLL_SECONDS, lambda: self._poll_stop(query, is_stopped))
 
     # -- commands ----------------------------------------------------------------------------------
 

@@ -124,9 +124,10 @@ class Reads:
     def _run(self, read: messages.Read, function: Callable[..., Any]) -> None:
         try:
             arguments = self._decode_arguments(read.arguments)
-            value = function(self._peer.create_query(read.kind, read.name), *arguments)
+            query = self._peer.create_query(read.kind, read.name)
+            value = function(query, *arguments)
             if type(value) is CoroutineType:
-                self._start_poll(read, value)
+                self._start_poll(read, value, query.topics)
             else:
                 self._peer.reply(read.id, _encode_answer(value))
         except Exception as error:  # noqa: BLE001  # re-raised in the client
@@ -162,9 +163,10 @@ class Reads:
 
     # -- long polls --------------------------------------------------------------------------------
 
-    def _start_poll(self, read: messages.Read, poll: Coroutine[Any, Any, Any]) -> None:
+    def _start_poll(self, read: messages.Read, poll: Coroutine[Any, Any, Any], topics: int) -> None:
         identity = self._peer.identity
-        size = limits.POLL_OVERHEAD_BYTES + limits.DECODED_BYTES_PER_BYTE * len(read.arguments)
+        size = limits.POLL_OVERHEAD_BYTES * topics
+        size += limits.DECODED_BYTES_PER_BYTE * len(read.arguments)
         if identity.poll_bytes + size > limits.IDENTITY_POLL_BYTES_MAX:
             poll.close()
             self._host.counters["refused_polls"] += 1

@@ -54,6 +54,7 @@ class Query:
         "member",
         "name",
         "release",
+        "topics",
     )
 
     def __init__(
@@ -73,6 +74,8 @@ class Query:
         self.is_privileged = is_privileged
         """Whether the client is in the member's own process."""
         self.release: Release = release_all
+        self.topics = 1
+        """For how many long polls the client is charged if the handler returns a coroutine."""
 
     def may_read(self, name: str | bytes) -> bool:
         """Return True if the client may learn of a name. The empty one stands for all names."""

@@ -1,12 +1,17 @@
-"""The reads of the built-in types: each `@query` of their states, and the two that wait."""
+"""The reads of the built-in types: each `@query` of their states, and those that wait."""
 
+import asyncio
+from contextlib import ExitStack
 from functools import partial
 from typing import Any
 
+from unisono._base.errors import UsageError
+from unisono.replicated._limits import QUEUES_PER_WAIT_MAX
 from unisono.replicated._server.idle_consumers import IdleConsumers
 from unisono.replicated._server.key_watches import Watches, read_changes
 from unisono.replicated._server.queries import Need, Query, answers
 from unisono.replicated._state.commands import QuerySpec
+from unisono.replicated._state.job_queue import READY
 from unisono.replicated._state.object_table import BUILTIN_TYPES
 from unisono.replicated._state.watch_history import FIRST_REVISION, WatchHistory
 from unisono.replicated._wire.keys import check_prefix, validate_number
@@ -61,13 +66,42 @@ async def _wait_for_changes(
     return [*read_changes(_find_history(query), prefix, after, 0)]
 
 
+def _list_queues(query: Query, others: tuple[bytes, ...]) -> list[bytes]:
+    """Return the names in a consumer's request. The gateway has authorized only the first."""
+    if len(others) >= QUEUES_PER_WAIT_MAX or any(type(name) is not bytes for name in others):
+        raise UsageError(f"expected the names of up to {QUEUES_PER_WAIT_MAX} queues")
+    for name in others:
+        query.require(Need.WRITE, "call Queue.wait", name)
+    return [query.name, *others]
+
+
+@answers("Queue", "find_ready", needs=Need.WRITE)
+def _find_ready(query: Query, *others: bytes) -> int | None:
+    """Return the position of the first of the queues that has a ready job, if any."""
+    for position, name in enumerate(_list_queues(query, others)):
+        if query.catalog.read_builtin(query.kind, name).indexes.counts[READY]:
+            return position
+    return None
+
+
 @answers("Queue", "wait", needs=Need.WRITE)
-async def _wait_for_job(query: Query, lease: int) -> None:
-    """Wait until it is the caller's turn to reserve a ready job."""
-    validate_number("lease", lease, 0)
+def _wait(query: Query, *others: bytes) -> Any:
+    """Wait until it is the caller's turn to reserve a job, and return the position of its queue."""
+    query.topics += len(others)
+    return _wait_for_job(query, _list_queues(query, others))
+
+
+async def _wait_for_job(query: Query, names: list[bytes]) -> int:
     lines = query.member.idle_consumers
-    if query.name not in lines:
-        changed = partial(query.member.changes.wait, query.name)
-        lines[query.name] = IdleConsumers(query.find, changed, partial(lines.pop, query.name))
-    await lines[query.name].wait(lease)
+    waiter: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+    with ExitStack() as stack:
+        for position, name in enumerate(names):
+            if name not in lines:
+                find = partial(query.catalog.read_builtin, query.kind, name)
+                changed = partial(query.member.changes.wait, name)
+                lines[name] = IdleConsumers(find, changed, partial(lines.pop, name))
+            lines[name].add(waiter, position)
+            stack.callback(lines[name].remove, waiter)
+        await waiter
     await query.take_turn()
+    return waiter.result()
