@@ -183,3 +183,16 @@ def test_connecting_without_ais_daemon_fails_clearly(cluster: MakeCluster) -> No
             await ais.connect(c.process(1)).open()
 
     c.run(alone())
+
+
+def test_daemon_that_is_restarted_at_once_waits_for_its_predecessor() -> None:
+    cluster = Cluster(3, ais=True)
+
+    async def main() -> None:
+        cluster.stop_ais(1)
+        cluster.start_ais(1)
+        await asyncio.sleep(5)
+        async with ais.connect(cluster.process(1)) as session, session.lock("job") as lock:
+            assert lock.is_held
+
+    cluster.run(main())

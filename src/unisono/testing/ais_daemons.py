@@ -86,6 +86,7 @@ class AisDaemons:
         self._nodes = nodes
         self._sections = sections
         self._daemons: dict[int, _Daemon] = {}
+        self._stopping: dict[int, asyncio.Task[object]] = {}
         self._directory = tempfile.TemporaryDirectory(prefix="unisono-ais-")
         """The parent of each node's state directory."""
         self.lines: list[str] = []
@@ -100,6 +101,8 @@ class AisDaemons:
             daemon.process.start(self._serve, (daemon,))
 
     async def _serve(self, _instance: Process, daemon: _Daemon) -> None:
+        if (previous := self._stopping.get(daemon.process.node)) and not previous.done():
+            await asyncio.wait([previous])  # it still owns the state directory
         text = CONFIGURATION.format(daemon.process.handle.__fspath__()) + self._sections
         settings, _ = load(text, "unisono.testing", _Accounts())
         host = Host(
@@ -133,6 +136,8 @@ class AisDaemons:
         if daemon := self._daemons.pop(node, None):
             assert daemon.process.task is not None
             daemon.process.task.cancel()
+            if daemon.service is not None:
+                self._stopping[node] = daemon.process.task
 
     async def wait_until_serving(self) -> None:
         """Wait until every running daemon accepts client requests."""
