@@ -35,7 +35,6 @@ from unisono._os.lease_host import ProcessIdentity, lease_host
 from unisono._os.wall_clock import clock as wall_clock
 from unisono._os.watched_socket import Socket
 from unisono.ais._client.aio.backend import opener as ais_opener
-from unisono.replicated._client import fences
 from unisono.replicated._client.deadlines import context_without_deadline
 from unisono.replicated._client.remote.dial import dialer
 from unisono.replicated._log.driver import core_factory
@@ -749,7 +748,6 @@ class Cluster:
         context.run(starter.set, start)
         context.run(ais_opener.set, connect_ais)
         context.run(dialer.set, dial)
-        context.run(fences._fences.set, ())
         context.run(listener.set, partial(self._clients.listen, process))
         context.run(wall_clock.set, wall_time)
         context.run(lease_host.set, host := self._create_host(process))

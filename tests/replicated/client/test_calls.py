@@ -225,7 +225,7 @@ async def test_closing_finishes_writes_and_ends_waits(site: Site) -> None:
 
 
 @simulated
-async def test_task_outlives_a_deadline_but_not_a_fence(site: Site) -> None:
+async def test_task_outlives_a_deadline_but_not_an_explicit_token(site: Site) -> None:
     async def add_later() -> None:
         await asyncio.sleep(2)
         async with unisono.connect(site.members.url) as other:
@@ -235,8 +235,8 @@ async def test_task_outlives_a_deadline_but_not_a_fence(site: Site) -> None:
         with site.client.unfenced():
             await site.visits.add()
 
-    async with site.client.lock("report"):
-        with unisono.timeout(1):
+    async with site.client.lock("report") as lock:
+        with unisono.timeout(1), site.client.fenced(lock.token):
             task = asyncio.create_task(add_later())
     await task
     assert await site.visits.add() == 2
@@ -260,17 +260,19 @@ async def test_client_spares_overloaded_members_further_handshakes(site: Site) -
     await session.close()
 
 
-def test_fences_may_end_in_any_order_and_context() -> None:
-    first, second, third = [fences.Fence(None, token, b"shop") for token in (1, 2, 3)]
+def test_blocks_may_end_in_any_order_and_context() -> None:
+    first, second, third = [
+        fences.FencedBlock(fences.Fence(None, token, b"shop"), set()) for token in (1, 2, 3)
+    ]
     inherited = copy_context()
     assert not fences.select(fences.current(), object(), b"bank")
-    first.remove()
+    first.end()
     with fences.unfenced():
-        second.remove()
-    assert fences.current() == (third,)
-    assert inherited.run(fences.current) == (first, second, third)
-    Context().run(third.remove)
+        second.end()
+    assert fences.current() == inherited.run(fences.current) == (third.fence,)
+    Context().run(third.end)
     assert not fences.current()
+    fences.clear()
 
 
 @simulated

@@ -1,23 +1,22 @@
 """A lock protects the data under it: in nested blocks, tasks and threads, and explicitly."""
 
 import asyncio
-import weakref
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from contextvars import Context, copy_context
 from typing import Any
 
 import pytest
 
 import unisono
-from tests.replicated.support.lab import run_alone
 from tests.replicated.support.lease_model import LEASE, ModelClient, ModelLog, ModelMember, modelled
 from unisono import Counter, Dict, LeaseLost, Queue, Set, UsageError, blocking
 from unisono.replicated._client import fences
 from unisono.testing import Store
 
 
-async def can_write(client: ModelClient, delay: float = 0) -> bool:
+async def can_write(client: ModelClient | unisono.Lock, delay: float = 0) -> bool:
     """Try a write, and check that it has taken effect if and only if it has succeeded."""
     await asyncio.sleep(delay)
     counter = await client.open("writes", Counter)
@@ -68,30 +67,104 @@ def test_write_needs_every_enclosing_lock(lost: str) -> None:
 
 
 @modelled
-async def test_acquire_fences_until_release_in_any_order(
-    client: ModelClient, other: ModelClient
-) -> None:
-    first, second = client.lock("first"), client.lock("second")
-    await first.acquire()
-    await second.acquire()
-    first.release()
-    assert await can_write(client)
-    await take_away(other, "second")
-    assert not await can_write(client, LEASE), "the fence outlasts the grace period"
-    second.release()
-    assert await can_write(client)
+async def test_handle_belongs_to_one_acquisition(client: ModelClient, other: ModelClient) -> None:
+    lock = client.lock("job")
+    with pytest.raises(UsageError, match="acquire it first"):
+        await lock.open("keys", Dict)
+    await asyncio.create_task(lock.acquire())
+    keys, jobs = await lock.open("keys", Dict), await lock.open("jobs", Queue)
+    await Context().run(keys.set, "a", 1)
+    await lock.release()
+    assert not await other.lock("job").holders()
+    async with lock:
+        assert await can_write(lock)
+        with client.unfenced():
+            for write in (keys.set("a", 2), keys.delete_prefix("a"), keys.clear(), jobs.put(1)):
+                with pytest.raises(LeaseLost):
+                    await write
+    assert (await keys.get("a"), await jobs.count()) == (1, 0)
 
 
 @modelled
-async def test_task_stays_fenced_after_its_block(client: ModelClient, other: ModelClient) -> None:
-    older, lock = asyncio.create_task(can_write(client, 1)), client.lock("job")
-    async with lock:
-        assert await asyncio.create_task(can_write(client))
-        late = asyncio.create_task(can_write(client, 2))
-        with client.unfenced():
-            detached = asyncio.create_task(can_write(client, 3))
-    async with lock:
-        assert [await older, await late, await detached] == [True, False, True]
+async def test_lock_that_is_left_to_expire_breaks_no_other_work(
+    client: ModelClient, other: ModelClient
+) -> None:
+    assert await client.lock("digest", ttl=1).acquire(wait=False)
+    assert not await other.lock("digest").acquire(wait=False)
+    assert await can_write(client, LEASE)
+    assert await other.lock("digest").acquire(wait=False)
+
+
+@pytest.mark.parametrize("end", ["returns", "raises", "is cancelled", "loses the lock"])
+def test_only_the_leftovers_of_an_interrupted_block_stay_fenced(end: str) -> None:
+    @modelled
+    async def scenario(client: ModelClient, other: ModelClient) -> None:
+        async def write_in_a_new_task() -> bool:
+            await asyncio.sleep(5)
+            return await asyncio.create_task(can_write(client))
+
+        with suppress(KeyError, TimeoutError, LeaseLost):
+            ttl = 1 if end == "loses the lock" else None
+            async with asyncio.timeout(2), client.lock("job", ttl=ttl):
+                transport, leftover = copy_context(), asyncio.create_task(write_in_a_new_task())
+                with client.unfenced():
+                    detached = asyncio.create_task(can_write(client, 20))
+                if end == "raises":
+                    raise KeyError
+                await asyncio.sleep(0 if end == "returns" else 3)
+        is_orderly = end in {"returns", "raises"}
+        assert await can_write(client)
+        assert await leftover == is_orderly
+        assert await transport.run(asyncio.create_task, can_write(client)), "the next request"
+        assert await detached
+        with ThreadPoolExecutor(1) as pool:
+            assert bool(pool.submit(transport.run, fences.current).result()) != is_orderly
+
+    scenario()
+
+
+@modelled
+async def test_tasks_share_a_lock_object(client: ModelClient, other: ModelClient) -> None:
+    lock, tokens = client.lock("job"), []
+
+    async def work() -> None:
+        async with lock as held:
+            tokens.append(lock.token)
+            assert await asyncio.create_task(can_write(lock, 1))
+            assert tokens[-1] == held.token == lock.token
+
+    await asyncio.gather(*(work() for _ in range(4)))
+    assert len({*tokens}) == 4
+    assert not await lock.holders()
+
+
+@modelled
+async def test_block_that_outlives_its_task_fails(client: ModelClient, other: ModelClient) -> None:
+    stack = AsyncExitStack()
+    await asyncio.gather(stack.enter_async_context(client.lock("job")))
+    with pytest.raises(UsageError, match=r"lock\.open"):
+        await can_write(client)
+    with pytest.raises(UsageError, match=r"lock\.open"):
+        await stack.aclose()
+    assert await can_write(client)
+    assert await other.lock("job").acquire(wait=False)
+
+
+def test_block_in_a_dependency_fails_on_its_first_use() -> None:
+    """FastAPI runs each half of a `def` dependency, and the endpoint, in a context of its own."""
+
+    def dependency() -> Iterator[blocking.Lock]:
+        with cluster.lock("account") as lock:
+            yield lock
+
+    with Store() as store:
+        cluster = store.connect_blocking()
+        counter, steps = cluster.open("writes", blocking.Counter), dependency()
+        lock = copy_context().run(next, steps)
+        for step in (counter.add, steps.__next__):
+            with pytest.raises(UsageError, match=r"'account'.*FastAPI.*lock\.open"):
+                copy_context().run(step)
+        assert (counter.add(), lock.holders()) == (1, [])
 
 
 @modelled
@@ -166,23 +239,22 @@ async def test_holder_may_write_during_its_grace_period(
     lock = client.lock("job", ttl=1, grace=2)
     await lock.acquire()
     await lock.lost()
-    assert await can_write(client, 1)
-    assert not await can_write(client, 2)
+    assert await can_write(lock, 1)
+    assert not await can_write(lock, 2)
 
 
 @modelled
 async def test_write_of_a_partitioned_holder_does_not_follow_its_successors(
     client: ModelClient, other: ModelClient
 ) -> None:
-    ours, theirs = [await each.open("accounts", Dict) for each in (client, other)]
-    await client.lock("balance").acquire()
+    await (lock := client.lock("balance")).acquire()
+    ours, theirs = await lock.open("accounts", Dict), await other.open("accounts", Dict)
     client.sending.stall(2 * LEASE)
     await asyncio.sleep(1.5 * LEASE)
     client._session.timeout = None
     late = ours.set("balance", 1)
-    with other.unfenced():
-        async with other.lock("balance"):
-            await theirs.set("balance", 1_000)
+    async with other.lock("balance"):
+        await theirs.set("balance", 1_000)
     with pytest.raises(LeaseLost):
         await late
     assert await ours.get("balance") == 1_000
@@ -225,6 +297,7 @@ def test_threads_are_fenced_by_their_context_or_explicitly() -> None:
             assert try_everywhere(outer.token) == [True] * 4
             cluster.admin.break_lock("outer", force=True)
             assert try_everywhere(outer.token) == [False, False, False, True]
+            assert type(pool.submit(outer.open("n", blocking.Counter).add).exception()) is LeaseLost
         assert outer.acquire()
         pool.submit(outer.release).result()
         assert is_accepted(), "a release in another thread must not leave this one fenced"
@@ -243,48 +316,18 @@ def test_threads_of_one_connection_exclude_each_other() -> None:
         assert sorted(pool.map(take_number, range(20))) == [*range(1, 21)]
 
 
-def test_acquire_in_a_helper_task_fences_its_caller() -> None:
-    """`gather` creates such tasks, and so does `wait_for` before Python 3.12."""
-
-    async def work(items: unisono.Dict, cluster: unisono.Cluster) -> None:
-        locks = cluster.lock("a"), cluster.lock("b")
-        acquiring = asyncio.gather(*(each.acquire() for each in locks))
-        await items.set("not fenced yet", 1)
-        await acquiring
-        await items.set("held", 1)
-        await cluster.admin.break_lock("a", force=True)
-        with pytest.raises(LeaseLost):
-            await items.set("lost", 1)
-        for each in locks:
-            each.release()
-        await items.set("released", 1)
-        cluster.lock("never started").acquire().close()
-        assert not fences.list_all()
-
-    run_alone(work)
-
-
-def test_hand_over_hand_locking_does_not_retain_old_fences() -> None:
-    session = asyncio.Event()
-    first, reference = fences.Fence(session, 1), weakref.ref(session)
-    second = fences.Fence(None, 2)
-    first.remove()
-    del first, session
-    is_retained = reference() is not None
-    second.remove()
-    assert not is_retained
-
-
 @modelled
 async def test_new_grant_replaces_the_inherited_token_of_the_same_lock(
     client: ModelClient, other: ModelClient
 ) -> None:
     async def wait_and_write() -> list[bool]:
-        async with other.lock("job"):
-            under_same = await can_write(other)
         async with other.lock("unrelated"):
-            return [under_same, await can_write(other)]
+            under_other = await can_write(other, 3)
+        async with other.lock("job"):
+            return [under_other, await can_write(other)]
 
-    async with client.lock("job"):
-        waiter = asyncio.create_task(wait_and_write())
-    assert await waiter == [True, False]
+    with suppress(LeaseLost):
+        async with client.lock("job", ttl=1):
+            waiter = asyncio.create_task(wait_and_write())
+            await asyncio.sleep(2)
+    assert await waiter == [False, True]

@@ -4,17 +4,15 @@
 from __future__ import annotations
 
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, get_args, get_origin
+from typing import TYPE_CHECKING, Self, TypeVar
 
 from unisono._base.errors import UsageError
 from unisono._client.sync.admin import Admin
 from unisono.replicated._client import fences
 from unisono.replicated._client.sync.barriers import Barrier
-from unisono.replicated._client.sync.collection_types import Counter, Set
-from unisono.replicated._client.sync.dictionary import Dict
-from unisono.replicated._client.sync.job_queue import Queue
+from unisono.replicated._client.sync.handles import create_handle
 from unisono.replicated._client.sync.lease import Lease, grant_lease
-from unisono.replicated._client.sync.locks import Lock
+from unisono.replicated._client.sync.locks import Lock, fenced
 
 if TYPE_CHECKING:
     from unisono._client.sync.group import Group
@@ -23,10 +21,7 @@ if TYPE_CHECKING:
     from unisono.replicated._client.sync.session import Session
     from unisono.replicated._server.member import Member
 
-K = TypeVar("K")
 T = TypeVar("T")
-
-_BUILTINS: Final[dict[str, Any]] = {"Dict": Dict, "Set": Set, "Counter": Counter, "Queue": Queue}
 
 
 class Cluster:
@@ -114,10 +109,7 @@ class Cluster:
             UsageError: If an argument is invalid. Using the handle raises it if the name belongs
                 to an object of another type.
         """
-        if (builtin := _find_builtin(kind)) is None:
-            raise UsageError(f"cannot open a {kind!r}: expected Dict, Set, Counter or Queue")
-        handle: T = builtin(self._session, name, _find_type_arguments(kind))
-        return handle
+        return create_handle(self._session, name, kind)
 
     def delete(self, name: str) -> bool:
         """Delete an object of any type with all its data. This also works at the memory quota.
@@ -156,7 +148,7 @@ class Cluster:
     ) -> Lock:
         """Create a cluster-wide lock, to be acquired with `with`.
 
-        Writes in the block carry the lock's fencing token, and raise `LeaseLost` once the lock has
+        Writes in the block or through `Lock.open` are fenced: they raise `LeaseLost` once it has
         moved. A leader is the holder of a lock, and a semaphore is a lock with several permits.
 
         Args:
@@ -202,8 +194,8 @@ class Cluster:
     def fenced(self, token: int) -> AbstractContextManager[None]:
         """Make the writes in a `with` block depend on a lock that is held elsewhere.
 
-        Use this in a new thread or another process that works for the holder. The writes raise
-        `LeaseLost` unless the token is still that of a current holder.
+        Use this in another process that works for the holder. The writes raise `LeaseLost`
+        unless the token is still that of a current holder.
 
         Args:
             token: The `Lock.token` of the holder.
@@ -214,10 +206,10 @@ class Cluster:
         Raises:
             UsageError: On entering the block, if `token` is not a positive integer.
         """
-        return fences.fenced(self._session, token)
+        return fenced(self._session, token)
 
     def unfenced(self) -> AbstractContextManager[None]:
-        """Return a context manager in which writes do not depend on the enclosing locks."""
+        """Return a context manager in which writes do not depend on the enclosing blocks."""
         return fences.unfenced()
 
     @property
@@ -274,18 +266,3 @@ class Cluster:
         if (member := self._route.member) is None:
             raise UsageError(self._route.destination.explain_missing_member())
         return member
-
-
-def _find_type_arguments(kind: object) -> tuple[Any, ...]:
-    """Return the arguments of `Queue[Job]`, or of a class that derives from it."""
-    bases = [each for each in getattr(kind, "__orig_bases__", ()) if _find_builtin(each)]
-    return get_args(kind) or (_find_type_arguments(bases[0]) if bases else ())
-
-
-def _find_builtin(kind: object) -> Any:
-    """Return this API's class for a built-in type of either API, or None."""
-    cls = get_origin(kind) or kind
-    if isinstance(cls, type) and issubclass(cls, (*_BUILTINS.values(),)):
-        return cls
-    is_ours = isinstance(cls, type) and cls.__module__.startswith("unisono.replicated._client.")
-    return _BUILTINS.get(getattr(cls, "__name__", "")) if is_ours else None

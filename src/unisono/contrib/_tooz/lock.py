@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from contextvars import copy_context
 from typing import NamedTuple
 
 from tooz import locking, utils
@@ -66,7 +65,7 @@ class Lock(locking.Lock):
         with translated():
             lock = self._client().lock(self._key, shared=shared)
             try:
-                if not copy_context().run(lock.acquire, wait=waits, timeout=seconds):
+                if not lock.acquire(wait=waits, timeout=seconds):
                     return False
             except unisono.Unavailable:
                 return False

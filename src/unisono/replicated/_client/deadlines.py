@@ -8,6 +8,7 @@ from typing import Final
 
 from unisono._base.errors import UsageError
 from unisono._os.lease_host import lease_host
+from unisono.replicated._client import fences
 
 
 class _Scope:
@@ -85,7 +86,8 @@ def seconds_left(seconds: float | None = None) -> float | None:
 
 
 def context_without_deadline() -> Context:
-    """Return a copy of the calling context for background work."""
+    """Return a copy of the calling context, without its deadline and its fences."""
     context = copy_context()
     context.run(_scope.set, None)
+    context.run(fences.clear)
     return context

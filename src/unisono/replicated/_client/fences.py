@@ -1,103 +1,120 @@
-"""The fencing tokens that the writes of the current task or thread carry.
+"""The fencing tokens that writes carry (Burrows, "The Chubby lock service", 2006, section 2.4).
 
-A task or a copied context inherits the fences of its creator, and keeps them after the block has
-ended, so that work which outlives its lock is rejected. A new thread starts without any.
+A fence belongs to one acquisition of a lock. The handles from `Lock.open` carry it wherever they
+go. A `with` block also puts it into the context, from which tasks and `asyncio.to_thread` inherit
+it. So do the transports of a web server, which is why it cannot simply stay there.
 """
 
-from collections.abc import Iterator
+from __future__ import annotations
+
+import weakref
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from typing import Final
+
+from msgspec import Struct
 
 from unisono._base.errors import UsageError
 
 TOKEN_MAX: Final = 2**63 - 1
 
 
-class Fence:
-    """Attaches a token to the writes of the calling context, from now until `remove`."""
+class Fence(Struct, frozen=True, eq=False):
+    """A token, and where it comes from."""
 
-    __slots__ = (
-        "_reset",
-        "cluster",
-        "index",
-        "is_lifted",
-        "is_removed",
-        "lock",
-        "session",
-        "token",
-    )
-
-    def __init__(
-        self,
-        session: object,
-        token: int,
-        cluster: bytes = b"",
-        index: int = 0,
-        lock: str | None = None,
-    ) -> None:
-        self.lock = lock
-        """The name of the lock, if it is known."""
-        self.session = session
-        self.token = token
-        """0 while the lock is being acquired, during which the fence has no effect."""
-        self.cluster = cluster
-        """The ID of the cluster that issued the token, or empty for that of `session`."""
-        self.index = index
-        """A log index that is not before the grant, or 0 if none is known."""
-        self.is_lifted = self.is_removed = False
-        self._reset = _origin.set(None)
-        _fences.set((*list_all(), self) if attached() else (self,))
-
-    def remove(self) -> None:
-        """Stop fencing the context that created this fence. This is idempotent.
-
-        A context cannot be changed from outside, so a call from another one lifts the fence in all.
-        """
-        if self.is_removed:
-            return
-        self.is_lifted = not self.is_local()
-        _fences.set(tuple([each for each in attached() if not (each is self or each.is_lifted)]))
-        self.is_removed = True
-
-    def lift_unless_granted(self) -> None:
-        """Discard the fence in all contexts if it has no token."""
-        self.is_lifted |= not self.token
-
-    def is_local(self) -> bool:
-        """Return True if the calling context has created this fence rather than inherited it."""
-        try:
-            _origin.reset(self._reset)
-        except (ValueError, RuntimeError):
-            return False
-        self._reset = _origin.set(None)
-        return True
+    session: object
+    token: int
+    cluster: bytes = b""
+    """The ID of the cluster that issued the token, or empty for that of `session`."""
+    lock: str | None = None
+    """The name of the lock, if it is known."""
 
 
-_fences: Final[ContextVar[tuple[Fence, ...]]] = ContextVar("unisono_fences", default=())
-_origin: Final[ContextVar[None]] = ContextVar("unisono_fence_origin")
-"""Its tokens identify a context. Those of `_fences` would keep all earlier fences alive."""
-attached: Final = _fences.get
-"""Returns a superset of `current()`, without running any Python code."""
+class _Mark(Struct, eq=False, weakref=True):
+    """Only contexts refer to it, so it is freed once no code can run under the fence."""
+
+    block: FencedBlock
+
+
+_marks: Final[ContextVar[tuple[_Mark, ...]]] = ContextVar("unisono_fences", default=())
+_suspended: Final[ContextVar[tuple[_Mark, ...] | None]] = ContextVar(
+    "unisono_unfenced", default=None
+)
+attached: Final = _marks.get
+"""Returns something false unless `current()` may have fences, without running any Python code."""
+
+
+class FencedBlock:
+    """Fences the calling context and its later copies, from now until `end`."""
+
+    def __init__(self, fence: Fence, stranded: set[weakref.ref[FencedBlock]]) -> None:
+        """Begin a block, which joins `stranded` if its context goes away before its end."""
+        self.fence = fence
+        self.is_open = True
+        self.lingers: Callable[[], bool] = bool
+        """After the end, returns True if the caller may still be working for the block."""
+        self._stranded = stranded
+        mark = _Mark(self)
+        self._watch: object = weakref.ref(mark, self.strand)
+        _marks.set((*[each for each in attached() if not self._replaces(each.block)], mark))
+
+    def _replaces(self, other: FencedBlock) -> bool:
+        """Return True if an inherited block is over, or is a past grant of the same lock."""
+        ours, theirs = self.fence, other.fence
+        is_same_lock = ours.lock and (ours.cluster, ours.lock) == (theirs.cluster, theirs.lock)
+        return not other.is_open and bool(is_same_lock or not other.lingers())
+
+    def encloses_caller(self) -> bool:
+        """Return True if the calling context has created or inherited the block."""
+        return any(each.block is self for each in attached())
+
+    def strand(self, _cause: object) -> None:
+        """Record that the rest of the block runs in a context that lacks its fence."""
+        if self.is_open:
+            self._watch = None
+            self._stranded.add(weakref.ref(self, self._stranded.discard))
+
+    def end(self) -> None:
+        """Stop fencing the caller, and all other code unless the fence `lingers`."""
+        self.is_open, self._watch = False, None
+        self._stranded.discard(weakref.ref(self))
+        _marks.set(tuple([each for each in attached() if each.block is not self]))
+
+    def describe_stranding(self) -> UsageError:
+        """Return the error for a block whose code is spread over unrelated contexts."""
+        name = self.fence.token if self.fence.lock is None else self.fence.lock
+        return UsageError(
+            f"the `with` block of lock {name!r} continues in another thread or task, as in a "
+            "FastAPI `def` dependency, and so cannot fence its writes: call lock.acquire() and "
+            "lock.release() instead, and write through the handles from lock.open()"
+        )
 
 
 def current() -> tuple[Fence, ...]:
-    """Return the fences of the calling context, for all clusters, outermost first.
-
-    A task that takes a lock itself no longer depends on the past grant of it that it inherited.
-    """
-    if not (fences := _fences.get()):
-        return ()
-    active = [each for each in fences if each.token and not each.is_lifted]
-    latest: dict[object, Fence] = {
-        (each.cluster, each.lock): each for each in active if each.lock is not None
-    }
-    return tuple([x for x in active if not x.is_removed or latest.get((x.cluster, x.lock), x) is x])
+    """Return the fences of the calling context, for all clusters, outermost first."""
+    suspended = _suspended.get() or ()
+    blocks = [each.block for each in attached() if each not in suspended]
+    return tuple([each.fence for each in blocks if each.is_open or each.lingers()])
 
 
-def list_all() -> list[Fence]:
-    """Return the fences of the calling context, including those that have no token yet."""
-    return [each for each in _fences.get() if not each.is_lifted]
+def refuse_if_stranded(stranded: set[weakref.ref[FencedBlock]]) -> None:
+    """Raise UsageError for a write that may be a block's, and could overwrite the next holder's."""
+    if _suspended.get() is None:
+        for block in filter(None, [each() for each in stranded.copy()]):
+            raise block.describe_stranding()
+
+
+def is_inherited_by(block: FencedBlock, context: Context) -> bool:
+    """Return True if `context` was copied under the fence of `block`."""
+    suspended = context.get(_suspended) or ()
+    return any(each.block is block and each not in suspended for each in context.get(_marks, ()))
+
+
+def clear() -> None:
+    """Remove all fences from the calling context, which is one for background work."""
+    _marks.set(())
+    _suspended.set(None)
 
 
 def select(fences: tuple[Fence, ...], session: object, cluster: bytes) -> list[Fence]:
@@ -113,26 +130,18 @@ def select(fences: tuple[Fence, ...], session: object, cluster: bytes) -> list[F
     ]
 
 
-@contextmanager
-def fenced(session: object, token: int) -> Iterator[None]:
-    """Add a token for the duration of a block. Raises UsageError if it cannot be one."""
+def check_token(token: object) -> None:
+    """Raise UsageError unless `token` can be a fencing token."""
     if type(token) is not int or not 0 < token <= TOKEN_MAX:
         raise UsageError(f"invalid fencing token {token!r}: expected the `token` of a held lock")
-    fence = Fence(session, token)
-    try:
-        yield
-    finally:
-        fence.remove()
 
 
 @contextmanager
 def unfenced() -> Iterator[None]:
-    """Suspend the enclosing fences for the duration of a block."""
-    outer = list_all()
-    own = [each for each in outer if each.is_local()]
-    _fences.set(())
+    """Suspend the fences of the enclosing blocks for the duration of a block."""
+    previous = _suspended.get()
+    _suspended.set(attached())
     try:
         yield
     finally:
-        kept = [each for each in outer if not (each in own and each.is_removed)]
-        _fences.set((*kept, *list_all()))
+        _suspended.set(previous)

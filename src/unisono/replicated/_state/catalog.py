@@ -286,8 +286,7 @@ class Catalog:
         for token in tokens:
             if not self.locks.is_current(token):
                 text = f"the lock with fencing token {token} is no longer held"
-                hint = "start a task that should outlive its lock inside `cluster.unfenced()`"
-                raise LeaseLost(f"the write was rejected: {text} ({hint})")
+                raise LeaseLost(f"the write was rejected: {text}")
 
     def _run(self, entry: LogEntry, session: LeaseRecord, request: ClientWrite) -> list[Any]:
         if not (runs := decode_runs(request.runs)):

@@ -1,19 +1,28 @@
 """Cluster-wide locks and semaphores. Their replicated state is in `_state.lock_table`."""
 
-import weakref
-from collections.abc import AsyncGenerator, Callable
-from contextlib import suppress
+from collections.abc import AsyncGenerator, Awaitable, Iterator
+from contextlib import contextmanager, suppress
+from copy import copy
+from functools import partial
+from itertools import chain
 from types import TracebackType
-from typing import Final, Self
+from typing import Any, Final, Self
 
 from unisono._base.errors import CommitUnknown, LeaseLost, Unavailable, UsageError
 from unisono._os import forks
 from unisono.replicated._client import deadlines, fences
+from unisono.replicated._client.aio.handles import FencedSession, T, create_handle
 from unisono.replicated._client.aio.lock_claims import Claim, Terms
-from unisono.replicated._client.aio.primitives import IS_BLOCKING, Call, LossGuard
+from unisono.replicated._client.aio.primitives import (
+    IS_BLOCKING,
+    LossGuard,
+    current_owner,
+    defer,
+    track_leftovers,
+)
 from unisono.replicated._client.aio.session import Session
 from unisono.replicated._client.exit_watch import watch_exit, watched_exit
-from unisono.replicated._client.fences import Fence
+from unisono.replicated._client.fences import Fence, FencedBlock
 from unisono.replicated._client.lock_checks import (
     KIND,
     check_count,
@@ -22,7 +31,6 @@ from unisono.replicated._client.lock_checks import (
     check_value,
 )
 from unisono.replicated._wire.lock_info import LockHolder, to_holders
-from unisono.replicated._wire.messages import FENCES_MAX
 
 _NO_VALUE: Final = check_value(None)
 
@@ -31,9 +39,9 @@ _NO_VALUE: Final = check_value(None)
 class Lock:
     """A cluster-wide lock or one permit of a semaphore, created by `Cluster.lock`.
 
-    Use it with `async with`. Waiters acquire the lock in FIFO order. Writes to the cluster inside
-    the block carry its fencing token, and raise `LeaseLost` instead of taking effect once the lock
-    has moved.
+    Use it with `async with`. Waiters acquire the lock in FIFO order. The handles from `open` carry
+    its fencing token, so their writes raise `LeaseLost` instead of taking effect once the lock has
+    moved. So do all other writes that the code of the block makes.
 
     The lock depends on the connection's lease, which is renewed in the background. If that fails
     for too long, for example during a partition, the lock is lost and the block raises `LeaseLost`.
@@ -49,7 +57,8 @@ class Lock:
     Leaving the block waits until the release is committed, so that every client finds the lock
     free. It waits for at most the connection's timeout, and not at all without a majority.
 
-    The lock is not reentrant. Create a separate `Lock` object for each task.
+    The lock is not reentrant. Several tasks may have blocks on one object, but `acquire` needs an
+    object of its own.
 
     Example:
         >>> async with cluster.lock("report") as lock:
@@ -83,23 +92,40 @@ class Lock:
         if shared and permits != 1:
             raise UsageError(f"a shared lock has no limit on its holders: omit permits={permits}")
         self._timeout = None if timeout is None else check_seconds("timeout", timeout)
+        self._reset()
+
+    def _reset(self) -> None:
         self._user: forks.Process | None = None
         """The process that is holding or acquiring this object. A forked child may use it anew."""
         self._claim: Claim | None = None
-        self._fence: Fence | None = None
-        self._callers_fence: Fence | None = None
+        self._block: FencedBlock | None = None
+        self._owner: Any = None
+        """The task that has entered the block."""
+        self._twins: dict[Self, None] = {}
+        """The copies for the blocks that began while this object was in use."""
         self._guard: LossGuard | None = None
         self._exit_watch: object = None
 
     @property
+    def _own(self) -> Self:
+        """The object that has the caller's acquisition."""
+        if not self._twins:
+            return self
+        users, owner = [self, *self._twins], current_owner()
+        owned = (each for each in users if owner is not None and each._owner is owner)
+        inherited = (each for each in users if (block := each._block) and block.encloses_caller())
+        return next(chain(owned, inherited), self)
+
+    @property
     def token(self) -> int:
         """The fencing token, which increases with each grant, or 0 if the lock is not acquired."""
-        return self._claim.token if self._claim and self._user is forks.current() else 0
+        own = self._own
+        return claim.token if (claim := own._claim) and own._user is forks.current() else 0
 
     @property
     def is_held(self) -> bool:
         """Whether the lock has been acquired and its lease is still running. This does no I/O."""
-        claim = self._claim
+        claim = self._own._claim
         return claim is not None and not claim.end_reason and claim.hold.is_held
 
     @property
@@ -109,15 +135,33 @@ class Lock:
 
     @property
     def _acquired(self) -> Claim:
-        if (claim := self._claim) is None or not self.token:
+        if (claim := self._own._claim) is None or not self.token:
             raise UsageError(f"lock {self._name!r} is not held: acquire it first")
         return claim
 
-    def acquire(self, *, wait: bool = True, timeout: float | None = None) -> Call[bool]:
-        """Acquire the lock, and fence the writes of the calling task until `release`.
+    async def open(self, name: str, kind: type[T]) -> T:
+        """Return a handle whose writes depend on the current acquisition of the lock.
 
-        Use `lost` or `check` to learn of a loss, stop within the grace period, and call `release`
-        in any case. If the call raises, its request is withdrawn.
+        The handle may be passed to any other code in the process. Its writes raise `LeaseLost` once
+        the lock has moved or been released, even if it has been acquired again. This does no I/O.
+
+        Args:
+            name: The name of the object.
+            kind: Its type, as for `Cluster.open`.
+
+        Returns:
+            The handle.
+
+        Raises:
+            UsageError: If the lock has not been acquired, or an argument is invalid.
+        """
+        return create_handle(FencedSession(self._session, self._acquired.fence), name, kind)
+
+    async def acquire(self, *, wait: bool = True, timeout: float | None = None) -> bool:
+        """Acquire the lock without a block. Only the handles from `open` are then fenced.
+
+        Use `lost` or `check` to learn of a loss, and stop within the grace period. Call `release`,
+        or leave a lock with a `ttl` to expire. If the call raises, its request is withdrawn.
 
         Args:
             wait: If False, give up instead of waiting for another holder.
@@ -134,32 +178,19 @@ class Lock:
                 another number of permits, the grace period is too long for the lease, or the
                 connection is closed or leads over TCP to members without a data directory.
         """
-        # `wait_for` and `gather` run the call in a task, which cannot change the caller's context.
-        if IS_BLOCKING or len(fences.list_all()) > FENCES_MAX:
-            return self._acquire(wait, timeout)
-        fence = Fence(self._session, 0, lock=self._name)
-        call = self._acquire_for(fence, wait, timeout)
-        weakref.finalize(call, fence.lift_unless_granted)  # it may never be started
-        return call
-
-    async def _acquire_for(self, fence: Fence, wait: bool, timeout: float | None) -> bool:
-        fence.is_lifted = fence.is_local()
-        try:
-            if is_acquired := await self._acquire(wait, timeout):
-                fence.cluster, fence.index = self._session.cluster_id, self._session.index
-                fence.token, self._callers_fence = self.token, fence
-            return is_acquired
-        finally:
-            fence.lift_unless_granted()
-
-    async def _acquire(self, wait: bool, timeout: float | None) -> bool:
         seconds = self._timeout if timeout is None else check_seconds("timeout", timeout)
+        self._occupy()
+        return await self._acquire(wait, seconds)
+
+    def _occupy(self) -> None:
         with self._session.mutex:
             if self._user is forks.current():
                 raise UsageError(
                     f"lock {self._name!r} is already in use: call cluster.lock() for each user"
                 )
             self._user, self._claim = forks.current(), None
+
+    async def _acquire(self, wait: bool, seconds: float | None) -> bool:
         try:
             if seconds:
                 with deadlines.timeout(seconds):
@@ -194,28 +225,29 @@ class Lock:
             self._claim.release()
         claim = self._claim = Claim(session, self._terms, await session.hold(waits=waits))
         try:
-            if not await claim.acquire(waits=waits):
-                return False
+            return await claim.acquire(waits=waits)
         except CommitUnknown:
             if claim.hold.loss:
                 raise LeaseLost(claim.hold.loss) from None
             raise
-        self._unfence()
-        self._fence = Fence(session, claim.token, session.cluster_id, session.index, self._name)
-        return True
 
-    def release(self) -> None:
+    def release(self) -> Awaitable[None]:
         """Release the lock. The call does nothing if the lock has not been acquired.
 
-        With asyncio it returns immediately. The blocking version waits as at the end of a block.
-        Inside a block, the rest of the block runs without the lock.
+        With asyncio the release begins immediately, and awaiting the result is optional. That waits
+        as at the end of a block, which the blocking version always does. Inside a block, the rest
+        of the block runs without the lock.
         """
-        if not self.token and self._user is forks.current():
-            return  # it is still being acquired
-        claim = self._let_go()
-        if IS_BLOCKING and claim and claim.left:
-            settle: Callable[..., object] = self._session.settle
-            settle(claim.left)
+        own = self._own
+        # A block that is released from elsewhere does not know, so its writes must fail.
+        if own._block and own._owner is current_owner():
+            own._block.is_open = False
+        is_being_acquired = not own.token and own._user is forks.current()
+        return defer(self._settle, None if is_being_acquired else own._let_go())
+
+    async def _settle(self, claim: Claim | None) -> None:
+        if claim and claim.left:
+            await self._session.settle(claim.left)
 
     def _let_go(self) -> Claim | None:
         claim = self._claim
@@ -225,28 +257,14 @@ class Lock:
             self._end_claim(claim)
             raise
         finally:
-            self._user = self._exit_watch = None
+            self._user = None
         return claim
-
-    def _on_exit_aborted(self, _watch: object) -> None:
-        self._guard = None
-        self._let_go()
 
     def _end_claim(self, claim: Claim | None) -> None:
         if self._guard is not None:
             self._guard.stop()
         if claim is not None:
             claim.release()
-        # A block that is released from elsewhere does not know, so its writes must fail.
-        if self._guard is None or (self._fence is not None and self._fence.is_local()):
-            self._unfence()
-
-    def _unfence(self) -> None:
-        if self._callers_fence is not None:
-            self._callers_fence.is_lifted, self._callers_fence = True, None
-        if (fence := self._fence) is not None:
-            fence.remove()
-            self._fence = None
 
     async def lost(self) -> str:
         """Wait until the lock is lost or released. The grace period begins when it is lost.
@@ -312,17 +330,47 @@ class Lock:
             version, rows = await session.read(KIND, self._name, "watch", (version,), waits=True)
             yield to_holders(rows)
 
+    # -- blocks ------------------------------------------------------------------------------------
+
     async def __aenter__(self) -> Self:
-        await self._acquire(wait=True, timeout=None)
+        own = self._occupy_for_block()
         try:
-            claim, self._guard = self._acquired, LossGuard()
-            claim.hold.watchers, claim.on_loss = claim.hold.watchers + 1, self._guard.cancel
+            await own._acquire(True, self._timeout)
+            claim, own._guard = own._acquired, LossGuard()
+            claim.hold.watchers, claim.on_loss = claim.hold.watchers + 1, own._guard.cancel
+            own._block = FencedBlock(claim.fence, self._session.stranded)
+            if claim.end_reason:  # another thread has noticed it before there was a guard
+                own._guard.cancel(claim.end_reason)
             if IS_BLOCKING:
-                self._exit_watch = watch_exit(self, self._on_exit_aborted)
-        except BaseException:  # a KeyboardInterrupt
-            self._let_go()
+                own._exit_watch = watch_exit(self, lambda _: self._vacate(own))
+            else:
+                own._owner.add_done_callback(own._block.strand)
+        except BaseException:
+            self._vacate(own)
             raise
-        return self
+        return own
+
+    def _occupy_for_block(self) -> Self:
+        with self._session.mutex:
+            own, owner = self._own, current_owner()
+            if own._owner not in (None, owner):
+                own = copy(self)
+                own._reset()
+                self._twins[own] = None
+            own._occupy()
+            own._owner = owner
+            return own
+
+    def _vacate(self, own: Self) -> Claim | None:
+        """End a block. If a signal handler aborts this, the watch on the exit repeats it."""
+        if own._block is not None:
+            own._block.end()
+            if not IS_BLOCKING:
+                own._owner.remove_done_callback(own._block.strand)
+        claim = own._let_go()
+        self._twins.pop(own, None)
+        own._block = own._guard = own._exit_watch = own._owner = None
+        return claim
 
     async def __aexit__(
         self,
@@ -330,16 +378,42 @@ class Lock:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
+        # A block that has left its context cannot tell which of the acquisitions is its own.
+        own, *_ = [each for each in (self._own, *self._twins) if each._block]
+        guard, block = own._guard, own._block
+        assert guard is not None
+        assert block is not None
         try:
-            guard, self._guard = self._guard, None
-            assert guard is not None
             guard.stop()
             # A block that never yields has not been told.
-            loss = self._claim.hold.poll() if self._claim and self.token else ""
+            loss = own._claim.hold.poll() if own._claim and own.token else ""
+            has_strayed = block.is_open and not block.encloses_caller()
+            is_interrupted = not isinstance(error, Exception | None)
+            if block.is_open and (loss or is_interrupted or isinstance(error, LeaseLost)):
+                _keep_fencing_leftovers(block)
         finally:
-            claim = self._let_go()
+            claim = self._vacate(own)
+        if has_strayed and error is None:
+            raise block.describe_stranding()
         guard.close(f"lock {self._name!r}", error)
         if loss and error is None:
             raise LeaseLost(f"lost lock {self._name!r}: {loss}")
-        if claim and claim.left and not loss and (error is None or isinstance(error, Exception)):
-            await self._session.settle(claim.left)
+        if not (loss or is_interrupted):
+            await self._settle(claim)
+
+
+def _keep_fencing_leftovers(block: FencedBlock) -> None:
+    """Keep work that has outlived its block from overwriting the next holder's data."""
+    block.lingers = track_leftovers(partial(fences.is_inherited_by, block))
+
+
+@contextmanager
+def fenced(session: Session, token: int) -> Iterator[None]:
+    """Add a token to a block, and to the work that it starts. Raises UsageError."""
+    fences.check_token(token)
+    block = FencedBlock(Fence(session, token), session.stranded)
+    try:
+        yield
+    finally:
+        _keep_fencing_leftovers(block)
+        block.end()

@@ -6,10 +6,11 @@ because type checkers report a coroutine that is not awaited.
 """
 
 import asyncio
-from asyncio import current_task as current_owner
+import gc
 from asyncio import sleep
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import suppress
+from contextvars import Context
 from typing import Any, Final, TypeAlias, TypeVar
 
 from unisono._os.loss_guard import LossGuard
@@ -53,11 +54,35 @@ class Event:
         return self._is_set
 
 
+def current_owner() -> object:
+    """Return the calling task, if there is one."""
+    return asyncio._get_running_loop() and asyncio.current_task()
+
+
 def spawn(work: Callable[[], Coroutine[Any, Any, object]], name: str) -> None:
     """Run `work` in the background, outside of any `timeout` block, until it returns."""
     task = asyncio.create_task(work(), name=name, context=context_without_deadline())
     _tasks.add(task)
     task.add_done_callback(_tasks.discard)
+
+
+def track_leftovers(is_inside: Callable[[Context], bool]) -> Callable[[], bool]:
+    """Return a test of whether its caller may be work that an aborted block has left running.
+
+    Any other thread may be. On this loop, nothing is once the tasks of the block have finished.
+    """
+    if (loop := asyncio._get_running_loop()) is None:
+        return lambda: True
+    others = asyncio.all_tasks() - {current_owner()}
+    tasks = [each for each in others if any(map(is_inside, _list_contexts(each)))]
+    return lambda: asyncio._get_running_loop() is not loop or not all(x.done() for x in tasks)
+
+
+def _list_contexts(task: asyncio.Task[Any]) -> list[Context]:
+    if hasattr(task, "get_context"):  # Python 3.12
+        return [task.get_context()]
+    candidates = getattr(task, "_context", None), *gc.get_referents(task)
+    return [each for each in candidates if isinstance(each, Context)]
 
 
 R = TypeVar("R")

@@ -14,6 +14,7 @@ from unisono._base.errors import LeaseLost, Unavailable, UnisonoError, UsageErro
 from unisono._base.holds import GRACE_SHARE_MAX, LEASE_EXPIRED, Hold
 from unisono._base.lease_timing import CLOCK_RATE_RATIO_MAX
 from unisono.replicated._client.deadlines import seconds_left
+from unisono.replicated._client.fences import Fence
 from unisono.replicated._client.lock_checks import KIND
 from unisono.replicated._client.sync.primitives import Event, current_owner, spawn
 from unisono.replicated._client.sync.session import Session
@@ -42,6 +43,9 @@ class Terms(Struct, frozen=True):
 
 class Claim:
     """A request for a lock under one lease. Its creator must `release` it."""
+
+    fence: Fence
+    """It exists once there is a token."""
 
     def __init__(self, session: Session, terms: Terms, hold: Hold) -> None:
         self.hold = hold
@@ -117,6 +121,7 @@ class Claim:
         """Put a grant to use, unless too little of the lease is certain to be left."""
         with self._session.mutex:
             if self.hold.arm(self._terms.grace, self._terms.ttl):
+                self.fence = Fence(self._session, token, self._cluster, self._terms.name)
                 self.token = token
         return bool(self.token)
 

@@ -84,3 +84,8 @@ def sleep(seconds: float) -> None:
 def spawn(work: Callable[[], object], name: str) -> None:
     """Run `work` in the background, outside of any `timeout` block, until it returns."""
     native.start_thread(partial(Context().run, work), name)
+
+
+def track_leftovers(_is_inside: Callable[[Context], bool]) -> Callable[[], bool]:
+    """Return a test of whether its caller may be work that an aborted block has left running."""
+    return lambda: True

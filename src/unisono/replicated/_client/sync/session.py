@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from math import inf
 from typing import Any, Final
+from weakref import ref
 
 from msgspec.structs import replace
 
@@ -76,6 +77,7 @@ class Session(Driver):
     def _reset(self) -> None:
         super()._reset()
         self.now = self.core.now
+        self.stranded: set[ref[fences.FencedBlock]] = set()
 
     @property
     def status(self) -> messages.Status:
@@ -191,7 +193,9 @@ class Session(Driver):
         """
         name, batch_max = encode_name(name), 1 if alone else batch_max
         to = Destination(kind, name, lease, (), batch_max, keeps_lease, window)
-        return self.write(to, command, arguments, convert, is_fenced, waits, timeout)
+        return self.write(
+            to, command, arguments, convert, is_fenced=is_fenced, waits=waits, timeout=timeout
+        )
 
     def write(
         self,
@@ -199,6 +203,7 @@ class Session(Driver):
         command: str,
         arguments: tuple[Any, ...],
         convert: Convert = None,
+        *,
         is_fenced: bool = True,
         waits: bool = False,
         timeout: float | None = None,
@@ -208,8 +213,10 @@ class Session(Driver):
             forks.check()
         if len(self._core.writer.queue) >= COMMANDS_WAITING_MAX:
             raise describe_backlog(COMMANDS_WAITING_MAX)
+        if self.stranded and is_fenced and not to.fences:
+            fences.refuse_if_stranded(self.stranded)
         if is_fenced and fences.attached():
-            to = replace(to, fences=fences.current())
+            to = replace(to, fences=tuple(dict.fromkeys(to.fences + fences.current())))
             if len(to.fences) > messages.FENCES_MAX:
                 problem = (
                     f"cannot write under {len(to.fences)} locks (maximum {messages.FENCES_MAX})"
