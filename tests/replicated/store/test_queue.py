@@ -132,8 +132,8 @@ async def test_overlapping_blocks_have_their_own_deadlines(lab: Lab, jobs: Queue
 @simulated
 async def test_concurrent_jobs_share_writes_at_any_size(lab: Lab, jobs: Queue[Any]) -> None:
     values = [bytes(size if size % 10 else 5_000) for size in range(200)]
-    await asyncio.gather(*map(jobs.put, ["reveals the backlog", *values]))
-    await take(jobs)
+    await asyncio.gather(jobs.put("makes the handle expect more"), take(jobs))
+    await asyncio.gather(*map(jobs.put, values))
     writer = lab.cluster._session.core.writer
     before = writer._number
     assert await asyncio.gather(*(take(jobs) for _ in values)) == [(x, 1) for x in values]
