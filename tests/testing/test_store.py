@@ -43,6 +43,7 @@ def test_blocking_client_gets_delayed_jobs(unisono_store: Store) -> None:
 APPLICATION = """
 import pytest
 from unisono import blocking
+from unisono.contrib._common import find_connection
 
 cluster = blocking.connect(lease=200)
 visits = cluster.open("visits", blocking.Counter)
@@ -51,11 +52,15 @@ visits = cluster.open("visits", blocking.Counter)
 def test_visit(unisono_store, turn):
     with cluster.lock("visit", timeout=30):
         assert visits.add() == 1
+    adapter = find_connection("tls://production.invalid:7400", credentials="/etc/shop.pem")
+    assert adapter.open("visits", blocking.Counter).add() == 2
 """
 
 
 @pytest.mark.long
-def test_connection_made_at_import_gets_an_empty_store_in_each_test(tmp_path: Path) -> None:
+def test_adapters_and_connection_made_at_import_get_an_empty_store_in_each_test(
+    tmp_path: Path,
+) -> None:
     (tmp_path / "test_app.py").write_text(APPLICATION)
     options = "--disable-plugin-autoload -p unisono.testing.plugin -o unisono_url_at_import=true"
     subprocess.run([sys.executable, "-m", "pytest", *options.split()], cwd=tmp_path, check=True)

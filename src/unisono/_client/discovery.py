@@ -117,8 +117,9 @@ def connect_stream(endpoint: Endpoint) -> socket.socket:
         ClusterError: With code TRY_AGAIN if the listen backlog is full, ACCESS if the socket is not
             accessible, or SECURITY if the daemon runs as an untrusted user.
     """
-    stream = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+    stream = socket.socket(socket.AF_UNIX)
     try:
+        stream.setblocking(False)
         stream.connect(endpoint.address)
         endpoint.check_server(peer_credentials(stream).uid)
     except BlockingIOError as reason:

@@ -60,7 +60,7 @@ _EVENTS_PER_READ_MAX: Final = (256,)
 _CONNECTED: Final = 2
 """The reference count that libqb requires of a ring before it uses it."""
 _NO_ANCILLARY: Final = ((),)
-_SEND_FLAGS: Final = (socket.MSG_NOSIGNAL,)
+_SEND_FLAGS: Final = (getattr(socket, "MSG_NOSIGNAL", 0),)
 _REFUSALS: Final = {
     EAGAIN: CsError.TRY_AGAIN,
     EACCES: CsError.ACCESS,

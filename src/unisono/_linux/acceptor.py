@@ -27,7 +27,7 @@ BACKOFF_SECONDS: Final = 0.5
 """Time to wait before accepting again after `accept` has failed."""
 _CONNECTION_ERRNOS: Final = frozenset({
     errno.ECONNABORTED, errno.ECONNRESET, errno.EHOSTDOWN, errno.EHOSTUNREACH, errno.ENETDOWN,
-    errno.ENETUNREACH, errno.ENONET, errno.ENOPROTOOPT, errno.EPROTO,
+    errno.ENETUNREACH, errno.ENOPROTOOPT, errno.EPROTO, getattr(errno, "ENONET", errno.ENETDOWN),
 })  # fmt: skip
 """Errors that affect only the connection being accepted; see accept(2)."""
 PATH_CHECK_SECONDS: Final = 1.0

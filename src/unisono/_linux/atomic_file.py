@@ -6,9 +6,14 @@ either name, and at most one file descriptor is open at a time.
 """
 
 import errno
+import fcntl
 import os
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
+
+FULL_SYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
+"""Exists on macOS, where `fsync` and O_DSYNC leave the data in the drive's volatile cache."""
 
 
 def write_atomically(
@@ -49,7 +54,7 @@ def write_atomically(
             if os.pwrite(descriptor, data, 0) != len(data):  # a short write means a full disk
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
             if sync:
-                os.fsync(descriptor)
+                sync_file(descriptor)
         finally:
             os.close(descriptor)
         if replace:
@@ -63,11 +68,22 @@ def write_atomically(
         sync_directory(path.parent)
 
 
+def sync_file(descriptor: int) -> None:
+    """Flush a file to disk, so that it survives a power failure."""
+    os.fsync(descriptor)
+    if FULL_SYNC is not None:
+        try:
+            fcntl.fcntl(descriptor, FULL_SYNC)
+        except OSError as error:  # some network file systems lack it
+            if error.errno not in {errno.ENOTSUP, errno.ENOTTY, errno.EINVAL}:
+                raise
+
+
 def sync_directory(directory: Path) -> None:
     """Flush changes to the entries of `directory` to disk."""
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        os.fsync(descriptor)
+        sync_file(descriptor)
     finally:
         os.close(descriptor)
 

@@ -35,7 +35,8 @@ class PathSocket(socket.socket):
     """A non-blocking Unix socket that can tell whether its path still leads to it."""
 
     def __init__(self) -> None:
-        super().__init__(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+        super().__init__(socket.AF_UNIX)
+        self.setblocking(False)
         self.path = ""
         """The absolute path, or an empty string if the socket has none."""
         self._status: os.stat_result
@@ -69,8 +70,9 @@ class PathSocket(socket.socket):
         import asyncio
 
         with PathSocket() as new:
-            option = socket.SOL_SOCKET, socket.SO_PASSCRED
-            new.setsockopt(*option, self.getsockopt(*option))
+            if hasattr(socket, "SO_PASSCRED"):
+                option = socket.SOL_SOCKET, socket.SO_PASSCRED
+                new.setsockopt(*option, self.getsockopt(*option))
             await asyncio.to_thread(self._bind_again, new)
             if self.fileno() < 0:
                 new.unlink()
@@ -81,11 +83,11 @@ class PathSocket(socket.socket):
     def _bind_again(self, new: "PathSocket") -> None:
         parent, name = os.path.split(self.path)
         check_path(parent, Role.PARENT)
-        directory = os.open(parent, os.O_PATH)  # the absolute path may be too long for bind(2)
-        try:
-            _bind(new, f"/proc/self/fd/{directory}/{name}", stat.S_IMODE(self._status.st_mode))
-        finally:
-            os.close(directory)
+        with contextlib.ExitStack() as stack:
+            if hasattr(os, "O_PATH"):  # the absolute path may be too long for bind(2)
+                stack.callback(os.close, directory := os.open(parent, os.O_PATH))
+                parent = f"/proc/self/fd/{directory}"
+            _bind(new, f"{parent}/{name}", stat.S_IMODE(self._status.st_mode))
         new.listen(socket.SOMAXCONN)
 
     def unlink(self) -> None:
@@ -162,8 +164,9 @@ def parse_loopback(address: str) -> tuple[str, int]:
 
 def _listen_on_port(address: str, host: str, port: int) -> socket.socket:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    listener = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+    listener = socket.socket(family)
     try:
+        listener.setblocking(False)
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.bind((host, port))
         listener.listen(BACKLOG)

@@ -28,6 +28,8 @@ from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
 PID_FILE_MODE: Final = 0o640
 NICE_LEVEL: Final = -15
 _NICE_NAMES: Final = {"max": -20, "min": 19}
+_OPEN_MAX: Final = 10_240
+"""The highest descriptor limit that every macOS accepts, although it reports no hard limit."""
 _STANDARD_ERROR: Final = 2
 _LOCK_ATTEMPTS_MAX: Final = 10
 _LOCK_LAYOUT: Final = struct.Struct("hhqqi4x")
@@ -253,7 +255,8 @@ def raise_descriptor_limit() -> None:
     The usual soft limit of 1024 only protects programs that use select(2).
     """
     _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+    soft_limit = _OPEN_MAX if hard_limit == resource.RLIM_INFINITY else hard_limit
+    resource.setrlimit(resource.RLIMIT_NOFILE, (soft_limit, hard_limit))
 
 
 def set_priority(*, real_time: bool, priority: str) -> list[str]:

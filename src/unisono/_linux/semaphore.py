@@ -19,14 +19,6 @@ class _Timespec(ctypes.Structure):
     _fields_ = (("seconds", ctypes.c_long), ("nanoseconds", ctypes.c_long))
 
 
-for _name in ("sem_init", "sem_trywait", "sem_timedwait", "sem_getvalue"):
-    getattr(_libc, _name).restype = ctypes.c_int
-_libc.sem_init.argtypes = [ctypes.c_void_p, ctypes.c_int, ctypes.c_uint]
-_libc.sem_trywait.argtypes = [ctypes.c_void_p]
-_libc.sem_timedwait.argtypes = [ctypes.c_void_p, ctypes.POINTER(_Timespec)]
-_libc.sem_getvalue.argtypes = [ctypes.c_void_p, ctypes.POINTER(ctypes.c_int)]
-
-
 def initial_semaphore() -> bytes:
     """Return the C library's in-memory representation of a process-shared semaphore of value 0."""
     memory = ctypes.create_string_buffer(SEMAPHORE_BYTES)
@@ -41,7 +33,7 @@ class Semaphore:
     __slots__ = ("_address",)
 
     def __init__(self, address: int) -> None:
-        self._address = address
+        self._address = ctypes.c_void_p(address)
 
     def try_wait(self) -> bool:
         """Decrement the semaphore without blocking. Return False if it is zero."""

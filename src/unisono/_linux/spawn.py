@@ -20,7 +20,6 @@ FIRST_FD: Final = 3
 """The number of the first inherited descriptor in the new process."""
 KILL_TIMEOUT_SECONDS: Final = 2.0
 _SCRATCH_FD_MIN: Final = 64
-_NORMAL_SCHEDULING: Final = (os.SCHED_OTHER, os.sched_param(0))
 _BLOCKED_SIGNALS: Final = (
     signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2,
     signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU, signal.SIGALRM,
@@ -41,7 +40,8 @@ def spawn_module(module: str, descriptors: Sequence[int]) -> int:
     root = str(Path(__file__).resolve().parents[2])
     # The helper must not compete with the ring at real-time priority while it starts.
     is_real_time = os.sched_getscheduler(0) == os.SCHED_RR
-    options: dict[str, Any] = {"scheduler": _NORMAL_SCHEDULING} if is_real_time else {}
+    normal = os.SCHED_OTHER, os.sched_param(0)
+    options: dict[str, Any] = {"scheduler": normal} if is_real_time else {}
     # Duplicate to high numbers first, so that no dup2 overwrites a descriptor that is still needed.
     copies: list[int] = []
     try:

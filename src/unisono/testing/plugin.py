@@ -9,14 +9,14 @@ import re
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Final, TypeAlias
 
 import pytest
 
-from unisono._client.url import URL_VARIABLE, format_url
+from unisono._client.url import TEST_URL_VARIABLE, URL_VARIABLE, format_url
+from unisono.contrib._common import close_connections
 from unisono.testing.cluster import Cluster
-from unisono.testing.store import Store
+from unisono.testing.store import Store, create_socket_directory
 
 MakeCluster: TypeAlias = Callable[..., Cluster]
 _SEED: Final = "cluster_seed"
@@ -50,7 +50,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     """Choose one URL for the stores of all tests, if `unisono_url_at_import` is set."""
     if config.getini(_AT_IMPORT):
-        directory, patch = TemporaryDirectory(), pytest.MonkeyPatch()
+        directory, patch = create_socket_directory(), pytest.MonkeyPatch()
         config.add_cleanup(directory.cleanup)
         config.add_cleanup(patch.undo)
         path = config.stash[_SOCKET] = Path(directory.name, "store")
@@ -59,10 +59,15 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.fixture
 def unisono_store(pytestconfig: pytest.Config, monkeypatch: pytest.MonkeyPatch) -> Iterator[Store]:
-    """Provide an empty `Store`, which a plain `connect()` then uses."""
+    """Provide an empty `Store`, which a plain `connect()` then uses.
+
+    So do the adapters for Django and Celery, whatever their settings say.
+    """
     with Store(pytestconfig.stash.get(_SOCKET, None)) as store:
         monkeypatch.setenv(URL_VARIABLE, store.url)
+        monkeypatch.setenv(TEST_URL_VARIABLE, store.url)
         yield store
+        close_connections()
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

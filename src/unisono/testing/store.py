@@ -19,6 +19,14 @@ from unisono.replicated._server.member import Member
 START_SECONDS_MAX: Final = 60
 TTL_STRETCH: Final = 1.001
 ROUNDING_SECONDS: Final = 0.002
+TMPDIR_BYTES_MAX: Final = 70
+"""Leaves room for our names within the 103 bytes that macOS allows the path of a socket."""
+
+
+def create_socket_directory() -> tempfile.TemporaryDirectory[str]:
+    """Create a private temporary directory whose path is short enough for a socket."""
+    is_short = len(tempfile.gettempdirb()) <= TMPDIR_BYTES_MAX
+    return tempfile.TemporaryDirectory(dir=None if is_short else "/tmp")  # noqa: S108  # a new one
 
 
 class Store:
@@ -50,7 +58,7 @@ class Store:
 
     def __enter__(self) -> Self:
         with ExitStack() as stack:
-            directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+            directory = Path(stack.enter_context(create_socket_directory()))
             path = self._path or directory / "store"
             self._member = blocking.embedded(
                 "test", data_dir=directory / "data", timeout=START_SECONDS_MAX

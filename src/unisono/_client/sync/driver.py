@@ -14,7 +14,7 @@ from typing import Final, Generic, TypeVar
 from unisono._os.socket_core import SocketCore
 
 _NO_ANCILLARY: Final = ((),)
-_SEND_FLAGS: Final = (socket.MSG_NOSIGNAL,)
+_SEND_FLAGS: Final = (getattr(socket, "MSG_NOSIGNAL", 0),)
 _Core = TypeVar("_Core", bound=SocketCore)
 
 

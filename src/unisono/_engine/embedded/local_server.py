@@ -121,7 +121,7 @@ class LocalServer:
         ours, theirs = socket.socketpair()
         for end in (ours, theirs):
             end.setblocking(False)  # gevent's sockets ignore SOCK_NONBLOCK
-        peer, client = StreamHandshake(ours), self.clients.next_client_id()
+        peer, client = StreamHandshake(ours, self.credentials), self.clients.next_client_id()
         self._register(StreamConnection(self, peer, client, self.credentials, None))
         return theirs
 

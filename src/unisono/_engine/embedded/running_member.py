@@ -8,6 +8,7 @@ import asyncio
 import errno
 import logging
 import socket
+import sys
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
@@ -15,7 +16,7 @@ from pathlib import Path
 from typing import Final, Protocol, TypeAlias
 
 from unisono._base.config.settings import Failover, Settings
-from unisono._base.errors import AddressUnavailable, UnisonoError
+from unisono._base.errors import AddressUnavailable, UnisonoError, UsageError
 from unisono._base.ring_interface import StoreVote
 from unisono._client.aio.backend import Connection
 from unisono._engine.embedded.addresses import Addresses, NotResolved
@@ -85,6 +86,8 @@ async def start_member(spec: MemberSpec, deadline: float) -> RunningMember:
         ConfigError: If the address or the key file cannot be used.
         UnisonoError: If the member fails or no ring forms before `deadline`.
     """
+    if spec.members.hosts and sys.platform != "linux":
+        raise UsageError("a member with `peers` or `listen` needs Linux: run one without them")
     handle = _MemberHandle(spec, deadline)
     try:
         return await handle.run()

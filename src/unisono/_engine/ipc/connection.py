@@ -218,7 +218,7 @@ class SocketConnection(Connection):
         if not (self.alive and self.is_held):
             return
         poll = select.poll()
-        poll.register(self.stream, select.POLLRDHUP)
+        poll.register(self.stream, getattr(select, "POLLRDHUP", select.POLLHUP))
         if poll.poll(0):
             self.release_hold_permanently()
         else:

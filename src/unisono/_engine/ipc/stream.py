@@ -35,6 +35,7 @@ RECEIVE_BYTES: Final = 256 * 1024
 """Maximum number of bytes read from one client per event-loop iteration."""
 GATHER_PIECES_MAX: Final = 512
 """Maximum number of buffers passed to one `sendmsg` call. IOV_MAX is 1024."""
+_SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 OnDatagram: TypeAlias = Callable[[ClientId, memoryview], None]
 _REFUSALS: Final = {
     EAGAIN: CsError.TRY_AGAIN,
@@ -49,9 +50,9 @@ class StreamHandshake(Handshake):
 
     __slots__ = ("credentials", "decoder", "first")
 
-    def __init__(self, stream: socket.socket) -> None:
+    def __init__(self, stream: socket.socket, credentials: Credentials) -> None:
         super().__init__(stream)
-        self.credentials = peer_credentials(stream)
+        self.credentials = credentials
         self.decoder = FrameDecoder()
         self.first: memoryview | None = None
 
@@ -111,7 +112,7 @@ class StreamConnection(SocketConnection):
             fits_in_one_call = len(output) <= GATHER_PIECES_MAX
             batch = output if fits_in_one_call else list(islice(output, GATHER_PIECES_MAX))
             try:
-                count = self.stream.sendmsg(batch, (), socket.MSG_NOSIGNAL)
+                count = self.stream.sendmsg(batch, (), _SEND_FLAGS)
             except BlockingIOError:
                 self.watch_writable(self.stream, True)
                 return
@@ -185,7 +186,7 @@ class StreamServer(Server[StreamHandshake]):
     """If set, it receives the DATAGRAM frames in place of the handler."""
 
     def _begin_handshake(self, stream: socket.socket) -> StreamHandshake:
-        return StreamHandshake(stream)
+        return StreamHandshake(stream, peer_credentials(stream))
 
     def _finish_handshake(self, handshake: StreamHandshake) -> None:
         peer, stream = handshake.credentials, handshake.stream
@@ -198,6 +199,6 @@ class StreamServer(Server[StreamHandshake]):
         error = _REFUSALS.get(code, CsError.LIBRARY)
         with suppress(OSError):
             stream.send(
-                stream_protocol.encode_reply(stream_protocol.Kind.HELLO, error), socket.MSG_NOSIGNAL
+                stream_protocol.encode_reply(stream_protocol.Kind.HELLO, error), _SEND_FLAGS
             )
         stream.close()

@@ -38,7 +38,8 @@ class FileBlackbox:
 
     def __init__(self) -> None:
         self._recorder = Blackbox(0, cells=CELLS)
-        self._recorder.open()
+        self._memory = memoryview(bytearray(self._recorder.ring_bytes))
+        self._recorder.record_into(self._memory)
         self._lock = threading.Lock()
         self._has_changed = threading.Event()
         self._thread: threading.Thread | None = None
@@ -112,7 +113,7 @@ class FileBlackbox:
     def _encode(self) -> bytes:
         size = self._recorder.ring_bytes
         with self._lock:
-            cells = os.pread(self._recorder.descriptor, size - FAULT_REPORT_BYTES, 0)
+            cells = bytes(self._memory[:-FAULT_REPORT_BYTES])
         return _PREAMBLE.pack(MAGIC, time.monotonic_ns(), time.time_ns(), size) + cells
 
 

@@ -130,7 +130,7 @@ class Blackbox:
 
     __slots__ = (
         "__weakref__", "_cells", "_end", "_memory", "_node_id", "_owns_fault_handler", "_report",
-        "_writer", "missed", "on_log",
+        "_view", "_writer", "missed", "on_log",
     )  # fmt: skip
 
     def __init__(
@@ -151,6 +151,7 @@ class Blackbox:
         self._end = HEADER_BYTES + cells * CELL_BYTES
         self._report = report
         self._memory: SealedMemory | None = None
+        self._view: memoryview | None = None
         self._writer = _make_ring_writer(self._end, self._write)
         self.on_log = self._writer.on_log
         """The fast path for recording an event that has two integer fields and no text."""
@@ -171,13 +172,18 @@ class Blackbox:
         except OSError as error:
             self._report(Log(LogEvent.RECORDER_FAILED, error.errno or 0, 0, str(error.strerror)))
             return False
-        memory.view[:HEADER_BYTES] = encode_header(self._header())
         self._memory = memory
-        self._writer.reset(memory.view)
+        self.record_into(memory.view)
         forks.watch(self)  # parent and child would overwrite each other's records
         if self.missed:
             self._report(Log(LogEvent.RECORDER_RESUMED, self.missed, 0, ""))
         return True
+
+    def record_into(self, view: memoryview) -> None:
+        """Start recording in `ring_bytes` of the caller's memory, which needs no `open`."""
+        view[:HEADER_BYTES] = encode_header(self._header())
+        self._writer.reset(view)
+        self._view = view
 
     def catch_fatal_signals(self) -> None:
         """Make fatal signals such as SIGSEGV write their name and a traceback after the cells.
@@ -204,7 +210,7 @@ class Blackbox:
             faulthandler.disable()
             self._owns_fault_handler = False
         self._writer.reset(_CLOSED_BUFFER)
-        memory, self._memory = self._memory, None
+        memory, self._memory, self._view = self._memory, None, None
         if memory is not None:
             memory.close()
 
@@ -245,7 +251,7 @@ class Blackbox:
 
     def _write(self, record: BlackboxRecord) -> None:
         forks.check()
-        if self._memory is None:
+        if self._view is None:
             self.missed += 1
             return
         now = time.monotonic_ns()
@@ -254,7 +260,7 @@ class Blackbox:
         if offset + len(data) > self._end:
             offset, number = self._skip_to_start(offset, number, now)
             data = encode_record(number, now, record)
-        view = self._memory.view
+        view = self._view
         # Write the first cell last, so that it is only valid once the whole record is there.
         view[offset : offset + CELL_BYTES] = _EMPTY_CELL
         view[offset + CELL_BYTES : offset + len(data)] = data[CELL_BYTES:]
@@ -263,10 +269,10 @@ class Blackbox:
 
     def _skip_to_start(self, offset: int, number: int, now: int) -> tuple[int, int]:
         """Mark the rest of the buffer as skipped, and return the next offset and number."""
-        assert self._memory is not None
+        assert self._view is not None
         remaining = (self._end - offset) // CELL_BYTES
         fields = (number, now, 0, 0, 0, KIND_SKIP, remaining, number)
-        CELL_LAYOUT.pack_into(self._memory.view, offset, *fields)
+        CELL_LAYOUT.pack_into(self._view, offset, *fields)
         return HEADER_BYTES, number + remaining
 
     def _header(self) -> RingHeader:

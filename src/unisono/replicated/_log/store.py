@@ -125,7 +125,7 @@ class ThreadedStore:
     def disown(self) -> None:
         """Forget the thread, which does not exist in a forked child."""
         if self._thread is not None:
-            os.close(self._thread.signal)
+            self._thread.close_pipe()
         self._thread = self._closed = None
 
     async def _call(self, function: Callable[[], _T]) -> _T:
@@ -155,7 +155,7 @@ class UnsyncedStore(ThreadedStore):
 class _StoreThread:
     """The thread that uses a `LogStore`.
 
-    It reports writes through an eventfd, which costs the loop one system call and no future.
+    It reports writes through a pipe, which costs the loop one system call and no future.
     """
 
     def __init__(self, log: LogStore) -> None:
@@ -163,11 +163,12 @@ class _StoreThread:
         self.jobs = native.original("queue", "SimpleQueue")()
         """Callers wait for each job, so the queue stays short."""
         self.on_written: _Done = lambda error: None
-        self.signal = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
+        self._reader, self._writer = os.pipe()
+        os.set_blocking(self._reader, False)
         self._log = log
         self._error: Exception | None = None
         self._loop = asyncio.get_running_loop()
-        self._loop.add_reader(self.signal, self._on_signal)
+        self._loop.add_reader(self._reader, self._on_signal)
         # Use a daemon thread, so that a hung disk does not keep the process from exiting. Under
         # gevent it must be a real one too, or waiting for a job or the disk would stop the loop.
         native.start_thread(partial(copy_context().run, self._serve), "unisono-store")
@@ -179,14 +180,18 @@ class _StoreThread:
 
     def stop(self) -> asyncio.Future[None]:
         """Close the log after the queued jobs, and let the thread exit."""
-        self._loop.remove_reader(self.signal)
-        self.jobs.put(partial(os.close, self.signal))
+        self._loop.remove_reader(self._reader)
+        self.jobs.put(self.close_pipe)
         closed = self.call(self._log.close)
         self.jobs.put(None)
         return closed
 
+    def close_pipe(self) -> None:
+        os.close(self._reader)
+        os.close(self._writer)
+
     def _on_signal(self) -> None:
-        os.eventfd_read(self.signal)
+        os.read(self._reader, 1)
         error, self._error = self._error, None
         self.on_written(error)
 
@@ -197,7 +202,7 @@ class _StoreThread:
                     self._log.write(job)
                 except Exception as error:  # noqa: BLE001  # passed to the caller
                     self._error = error
-                os.eventfd_write(self.signal, 1)
+                os.write(self._writer, b"\0")
             else:
                 job()
             del job  # a transaction or the store's contents can be large

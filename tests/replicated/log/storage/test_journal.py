@@ -37,7 +37,7 @@ def test_small_append_is_one_write_to_the_journal_and_one_to_the_witness(
         model, pwrite, others = fill(store), Mock(wraps=os.pwrite), Mock()
         assert store._database is not None
         store._database.set_trace_callback(others)
-        monkeypatch.setattr(os, "fdatasync", others)
+        monkeypatch.setattr(os, "fsync", others)
         monkeypatch.setattr(os, "pwrite", pwrite)
         model.append(bytes(10_000))
         store.write(model.take())

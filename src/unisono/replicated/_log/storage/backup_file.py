@@ -12,7 +12,7 @@ from zlib import crc32
 from msgspec import msgpack
 
 from unisono._base.errors import StorageError
-from unisono._linux.atomic_file import sync_directory
+from unisono._linux.atomic_file import sync_directory, sync_file
 from unisono._linux.unknown_files import unknown_format
 from unisono.replicated._log.protocol.log import LogEntry
 from unisono.replicated._log.protocol.snapshot import SnapshotHeader
@@ -66,7 +66,7 @@ def save_backup(path: Path, parts: Iterable[bytes], progress: Progress) -> None:
                 file.write(part)
                 progress(file.tell(), 0)
             file.flush()
-            os.fsync(descriptor)
+            sync_file(descriptor)
         Path(temporary).replace(path)
     finally:
         Path(temporary).unlink(missing_ok=True)

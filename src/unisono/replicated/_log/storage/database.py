@@ -32,6 +32,7 @@ event loop for the GIL after each call into SQLite.
 """
 _WRITER_SETUP: Final = f"""
 PRAGMA synchronous = FULL;
+PRAGMA fullfsync = ON;
 PRAGMA secure_delete = OFF;
 PRAGMA wal_autocheckpoint = 0;
 PRAGMA journal_size_limit = {12 * MIB};

@@ -15,7 +15,7 @@ from typing import Final
 from msgspec import DecodeError, msgpack
 
 from unisono._base.limits import KIB, MIB
-from unisono._linux.atomic_file import sync_directory
+from unisono._linux.atomic_file import FULL_SYNC, sync_directory, sync_file
 from unisono.replicated._log.protocol.log import LogEntry, Position, follows
 from unisono.replicated._log.storage.records import STORE_ID_BYTES, Manifest, find_latest
 
@@ -48,6 +48,7 @@ class JournalWriter:
         os.close(os.open(path, _FLAGS | os.O_CREAT, 0o600))
         sync_directory(path.parent)
         self._descriptor = os.open(path, _FLAGS | os.O_DSYNC)
+        self._needs_sync = FULL_SYNC is not None
 
     def append(self, sealed: bytes, previous: Position, entries: list[LogEntry]) -> bool:
         """Durably add a manifest and the entries after `previous`. Return False if they do not fit.
@@ -71,6 +72,8 @@ class JournalWriter:
             record = record.ljust(self._size - start, b"\0")
         if os.pwrite(self._descriptor, record, start) < end - start:
             return False
+        if self._needs_sync:
+            sync_file(self._descriptor)
         self._offset = end + -end % BLOCK_BYTES
         self.entries += entries
         return True
@@ -88,6 +91,7 @@ class JournalWriter:
         """Stop flushing records to the disk."""
         previous, self._descriptor = self._descriptor, os.open(self._path, _FLAGS)
         os.close(previous)
+        self._needs_sync = False
 
     def close(self) -> None:
         """Close the file."""

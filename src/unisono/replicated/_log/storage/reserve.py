@@ -31,7 +31,7 @@ class Reserve:
 
     def refill(self) -> None:
         """Bring the file as close to its target as the volume allows."""
-        if (target := self.target) is None:
+        if (target := self.target) is None or not hasattr(os, "posix_fallocate"):  # as on macOS
             return
         files = self._files
         with suppress(OSError):  # the next measurement shows the shortage

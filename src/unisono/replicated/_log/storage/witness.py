@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from unisono._base.limits import KIB
-from unisono._linux.atomic_file import write_atomically
+from unisono._linux.atomic_file import sync_file, write_atomically
 from unisono.replicated._log.storage.layout import ExclusiveLock
 from unisono.replicated._log.storage.records import FileId, Manifest, find_latest, seal
 
@@ -73,5 +73,5 @@ class WitnessWriter(ExclusiveLock):
         else:
             # Durably replace both slots, which may be those of an empty or a foreign store.
             os.pwrite(self.descriptor, 2 * sealed.ljust(SLOT_BYTES, b"\0"), 0)
-            os.fdatasync(self.descriptor)
+            sync_file(self.descriptor)
         self._updates += 1

@@ -6,9 +6,11 @@ import grp
 import os
 import pwd
 import ssl
+import sys
 from collections.abc import Callable, Collection, Container, Iterable, Mapping
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Final
 
 from unisono._base.crypto.certificates import Authority
@@ -26,13 +28,18 @@ REVOKED_BYTES_MAX: Final = MIB
 
 
 def create_member_context(cluster_key: bytes) -> ssl.SSLContext:
-    """Return a context with a new certificate, whose private key never touches a disk."""
+    """Return a context with a new certificate, whose private key touches no disk on Linux."""
     authority, context = Authority(cluster_key), create_context(is_server=True)
     context.load_verify_locations(cadata=authority.certificate.decode())
-    with os.fdopen(memfd_create("unisono-tls"), "wb", buffering=0) as file:
+    with ExitStack() as stack:
+        if sys.platform == "linux":
+            stack.callback(os.close, descriptor := memfd_create("unisono-tls"))
+            path = Path(f"/proc/self/fd/{descriptor}")
+        else:
+            path = Path(stack.enter_context(TemporaryDirectory()), "member.pem")
         # Given an incomplete chain, OpenSSL would build and verify it in every handshake.
-        file.write(authority.issue_member() + authority.certificate)
-        context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
+        path.write_bytes(authority.issue_member() + authority.certificate)
+        context.load_cert_chain(path)
     return context
 
 

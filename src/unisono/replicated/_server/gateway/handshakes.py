@@ -147,7 +147,8 @@ class _Handshake:
 
 def _check_established(stream: socket.socket) -> None:
     """Raise OSError if the peer has given up, which shows only after its unread ClientHello."""
-    if stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] != _TCP_ESTABLISHED:
+    option = getattr(socket, "TCP_INFO", None)
+    if option and stream.getsockopt(socket.IPPROTO_TCP, option, 1)[0] != _TCP_ESTABLISHED:
         raise ConnectionAbortedError
 
 

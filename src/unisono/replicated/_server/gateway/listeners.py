@@ -12,6 +12,8 @@ from contextvars import ContextVar
 from typing import Any, Final, TypeAlias
 
 from unisono._base.errors import ConfigError, UsageError
+from unisono._base.ids import Pid
+from unisono._base.ipc_interface import Credentials
 from unisono._base.permissions import Permissions
 from unisono._linux.acceptor import Acceptor
 from unisono._linux.credentials import peer_credentials, peer_groups
@@ -119,16 +121,27 @@ async def _bind_tcp(target: TcpAddress, stack: AsyncExitStack) -> list[socket.so
 
 
 class _UnixDoor:
-    """Admits local processes by the credentials that the kernel reports."""
+    """Admits local processes by the credentials that the kernel reports.
+
+    Without SO_PEERCRED, the socket must be private. Its mode then shows that a client runs as the
+    member's user or as root, who have the same permissions.
+    """
 
     def __init__(self, gateway: Gateway, options: ServeOptions) -> None:
         self._gateway = gateway
         self._accounts = access.UnixAccounts(options.users, options.groups)
         self.mode = 0o600 if self._accounts.is_private else 0o666
+        self._knows_peers = hasattr(socket, "SO_PEERCRED")
+        if not (self._knows_peers or self._accounts.is_private):
+            raise ConfigError("admitting other users on a Unix socket needs Linux: use TLS")
 
     def admit(self, stream: socket.socket, _address: object) -> None:
-        gateway, peer, watched = self._gateway, peer_credentials(stream), WatchedSocket(stream)
-        granted = self._accounts.find_permissions(peer.uid, {peer.gid, *peer_groups(stream)})
+        if self._knows_peers:
+            peer, groups = peer_credentials(stream), peer_groups(stream)
+        else:
+            peer, groups = Credentials(Pid(0), os.geteuid(), os.getegid()), []
+        gateway, watched = self._gateway, WatchedSocket(stream)
+        granted = self._accounts.find_permissions(peer.uid, {peer.gid, *groups})
         name = self._accounts.name(peer.uid)
         client = Principal(name, granted or Permissions(), gateway.host_name, peer.pid)
         client = client._replace(is_owner=peer.uid in {0, os.geteuid()})
