@@ -1,9 +1,19 @@
 """Cancellation of an `async with` block whose lock is lost, for replicated and AIS locks."""
 
 import asyncio
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 from unisono._base.errors import LeaseLost
+
+
+def call_on(loop: asyncio.AbstractEventLoop, action: Callable[[], object]) -> None:
+    """Run `action` now if `loop` is the caller's, or else as soon as that loop can."""
+    if loop is asyncio._get_running_loop():
+        action()
+    else:
+        with suppress(RuntimeError):  # the loop is closed, so nothing is waiting on it
+            loop.call_soon_threadsafe(action)
 
 
 class LossGuard:
@@ -30,7 +40,10 @@ class LossGuard:
             self.cancel(watch.result())
 
     def cancel(self, reason: str) -> None:
-        """Cancel the task, unless that has been done already or the guard has stopped."""
+        """Cancel the task, from any thread, unless that has been done or the guard has stopped."""
+        call_on(self._task.get_loop(), lambda: self._cancel(reason))
+
+    def _cancel(self, reason: str) -> None:
         if not self._reason and not self._is_closed:
             self._reason = reason
             self._task.cancel()

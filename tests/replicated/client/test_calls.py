@@ -294,3 +294,24 @@ async def test_losing_many_locks_does_not_recurse(site: Site) -> None:
     await asyncio.gather(*[each.acquire() for each in locks])
     await site.client.close()
     assert all("closed" in each._acquired.end_reason for each in locks)
+
+
+@simulated
+async def test_calls_fail_fast_once_an_outage_has_outlasted_their_deadline(site: Site) -> None:
+    async def measure(seconds: float) -> float:
+        began_at = site.client._session.now()
+        with pytest.raises(Unavailable), unisono.timeout(seconds):
+            await site.visits.add()
+        return round(site.client._session.now() - began_at)
+
+    site.reconnect(messages.Hello)
+    await asyncio.sleep(0.1)
+    assert [await measure(each) for each in (1, 1, 10, 10, 3)] == [1, 0, 10, 0, 0]
+    waiting = asyncio.create_task(site.client.ready(5))
+    await asyncio.sleep(1)
+    site.reconnect()
+    await waiting
+    assert await site.visits.add() == 1
+    site.reconnect(messages.Hello)
+    await asyncio.sleep(0.1)
+    assert await measure(3) == 3

@@ -4,6 +4,7 @@ import asyncio
 import socket
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,7 @@ import unisono
 from tests.replicated.server.gateway.test_authentication import Site
 from tests.replicated.support.real_members import members
 from unisono import Counter, blocking
+from unisono.testing import Store
 
 PROGRAMS = Path(__file__).with_name("blocking_programs.py")
 
@@ -90,3 +92,64 @@ async def test_dialling_needs_neither_the_executor_nor_the_resolver_again(
     async with site.serve():
         monkeypatch.setattr(socket, "getaddrinfo", resolve)
         await asyncio.to_thread(asyncio.run, use())
+
+
+def test_threads_with_a_loop_per_request_share_one_connection() -> None:
+    async def view(_: int) -> int:
+        async with lock as held:
+            numbers = await held.open("numbers", unisono.Dict[str, int])
+            await numbers.set("last", number := await numbers.get("last", 0) + 1)
+            if number % 10 == 0:
+                client._session.step(client._session.core.channel.on_failure, OSError("cut"))
+        leases.add(client.lease.id)
+        return number
+
+    with Store() as store, ThreadPoolExecutor(4) as pool:
+        client, leases = unisono.connect(store.url, lease=60), set[int]()
+        lock = client.lock("invoice", timeout=50)
+        assert sorted(pool.map(asyncio.run, map(view, range(40)))) == [*range(1, 41)]
+        assert len(leases) == 1
+        asyncio.run(client.close())
+        assert not client._session._transports
+
+
+async def test_call_does_not_depend_on_the_loop_that_connected() -> None:
+    with Store() as store, ThreadPoolExecutor(1) as pool:
+        async with unisono.connect(store.url) as client:
+            visits = await client.open("visits", Counter)
+            assert await visits.add() == 1
+            ours = visits.add()
+            assert pool.submit(lambda: asyncio.run(visits.add())).result() == 3
+            assert await ours == 2
+
+
+@pytest.mark.long
+async def test_blocked_loop_keeps_its_lease_across_a_reconnection() -> None:
+    def block_until_renewed() -> None:
+        began_at = session.now()
+        while lock.is_held and lock._acquired.hold.state.confirmed_at < began_at:
+            time.sleep(0.05)
+
+    with Store() as store:
+        async with unisono.connect(store.url) as client, client.lock("report") as lock:
+            session = client._session
+            block_until_renewed()
+            for channel in (session.core.channel, session.core.keeper.channel):
+                session.step(channel.on_failure, OSError("cut by the test"))
+            block_until_renewed()
+            assert await (await lock.open("visits", Counter)).add() == 1
+
+
+@pytest.mark.long
+def test_mirror_outlives_the_loop_that_created_it() -> None:
+    async def wait_for_change() -> None:
+        await flags.set("beta", True)
+        while "beta" not in mirror:
+            await asyncio.sleep(0.01)
+
+    with Store() as store:
+        client = unisono.connect(store.url)
+        flags = asyncio.run(client.open("flags", unisono.Dict[str, bool]))
+        mirror = asyncio.run(flags.mirror(max_staleness=30))
+        asyncio.run(wait_for_change())
+        asyncio.run(client.close())

@@ -2,10 +2,11 @@
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from itertools import count
 from typing import Any, ClassVar, Self
 
-from unisono.replicated._client.aio.driver import LoopStream
+from unisono._os.watched_socket import Socket
 from unisono.replicated._client.remote.channel import _create_decoder
 from unisono.replicated._client.remote.dial import dialer
 from unisono.replicated._levels import LEVELS
@@ -20,6 +21,39 @@ _secrets = count(1)
 async def until(condition: Callable[[], object]) -> None:
     while not condition():
         await asyncio.sleep(0.005)
+
+
+class LoopStream:
+    """A connection that queues whatever the socket does not take."""
+
+    def __init__(self, stream: Socket, on_input: Callable[[bytes], None]) -> None:
+        self.is_open = True
+        self._socket, self._on_input, self._unsent = stream, on_input, b""
+        stream.watch_readable(self._read)
+
+    def send(self, data: bytes = b"") -> None:
+        if self.is_open:
+            self._unsent += data
+            try:
+                while self._unsent:
+                    self._unsent = self._unsent[self._socket.sendmsg([self._unsent], (), 0) :]
+            except BlockingIOError:
+                pass
+            except OSError:  # the reader notices a lost connection
+                self._unsent = b""
+            self._socket.watch_writable(self.send if self._unsent else None)
+
+    def close(self) -> None:
+        if self.is_open:
+            self.is_open = False
+            self._socket.close()
+
+    def _read(self) -> None:
+        with suppress(BlockingIOError):
+            if count := self._socket.recv_into(buffer := memoryview(bytearray(65_536))):
+                self._on_input(buffer[:count].tobytes())
+            else:
+                self.close()
 
 
 class RawClient:
@@ -41,7 +75,7 @@ class RawClient:
         """Connect, and try to open a session unless `seconds` is 0."""
         dial, self = dialer.get(), cls()
         assert dial is not None
-        self.link = LoopStream(await dial(f"node{node}:7000"), self._on_input, lambda _: None)
+        self.link = LoopStream(await dial(f"node{node}:7000"), self._on_input)
         cls.instances.append(self)
         if says_hello:
             self.send(HELLO)
@@ -53,7 +87,7 @@ class RawClient:
     @classmethod
     def close_all(cls) -> None:
         while cls.instances:
-            cls.instances.pop().link.close("")
+            cls.instances.pop().link.close()
 
     def send(self, *items: messages.FromClient | bytes) -> None:
         frames = [

@@ -34,7 +34,8 @@ class Cluster:
     one, and each write takes effect at most once. A call that runs out of time raises `Unavailable`
     if it has had no effect, and `CommitUnknown` if it may have.
 
-    This class is not thread-safe. Use it only from one event loop.
+    One connection and its handles serve the whole process. Only an asyncio group, and the queries
+    to a daemon, belong to the event loop that opened them.
 
     Example:
         >>> stock = await cluster.open("stock", unisono.Dict[str, int])

@@ -7,7 +7,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from typing import TYPE_CHECKING, Any
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
-from unisono.replicated._client.aio.dial import Dialer
+from unisono.replicated._client.aio.driver import Dialer
 from unisono.replicated._client.aio.session import Session
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ class Route:
         to = self.destination
         return Session(to.addresses, self._create_dial(), **to.session_options)
 
-    def _create_dial(self) -> Dial:
+    def _create_dial(self) -> Dial | Dialer:
         to = self.destination
         assert to.url is not None
         dialer = Dialer(to.credentials, to.url.member_uid)

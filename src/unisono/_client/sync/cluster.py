@@ -35,7 +35,8 @@ class Cluster:
     one, and each write takes effect at most once. A call that runs out of time raises `Unavailable`
     if it has had no effect, and `CommitUnknown` if it may have.
 
-    This class is thread-safe.
+    One connection and its handles serve the whole process. Only an asyncio group, and the queries
+    to a daemon, belong to the event loop that opened them.
 
     Example:
         >>> stock = cluster.open("stock", blocking.Dict[str, int])

@@ -67,7 +67,7 @@ class FencedBlock:
 
     def encloses_caller(self) -> bool:
         """Return True if the calling context has created or inherited the block."""
-        return any(each.block is self for each in attached())
+        return self in [each.block for each in attached()]
 
     def strand(self, _cause: object) -> None:
         """Record that the rest of the block runs in a context that lacks its fence."""

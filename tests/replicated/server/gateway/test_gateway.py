@@ -72,7 +72,7 @@ async def test_idle_session_lasts_as_long_as_its_connection(members: Members) ->
     position = (driver := members.gateways[1].member.driver).position
     await asyncio.sleep(3)
     assert driver.position == position
-    clients[1].link.close("")
+    clients[1].link.close()
     members.kill(3)
     await asyncio.sleep(3)
     assert [is_live(members, each) for each in clients] == [True, False, False]
@@ -237,7 +237,7 @@ async def test_long_polls_leave_nothing_behind(members: Members) -> None:
     client.send(messages.Cancel(client.read("leases", b"", "ended", client.lease)))
     assert await add(client) == 1
     assert len(connection.reads._open) == 300
-    client.link.close("")
+    client.link.close()
     await asyncio.sleep(0.1)
     assert (connection.identity.poll_bytes, gateway.member.changes._topics) == (0, {})
 
@@ -248,7 +248,7 @@ async def test_watch_does_not_depend_on_the_client_that_watched_first(members: M
     for client in (first, second):
         watch = client.read("Dict", b"keys", "changes", "", 0, 0, None)
         await asyncio.sleep(0.1)
-    first.link.close("")
+    first.link.close()
     await asyncio.sleep(0.1)
     second.write("Dict", b"keys", "put", "a", b"\x01")
     await asyncio.sleep(0.1)

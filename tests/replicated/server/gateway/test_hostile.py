@@ -253,7 +253,7 @@ async def test_one_identity_cannot_fill_the_session_table(scene: Scene) -> None:
     scene.patch.setattr(_limits, "REMOTE_SESSIONS_MAX", 12)
     scene.patch.setattr(_limits, "SESSIONS_GUARANTEED", 3)
     for _ in range(20):
-        (await Rogue.connect()).link.close("")
+        (await Rogue.connect()).link.close()
     assert len(scene.gateway.member.catalog.leases.sessions) == 6
     assert (await scene.cluster.spawn(1, lambda _: Rogue.connect()).wait()).lease
     await asyncio.sleep(11)

@@ -258,7 +258,7 @@ async def test_crash_is_logged_but_not_a_clean_exit(site: Site) -> None:
         pass
     raw = await RawClient.connect(seconds=1)
     await execute(raw, "locks", b"own/b", "enter", 1, 1, False, b"", True)
-    raw.link.close("")
+    raw.link.close()
     await until(lambda: site.log.text.count("has crashed") == 2)
     events = ["disconnected without closing", *["crashed or is unreachable: ending"] * 2]
     assert [line for line in site.log.messages if line.startswith("Client")] == [
@@ -272,7 +272,7 @@ async def test_leaving_a_stopping_member_is_not_logged(site: Site) -> None:
     raw = await RawClient.connect(seconds=60)
     await execute(raw, "locks", b"own/b", "enter", 1, 1, False, b"", True)
     await site.gateway.drain()
-    raw.link.close("")
+    raw.link.close()
     await asyncio.sleep(1)
     assert "without closing" not in site.log.text
 

@@ -48,4 +48,4 @@ async def test_first_call_from_another_thread_runs_on_the_loop_of_the_member(
     async with unisono.embedded("threads", data_dir=tmp_path) as cluster:
         visits = await cluster.open("visits", unisono.Counter)
         assert await asyncio.to_thread(asyncio.run, add()) == 1
-        assert cluster._session._loop is asyncio.get_running_loop()
+        assert [*cluster._session._pollers] == [asyncio.get_running_loop()]

@@ -1,42 +1,61 @@
-"""Runs the core of a client on an event loop, to which it binds at the first call."""
+"""Runs the core of a client on the event loops that call it.
+
+The connections belong to the process. Each loop that has made a call watches them, and whichever
+notices an event first runs the step, under a mutex. So no loop depends on another one, and a single
+loop needs no thread. While the client holds something, a thread stands by, and takes the steps that
+the loops have missed because they are blocked or gone.
+
+The streams to an embedded or simulated member exist on only one loop, which does all their I/O.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import socket
+import concurrent.futures
+import sys
 import threading
 import weakref
+from asyncio import AbstractEventLoop, _get_running_loop
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext, suppress
-from contextvars import Context
+from contextlib import suppress
 from functools import partial
 from math import inf
-from threading import get_ident
 from typing import Any, Final
 
 from unisono._base.errors import UsageError
-from unisono._base.limits import KIB
-from unisono._os import forks, leaks
-from unisono._os.watched_socket import Socket
-from unisono.replicated._client.aio.dial import Dialer
-from unisono.replicated._client.aio.primitives import Call, CommandFuture, Deferred
+from unisono._base.holds import RENEWALS_PER_LEASE
+from unisono._os import forks, leaks, native
+from unisono._os.watched_socket import Socket, WatchedSocket
+from unisono.replicated._client.aio.primitives import Call, CommandFuture, Deferred, LoopWaiter
 from unisono.replicated._client.deadlines import context_without_deadline
 from unisono.replicated._client.remote.channel import Channel
-from unisono.replicated._client.remote.core import ClientCore
-from unisono.replicated._client.remote.driver import (
-    TIMER_SECONDS_MIN,
-    BaseDriver,
-    T,
-    Ts,
+from unisono.replicated._client.remote.dial import (
+    BaseDialer,
+    Dial,
+    PlainStream,
+    Steps,
+    Wait,
+    dialer,
 )
+from unisono.replicated._client.remote.driver import TIMER_SECONDS_MIN, BaseDriver, T, Ts
 from unisono.replicated._client.remote.requests import ClientQuery, Command, Condition
+from unisono.replicated._client.remote.transport import READ_BYTES, PolledTransport
 
-READ_BYTES: Final = 64 * KIB
-SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
+STANDBY_POLL_SECONDS: Final = 0.05
+LATENESS_SECONDS_MAX: Final = 0.5
+"""How late the loops may be before the thread stands in. It is less for a short lease."""
+_STOPPED: Final = "the event loop of the member in this process is not running"
+_FORKED: Final = "the event loop belongs to the parent process: start a new one after fork()"
+
+
+class Dialer(BaseDialer):
+    """Dials real sockets."""
+
+    _may_read_files = False
 
 
 class _ReadBuffer(threading.local):
-    """One buffer for all connections of an event loop, since each read is copied out at once."""
+    """One buffer for all connections of a thread, since each read is copied out at once."""
 
     def __init__(self) -> None:
         self.view = memoryview(bytearray(READ_BYTES))
@@ -45,316 +64,368 @@ class _ReadBuffer(threading.local):
 _read_buffer: Final = _ReadBuffer()
 
 
-class LoopStream:
-    """A stream of bytes, with a queue for the output that the socket does not take.
+class _LoopPoller:
+    """One loop's watch on a client. The loop refers to it weakly while the client is idle."""
 
-    Only `close` calls the owner back directly, so a failed write never re-enters its caller.
-    Whatever the peer wrote before it left is delivered, even if a write detects the loss first.
-    """
-
-    is_open = False
-    """True until `on_closed` is called."""
-
-    def __init__(
-        self,
-        stream: Socket,
-        on_input: Callable[[bytes], object],
-        on_closed: Callable[[str], object],
-        on_progress: Callable[[], object] = lambda: None,
-    ) -> None:
-        """Start reading. `on_progress` is called whenever a write that had blocked continues."""
-        self._on_input, self._on_closed, self._on_progress = on_input, on_closed, on_progress
-        self._loop, self._buffer = asyncio.get_running_loop(), _read_buffer.view
-        self._process = forks.current()
-        self._socket, self.is_open = stream, True
-        self._queued: list[bytes] = []
-        self._sending: bytes | memoryview = b""
-        """TLS requires an interrupted write to be repeated with the same data."""
-        stream.watch_readable(partial(leaks.call, weakref.ref(self), LoopStream._read))
-        forks.watch(self)
+    def __init__(self, driver: Driver, loop: AbstractEventLoop) -> None:
+        self.loop, self.context = loop, context_without_deadline()
+        self.watched: dict[PolledTransport, tuple[Wait, Socket]] = {}
+        self.due = inf
+        self.is_weak = self.is_alerted = False
+        self._driver, self._process = driver, forks.current()
+        self._timer: asyncio.TimerHandle | None = None
 
     def __del__(self) -> None:
-        if self.is_open and self._process.is_ancestor():
-            self.disown()  # the collector may have removed it from the watch list
-        elif self.is_open:
+        if self._process.is_ancestor():  # the collector may have kept it from being disowned
+            for _, stream in self.watched.values():
+                stream.disown()
+            return
+        for _, stream in self.watched.values():
             warning = "a connection between a client and a member was never closed"
-            leaks.close_leaked(warning, self._loop, (), self._socket.close)
+            leaks.close_leaked(warning, self.loop, (), stream.close)
 
-    def send(self, data: bytes) -> None:
-        """Write now, unless earlier output is still waiting."""
-        if self._sending:
-            self._queued.append(data)
-        elif self.is_open:
-            self._sending = data
-            if not self._write():
-                self._socket.watch_writable(self._on_writable)
+    def alert(self) -> None:
+        """Take a step in the next iteration of the loop. Any thread may call this."""
+        if not self.is_alerted:
+            self.is_alerted, loop = True, self.loop
+            schedule = loop.call_soon if loop is _get_running_loop() else loop.call_soon_threadsafe
+            with suppress(RuntimeError):  # the loop is closed
+                schedule(self._on_alert, context=self.context)
 
-    def close(self, reason: str) -> None:
-        """Close the socket and call `on_closed`, unless that has already happened."""
-        if self.is_open:
-            self.is_open, self._sending, self._queued = False, b"", []
-            self._socket.close()
-            self._on_closed(reason)
+    def watch(self, transport: PolledTransport) -> None:
+        """Bring the loop's registration of a connection up to date."""
+        previous, stream = self.watched.get(transport, (Wait(None), None))
+        if (wait := transport.wait) == previous:
+            return
+        if stream is not None and previous.stream is not wait.stream:
+            stream.watch_readable(None)
+            stream.watch_writable(None)
+            del self.watched[transport]
+        raw: Any = wait.stream
+        if raw is None:
+            return
+        on_ready = partial(_on_ready, weakref.ref(self), weakref.ref(transport))
+        if stream is None or previous.stream is not raw:
+            stream = raw if hasattr(raw, "watch_readable") else WatchedSocket(PlainStream(raw))
+            self.context.copy().run(stream.watch_readable, on_ready)
+        if wait.is_writing or previous.is_writing:
+            self.context.copy().run(stream.watch_writable, on_ready if wait.is_writing else None)
+        self.watched[transport] = wait, stream
+
+    def set_timer(self, due: float) -> None:
+        """Schedule the next step."""
+        if self._timer is not None:
+            self._timer.cancel()
+        core = self._driver._core
+        self.due, self.is_weak = due, core.is_idle
+        if due < inf:
+            weak = partial(leaks.call, weakref.ref(self), _LoopPoller._on_timer)
+            seconds = max(due - core.now(), TIMER_SECONDS_MIN)
+            callback = weak if self.is_weak else self._on_timer
+            self._timer = self.loop.call_later(seconds, callback, context=self.context)
+
+    def _on_alert(self) -> None:
+        self.is_alerted = False
+        self._driver.step(bool)
+
+    def _on_timer(self) -> None:
+        self.due, self._driver._is_unattended = inf, False
+        self._driver.step(self._driver._poll)
+
+
+def _on_ready(poller: weakref.ref[_LoopPoller], transport: weakref.ref[PolledTransport]) -> None:
+    if (watcher := poller()) and (ready := transport()):
+        watcher._driver.step(watcher._driver._on_ready, ready)
+
+
+class _Standby:
+    """The one thread that stands by for all clients of the process."""
+
+    def __init__(self) -> None:
+        self.disown()
+        forks.watch(self, is_lasting=True)
 
     def disown(self) -> None:
-        """Release the socket in a forked child without touching the parent's event loop."""
-        self.is_open = False
-        self._socket.disown()
+        self.drivers: set[Driver] = set()
+        self._mutex, self._is_running = native.new_rlock(), False
 
-    def _read(self) -> None:
-        forks.check()
-        try:
-            count = self._socket.recv_into(self._buffer)
-        except BlockingIOError:
-            self._on_input(b"")  # a part of a TLS record also shows that the peer is alive
-        except OSError as error:
-            self.close(str(error))
-        else:
-            if count:
-                self._on_input(self._buffer[:count].tobytes())
-            else:
-                self.close("the peer closed the connection")
+    def add(self, driver: Driver) -> None:
+        with self._mutex, suppress(RuntimeError):  # no thread is available; the next step retries
+            if not (self._is_running or sys.is_finalizing()):
+                native.start_thread(self._run, "unisono-keeper")
+                self._is_running = True
+            self.drivers.add(driver)
 
-    def _write(self) -> bool:
-        """Return False if the socket is full."""
-        try:
-            while self._sending:
-                count = self._socket.sendmsg([self._sending], (), SEND_FLAGS)
-                if count < len(self._sending):
-                    self._sending = memoryview(self._sending)[count:]
-                else:
-                    self._sending, self._queued = b"".join(self._queued), []
-        except BlockingIOError:
-            return False
-        except OSError as error:
-            self._loop.call_soon(self._finish, str(error))
-        return True
+    def _run(self) -> None:
+        while self._is_needed():
+            native.original("time", "sleep")(STANDBY_POLL_SECONDS)
+            for driver in self.drivers.copy():
+                try:
+                    driver._stand_in()
+                except Exception:  # noqa: BLE001  # it must not cost the other clients their leases
+                    sys.excepthook(*sys.exc_info())
 
-    def _on_writable(self) -> None:
-        forks.check()
-        sending = self._sending
-        if self._write():
-            self._socket.watch_writable(None)
-        if self._sending is not sending:
-            self._on_progress()
-
-    def _finish(self, reason: str) -> None:
-        """Close after a failed write. The peer's last frames may say why."""
-        forks.check()
-        with suppress(OSError):
-            while self.is_open and (count := self._socket.recv_into(self._buffer)):
-                self._on_input(self._buffer[:count].tobytes())
-        self.close(reason)
+    def _is_needed(self) -> bool:
+        with self._mutex:
+            self._is_running = bool(self.drivers)
+            return self._is_running
 
 
-_OTHER_LOOP: Final = (
-    "the connection belongs to another event loop: from other threads, use "
-    "`asyncio.run_coroutine_threadsafe()` with the loop that opened it"
-)
-_FORKED: Final = "the event loop belongs to the parent process: start a new one after fork()"
-_FOREIGN: Final = object()
-"""Stands in for the future of a call that another thread has made."""
-
-
-class _LoopTransport:
-    """A `Transport`."""
-
-    def __init__(self, driver: Driver, channel: Channel, dial: Any, context: Context) -> None:
-        self._driver, self._channel = driver, channel
-        self._link: LoopStream | None = None
-        self._is_closed = False
-        self.task = driver._loop.create_task(self._open(dial), context=context)
-
-    async def _open(self, dial: Any) -> None:
-        channel, target = self._channel, self._channel.target
-        if isinstance(dial, Dialer):
-            dial = partial(
-                dial, turn=target.turn, renews=channel.renews, on_accepted=channel.on_accepted
-            )
-        try:
-            stream = await dial(target.address)
-        except Exception as error:  # noqa: BLE001  # the channel retries it, or passes it on
-            self._report(self._channel.on_failure, error)
-            return
-        if self._is_closed:
-            stream.close()
-            return
-        self._link = LoopStream(stream, self._on_input, self._on_closed, self._channel.on_progress)
-        self._report(self._channel.on_connected)
-
-    def _report(self, event: Callable[[*Ts], None], *arguments: *Ts) -> None:
-        if not self._is_closed:
-            self._driver.core.on_event(self._channel)
-            self._driver.step(event, *arguments)
-
-    def _on_input(self, data: bytes) -> None:
-        self._driver.core.on_event(self._channel)
-        self._driver.step(self._channel.on_input, data)
-
-    def _on_closed(self, reason: str) -> None:
-        self._report(self._channel.on_failure, OSError(reason))
-
-    def flush(self) -> None:
-        assert self._link is not None
-        frames, self._channel.output = self._channel.output, []
-        self._link.send(b"".join(frames))
-
-    def close(self) -> None:
-        self._is_closed = True
-        if self._link is not None:
-            self._link.close("the client has disconnected")
-        elif not self.task.get_loop().is_closed():
-            self.task.cancel()
+_standby: Final = _Standby()
 
 
 class Driver(BaseDriver):
     """Sends a lone call at once, and the further calls of a loop iteration together."""
 
-    mutex: AbstractContextManager[object] = nullcontext()
-    """Excludes callbacks, which on an event loop takes nothing."""
     _is_dormant = False
-    _loop: asyncio.AbstractEventLoop
-    _parents_loop: asyncio.AbstractEventLoop | None = None
-
-    def disown(self) -> None:
-        """Start over in a forked child, which must leave the parent's loop alone."""
-        if self._thread:
-            self._parents_loop = self._loop
-        super().disown()
-
-    def _lacks_own_loop(self) -> bool:
-        """Return True in a forked child that has not started an event loop."""
-        if self._thread or self._parents_loop is None:
-            return False
-        return asyncio._get_running_loop() in (None, self._parents_loop)
+    _parents_loops: tuple[AbstractEventLoop | None, ...] = ()
 
     def _reset(self) -> None:
         super()._reset()
-        self._thread = 0
-        self._timer: asyncio.TimerHandle | None = None
-        self._timer_due = inf
-        self._is_flush_scheduled = self._is_timer_weak = False
-        self._dials: set[asyncio.Task[None]] = set()
+        self._pollers: dict[AbstractEventLoop | None, _LoopPoller] = {}
+        self._transports: dict[PolledTransport, Wait] = {}
+        """What each was waiting for when the pollers were last told."""
+        self._outdated: set[_LoopPoller] = set()
+        self._local_dial: Dial | None = None
+        """Opens the streams that exist on only one loop. There is then only one poller."""
+        self._dials: dict[PolledTransport, asyncio.Task[None]] = {}
+        self._has_real_sockets = self._is_unattended = self._has_standby = False
 
-    def bind(self) -> bool:
-        """Adopt the caller's loop. Return False if the client still has another one."""
-        forks.check()
-        if self._thread and not self._loop.is_closed():
-            return False
-        if self._lacks_own_loop():
-            raise UsageError(_FORKED)
-        try:
-            self._loop = asyncio.get_running_loop()
-        except RuntimeError:
-            raise UsageError("no event loop is running: use unisono.blocking instead") from None
-        if self._thread:
-            self.core.repair()
-        self._thread, self._context = get_ident(), context_without_deadline()
-        self._timer_due, self._is_flush_scheduled, self._dials = inf, False, set()
-        return True
+    def disown(self) -> None:
+        """Start over in a forked child, which must leave the parent's loops alone."""
+        self._parents_loops += (*self._pollers,)
+        for transport in self._transports:
+            transport.close()
+            for stream in transport.opened:
+                getattr(stream, "disown", stream.close)()
+        super().disown()
+
+    # -- loops -------------------------------------------------------------------------------------
+
+    def bind(self) -> None:
+        """Let the caller's loop watch the connections, unless they belong to another one."""
+        loop = asyncio.get_running_loop()
+        with self.mutex:
+            if loop in self._parents_loops:
+                raise UsageError(_FORKED)
+            self._drop_closed_loops()
+            if not self._pollers:
+                if self._local_dial:
+                    self._core.repair()
+                self._core.channel.refresh()
+                self._local_dial = dialer.get() if isinstance(self._dial, Dialer) else self._dial
+                self._has_real_sockets = self._local_dial is None
+            elif self._local_dial or loop in self._pollers:
+                if not any(each.loop.is_running() for each in self._pollers.values()):
+                    raise UsageError(_STOPPED)
+                return
+            self._pollers[loop] = _LoopPoller(self, loop)
+            self._outdated.add(self._pollers[loop])
+
+    def _drop_closed_loops(self) -> None:
+        for poller in [each for each in self._pollers.values() if each.loop.is_closed()]:
+            poller.watched.clear()
+            self._outdated.discard(self._pollers.pop(poller.loop))
+
+    def _stand_in(self) -> None:
+        """Take a step in the thread, from when the loops are late until one of them runs again."""
+        core = self._core
+        if (lateness := core.now() - core.due) > 0 and not self._is_unattended:
+            intervals = [each.seconds / RENEWALS_PER_LEASE for each in core.keeper.leases.copy()]
+            self._is_unattended = lateness > min([LATENESS_SECONDS_MAX, *intervals])
+        if self._is_unattended:
+            self.step(self._poll)
+
+    # -- calls -------------------------------------------------------------------------------------
 
     def _create_waiter(self) -> Any:
-        if (self._thread == get_ident() and self._loop.is_running()) or self.bind():
-            return CommandFuture(loop=self._loop)
-        return _FOREIGN
+        if (loop := _get_running_loop()) not in self._pollers:
+            if loop is None:
+                return None
+            self.bind()
+        future = CommandFuture(loop=loop)
+        return LoopWaiter(future, future.done)
 
     def _call(self, request: Command | ClientQuery | Condition) -> Call[Any]:
-        future: Any = request.waiter
-        if future is _FOREIGN:
-            return self._call_from_thread(request)
+        waiter: Any = request.waiter
+        if waiter is None:
+            return self._call_without_loop(request)
         if type(request) is ClientQuery and request.waits:
-            future.add_done_callback(partial(self._withdraw, self.core, request))
-        if self._is_flush_scheduled:
-            self._core.submit(request)
-        else:
-            self._submit(request)
-        return future  # type: ignore[no-any-return]  # a coroutine by protocol, not by descent
+            withdraw = partial(self.step, self._core.withdraw, request)
+            waiter.future.add_done_callback(lambda _: withdraw())
+        self._submit(request)
+        return waiter.future  # type: ignore[no-any-return]  # a coroutine by protocol
 
-    def _withdraw(self, core: ClientCore, query: ClientQuery, _future: object) -> None:
-        self.step(core.withdraw, query)
+    def _call_without_loop(self, request: Command | ClientQuery | Condition) -> Call[Any]:
+        """Serve a plain thread, or a caller like `asyncio.run(items.get(key))`."""
+        outcome: concurrent.futures.Future[Any] = concurrent.futures.Future()
+        request.waiter = outcome
+        with self._mutex:
+            running = [each for each in self._pollers.values() if each.loop.is_running()]
+            if running:
+                self.step(self._core.submit, request)
+                running[0].alert()
+            elif any(each and each.is_running() for each in self._parents_loops):
+                raise UsageError(_FORKED)
+
+        async def wait() -> Any:
+            with self.mutex:
+                if outcome.done():
+                    return outcome.result()
+                request.waiter = waiter = self._create_waiter()
+                self.step(bool)
+            return await (waiter.future if running else self._call(request))
+
+        return Deferred(wait) if running else wait()  # the latter warns if it is never awaited
 
     def _submit(self, request: Command | ClientQuery | Condition) -> None:
         """Accept a request without waiting for it, and leave time for others to join its batch."""
-        core = self.core
-        others = core.backlog if isinstance(request, ClientQuery) else core.writer.queue
-        is_crowded = others or core.writer.sent or core.writer.expects_crowd
-        may_defer = is_crowded and not (self._is_flush_scheduled or isinstance(request, Condition))
-        if may_defer and self._thread == get_ident() and self._loop.is_running():
-            self._is_flush_scheduled = True
-            self._loop.call_soon(self._flush, context=self._context)
-        self.step(core.submit, request)
+        if not forks.IS_CHECKED[0]:
+            forks.check()
+        with self._mutex:
+            core, poller = self._core, self._pollers.get(_get_running_loop())
+            if poller and poller.is_alerted:
+                core.submit(request)
+                return
+            others = core.backlog if isinstance(request, ClientQuery) else core.writer.queue
+            is_crowded = others or core.writer.sent or core.writer.expects_crowd
+            if poller and is_crowded and not isinstance(request, Condition):
+                poller.alert()
+            self.step(core.submit, request)
 
-    def _call_from_thread(self, request: Command | ClientQuery | Condition) -> Call[Any]:
-        """Pass a call to the client's loop. Any loop can await the result."""
-
-        async def submit() -> Any:
-            request.waiter = self._create_waiter()
-            return await self._call(request)
-
-        async def wait() -> Any:
-            return await asyncio.wrap_future(outcome)
-
-        if not self._loop.is_running():
-            raise UsageError(_OTHER_LOOP)
-        outcome = asyncio.run_coroutine_threadsafe(submit(), self._loop)
-        return Deferred(wait)
+    # -- steps -------------------------------------------------------------------------------------
 
     def step(self, action: Callable[[*Ts], T], *arguments: *Ts) -> T:
         """Run something that changes the core, and do the I/O that follows. This never waits."""
         if not forks.IS_CHECKED[0]:
             forks.check()
-        if self._thread != get_ident() or self._loop.is_closed():
-            if self._thread and self._loop.is_closed() and asyncio._get_running_loop() is None:
-                return action(*arguments)  # a finalizer; the next loop, if any, does the I/O
-            if self._lacks_own_loop():
-                return action(*arguments)  # the child is leaving its parent's blocks
-            if not self.bind():
-                raise UsageError(_OTHER_LOOP)
-        result, core = action(*arguments), self._core
-        if self._is_flush_scheduled and not core.keeper.callbacks and self._loop.is_running():
-            return result  # sending now would split the batch
-        core.advance()
-        for channel in core.channels:
-            if channel.output and channel.transport is not None:
-                channel.transport.flush()
-        if core.due < self._timer_due or (self._is_timer_weak and not core.is_idle):
-            self._set_timer()
-        if core.keeper.callbacks:
-            self._run_callbacks()
+        with self._mutex:
+            result, core = action(*arguments), self._core
+            poller = self._pollers.get(_get_running_loop())
+            if poller is None and not self._has_real_sockets:
+                for each in self._pollers.values():
+                    each.alert()
+                return result
+            if not (poller and poller.is_alerted and not core.keeper.callbacks):  # a batch is open
+                core.advance()
+                self._flush()
+                if self._outdated:
+                    self._update_pollers(poller)
+                if poller and (core.due < poller.due or (poller.is_weak and not core.is_idle)):
+                    poller.set_timer(min(core.due, poller.due))
+                if core.keeper.callbacks:
+                    self._run_callbacks()
+            if self._has_standby != (core.has_background_work or core.keeper.due < inf):
+                self._update_standby()
         if core.warnings:
             self._log_warnings()
         return result
 
     def _flush(self) -> None:
-        self._is_flush_scheduled = False
-        self.step(lambda: None)
+        for transport, known in [*self._transports.items()]:
+            if (transport.channel.output or known.is_writing) and not transport.is_closed:
+                transport.flush()
+            if transport.wait is not known:
+                self._transports[transport] = transport.wait
+                self._outdated.update(self._pollers.values())
+            if transport.is_closed:
+                self._discard(transport)
 
-    def _set_timer(self) -> None:
-        """Schedule the next step. An idle client that has been dropped can still be collected."""
-        if self._timer is not None:
-            self._timer.cancel()
-        self._timer_due, self._is_timer_weak = self.core.due, self.core.is_idle
-        weak = partial(leaks.call, weakref.ref(self), Driver._on_timer)
-        seconds = max(self._timer_due - self.core.now(), TIMER_SECONDS_MIN)
-        callback = weak if self._is_timer_weak else self._on_timer
-        self._timer = self._loop.call_later(seconds, callback, context=self._context)
+    def _update_pollers(self, own: _LoopPoller | None) -> None:
+        if own in self._outdated and own is not None:
+            self._outdated.remove(own)
+            for transport in self._transports:
+                own.watch(transport)
+                if (due := self._core.now() + transport.wait.seconds) < own.due:
+                    own.set_timer(due)
+        for poller in self._outdated:
+            poller.alert()
 
-    def _on_timer(self) -> None:
-        self._timer_due = inf
-        self.step(lambda: None)
+    def _update_standby(self) -> None:
+        if self._has_standby:
+            _standby.drivers.discard(self)
+            self._has_standby = self._is_unattended = False
+        elif self._local_dial:  # the member is blocked whenever its loop is
+            self._has_standby = True
+        else:
+            _standby.add(self)
+            self._has_standby = self in _standby.drivers
 
-    def _connect(self, channel: Channel) -> _LoopTransport:
-        connection = _LoopTransport(self, channel, self._dial, self._context.copy())
-        self._dials.add(connection.task)
-        connection.task.add_done_callback(self._dials.discard)
-        return connection
+    # -- connections -------------------------------------------------------------------------------
+
+    def _connect(self, channel: Channel) -> PolledTransport:
+        opened: list[Any] = []
+        if self._local_dial is None:
+            steps = self._dial.connect(*channel.target, opened, renews=channel.renews)
+            transport = PolledTransport(channel, steps, opened)
+        else:
+            transport = PolledTransport(channel, _wait_for_stream(opened), opened)
+            transport.wait, (poller,) = Wait(None), self._pollers.values()
+            work = self._open_locally(self._local_dial, transport)
+            self._dials[transport] = poller.loop.create_task(work, context=poller.context.copy())
+            self._dials[transport].add_done_callback(lambda _: self._dials.pop(transport, None))
+        self._transports[transport] = Wait(None)
+        return transport
+
+    async def _open_locally(self, dial: Dial, transport: PolledTransport) -> None:
+        try:
+            transport.opened.append(await dial(transport.channel.target.address))
+        except Exception as error:  # noqa: BLE001  # the channel retries it, or passes it on
+            self.step(self._fail, transport, error)
+        else:
+            self.step(self._receive, transport)
+
+    def _poll(self) -> None:
+        """Continue the connections for which no loop will get an event."""
+        for transport in [*self._transports]:
+            if transport.wait.seconds < inf or self._is_unattended:
+                self._receive(transport)
+
+    def _on_ready(self, transport: PolledTransport) -> None:
+        if not (self._receive(transport) or transport.stream is None or transport.is_closed):
+            transport.channel.on_input(b"")  # a part of a TLS record also shows that it is alive
+
+    def _receive(self, transport: PolledTransport) -> bool:
+        try:
+            has_event = not transport.is_closed and transport.receive(_read_buffer.view)
+        except Exception as error:
+            if transport.stream is not None:
+                raise
+            self._fail(transport, error)
+            return True
+        if has_event:
+            self._core.on_event(transport.channel)
+        return has_event
+
+    def _fail(self, transport: PolledTransport, error: Exception) -> None:
+        if not transport.is_closed:
+            self._core.on_event(transport.channel)
+            transport.channel.on_failure(error)
+
+    def _discard(self, transport: PolledTransport) -> None:
+        """Close the sockets once no loop watches them, or it would watch a reused descriptor."""
+        self._drop_closed_loops()
+        if own := self._pollers.get(_get_running_loop()):
+            own.watch(transport)
+        if (task := self._dials.get(transport)) and not task.get_loop().is_closed():
+            task.cancel()
+        if all(transport not in each.watched for each in self._pollers.values()):
+            del self._transports[transport]
+            for stream in transport.opened:
+                stream.close()
 
     async def _shut_down(self) -> None:
-        if asyncio._get_running_loop() is None:  # a forked child is leaving the parent's blocks
-            self.core.close()
-            return
-        self.step(self.core.close)
-        if self._timer is not None:
-            self._timer.cancel()
-        if self._dials:
-            await asyncio.wait(self._dials)
+        with self.mutex:
+            if poller := self._pollers.get(loop := _get_running_loop()):
+                poller.is_alerted = False
+            self.step(self._core.close)
+            if poller:
+                poller.set_timer(inf)
+        if dials := [each for each in self._dials.values() if each.get_loop() is loop]:
+            await asyncio.wait(dials)
+
+
+def _wait_for_stream(opened: list[Socket]) -> Steps[Socket]:
+    while not opened:
+        yield Wait(None)
+    return opened[0]

@@ -83,6 +83,7 @@ class DictMirror(Mapping[K, V]):
         self._tokens: dict[int, None] = {}
         """The grants after which the copy has caught up."""
         self._process: forks.Process | None = None
+        self._is_followed = False
 
     def __repr__(self) -> str:
         return f"<DictMirror {self._name!r} at revision {self.revision}>"
@@ -165,7 +166,8 @@ class DictMirror(Mapping[K, V]):
                     "latest() inside the lock first"
                 )
             _ = self.latest()
-        self._raise_if_failed()
+        if self._failure is not None or not self._is_followed:
+            self._require_follower()
         copy = self._copy
         if (age := self._session.now() - copy.current_at) > self._max_staleness:
             raise Unavailable(
@@ -204,10 +206,17 @@ class DictMirror(Mapping[K, V]):
         self._raise_if_failed()
         with self._session.mutex:
             previous, self._process = self._process, forks.current()
-        if previous is not self._process:
+            was_followed, self._is_followed = self._is_followed, True
+        if previous is not self._process or not was_followed:
             spawn(self._follow, "unisono mirror")
 
     async def _follow(self) -> None:
+        try:
+            await self._keep_advancing()
+        finally:
+            self._is_followed = False  # its event loop may end before the mirror does
+
+    async def _keep_advancing(self) -> None:
         wait_ms = ceil(min(self._max_staleness / POLLS_PER_STALENESS, POLL_SECONDS_MAX) * 1000)
         has_gap = is_prompt = False
         while self._failure is None:

@@ -9,11 +9,13 @@ import asyncio
 import gc
 from asyncio import sleep
 from collections.abc import Callable, Coroutine, Generator
-from contextlib import suppress
 from contextvars import Context
 from typing import Any, Final, TypeAlias, TypeVar
 
-from unisono._os.loss_guard import LossGuard
+from msgspec import Struct
+
+from unisono._os import native
+from unisono._os.loss_guard import LossGuard, call_on
 from unisono.replicated._client.deadlines import context_without_deadline
 
 __all__ = ["IS_BLOCKING", "Call", "Event", "LossGuard", "current_owner", "defer", "sleep", "spawn"]
@@ -22,12 +24,40 @@ IS_BLOCKING: bool = False
 _tasks: Final[set[asyncio.Task[object]]] = set()
 
 
-class Event:
-    """A flag for which tasks can wait."""
+class LoopWaiter(Struct, eq=False):
+    """A `Waiter` that any thread may complete, although its future belongs to one loop."""
 
-    _is_set = False
-    _event: asyncio.Event | None = None
-    """It is created by the first wait, since most flags never have one."""
+    future: asyncio.Future[Any]
+    done: Callable[[], bool]
+
+    def set_result(self, result: Any) -> None:
+        """Complete the call."""
+        if self.future.get_loop() is asyncio._get_running_loop():
+            self.future.set_result(result)
+        else:
+            self._pass_on(self.future.set_result, result)
+
+    def set_exception(self, error: Exception) -> None:
+        """Fail the call."""
+        self._pass_on(self.future.set_exception, error)
+
+    def exception(self) -> None:
+        """Keep asyncio from reporting the error if the call is never awaited."""
+        future = self.future
+        call_on(future.get_loop(), lambda: future.cancelled() or future.exception())
+
+    def _pass_on(self, settle: Callable[[Any], None], outcome: Any) -> None:
+        # A write that has been failed as unsent must not be sent before its loop has heard of that.
+        self.done, future = lambda: True, self.future
+        call_on(future.get_loop(), lambda: future.done() or settle(outcome))
+
+
+class Event:
+    """A flag for which the tasks of any loop can wait, and which any thread may set."""
+
+    def __init__(self) -> None:
+        self._is_set = False
+        self._waiters: dict[asyncio.Event, asyncio.AbstractEventLoop] = {}
 
     def is_set(self) -> bool:
         """Return the flag."""
@@ -36,9 +66,8 @@ class Event:
     def set(self) -> None:
         """Set the flag, and wake the waiters."""
         self._is_set = True
-        if self._event is not None:
-            self._event.set()
-            self._event = None
+        for waiter, loop in self._waiters.copy().items():
+            call_on(loop, waiter.set)
 
     def clear(self) -> None:
         """Reset the flag."""
@@ -46,12 +75,14 @@ class Event:
 
     async def wait(self, seconds: float | None = None) -> bool:
         """Wait until the flag is set. Return False if `seconds` pass first."""
-        if not self._is_set:
-            event = self._event = self._event or asyncio.Event()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(seconds):
-                    return await event.wait()
-        return self._is_set
+        self._waiters[waiter := asyncio.Event()] = asyncio.get_running_loop()
+        try:
+            async with asyncio.timeout(seconds):
+                return self._is_set or await waiter.wait()
+        except TimeoutError:
+            return self._is_set
+        finally:
+            del self._waiters[waiter]
 
 
 def current_owner() -> object:
@@ -61,6 +92,9 @@ def current_owner() -> object:
 
 def spawn(work: Callable[[], Coroutine[Any, Any, object]], name: str) -> None:
     """Run `work` in the background, outside of any `timeout` block, until it returns."""
+    if asyncio._get_running_loop() is None:
+        native.start_thread(lambda: asyncio.run(work()), name)
+        return
     task = asyncio.create_task(work(), name=name, context=context_without_deadline())
     _tasks.add(task)
     task.add_done_callback(_tasks.discard)

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from unisono._base.errors import Unavailable, UsageError
 from unisono.replicated._client.keeper import Keeper
+from unisono.replicated._client.remote.breaker import Breaker
 from unisono.replicated._client.remote.channel import NO_STATUS, Channel, Roster
 from unisono.replicated._client.remote.requests import (
     CLOSED,
@@ -70,6 +71,7 @@ class ClientCore:
         self.writer = CommandWriter(owner, self.channel, self.keeper, self._ids, lease)
         roster.on_replaced, self.writer.on_refused = self._on_replaced, self.on_refused
         self.scout = Scout(roster)
+        self._breaker = Breaker(self.channel)
         self.channels = self.keeper.channel, self.channel, self.scout.channel
         self.index = 0
         self.due = inf
@@ -121,6 +123,8 @@ class ClientCore:
             return
         if request.deadline < self._sweep_due or self._sweep_due == inf:
             self._sweep_by(request.deadline)
+        if self._breaker.outage_seconds and getattr(request, "kind", None) != _ADMIN:
+            self._breaker.on_call(request, self.now())
         if isinstance(request, Command):
             request.order = next(self._ids)
             self.writer.queue.append(request)
@@ -163,6 +167,7 @@ class ClientCore:
         channel, keeper, writer, now = self.channel, self.keeper, self.writer, self.now()
         if now >= self.due or now >= keeper.due or now >= self._sweep_due:
             self._on_timer(now)
+        trial_due = self._breaker.advance(now) if self._breaker.outage_seconds else inf
         if not channel.is_started and self._sweep_due < inf:
             channel.start()
         if (session := writer.session) is None:
@@ -182,9 +187,13 @@ class ClientCore:
         if needs_scout or self.scout.channel.is_started:
             self.scout.advance(now, is_needed=needs_scout)
         self.has_background_work = bool(
-            keeper.due < inf or self._clean_ups or self.timers or self.scout.channel.is_started
+            keeper.due < inf
+            or self._clean_ups
+            or self.timers
+            or self.scout.channel.is_started
+            or self._breaker.outage_seconds
         )
-        self.due = min(self._sweep_due, channel.due, keeper.due, keeper.channel.due)
+        self.due = min(self._sweep_due, channel.due, keeper.due, keeper.channel.due, trial_due)
 
     def _send_queries(self) -> None:
         """Send each read after the writes that precede it, including the abandoned ones."""
@@ -252,6 +261,7 @@ class ClientCore:
             elif now < call.deadline:
                 deadlines.append(call.deadline)
             else:
+                self._breaker.on_timeout(call, now)
                 problem = problem or f"the call timed out ({self._explain_delay()})"
                 call.fail(describe_doubt(problem) if is_in_doubt else Unavailable(problem))
         self.writer.queue = deque([each for each in self.writer.queue if not each.waiter.done()])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -10,7 +11,7 @@ from math import inf
 from typing import Any, Final, NoReturn, TypeVar, TypeVarTuple
 
 from unisono._base.errors import UsageError
-from unisono._os import forks
+from unisono._os import forks, native
 from unisono.replicated._client.deadlines import is_duration
 from unisono.replicated._client.remote.channel import Channel, Roster, Transport
 from unisono.replicated._client.remote.core import ClientCore
@@ -56,12 +57,19 @@ class BaseDriver(ABC):
         forks.check()
         return self._core
 
+    @property
+    def mutex(self) -> threading.RLock:
+        """Excludes steps and callbacks. A forked child has its own: the parent's may be held."""
+        forks.check()
+        return self._mutex
+
     def _raise(self, error: Exception) -> NoReturn:
         """Raise the error with which a call ends."""
         raise error
 
     def _reset(self) -> None:
         """Create the state that belongs to one process."""
+        self._mutex = native.new_rlock()
         count_peers = self._dial.count if isinstance(self._dial, BaseDialer) else lambda _: 1
         roster = Roster(self.addresses, self._namespace, count_peers, self._connect)
         if isinstance(self._dial, BaseDialer):

@@ -17,8 +17,9 @@ CLOSED: Final = "the connection to the cluster has been closed"
 class Waiter(Protocol):
     """The caller's end of a call: an asyncio future, or something like it."""
 
-    def done(self) -> bool:
-        """Return True if there is an outcome, or the caller has given up."""
+    @property
+    def done(self) -> Callable[[], bool]:
+        """Returns True if there is an outcome, or the caller has given up."""
 
     def set_result(self, result: Any, /) -> None:
         """Complete the call."""
@@ -26,8 +27,8 @@ class Waiter(Protocol):
     def set_exception(self, error: Exception, /) -> None:
         """Fail the call."""
 
-    def exception(self) -> BaseException | None:
-        """Return the error, which then counts as seen."""
+    def exception(self) -> object:
+        """Mark the error as seen."""
 
 
 class PendingCall(Struct, eq=False):
@@ -35,6 +36,8 @@ class PendingCall(Struct, eq=False):
 
     waiter: Waiter
     deadline: float
+    patience: float
+    """How long an outage it is meant to outlast, in seconds."""
     convert: Convert
 
     def finish(self, value: Any) -> None:

@@ -18,11 +18,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from math import ceil, inf
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import Any, Final, NoReturn
 
 from msgspec import Struct
 
-from unisono._base.errors import UnisonoError, UsageError
+from unisono._base.errors import UsageError
 from unisono._base.limits import KIB
 from unisono._os import forks, native
 from unisono.replicated._client.deadlines import timeout
@@ -30,105 +30,26 @@ from unisono.replicated._client.remote.channel import TICK_SECONDS, Channel
 from unisono.replicated._client.remote.dial import Wait
 from unisono.replicated._client.remote.driver import BaseDriver, T, Ts
 from unisono.replicated._client.remote.requests import ClientQuery, Command, Condition
-from unisono.replicated._client.sync.dial import Dial, start_dial
+from unisono.replicated._client.remote.transport import READ_BYTES, PolledTransport
+from unisono.replicated._client.sync.dial import start_dial
 
-if TYPE_CHECKING:
-    from unisono._os.watched_socket import RawSocket
-
-READ_BYTES: Final = 64 * KIB
 WAIT_SECONDS_MAX: Final = 1.0
 """How soon a waiter notices that its wake-up was lost to a signal handler's exception."""
 UNREAD_SECONDS_MAX: Final = 0.005
 """The pause after which a caller checks whether the member has left before it sends anything."""
 EXIT_SECONDS_MAX: Final = 3.0
 """How long an exiting process waits for each client that it has not closed."""
-_SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 _READ: Final = getattr(select, "POLLIN", 1)
 _READ_WRITE: Final = _READ | getattr(select, "POLLOUT", 4)
-
-
-class _PolledTransport:
-    """A `Transport`. The driver closes its sockets once no thread is polling them."""
-
-    def __init__(self, channel: Channel, dial: Dial, opened: list[socket.socket]) -> None:
-        self.channel = channel
-        self.is_closed = False
-        self.wait = Wait(None, seconds=0)
-        self.opened = opened
-        self._steps = start_dial(dial, *channel.target, opened, renews=channel.renews)
-        self._stream: RawSocket | None = None
-        self._sending: bytes | memoryview = b""
-        self._error: Exception | None = None
-
-    def receive(self, buffer: memoryview) -> bool:
-        """Continue the dial, or read once. Return True if the channel has had an event."""
-        if self._stream is None:
-            return self._continue_dial()
-        try:
-            count = self._stream.recv_into(buffer)
-        except BlockingIOError:
-            if self._error is None:
-                return False
-            count = 0
-        except OSError as error:
-            count, self._error = 0, _check_origin(error)
-        if count:
-            self.channel.on_input(buffer[:count].tobytes())
-        else:
-            self.channel.on_failure(self._error or OSError("the peer closed the connection"))
-        return True
-
-    def _continue_dial(self) -> bool:
-        try:
-            self.wait = next(self._steps)
-        except StopIteration as stop:
-            self._stream, self.wait = stop.value, Wait(self.opened[-1])
-            self.channel.on_connected()
-        except (OSError, UnisonoError) as error:
-            self.channel.on_failure(_check_origin(error))
-        else:
-            if self.wait.is_accepted:
-                self.channel.on_accepted()
-            return False
-        return True
-
-    def flush(self) -> None:
-        if self._stream is None or self._error is not None:
-            return
-        try:
-            while self._sending or self.channel.output:
-                if not self._sending:  # TLS requires a blocked write to be repeated unchanged
-                    self._sending, self.channel.output = b"".join(self.channel.output), []
-                count = self._stream.sendmsg([self._sending], (), _SEND_FLAGS)
-                is_partial = count < len(self._sending)
-                self._sending = memoryview(self._sending)[count:] if is_partial else b""
-                if self.wait.is_writing:
-                    self.channel.on_progress()
-        except BlockingIOError:
-            pass
-        except OSError as error:  # read on, since the member's last frames may say why
-            self._error, self.wait = _check_origin(error), Wait(None, seconds=0)
-        if self.wait.is_writing != bool(self._sending):
-            self.wait = self.wait._replace(is_writing=bool(self._sending))
-
-    def close(self) -> None:
-        self.is_closed = True
 
 
 def _list_waits(channel: Channel) -> list[Wait]:
     connection = channel.transport
     return (
         [connection.wait]
-        if type(connection) is _PolledTransport and not connection.is_closed
+        if type(connection) is PolledTransport and not connection.is_closed
         else []
     )
-
-
-def _check_origin(error: Exception) -> Exception:
-    """Return an I/O error, but raise a bare TimeoutError, which comes from a signal handler."""
-    if type(error) is TimeoutError and error.errno is None:
-        raise error
-    return error
 
 
 class _Poller:
@@ -227,9 +148,8 @@ class Driver(BaseDriver):
 
     def _reset(self) -> None:
         super()._reset()
-        self._mutex = native.new_rlock()
         self._buffer = memoryview(bytearray(READ_BYTES))
-        self._connections: tuple[_PolledTransport, ...] = ()
+        self._connections: tuple[PolledTransport, ...] = ()
         self._sockets: dict[int, list[socket.socket]] = {0: []}
         """Those of the pollers, and those of each connection by its `id`."""
         self._leader: _Caller | None = None
@@ -250,19 +170,15 @@ class Driver(BaseDriver):
         super().disown()
 
     @property
-    def mutex(self) -> threading.RLock:
-        """Excludes steps and callbacks. A forked child has its own: the parent's may be held."""
-        forks.check()
-        return self._mutex
-
-    @property
     def _is_dormant(self) -> bool:
         """Whether no thread has been following the connection, so that its state is out of date."""
         is_unattended = self._leader is None and self._keeper is None
         return is_unattended and self.core.now() - self._read_at > TICK_SECONDS
 
-    def _connect(self, channel: Channel) -> _PolledTransport:
-        connection = _PolledTransport(channel, self._dial, [])
+    def _connect(self, channel: Channel) -> PolledTransport:
+        opened: list[socket.socket] = []
+        steps = start_dial(self._dial, *channel.target, opened, renews=channel.renews)
+        connection = PolledTransport(channel, steps, opened)
         self._sockets[id(connection)] = connection.opened
         self._connections += (connection,)
         return connection
@@ -317,7 +233,7 @@ class Driver(BaseDriver):
                 self._core.on_event(each.channel)
         self._read_at = self._core.now()
 
-    def _discard(self, connection: _PolledTransport) -> None:
+    def _discard(self, connection: PolledTransport) -> None:
         polled = [wait.stream for each in (self._front, self._back) if each for wait in each.waits]
         if not any(each in polled for each in connection.opened):
             for stream in connection.opened:

@@ -149,8 +149,8 @@ class Session(Driver):
         name, data = encode_name(name), encode_plain([*arguments])
         if len(data) > messages.OPERATION_BYTES_MAX:
             raise describe_excess(data)
-        waiter, deadline = self._create_waiter(), self._find_deadline(timeout, waits)
-        query = ClientQuery(waiter, deadline, convert, kind, name, method, data, waits)
+        waiter, limits = self._create_waiter(), self._find_limits(timeout, waits)
+        query = ClientQuery(waiter, *limits, convert, kind, name, method, data, waits)
         if hold is not None:
             with self.mutex:
                 if loss := hold.poll():
@@ -223,8 +223,8 @@ class Session(Driver):
                 )
                 raise UsageError(f"{problem}: use unfenced()")
         arguments, size = capture(arguments)
-        waiter, deadline = self._create_waiter(), self._find_deadline(timeout, waits)
-        return self._call(Command(waiter, deadline, convert, to, command, arguments, size))
+        waiter, limits = self._create_waiter(), self._find_limits(timeout, waits)
+        return self._call(Command(waiter, *limits, convert, to, command, arguments, size))
 
     def clean_up(
         self,
@@ -240,7 +240,7 @@ class Session(Driver):
             Completion(),
             Destination(kind, encode_name(name), lease, (), CLEAN_UPS_PER_BATCH_MAX),
         )
-        request = Command(done, inf, None, to, command, *capture(arguments), is_clean_up=True)
+        request = Command(done, inf, inf, None, to, command, *capture(arguments), is_clean_up=True)
         self._submit(request)
         return done
 
@@ -259,8 +259,8 @@ class Session(Driver):
     ) -> Any:
         """Keep the connection going until it is in some state. Raises Unavailable."""
         forks.check()
-        deadline = self._find_deadline(timeout, waits)
-        return self._call(Condition(self._create_waiter(), deadline, None, is_met, needs_session))
+        limits = self._find_limits(timeout, waits)
+        return self._call(Condition(self._create_waiter(), *limits, None, is_met, needs_session))
 
     def call_later(self, seconds: float, callback: Callable[[], object]) -> ClientTimer:
         """Run a callback under the mutex, after a time on the lease clock."""
@@ -268,12 +268,15 @@ class Session(Driver):
         self.step(self.core.add_timer, timer)
         return timer
 
-    def _find_deadline(self, timeout: float | None, waits: bool) -> float:
+    def _find_limits(self, timeout: float | None, waits: bool) -> tuple[float, float]:
+        """Return the deadline and the patience of a call."""
+        now = self.now()
         if current_scope() is not None and (deadline := current_deadline()) is not None:
-            return deadline if timeout is None else min(deadline, self.now() + timeout)
-        if timeout is None and not waits:
-            timeout = self.timeout
-        return inf if timeout is None else self.now() + timeout
+            deadline = deadline if timeout is None else min(deadline, now + timeout)
+        else:
+            timeout = self.timeout if timeout is None and not waits else timeout
+            deadline = inf if timeout is None else now + timeout
+        return deadline, inf if waits else deadline - now
 
     # -- leases ------------------------------------------------------------------------------------
 
@@ -336,7 +339,11 @@ class Session(Driver):
         channel = self.core.channel
         if not channel.is_greeted:
             self.step(channel.refresh)
-            self.until(lambda: channel.is_greeted or channel.lacks_majority)
+            self.until(
+                lambda: channel.is_greeted or channel.lacks_majority,
+                waits=True,
+                timeout=self.timeout,
+            )
         return "" if channel.is_greeted else channel.explain()
 
     def ready(self, timeout: float | None = None) -> None:
@@ -360,7 +367,9 @@ class Session(Driver):
         if holds := self.step(self.core.keeper.begin_closing):
             grace, began_at = max(each.grace for each in holds), self.now()
             try:
-                self.until(lambda: not any(x in x.state.armed for x in holds), timeout=grace)
+                self.until(
+                    lambda: not any(x in x.state.armed for x in holds), waits=True, timeout=grace
+                )
             except Unavailable:
                 if self.now() < began_at + grace:  # the holders still have time: let the lease run
                     raise
