@@ -46,7 +46,7 @@ class LoopWaiter(Struct, eq=False):
         future = self.future
         call_on(future.get_loop(), lambda: future.cancelled() or future.exception())
 
-    def _pass_on(self, settle: Callable[[Any], None], outcome: Any) -> None:
+    def _pass_on(self, settle: Callable[[Any], object], outcome: Any) -> None:
         # A write that has been failed as unsent must not be sent before its loop has heard of that.
         self.done, future = lambda: True, self.future
         call_on(future.get_loop(), lambda: future.done() or settle(outcome))
