@@ -298,9 +298,10 @@ class QueueState(ObjectState):
     # -- queries -----------------------------------------------------------------------------------
 
     @query()
-    def count(self) -> int:
-        """Return the number of jobs that have not failed."""
-        return len(self._items) - self.indexes.counts[FAILED]
+    def count(self, reserved: bool = True) -> int:
+        """Return the number of jobs that have not failed, with or without the reserved ones."""
+        counts = self.indexes.counts
+        return len(self._items) - counts[FAILED] - (0 if reserved else counts[RESERVED])
 
     @query()
     def value(self, lease: int, ticket: int) -> bytes | None:

@@ -279,9 +279,9 @@ class Queue(Generic[V]):
         """
         return self._session.write(self._to, "set_limits", (jobs_max, bytes_max))
 
-    def count(self) -> int:
-        """Return the number of jobs that are ready, delayed or reserved."""
-        return self._session.read(KIND, self._name, "count", (), int)
+    def count(self, *, reserved: bool = True) -> int:
+        """Return the number of jobs that are ready, delayed or, unless excluded, `reserved`."""
+        return self._session.read(KIND, self._name, "count", (bool(reserved),), int)
 
     def reserved(self) -> Iterator[Job[V]]:
         """Iterate over the jobs that are being processed, oldest first, a page at a time."""

@@ -1,0 +1,188 @@
+"""The result backend. Callers wait for results on a watch."""
+
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from math import inf
+from typing import Any, Final
+
+from celery import exceptions, states
+from celery.backends.base import KeyValueStoreBackend
+from kombu.utils.encoding import bytes_to_str, str_to_bytes
+
+from unisono import blocking
+from unisono.contrib._celery.chords import Chord
+from unisono.contrib._celery.store import CeleryStore, persist_in_worker
+from unisono.contrib._chunks import LargeValues
+
+_INTERVAL_SECONDS: Final = 0.5
+
+
+class Backend(KeyValueStoreBackend):
+    """Celery's result backend. Select it with a `result_backend` that starts with `unisono://`."""
+
+    key_t = staticmethod(bytes_to_str)
+    supports_autoexpire = True
+    supports_failure_expires = True
+    supports_native_join = True
+    supports_result_compression = True
+
+    def __init__(self, app: Any, url: str | None = None, **options: Any) -> None:
+        super().__init__(app, url=url, **options)
+        self.store = CeleryStore(url, app.conf.result_backend_transport_options)
+        failure = app.conf.get("result_failure_expires")
+        self._failure_expires = self.expires if failure is None else self.prepare_expires(failure)
+        self._tracks_started = app.conf.task_track_started
+
+    def __reduce__(self, args: Any = (), kwargs: Any = None) -> Any:
+        return super().__reduce__(args, {"url": self.url, "expires": self.expires})
+
+    def as_uri(self, include_password: bool = False) -> str:
+        """Return the URL, which contains no secrets."""
+        return self.store.url
+
+    def exception_safe_to_retry(self, exc: Exception) -> bool:
+        """Return True if `result_backend_always_retry` applies to an error."""
+        return isinstance(
+            exc, blocking.Unavailable | blocking.CommitUnknown | blocking.QuotaExceeded
+        )
+
+    # -- keys --------------------------------------------------------------------------------------
+
+    @property
+    def _results(self) -> LargeValues:
+        return self.store.open_values("results")
+
+    def get(self, key: str) -> Any:
+        """Return the value of a key, or None."""
+        return self.mget([key]).get(key)
+
+    def mget(self, keys: list[str]) -> dict[str, Any]:
+        """Return those of `keys` that exist, with their values."""
+        return persist_in_worker(partial(self._results.get_many, keys))
+
+    def set(self, key: str, value: str | bytes) -> None:
+        """Store a value until `result_expires`."""
+        persist_in_worker(partial(self._results.set, key, str_to_bytes(value), self.expires or inf))
+
+    def delete(self, key: str) -> None:
+        """Delete a key."""
+        persist_in_worker(partial(self._results.delete, key))
+
+    def _store_result(
+        self,
+        task_id: str,
+        result: Any,
+        state: str,
+        traceback: str | None = None,
+        request: Any = None,
+        **_: Any,
+    ) -> Any:
+        meta = self._get_result_meta(result, state, traceback, request)
+        data = str_to_bytes(self.encode(meta | {"task_id": bytes_to_str(task_id)}))
+        key = self.get_key_for_task(task_id)
+        persist_in_worker(partial(self._replace_state, key, data, state), request)
+        return result
+
+    def _replace_state(self, key: str, data: bytes, state: str) -> None:
+        """Store a task's state, unless it has succeeded. A second delivery must not undo that."""
+        results = self._results
+        ttl = (self._failure_expires if state == states.FAILURE else self.expires) or inf
+        is_likely_first = state == (states.STARTED if self._tracks_started else states.SUCCESS)
+        if is_likely_first and results.set(key, data, ttl, if_revision=0):
+            return
+        while True:
+            entry = results.entries.entry(key)
+            old = entry and results.resolve(key, entry.value)
+            if old and self.decode(old)["status"] == states.SUCCESS:
+                return
+            if results.set(key, data, ttl, if_revision=entry.revision if entry else 0):
+                return
+
+    # -- waiting -----------------------------------------------------------------------------------
+
+    def wait_for_pending(
+        self, result: Any, callback: Any = None, propagate: bool = True, **options: Any
+    ) -> Any:
+        """Wait for one task, and return its result or raise its exception."""
+        self._ensure_not_eager()
+        for _, meta in self.get_many([result.id], **options):
+            result._maybe_set_cache(meta)
+        return result.maybe_throw(propagate=propagate, callback=callback)
+
+    def get_many(
+        self,
+        task_ids: Iterable[str],
+        timeout: float | None = None,
+        interval: float | None = None,
+        on_message: Callable[[Any], object] | None = None,
+        on_interval: Callable[[], object] | None = None,
+        **options: Any,
+    ) -> Iterator[tuple[str, Any]]:
+        """Yield the ID and the state of each task as it finishes, also across an outage."""
+        pending = {self.get_key_for_task(each): each for each in task_ids}
+        final = options.get("READY_STATES", states.READY_STATES)
+        if options.get("max_iterations"):
+            changes: Iterable[tuple[str, Any]] = self.mget([*pending]).items()
+        else:
+            end = inf if timeout is None else time.monotonic() + timeout
+            changes = self._follow(pending, end, interval or _INTERVAL_SECONDS, on_interval)
+        for key, data in changes:
+            meta = self.decode_result(data)
+            if on_message is not None:
+                on_message(meta)
+            if meta["status"] in final:
+                yield pending.pop(key), meta
+
+    def _follow(
+        self, pending: dict[str, str], end: float, interval: float, on_interval: Any
+    ) -> Iterator[tuple[str, Any]]:
+        """Yield the current and later values of keys, until the caller has removed them all."""
+        results, watch, due = self._results, None, time.monotonic() + interval
+        while pending:
+            try:
+                if watch is None:
+                    prefix = next(iter(pending)) if len(pending) == 1 else self.task_keyprefix
+                    started = results.entries.watch(prefix)
+                    yield from results.get_many(pending).items()
+                    watch = started
+                elif event := _wait_for_event(watch, min(due, end)):
+                    if event.key in pending and (data := results.resolve(event.key, event.value)):
+                        yield event.key, data
+            except (blocking.Compacted, blocking.Unavailable):
+                watch = None
+            if pending and time.monotonic() >= end:
+                raise exceptions.TimeoutError("The operation timed out.")
+            if pending and time.monotonic() >= due:
+                if on_interval is not None:
+                    with suppress(blocking.Unavailable):  # it reads the states of a chain
+                        on_interval()
+                due = time.monotonic() + interval
+
+    # -- chords ------------------------------------------------------------------------------------
+
+    def apply_chord(self, header_result_args: Any, body: Any, **_: Any) -> None:
+        """Prepare a chord before its tasks are sent."""
+        group_id, results = header_result_args
+        persist_in_worker(partial(Chord(self, group_id).begin, results))
+
+    def set_chord_size(self, group_id: str, chord_size: int) -> None:
+        """Record the number of a chord's tasks, before the last one is sent."""
+        persist_in_worker(partial(Chord(self, group_id).set_size, chord_size))
+
+    def add_to_chord(self, group_id: str, result: Any) -> None:
+        """Make a chord wait for one more task."""
+        persist_in_worker(partial(Chord(self, group_id).add_task, result.id))
+
+    def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
+        """Record the end of a chord's task, and send the callback if it was the last one."""
+        if request.id and request.group:
+            chord = Chord(self, request.group)
+            persist_in_worker(partial(chord.finish_task, request, state, result), request)
+
+
+def _wait_for_event(watch: Iterator[blocking.KeyEvent[str, Any]], end: float) -> Any:
+    with suppress(blocking.Unavailable), blocking.timeout(end - time.monotonic()):
+        return next(watch)
+    return None

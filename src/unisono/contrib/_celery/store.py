@@ -1,0 +1,65 @@
+"""Where Celery's objects are, and how long a call waits for them."""
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any, Final, TypeVar
+from urllib.parse import parse_qsl, quote, urlencode
+
+from celery import current_task
+
+from unisono import blocking
+from unisono.contrib._chunks import LargeValues
+from unisono.contrib._common import find_connection, to_url
+
+T = TypeVar("T")
+
+SCHEME: Final = "unisono://"
+_OPTIONS: Final = {"credentials": str, "lease": float, "timeout": float}
+
+
+class CeleryStore:
+    """The objects that a URL and a set of transport options name."""
+
+    def __init__(self, url: str | None, options: Mapping[str, Any]) -> None:
+        self.url = url or SCHEME
+        if not self.url.startswith(SCHEME):
+            scheme = self.url.partition(":")[0]  # the rest may contain a password
+            raise blocking.UsageError(f"expected a URL that starts with {SCHEME}, got {scheme!r}")
+        members, _, text = self.url.removeprefix(SCHEME).partition("?")
+        query = dict(parse_qsl(text))
+        self._options = {x: parse(query.pop(x)) for x, parse in _OPTIONS.items() if x in query}
+        self._members = to_url(members)
+        if query:
+            self._members = f"{self._members or ''}?{urlencode(query, quote_via=quote)}"
+        self.prefix = f"{options.get('global_keyprefix') or ''}celery/"
+
+    @property
+    def cluster(self) -> blocking.Cluster:
+        """This process's connection, which the pytest fixture replaces for each test."""
+        return find_connection(self._members, **self._options)
+
+    def open_queue(self, name: str) -> blocking.Queue[Any]:
+        """Return the `Queue` behind one of Celery's queues."""
+        return self.cluster.open(f"{self.prefix}queue/{name}", blocking.Queue)
+
+    def open_values(self, name: str) -> LargeValues:
+        """Return one of the adapter's dictionaries."""
+        return LargeValues(self.cluster, self.prefix + name)
+
+
+def persist(action: Callable[[], T]) -> T:
+    """Run an action that is safe to repeat, and wait for the end of an outage if necessary."""
+    while True:
+        with suppress(blocking.CommitUnknown), blocking.timeout(None):
+            return action()
+
+
+def persist_in_worker(action: Callable[[], T], request: Any = None) -> T:
+    """Call `persist` on behalf of a task in a worker. Other callers keep their timeout.
+
+    Celery acknowledges a task even if it could not store the result or send the next task of a
+    chain. An outage would thus lose work that has been accepted.
+    """
+    request = request or (current_task and current_task.request)
+    is_in_worker = getattr(request, "id", None) and not getattr(request, "is_eager", False)
+    return persist(action) if is_in_worker else action()
