@@ -15,7 +15,7 @@ from tests.replicated.support.lab import (
     read_all,
     simulate,
 )
-from unisono import Compacted, Dict, KeyEvent
+from unisono import Compacted, Dict, KeyEvent, UsageError
 from unisono.replicated._server import key_expiry
 from unisono.replicated._state import timers
 
@@ -216,3 +216,18 @@ def test_leased_keys_survive_an_outage_but_not_their_holder(tmp_path: Path) -> N
         assert read_state(members) == {}
 
     simulate(work, directory=tmp_path)
+
+
+def test_pop_leaves_a_value_that_does_not_fit_its_type() -> None:
+    async def work(members: Members) -> None:
+        async with members.connect() as cluster:
+            texts, numbers = [await cluster.open("items", Dict[str, each]) for each in (str, int)]
+            await texts.set("a", "text")
+            with pytest.raises(UsageError, match="not a valid int"):
+                await numbers.pop("a")
+            assert sorted(await asyncio.gather(texts.pop("a", ""), texts.pop("a", ""))) == [
+                "",
+                "text",
+            ]
+
+    simulate(work, size=1)

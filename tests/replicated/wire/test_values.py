@@ -168,3 +168,38 @@ def test_only_records_that_are_stored_as_tuples_can_be_keys() -> None:
     assert Codec(Pair).encode_key(Pair(1)) == Codec().encode_key((1,))
     with pytest.raises(UsageError, match="a Frozen cannot be a key"):
         Codec(Frozen).encode_key(Frozen(1))
+
+
+class SafeString(str):
+    __slots__ = ()
+
+    def __str__(self) -> str:
+        return self
+
+
+def test_subclass_of_str_is_stored_as_str() -> None:
+    safe = SafeString("a")
+    for codec in Codec(), Codec(dict[str, list[str]]):
+        assert codec.encode({safe: [safe]}) == codec.encode({"a": ["a"]})
+    for codec in Codec(), Codec(str):
+        assert type(codec.encode_key(safe)) is type(codec.decode(codec.encode(safe))) is str
+    assert Codec().encode_key((safe, 1)) == Codec().encode_key(("a", 1))
+
+
+@dataclass
+class Price:
+    amount: float
+    unit: str
+
+    def __post_init__(self) -> None:
+        self.unit = self.unit.lower()
+        if self.unit == "cents":
+            self.amount *= 100
+
+
+def test_value_that_would_change_on_every_read_is_refused() -> None:
+    codec = Codec(list[Price])
+    with pytest.raises(UsageError, match="__post_init__"):
+        codec.encode([Price(1, "cents")])
+    (price := Price(float("nan"), "")).unit = "EUR"
+    assert codec.decode(codec.encode([price]))[0].unit == "eur"

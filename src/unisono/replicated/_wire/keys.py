@@ -22,7 +22,13 @@ from unisono.replicated._limits import (
     KEYS_PER_STEP_MAX,
     TTL_SECONDS_MAX,
 )
-from unisono.replicated._wire.plain_values import check_cost, check_depth, decode, encode_plain
+from unisono.replicated._wire.plain_values import (
+    check_cost,
+    check_depth,
+    decode,
+    encode_plain,
+    to_exact_str,
+)
 
 StoredKey: TypeAlias = str | bytes
 
@@ -32,7 +38,9 @@ _DEPTH_MAX: Final = 16
 
 def encode_key(key: Any) -> StoredKey:
     """Return the stored form of a key. Raises UsageError if it cannot be one."""
-    return key if type(key) is str else encode_plain(_canonicalize(key, _DEPTH_MAX))
+    if isinstance(key, str):
+        return key if type(key) is str else to_exact_str(key)
+    return encode_plain(_canonicalize(key, _DEPTH_MAX))
 
 
 def decode_key(stored: StoredKey) -> Any:
@@ -64,6 +72,8 @@ def _canonicalize(key: Any, depth: int) -> Any:
     kind = type(key)
     if kind in _CANONICAL_TYPES:
         return key
+    if isinstance(key, str):
+        return to_exact_str(key)
     if kind is tuple:
         check_depth(depth)
         return tuple([_canonicalize(each, depth - 1) for each in key])
@@ -124,9 +134,9 @@ def has_prefix(key: object, prefix: str) -> bool:
 
 def check_prefix(prefix: str) -> str:
     """Return `prefix`. Raises UsageError if it is not a string that a key could start with."""
-    if type(prefix) is not str:
+    if not isinstance(prefix, str):
         raise UsageError(f"prefix must be a str, got {type(prefix).__name__}")
-    validate_key(prefix)
+    validate_key(prefix := to_exact_str(prefix))
     return prefix
 
 

@@ -64,6 +64,8 @@ _DECODING_ERRORS: Final = (DecodeError, ValueError, TypeError, OverflowError, Re
 
 are_atom_types: Final = ATOMS.issuperset
 """`are_atom_types(map(type, values))` checks many values without running any Python code."""
+to_exact_str: Final = str.__str__
+"""Converts a subclass. `str()` would not, since Django's `SafeString.__str__` returns itself."""
 
 
 def copy_plain(value: Any, depth: int = PLAIN_DEPTH_MAX) -> Any:
@@ -72,6 +74,8 @@ def copy_plain(value: Any, depth: int = PLAIN_DEPTH_MAX) -> Any:
         return value
     if type(value) in RICH_SCALARS:
         return copy_scalar(value)
+    if isinstance(value, str):
+        return to_exact_str(value)
     check_container(value, depth)
     depth -= 1
     if isinstance(value, dict):
@@ -91,6 +95,8 @@ def pack(value: Any, depth: int = PLAIN_DEPTH_MAX) -> Any:
         return value
     if type(value) in RICH_SCALARS:
         return msgpack.Ext(*encode_scalar(value))
+    if isinstance(value, str):
+        return to_exact_str(value)
     check_container(value, depth)
     depth -= 1
     if isinstance(value, dict):
@@ -108,6 +114,8 @@ def _pack_key(key: Any, depth: int) -> Any:
         return key
     if type(key) in RICH_SCALARS:
         return _Escaped(*encode_scalar(key))
+    if isinstance(key, str):
+        return to_exact_str(key)
     check_container(key, depth)
     return tuple([_pack_key(each, depth - 1) for each in key])
 

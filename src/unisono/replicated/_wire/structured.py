@@ -15,7 +15,7 @@ from msgspec import UNSET, Struct
 
 from unisono._base.errors import UsageError
 from unisono.replicated._limits import PLAIN_DEPTH_MAX
-from unisono.replicated._wire.plain_values import ATOMS, check_depth, encode_plain
+from unisono.replicated._wire.plain_values import ATOMS, check_depth, encode_plain, to_exact_str
 from unisono.replicated._wire.rich_scalars import RICH_SCALARS
 
 _SCALARS: Final = ATOMS | RICH_SCALARS
@@ -50,8 +50,16 @@ class Schema:
             )
         except msgspec.ValidationError as error:
             raise UsageError(f"the value is not a valid {self._name}: {error}") from error
+        if parsed == value:
+            return plain
         # Store what readers will see, such as a list for a tuple, or compare-and-set would fail.
-        return plain if parsed == value else flatten(parsed)
+        stored = flatten(parsed)
+        if encode_plain(flatten(self.from_plain(stored))) != encode_plain(stored):
+            raise UsageError(
+                f"this {self._name} would change on every read, which runs its `__post_init__` or "
+                "validators again: make them idempotent, or convert the value in a factory function"
+            )
+        return stored
 
     def from_plain(self, plain: Any) -> Any:
         """Build an instance of this type. Raises UsageError if `plain` does not fit."""
@@ -83,6 +91,8 @@ def flatten(value: Any, depth: int = PLAIN_DEPTH_MAX, *, in_model: bool = False)
         return value
     if isinstance(value, Enum):
         return flatten(value.value, depth)
+    if isinstance(value, str):
+        return to_exact_str(value)
     if isinstance(value, bytearray):
         return bytes(value)
     if is_model(kind):

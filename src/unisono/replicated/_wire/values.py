@@ -75,14 +75,15 @@ def are_equal(first: bytes, second: bytes) -> bool:
 class Codec:
     """The conversions for one declared type. All raise UsageError for a value that does not fit."""
 
-    __slots__ = ("decode", "decode_key", "encode", "encode_key")
+    __slots__ = ("decode", "decode_key", "encode", "encode_key", "is_typed")
 
     def __init__(self, type_: Any = Any) -> None:
         self.encode: Callable[[Any], bytes] = encode_value
         self.decode: Callable[[bytes], Any] = decode_value
         self.encode_key: Callable[[Any], StoredKey] = encode_key
         self.decode_key: Callable[[StoredKey], Any] = decode_key
-        if type_ is not Any and type_ is not object:
+        self.is_typed = type_ is not Any and type_ is not object
+        if self.is_typed:
             schema = Schema(type_)
             self.encode_key = lambda key: encode_key(_to_key(schema, key))
             self.decode_key = lambda stored: schema.from_plain(decode_key(stored))

@@ -299,7 +299,18 @@ class Dict(Generic[K, V]):
         """Remove `key` and return its value, or `default` if it is missing.
 
         If several clients pop the same key concurrently, only one gets the value.
+
+        With a declared value type, the call reads the value first, so that one that does not fit
+        raises `UsageError` and stays. Later calls may overtake it until it has returned.
         """
+        return (self._pop_checked if self._values.is_typed else self._pop)(key, default)
+
+    def _pop_checked(self, key: K, default: Any) -> Any:
+        # Deleting by revision instead would starve on a key that others keep incrementing.
+        self.get(key)
+        return self._pop(key, default)
+
+    def _pop(self, key: K, default: Any) -> Any:
         stored, convert = self._keys.encode_key(key), self._decode_or(default)
         return self._write(
             "pop",
