@@ -770,7 +770,7 @@ class Cluster:
     def _create_host(self, process: ProcessState | None) -> SimulatedHost:
         if process is None:
             return SimulatedHost(lambda: self.now, ProcessIdentity("", 0, 0), {}, 0)
-        identity = ProcessIdentity(f"{process.node}/{self._boots[process.node]}", process.pid, 0)
+        identity = ProcessIdentity(f"{process.node}.{self._boots[process.node]}", process.pid, 0)
         return SimulatedHost(lambda: self.now, identity, self._processes, process.node)
 
     def _is_reachable(self, source: int, target: int) -> bool:

@@ -127,7 +127,7 @@ def test_rolling_restarts_do_not_prolong_a_ttl() -> None:
 
 
 @pytest.mark.parametrize(("checkpoint_seconds", "restarts"), [(3, 2), (300, 3)])
-def test_ttl_runs_out_across_full_restarts(
+def test_ttl_runs_out_across_reboots(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, checkpoint_seconds: int, restarts: int
 ) -> None:
     """No run is as long as the TTL, and in the second case none reaches a regular checkpoint."""
@@ -140,6 +140,7 @@ def test_ttl_runs_out_across_full_restarts(
         for _ in range(restarts):
             assert read_state(members) == {"a": 1}
             members.kill()
+            members.cluster._boots[1] += 1
             members.cluster.set_clock(1, 86_400)
             await asyncio.sleep(0.1)
             members.start()
@@ -147,6 +148,30 @@ def test_ttl_runs_out_across_full_restarts(
         assert read_state(members) == {}
 
     simulate(work, size=1, directory=tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("size", "reboots", "left"), [(1, 0, ["long"]), (3, 0, ["long"]), (1, 1, ["long", "short"])]
+)
+def test_downtime_counts_only_as_far_as_the_monotonic_clock_proves(
+    size: int, reboots: int, left: list[str]
+) -> None:
+    async def work(members: Members) -> None:
+        async with open_items(members) as items:
+            await items.set("short", 1, ttl=15)
+            await items.set("long", 1, ttl=40)
+        await asyncio.sleep(1)
+        members.kill()
+        for node in members.cluster.nodes:
+            members.cluster._boots[node] += reboots
+            members.cluster.set_clock(node, 86_400)
+        await asyncio.sleep(30)
+        members.start()
+        await members.wait_until_synced()
+        await asyncio.sleep(0.5)
+        assert sorted(read_state(members)) == left
+
+    simulate(work, size=size)
 
 
 def test_revisions_do_not_repeat_after_all_data_is_lost() -> None:
@@ -225,9 +250,7 @@ def test_pop_leaves_a_value_that_does_not_fit_its_type() -> None:
             await texts.set("a", "text")
             with pytest.raises(UsageError, match="not a valid int"):
                 await numbers.pop("a")
-            assert sorted(await asyncio.gather(texts.pop("a", ""), texts.pop("a", ""))) == [
-                "",
-                "text",
-            ]
+            popped = await asyncio.gather(texts.pop("a"), texts.pop("a"))
+            assert set(popped) == {"text", None}
 
     simulate(work, size=1)

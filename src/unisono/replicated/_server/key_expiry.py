@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from math import inf
+from math import ceil, inf
 from typing import Final
 
 from unisono._os.lease_host import lease_host
@@ -42,6 +42,7 @@ class KeyExpiry:
         self._driver, self._catalog = driver, catalog
         self._clocks: dict[bytes, _Clock] = {}
         self._is_closed = False
+        self._boot_id = lease_host.get().identify().scope.partition("/")[0]
 
     def close(self) -> None:
         """Leave the timers to the other members."""
@@ -68,7 +69,7 @@ class KeyExpiry:
             clock = None
         if clock is None and timers is not None and timers.count:
             clock = self._clocks[name] = _Clock(
-                self._driver, self._catalog, name, timers, self._stop_clock
+                self._driver, self._catalog, name, timers, self._stop_clock, self._boot_id
             )
         if clock is not None and not self._is_closed:
             clock.poll()
@@ -102,7 +103,10 @@ class _Clock:
         name: bytes,
         timers: Timers,
         on_idle: Callable[[bytes], object],
+        boot_id: str,
     ) -> None:
+        self._boot_id = boot_id
+        self._examined_tick_id = 0
         self._name, self.timers = name, timers
         self._driver, self._catalog = driver, catalog
         self._on_idle, self._is_stopped = on_idle, False
@@ -156,6 +160,9 @@ class _Clock:
             self._is_new, self._not_before = False, now + HANDOVER_SECONDS
             self._checkpoint_seconds = FIRST_CHECKPOINT_SECONDS
             self._checkpoint_at = now + FIRST_CHECKPOINT_SECONDS
+        if self._examined_tick_id != self._tick_id:
+            self._examined_tick_id = self._tick_id
+            self._count_downtime(now)
         if self._timer_due <= max(now, self._ticked_at + TICK_SECONDS_MIN) + self._delay:
             return  # no write can make the next tick due sooner
         if (due := max(self._find_due(), now) + self._delay) < self._timer_due:
@@ -187,6 +194,24 @@ class _Clock:
         self._checkpoint_seconds = min(2 * self._checkpoint_seconds, CLOCK_CHECKPOINT_SECONDS)
         self._checkpoint_at = now + self._checkpoint_seconds
 
+    @property
+    def _boot(self) -> str:
+        """Includes the node, because VMs cloned from a running one share its boot ID."""
+        return self._boot_id and f"{self._boot_id}/{self._driver.me[0]}"
+
+    def _count_downtime(self, now: float) -> None:
+        """Measure from the creation of the last tick, if this member sent it before a restart.
+
+        The wall clock alone could expire all keys at once, by being wrong. It only caps the result,
+        since a new time namespace can shift the monotonic clock.
+        """
+        timers, client = self.timers, self._driver.core.client.id.hex()
+        if timers.boot and timers.boot == self._boot and timers.ticked_by != client:
+            age = min(now - timers.uptime_ms / 1000, (wall_time() - timers.ticked_at_ns) / 1e9)
+            self._ticked_at = min(self._ticked_at, now - age)
+            self._origin = self._ticked_at - self.timers.clock_ms / 1000
+            self._not_before = self._checkpoint_at = now
+
     def _find_due(self) -> float:
         timers = self.timers
         due, serial, due_ms = inf, timers.first_unstarted, timers.first_due_ms
@@ -211,7 +236,8 @@ class _Clock:
             return
         timers = self.timers
         clock_ms = max(int(self.estimate_ms()), timers.clock_ms)
-        self._sent = Tick(self._name, self._tick_id, clock_ms, timers.serial, wall_time())
+        clocks = wall_time(), self._boot, ceil(self._now() * 1000)
+        self._sent = Tick(self._name, self._tick_id, clock_ms, timers.serial, *clocks)
         copies = TICKS_PER_COMMIT_MAX if timers.is_behind else 1
         self._driver.submit((encode_operation(self._sent),) * copies, self._on_done)
 

@@ -19,6 +19,10 @@ class Tick(_Record, frozen=True, tag=11):
     serial: int
     """The last timer that had been set when the member read its clock."""
     time_ns: int
+    boot: str = ""
+    """The member's node and the boot of its host, or empty if that is unknown."""
+    uptime_ms: int = 0
+    """The monotonic clock of that boot."""
 
 
 class SetQuota(_Record, frozen=True, tag=12):

@@ -2,7 +2,7 @@
 
 Replicas read no clock. The logical clock advances when a member submits a `Tick`, by no more than
 the time that the member's monotonic clock has measured since the previous tick was created. Time in
-which no member runs does not count, as with etcd's lease checkpoints.
+which no member runs counts only if that clock has kept running, that is, until the host reboots.
 
 Between ticks the logical clock is out of date, so a command cannot compute a deadline from it. It
 leaves the timer *unstarted*. A tick starts those timers that its member had already seen when it
@@ -71,8 +71,8 @@ class Timers(Tracked):
         self.tick_id = 0
         """The fencing token of the log entry that last advanced the clock."""
         self.ticked_by = ""
-        self.ticked_at_ns = 0
-        """That member's wall-clock time, for diagnosis only."""
+        self.ticked_at_ns, self.boot, self.uptime_ms = 0, "", 0
+        """That member's clocks, as in its `Tick`."""
         self.serial_seen = 0
         """The last timer that had been set when that member read its clock."""
 
@@ -147,6 +147,7 @@ class Timers(Tracked):
         if tick.previous == self.tick_id and tick.clock_ms >= self.clock_ms:
             self.clock_ms, self.tick_id = tick.clock_ms, tick_id
             self.ticked_by, self.ticked_at_ns = member, tick.time_ns
+            self.boot, self.uptime_ms = tick.boot, tick.uptime_ms
             self.serial_seen = min(tick.serial, self.serial)
         seen = takewhile(self.serial_seen.__ge__, self._unstarted)
         self._start([*islice(seen, TIMERS_PER_STEP_MAX)])
