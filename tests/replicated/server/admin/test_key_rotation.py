@@ -23,7 +23,7 @@ from unisono._base.permissions import UNRESTRICTED
 from unisono._cli import credentials, keyring
 from unisono._cli.peers import count_key_faults
 from unisono._linux.key_file import write_key_file
-from unisono.replicated._client.aio.dial import Dialer
+from unisono.replicated._client.aio.driver import Dialer
 from unisono.replicated._client.remote import channel, dial
 from unisono.replicated._server import keyring as member_keyring
 from unisono.replicated._server.admin import key_rotation
