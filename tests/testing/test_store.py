@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -38,6 +39,27 @@ def test_blocking_client_gets_delayed_jobs(unisono_store: Store) -> None:
         assert job.value == "later"
     with pytest.raises(unisono.UsageError, match="cannot advance by -1"):
         unisono_store.advance(-1)
+
+
+@pytest.mark.long
+def test_durations_may_be_timedeltas(unisono_store: Store) -> None:
+    minute, day = timedelta(minutes=1), timedelta(days=1)
+    cluster = unisono_store.connect_blocking(timeout=minute, lease=minute)
+    cluster.ready(minute)
+    keys, jobs = cluster.open("keys", blocking.Dict), cluster.open("jobs", blocking.Queue)
+    with blocking.timeout(minute), cluster.lock("a", ttl=day, grace=minute / 10, timeout=minute):
+        keys.set("short", 1, ttl=day)
+        keys.set("leased", 1, lease=cluster.grant_lease(day))
+        keys.transaction(put={"long": blocking.Put(1, ttl=2 * day)})
+        jobs.put("later", delay=day, backoff=minute)
+    assert not jobs.take(timeout=timedelta(0))
+    unisono_store.advance(day)
+    assert jobs.take(deadline=minute, timeout=minute)
+    with keys.mirror(max_staleness=minute) as local:
+        assert [*local] == ["long"]
+    assert len(cluster.admin.objects(timeout=minute)) == 2
+    with pytest.raises(unisono.UsageError, match="ttl must be from 0"):
+        keys.expire("long", -day)
 
 
 APPLICATION = """

@@ -3,6 +3,7 @@
 import tempfile
 from contextlib import ExitStack
 from contextvars import copy_context
+from datetime import timedelta
 from functools import partial
 from math import isfinite
 from pathlib import Path
@@ -10,6 +11,7 @@ from typing import Any, Final, Self
 
 import unisono
 from unisono import blocking
+from unisono._base.durations import to_seconds
 from unisono._base.errors import UsageError
 from unisono._base.lease_timing import CLOCK_RATE_RATIO_MAX
 from unisono._client.url import format_url
@@ -92,7 +94,7 @@ class Store:
         self._stack.callback(cluster.close)
         return cluster
 
-    def advance(self, seconds: float) -> None:
+    def advance(self, seconds: float | timedelta) -> None:
         """Let time pass in the store, and return when everything that was due has happened.
 
         This affects the TTLs of keys, the delays, back-offs and deadlines of jobs, and leases from
@@ -106,6 +108,7 @@ class Store:
         Raises:
             UsageError: If `seconds` is negative or not finite.
         """
+        seconds = to_seconds(seconds)
         if not (isfinite(seconds) and seconds >= 0):
             raise UsageError(f"cannot advance by {seconds!r}: expected zero or more seconds")
         self._member._route.call_member(partial(_advance, seconds))

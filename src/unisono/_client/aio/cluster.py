@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from contextlib import AbstractContextManager
+from datetime import timedelta
 from typing import TYPE_CHECKING, Self, TypeVar
 
+from unisono._base.durations import to_seconds
 from unisono._base.errors import UsageError
 from unisono._client.aio.admin import Admin
 from unisono.replicated._client import fences
@@ -77,7 +79,7 @@ class Cluster:
         finally:
             self._is_entered = False
 
-    async def ready(self, timeout: float | None = None) -> None:
+    async def ready(self, timeout: float | timedelta | None = None) -> None:
         """Wait until a member reports that it has a majority.
 
         Args:
@@ -87,7 +89,7 @@ class Cluster:
         Raises:
             Unavailable: If the time runs out. The message gives the reason.
         """
-        await self._session.ready(timeout)
+        await self._session.ready(to_seconds(timeout))
 
     # -- objects -----------------------------------------------------------------------------------
 
@@ -142,9 +144,9 @@ class Cluster:
         permits: int = 1,
         shared: bool = False,
         value: object = None,
-        ttl: float | None = None,
-        grace: float | None = None,
-        timeout: float | None = None,
+        ttl: float | timedelta | None = None,
+        grace: float | timedelta | None = None,
+        timeout: float | timedelta | None = None,
     ) -> Lock:
         """Create a cluster-wide lock, to be acquired with `async with`.
 
@@ -217,7 +219,7 @@ class Cluster:
         """The connection's lease, to which its locks, ephemeral keys and reserved jobs belong."""
         return Lease(self._session)
 
-    async def grant_lease(self, ttl: float) -> Lease:
+    async def grant_lease(self, ttl: float | timedelta) -> Lease:
         """Create a lease that outlives this connection, for keys that expire together.
 
         Args:
@@ -231,7 +233,7 @@ class Cluster:
             CommitUnknown: If a lease may have been created. It then expires unused.
             UsageError: If `ttl` is out of range.
         """
-        return await grant_lease(self._session, ttl)
+        return await grant_lease(self._session, to_seconds(ttl))
 
     def group(self, name: str | bytes, *, rings: bool = False) -> Group:
         """Create a handle on a process group, without joining it yet.

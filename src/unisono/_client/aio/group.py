@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import suppress
+from datetime import timedelta
 from functools import partial
 from itertools import count, repeat
 from types import TracebackType
 from typing import Final, Protocol, Self
 from weakref import WeakSet
 
+from unisono._base.durations import to_seconds
 from unisono._base.errors import (
     REASON_RING_CHANGED,
     ClusterError,
@@ -407,7 +409,7 @@ class Group:
                 return
             yield item
 
-    async def next(self, timeout: float | None = None) -> Event:
+    async def next(self, timeout: float | timedelta | None = None) -> Event:
         """Wait for the next event and return it.
 
         If the task is cancelled, no event is lost.
@@ -424,6 +426,7 @@ class Group:
             ConnectionLost: If the daemon is lost and the node does not reconnect.
             UsageError: If the group is not joined.
         """
+        timeout = to_seconds(timeout)
         deadline = None if timeout is None else now() + timeout
         while True:
             for messages in self._list_unread():

@@ -6,10 +6,12 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from msgspec import msgpack
 
+from unisono._base.durations import to_seconds
 from unisono._base.errors import (
     ClusterError,
     ClusterTimeout,
@@ -253,7 +255,9 @@ class Admin:
         """Return the voters, followed by the other running members, from `store_status`."""
         return (self.store_status()).members
 
-    def add_member(self, name: str, *, timeout: float | None = TIMEOUT_SECONDS) -> StoreStatus:
+    def add_member(
+        self, name: str, *, timeout: float | timedelta | None = TIMEOUT_SECONDS
+    ) -> StoreStatus:
         """Make a running member a voter, as soon as it has caught up. This is idempotent.
 
         If the call is cancelled or times out, the change may still take effect.
@@ -272,7 +276,9 @@ class Admin:
         """
         return self._change_cluster("add_member", (name,), timeout)
 
-    def remove_member(self, name: str, *, timeout: float | None = TIMEOUT_SECONDS) -> StoreStatus:
+    def remove_member(
+        self, name: str, *, timeout: float | timedelta | None = TIMEOUT_SECONDS
+    ) -> StoreStatus:
         """Take away a member's vote, so that it can be switched off. This is idempotent.
 
         The cluster continues with one voter fewer. The member can still read and write while it
@@ -295,7 +301,7 @@ class Admin:
         return self._change_cluster("remove_member", (name,), timeout)
 
     def replace_member(
-        self, old: str, new: str, *, timeout: float | None = TIMEOUT_SECONDS
+        self, old: str, new: str, *, timeout: float | timedelta | None = TIMEOUT_SECONDS
     ) -> StoreStatus:
         """Atomically remove one voter and add another. This is idempotent.
 
@@ -317,7 +323,9 @@ class Admin:
         """
         return self._change_cluster("replace_member", (old, new), timeout)
 
-    def move_primary(self, name: str, *, timeout: float | None = TIMEOUT_SECONDS) -> StoreStatus:
+    def move_primary(
+        self, name: str, *, timeout: float | timedelta | None = TIMEOUT_SECONDS
+    ) -> StoreStatus:
         """Make a voter the primary, as soon as it has caught up. This is idempotent.
 
         Every call takes a round trip to the primary, so it belongs near the clients. It keeps the
@@ -337,7 +345,7 @@ class Admin:
         """
         return self._change_cluster("move_primary", (name,), timeout)
 
-    def end_lock_delay(self, *, timeout: float | None = TIMEOUT_SECONDS) -> bool:
+    def end_lock_delay(self, *, timeout: float | timedelta | None = TIMEOUT_SECONDS) -> bool:
         """Grant locks again after a restore, an upgrade or a loss of data. This is idempotent.
 
         Call it only if all processes that held locks before have stopped, or a lock may have two
@@ -355,7 +363,7 @@ class Admin:
         """
         return self._change("end_lock_delay", (), timeout, bool)
 
-    def raise_level(self, *, timeout: float | None = TIMEOUT_SECONDS) -> StoreStatus:
+    def raise_level(self, *, timeout: float | timedelta | None = TIMEOUT_SECONDS) -> StoreStatus:
         """Complete an upgrade: use the highest format level of this release. This is idempotent.
 
         Until then, the cluster keeps its level, so members can be rolled back one at a time. The
@@ -376,7 +384,9 @@ class Admin:
         """
         return self._change_cluster("raise_level", (), timeout)
 
-    def objects(self, *, timeout: float | None = TIMEOUT_SECONDS) -> tuple[ObjectInfo, ...]:
+    def objects(
+        self, *, timeout: float | timedelta | None = TIMEOUT_SECONDS
+    ) -> tuple[ObjectInfo, ...]:
         """Return a summary of each object in the cluster, sorted by name.
 
         They are read in pages. Unless they change meanwhile, or the client may not read them all,
@@ -397,7 +407,7 @@ class Admin:
             found += rows
         return tuple(found)
 
-    def quota(self, *, timeout: float | None = TIMEOUT_SECONDS) -> MemoryQuota:
+    def quota(self, *, timeout: float | timedelta | None = TIMEOUT_SECONDS) -> MemoryQuota:
         """Return the memory that the objects occupy, and the cluster's limit for it.
 
         Args:
@@ -410,7 +420,9 @@ class Admin:
 
         return self._call("quota", (), timeout, MemoryQuota)
 
-    def set_quota(self, bytes_max: int, *, timeout: float | None = TIMEOUT_SECONDS) -> MemoryQuota:
+    def set_quota(
+        self, bytes_max: int, *, timeout: float | timedelta | None = TIMEOUT_SECONDS
+    ) -> MemoryQuota:
         """Change the cluster's memory quota, which is stored with the objects.
 
         A quota below the memory in use deletes nothing. If the call is cancelled or times out, the
@@ -436,7 +448,7 @@ class Admin:
         path: str | os.PathLike[str],
         *,
         stale: bool = False,
-        timeout: float | None = TIMEOUT_SECONDS,
+        timeout: float | timedelta | None = TIMEOUT_SECONDS,
         progress: Callable[[int, int], None] | None = None,
     ) -> None:
         """Write all objects and the lock table to a file, while the cluster goes on serving.
@@ -468,14 +480,18 @@ class Admin:
         )
 
     def _change_cluster(
-        self, method: str, arguments: tuple[str, ...], timeout: float | None
+        self, method: str, arguments: tuple[str, ...], timeout: float | timedelta | None
     ) -> StoreStatus:
         from unisono.replicated._log.status import StoreStatus
 
         return self._change(method, arguments, timeout, StoreStatus)
 
     def _change(
-        self, method: str, arguments: tuple[object, ...], timeout: float | None, result: type[T]
+        self,
+        method: str,
+        arguments: tuple[object, ...],
+        timeout: float | timedelta | None,
+        result: type[T],
     ) -> T:
         try:
             return self._call(method, arguments, timeout, result)
@@ -483,7 +499,11 @@ class Admin:
             raise CommitUnknown(f"{error}; the change may still take effect") from None
 
     def _call(
-        self, method: str, arguments: tuple[object, ...], timeout: float | None, result: type[T]
+        self,
+        method: str,
+        arguments: tuple[object, ...],
+        timeout: float | timedelta | None,
+        result: type[T],
     ) -> T:
         seconds = _limit(timeout)
         if self._route.destination.is_embedded:
@@ -513,8 +533,9 @@ class Admin:
             raise Unavailable(str(error)) from None
 
 
-def _limit(timeout: float | None) -> float | None:
+def _limit(timeout: float | timedelta | None) -> float | None:
     """Return `timeout`, or less inside a `unisono.timeout` block."""
+    timeout = to_seconds(timeout)
     if timeout is not None and not timeout > 0:
         raise UsageError(f"timeout must be positive or None, got {timeout!r}")
     if (seconds := seconds_left(timeout)) == 0:

@@ -4,8 +4,10 @@
 from __future__ import annotations
 
 from contextlib import AbstractContextManager
+from datetime import timedelta
 from typing import TYPE_CHECKING, Self, TypeVar
 
+from unisono._base.durations import to_seconds
 from unisono._base.errors import UsageError
 from unisono._client.sync.admin import Admin
 from unisono.replicated._client import fences
@@ -78,7 +80,7 @@ class Cluster:
         finally:
             self._is_entered = False
 
-    def ready(self, timeout: float | None = None) -> None:
+    def ready(self, timeout: float | timedelta | None = None) -> None:
         """Wait until a member reports that it has a majority.
 
         Args:
@@ -88,7 +90,7 @@ class Cluster:
         Raises:
             Unavailable: If the time runs out. The message gives the reason.
         """
-        self._session.ready(timeout)
+        self._session.ready(to_seconds(timeout))
 
     # -- objects -----------------------------------------------------------------------------------
 
@@ -143,9 +145,9 @@ class Cluster:
         permits: int = 1,
         shared: bool = False,
         value: object = None,
-        ttl: float | None = None,
-        grace: float | None = None,
-        timeout: float | None = None,
+        ttl: float | timedelta | None = None,
+        grace: float | timedelta | None = None,
+        timeout: float | timedelta | None = None,
     ) -> Lock:
         """Create a cluster-wide lock, to be acquired with `with`.
 
@@ -218,7 +220,7 @@ class Cluster:
         """The connection's lease, to which its locks, ephemeral keys and reserved jobs belong."""
         return Lease(self._session)
 
-    def grant_lease(self, ttl: float) -> Lease:
+    def grant_lease(self, ttl: float | timedelta) -> Lease:
         """Create a lease that outlives this connection, for keys that expire together.
 
         Args:
@@ -232,7 +234,7 @@ class Cluster:
             CommitUnknown: If a lease may have been created. It then expires unused.
             UsageError: If `ttl` is out of range.
         """
-        return grant_lease(self._session, ttl)
+        return grant_lease(self._session, to_seconds(ttl))
 
     def group(self, name: str | bytes, *, rings: bool = False) -> Group:
         """Create a handle on a process group, without joining it yet.

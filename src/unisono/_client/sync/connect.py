@@ -4,8 +4,10 @@
 from __future__ import annotations
 
 import os
+from datetime import timedelta
 from typing import TYPE_CHECKING, Unpack
 
+from unisono._base.durations import to_seconds
 from unisono._client.destination import TIMEOUT_SECONDS, Destination
 from unisono._client.sync.cluster import Cluster
 from unisono._client.sync.route import Route
@@ -19,8 +21,8 @@ def connect(
     url: str | os.PathLike[str] | None = None,
     *,
     credentials: str | os.PathLike[str] | SSLContext | None = None,
-    timeout: float | None = TIMEOUT_SECONDS,
-    lease: float | None = None,
+    timeout: float | timedelta | None = TIMEOUT_SECONDS,
+    lease: float | timedelta | None = None,
     **options: Unpack[Options],
 ) -> Cluster:
     """Create a client of a cluster. It holds no data and has no vote.
@@ -64,6 +66,7 @@ def connect(
         ...     print(local.admin.node_id, local.admin.protocol)
         1 stream
     """
+    timeout, lease = to_seconds(timeout), to_seconds(lease)
     target = resolve_url(url, options)
     if not target.has_daemon:
         credentials = credentials or os.environ.get(CREDENTIALS_VARIABLE) or None

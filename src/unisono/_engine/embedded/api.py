@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable
+from datetime import timedelta
 
+from unisono._base.durations import to_seconds
 from unisono._base.errors import UsageError
 from unisono._client.aio.cluster import Cluster
 from unisono._client.destination import TIMEOUT_SECONDS, Destination
@@ -28,10 +30,10 @@ def embedded(
     voters: int | None = None,
     serve: Iterable[str] = (),
     namespace: str = DEFAULT_NAMESPACE,
-    failover_timeout: float | None = None,
+    failover_timeout: float | timedelta | None = None,
     reconnect: bool = True,
-    timeout: float | None = TIMEOUT_SECONDS,
-    lease: float | None = None,
+    timeout: float | timedelta | None = TIMEOUT_SECONDS,
+    lease: float | timedelta | None = None,
 ) -> Cluster:
     """Run a member inside this process, and create a client of it.
 
@@ -93,6 +95,7 @@ def embedded(
         ...     print(await counts.increment("apples", 3))
         3
     """
+    timeout, lease = to_seconds(timeout), to_seconds(lease)
     server = Server(
         name,
         listen=listen,
@@ -104,7 +107,7 @@ def embedded(
         data_dir=data_dir,
         voters=voters,
         namespace=namespace,
-        failover_timeout=failover_timeout,
+        failover_timeout=to_seconds(failover_timeout),
         reconnect=reconnect,
         timeout=timeout,
     )

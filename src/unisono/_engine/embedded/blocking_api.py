@@ -10,6 +10,7 @@ import os
 import socket
 from collections.abc import Callable, Generator, Iterable
 from contextlib import closing, contextmanager, suppress
+from datetime import timedelta
 from typing import Any
 
 from unisono._base.errors import ClusterError, ConnectionLost, UsageError
@@ -47,10 +48,10 @@ def embedded(
     voters: int | None = None,
     serve: Iterable[str] = (),
     namespace: str = DEFAULT_NAMESPACE,
-    failover_timeout: float | None = None,
+    failover_timeout: float | timedelta | None = None,
     reconnect: bool = True,
-    timeout: float | None = TIMEOUT_SECONDS,
-    lease: float | None = None,
+    timeout: float | timedelta | None = TIMEOUT_SECONDS,
+    lease: float | timedelta | None = None,
 ) -> Cluster:
     """Run a member inside this process, and create a client of it.
 

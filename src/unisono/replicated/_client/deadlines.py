@@ -3,9 +3,11 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import Context, ContextVar, copy_context
+from datetime import timedelta
 from math import inf
 from typing import Final
 
+from unisono._base.durations import to_seconds
 from unisono._base.errors import UsageError
 from unisono._os.lease_host import lease_host
 from unisono.replicated._client import fences
@@ -25,7 +27,7 @@ current_scope: Final = _scope.get
 
 
 @contextmanager
-def timeout(seconds: float | None) -> Iterator[None]:
+def timeout(seconds: float | timedelta | None) -> Iterator[None]:
     """Give the calls in a `with` block one deadline, in place of the connection's timeout.
 
     The deadline also applies to calls that otherwise wait indefinitely, such as acquiring a lock.
@@ -47,6 +49,7 @@ def timeout(seconds: float | None) -> Iterator[None]:
         ...     print("timed out")
         timed out
     """
+    seconds = to_seconds(seconds)
     if seconds is not None and not is_duration(seconds, -inf):
         raise UsageError(f"invalid timeout {seconds!r}: expected a number of seconds, or None")
     outer = _scope.get()

@@ -1,5 +1,6 @@
 """The records that the methods of `Dict` take and return."""
 
+from datetime import timedelta
 from typing import Generic, Literal, NamedTuple, Protocol
 
 from unisono.replicated._wire.values import K, V
@@ -74,7 +75,7 @@ class Put(NamedTuple, Generic[V]):
 
     value: V
     """The value."""
-    ttl: float | None = None
+    ttl: float | timedelta | None = None
     """The time to live, as in `Dict.set`."""
     lease: AnyLease | int | None = None
     """The lease, as in `Dict.set`."""

@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from unisono._base.durations import to_seconds
 from unisono._base.errors import UsageError
 from unisono.replicated import _limits as limits
 from unisono.replicated._wire.messages import NAME_BYTES_MAX
@@ -34,6 +35,7 @@ def check_seconds(argument: str, value: object, *, may_be_zero: bool = True) -> 
     """Return a duration or None. Raises UsageError if it is neither."""
     if value is None:
         return None
+    value = to_seconds(value)
     if isinstance(value, int | float) and (value > 0 or (may_be_zero and value == 0)):
         return min(value, limits.TTL_SECONDS_MAX)
     sign = "non-negative" if may_be_zero else "positive"

@@ -2,10 +2,12 @@
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
+from datetime import timedelta
 from math import inf
 from types import CoroutineType
 from typing import Any, Generic
 
+from unisono._base.durations import to_seconds
 from unisono._base.errors import UsageError
 from unisono._os.termination import TERMINATION
 from unisono.replicated._client.aio.primitives import Call
@@ -65,10 +67,10 @@ class Queue(Generic[V]):
         self,
         value: V,
         *,
-        delay: float = 0,
+        delay: float | timedelta = 0,
         priority: int = 0,
         attempts: int = 25,
-        backoff: float = 1.0,
+        backoff: float | timedelta = 1.0,
     ) -> Call[int]:
         """Add a job, and return its ID.
 
@@ -98,7 +100,7 @@ class Queue(Generic[V]):
         return self._session.write(self._to, "put", arguments)
 
     def reserve(
-        self, *, deadline: float | None = 1800, timeout: float | None = None
+        self, *, deadline: float | timedelta | None = 1800, timeout: float | timedelta | None = None
     ) -> AbstractAsyncContextManager[Job[V]]:
         """Wait for a job, and reserve it for the duration of an `async with` block.
 
@@ -133,7 +135,7 @@ class Queue(Generic[V]):
         self,
         handler: Callable[[Job[V]], Awaitable[object]],
         *,
-        deadline: float | None = 1800,
+        deadline: float | timedelta | None = 1800,
         stop: StopFlag | None = None,
     ) -> None:
         """Process jobs one at a time, until the caller is stopped or interrupted.
@@ -170,8 +172,8 @@ class Queue(Generic[V]):
         count: int = 1,
         *,
         also: Sequence["Queue[V]"] = (),
-        deadline: float | None = None,
-        timeout: float | None = None,
+        deadline: float | timedelta | None = None,
+        timeout: float | timedelta | None = None,
         stop: StopFlag | None = None,
     ) -> list[Job[V]]:
         """Wait for jobs, and reserve each until it is passed to `acknowledge` or `release`.
@@ -235,7 +237,9 @@ class Queue(Generic[V]):
         """
         return _find_reservation(job).acknowledge(wait=wait)
 
-    def release(self, job: Job[V], *, delay: float = 0, wait: bool = True) -> Call[None]:
+    def release(
+        self, job: Job[V], *, delay: float | timedelta = 0, wait: bool = True
+    ) -> Call[None]:
         """Return a job to its place in its queue, without counting the attempt.
 
         This has no effect once the reservation has ended.
@@ -313,11 +317,12 @@ class Queue(Generic[V]):
         return self._session.command(KIND, self._name, "discard", (job_id,), bool)
 
 
-def _to_deadline_ms(deadline: float | None) -> int | None:
+def _to_deadline_ms(deadline: float | timedelta | None) -> int | None:
     return None if deadline is None else to_ms("deadline", deadline, low=0.001)
 
 
-def _check_timeout(timeout: float | None) -> float | None:
+def _check_timeout(timeout: float | timedelta | None) -> float | None:
+    timeout = to_seconds(timeout)
     if timeout is not None and timeout != inf:
         to_ms("timeout", timeout)
     return timeout

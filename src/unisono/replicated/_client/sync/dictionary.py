@@ -4,9 +4,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from datetime import timedelta
 from math import ceil, inf
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
+from unisono._base.durations import to_seconds
 from unisono._base.errors import CommitUnknown, Unavailable, UsageError
 from unisono.replicated._client.entries import AnyLease, Entry, KeyEvent, Put
 from unisono.replicated._client.remote.requests import Destination, encode_name
@@ -146,7 +148,7 @@ class Dict(Generic[K, V]):
             _ = watch._start()
         return watch
 
-    def mirror(self, *, max_staleness: float = 5.0) -> DictMirror[K, V]:
+    def mirror(self, *, max_staleness: float | timedelta = 5.0) -> DictMirror[K, V]:
         """Download the dictionary, and return a local copy that follows it until it is closed.
 
         Args:
@@ -154,7 +156,9 @@ class Dict(Generic[K, V]):
                 `Unavailable`. With `math.inf`, they never do.
         """
         mirror: DictMirror[K, V]
-        mirror = DictMirror(self._session, self._name, self._keys, self._values, max_staleness)
+        mirror = DictMirror(
+            self._session, self._name, self._keys, self._values, to_seconds(max_staleness)
+        )
         mirror._start()
         return mirror
 
@@ -165,7 +169,7 @@ class Dict(Generic[K, V]):
         key: K,
         value: V,
         *,
-        ttl: float | None = None,
+        ttl: float | timedelta | None = None,
         lease: AnyLease | int | None = None,
         ephemeral: bool = False,
         if_revision: int | None = None,
@@ -246,7 +250,7 @@ class Dict(Generic[K, V]):
         return self._write("transaction", required, puts, expiries, deletes, keeps_lease=keeps)
 
     def increment(
-        self, key: K, amount: int = 1, *, ttl: float | None = None, create: bool = True
+        self, key: K, amount: int = 1, *, ttl: float | timedelta | None = None, create: bool = True
     ) -> int:
         """Atomically add to the value of `key`, and return the sum.
 
@@ -270,7 +274,7 @@ class Dict(Generic[K, V]):
         stored, ttl_ms = self._keys.encode_key(key), None if ttl is None else _encode_ttl(ttl)
         return self._write("increment", stored, amount, ttl_ms, bool(create), convert=convert)
 
-    def expire(self, key: K, ttl: float) -> bool:
+    def expire(self, key: K, ttl: float | timedelta) -> bool:
         """Make `key` expire `ttl` seconds from now, or never if that is `math.inf`.
 
         This replaces the key's TTL or lease, and does not change its revision.
@@ -388,7 +392,7 @@ class Dict(Generic[K, V]):
         call: T = self._session.command("Dict", self._name, command, arguments, convert, **options)
         return call
 
-    def _encode_expiry(self, ttl: float | None, lease: Any, *, ephemeral: bool) -> list[int | None]:
+    def _encode_expiry(self, ttl: object, lease: Any, *, ephemeral: bool) -> list[int | None]:
         if (ttl is not None) + (lease is not None) + bool(ephemeral) > 1:
             raise UsageError("a key can have only one of ttl, lease and ephemeral")
         is_own = getattr(lease, "is_session", False) and lease._session is self._session
@@ -435,7 +439,7 @@ def _check_revision(revision: int | None) -> int | None:
 
 
 def _encode_ttl(ttl: object) -> int:
-    if ttl == inf:
+    if (ttl := to_seconds(ttl)) == inf:
         return NO_EXPIRY
     if not isinstance(ttl, int | float) or not 0 <= ttl <= TTL_SECONDS_MAX:
         expected = f"from 0 to {TTL_SECONDS_MAX} seconds, or math.inf"

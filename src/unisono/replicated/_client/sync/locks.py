@@ -4,6 +4,7 @@
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager, suppress
 from copy import copy
+from datetime import timedelta
 from functools import partial
 from itertools import chain
 from types import TracebackType
@@ -74,9 +75,9 @@ class Lock:
         permits: int = 1,
         shared: bool = False,
         value: object = None,
-        ttl: float | None = None,
-        grace: float | None = None,
-        timeout: float | None = None,
+        ttl: float | timedelta | None = None,
+        grace: float | timedelta | None = None,
+        timeout: float | timedelta | None = None,
     ) -> None:
         self._session = session
         self._name = check_name(name)
@@ -156,7 +157,7 @@ class Lock:
         """
         return create_handle(FencedSession(self._session, self._acquired.fence), name, kind)
 
-    def acquire(self, *, wait: bool = True, timeout: float | None = None) -> bool:
+    def acquire(self, *, wait: bool = True, timeout: float | timedelta | None = None) -> bool:
         """Acquire the lock without a block. Only the handles from `open` are then fenced.
 
         Use `lost` or `check` to learn of a loss, and stop within the grace period. Call `release`,

@@ -10,6 +10,7 @@ from functools import partial
 from math import ceil, inf
 from typing import Any, Final, Generic, Protocol
 
+from unisono._base.durations import to_seconds
 from unisono._base.errors import (
     CommitUnknown,
     LeaseLost,
@@ -44,6 +45,7 @@ class StopFlag(Protocol):
 
 def to_ms(name: str, seconds: object, low: float = 0) -> int:
     """Return the option `name` in milliseconds. Raises UsageError if it is out of range."""
+    seconds = to_seconds(seconds)
     if not (isinstance(seconds, (int, float)) and low <= seconds <= TTL_SECONDS_MAX):
         raise UsageError(f"{name} must be from {low} to {TTL_SECONDS_MAX} seconds, got {seconds!r}")
     return ceil(seconds * 1000)
