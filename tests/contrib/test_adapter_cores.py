@@ -1,15 +1,12 @@
 """The parts of the adapters that need neither Django nor tooz, on a client of a real member."""
 
 from collections.abc import Iterator
-from decimal import Decimal
-from math import inf
 from typing import Any
 
 import pytest
 
 from unisono import blocking, testing
 from unisono.contrib._common import read_snapshot, to_url
-from unisono.contrib._django.store import Limits, Store, decode, encode
 from unisono.contrib._tooz.names import key_of, last_id
 from unisono.contrib._tooz.watch import GroupWatch
 
@@ -51,40 +48,6 @@ def test_snapshot_is_not_torn_between_pages(entries: Any, is_compacted: bool) ->
     entries._make_entry = write_after_first_page
     snapshot = read_snapshot(entries, "p/")
     assert snapshot == (entries.revision(), {each.key: each for each in entries.entries("p/")})
-
-
-def test_cache_evicts_only_for_new_keys(entries: Any) -> None:
-    store = Store(entries, Limits(entries_max=6))
-    for key in "abcdefa":
-        store.write({key: 0}, inf)
-    assert [*dict(entries.items())] == [*"abcdef"]
-    assert store.add("g", 0, inf) and not store.add("g", 1, inf)
-    assert [*dict(entries.items())] == [*"adefg"]
-    store.write(dict.fromkeys("dhijk", 0), inf)
-    assert [*dict(entries.items())] == [*"dghijk"]
-
-
-def test_cache_restores_limits_that_the_cluster_has_lost(entries: Any) -> None:
-    store = Store(entries, Limits(bytes_max=150))
-    store.write({"a": 0}, inf)
-    entries.set_limits()
-    store._limited_at -= 60
-    store.write({"b": 0}, inf)
-    assert entries.count() == 1
-
-
-def test_cache_increments_any_number_and_keeps_the_expiry(entries: Any) -> None:
-    store = Store(entries, Limits())
-    for start, amount in [(1, 2), (1, 0.5), (Decimal(1), 2), (2**63 - 1, 2**63 - 1), (2**70, -1)]:
-        store.write({"n": encode(start)}, 1000)
-        assert store.increment("n", amount) == start + amount == decode(entries.get("n"))
-        assert entries.entry("n").ttl is not None
-    store.write({"n": encode(None)}, inf)
-    assert entries.entry("n").ttl is None
-    with pytest.raises(TypeError):
-        store.increment("n", 1)
-    with pytest.raises(KeyError):
-        store.increment("absent", 1)
 
 
 @pytest.mark.parametrize("is_compacted", [False, True])

@@ -4,6 +4,7 @@ The projects are installed into a temporary environment, together with this pack
 """
 
 import os
+import shutil
 import subprocess
 import sys
 import tarfile
@@ -83,6 +84,13 @@ def test_django_base_cache_tests(environment: Environment) -> None:
             CACHE_CREDENTIALS=str(cluster.credentials),
         )
     assert outcome == Outcome(passed=54, skipped=[])
+
+
+@pytest.mark.skipif(not shutil.which("redis-server"), reason="needs redis-server")
+def test_backend_behaves_like_django_redis(environment: Environment) -> None:
+    environment.pip("install", "django-redis==7.0.0")
+    outcome = environment.pytest(HOSTED / "django_redis_checks.py")
+    assert outcome.passed and not outcome.skipped
 
 
 def test_tooz_functional_suite(environment: Environment) -> None:

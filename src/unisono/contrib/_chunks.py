@@ -24,7 +24,7 @@ Value: TypeAlias = bytes | int
 
 CHUNK_BYTES: Final = 512 * 1024
 """The largest value that is stored in one piece, which is half of a command."""
-_BATCH_BYTES: Final = 900_000
+BATCH_BYTES: Final = 900_000
 _BATCH_KEYS: Final = 2_000
 """The number of keys to which one transaction can give a TTL."""
 _UPLOAD_LEASE_SECONDS: Final = 10.0
@@ -38,6 +38,7 @@ class LargeValues:
 
     def __init__(self, cluster: blocking.Cluster, name: str) -> None:
         self.cluster = cluster
+        self._batch_bytes = BATCH_BYTES
         self.entries: blocking.Dict[Any, Any] = cluster.open(name, blocking.Dict)
 
     # -- values under a key ------------------------------------------------------------------------
@@ -64,7 +65,7 @@ class LargeValues:
     def set(
         self, key: str, value: Value, ttl: float = inf, *, if_revision: int | None = None
     ) -> bool:
-        """Store a value. Return False if the key's revision is not `if_revision`."""
+        """Store a value. Return False if `if_revision` does not match, or a chunk was evicted."""
         required = {} if if_revision is None else {key: if_revision}
         if isinstance(value, int) or len(value) <= CHUNK_BYTES:
             return self._replace([key], {key: blocking.Put(value, ttl)}, required, {})
@@ -77,9 +78,10 @@ class LargeValues:
         sizes = {key: measure(value) for key, value in values.items()}
         for key in values:
             if sizes[key] > CHUNK_BYTES:
-                self.set(key, values[key], ttl)
                 del sizes[key]
-        for keys in split_batch(sizes):
+                if not self.set(key, values[key], ttl):
+                    self.delete(key)  # it has been evicted, and the old value must not remain
+        for keys in split_batch(sizes, self._batch_bytes):
             self._replace(keys, {key: blocking.Put(values[key], ttl) for key in keys}, {}, {})
 
     def expire(self, key: str, ttl: float) -> bool:
@@ -177,12 +179,12 @@ def list_parts(key: str, stored: Value | str) -> list[Any]:
     return [key, (key,), *_list_chunks(stored)] if isinstance(stored, str) else [key]
 
 
-def split_batch(sizes: Mapping[Any, int]) -> Iterator[list[Any]]:
+def split_batch(sizes: Mapping[Any, int], bytes_max: int = BATCH_BYTES) -> Iterator[list[Any]]:
     """Divide keys among commands, given the sizes of their values."""
     batch, total = list[Any](), 0
     for key, value_bytes in sizes.items():
-        size = value_bytes + 4 * len(ascii(key)) + 48  # a transaction names a key up to four times
-        if batch and (len(batch) == _BATCH_KEYS or total + size > _BATCH_BYTES):
+        size = value_bytes + 4 * len(ascii(key)) + 104  # a command names a key up to four times
+        if batch and (len(batch) == _BATCH_KEYS or total + size > bytes_max):
             yield batch
             batch, total = [], 0
         batch.append(key)

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from functools import partial
+from collections.abc import Iterable, Mapping, Sequence
+from functools import lru_cache
 from math import inf
 from typing import Any, Final
 
@@ -12,13 +11,15 @@ from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
-from unisono import blocking
-from unisono.contrib._common import to_url
-from unisono.contrib._django.connections import close_connections, find_store
+from unisono.contrib._common import close_connections, find_connection, to_url
+from unisono.contrib._django.lock import CacheLock, LockError, LockNotOwnedError
+from unisono.contrib._django.patterns import escape
 from unisono.contrib._django.store import Limits, Store, decode, encode
 
-__all__ = ["UnisonoCache", "close_connections"]
+__all__ = ["CacheLock", "LockError", "LockNotOwnedError", "UnisonoCache", "close_connections"]
 
+_find_store: Final = lru_cache(Store)
+"""Django creates a cache object for each thread or task. They share one store."""
 _TTL_SECONDS_MAX: Final = 100 * 365 * 24 * 3600
 """The longest TTL that a `Dict` accepts. A longer timeout means no expiry."""
 _DEFAULT_OPTIONS: Final[Mapping[str, Any]] = {
@@ -34,9 +35,10 @@ _DEFAULT_OPTIONS: Final[Mapping[str, Any]] = {
 class UnisonoCache(BaseCache):
     """A Django cache that is stored in a replicated `Dict`.
 
-    The methods are those of Django's cache API. If the cluster does not answer within
-    `OPTIONS["REQUEST_TIMEOUT"]` seconds, they raise `Unavailable`, or `CommitUnknown` for a write
-    that may have taken effect. Inside a lock on the same cluster, writes are fenced like any other.
+    The methods are those of Django's cache API, and `lock` and `delete_pattern` of django-redis. If
+    the cluster does not answer a request within `OPTIONS["REQUEST_TIMEOUT"]` seconds, they raise
+    `Unavailable`, or `CommitUnknown` for a write that may have taken effect. In the `with` block of
+    a `unisono.Lock` on the same cluster, writes are fenced like any other.
     All threads of a process share one client, and a forked child opens its own.
 
     Values are pickled, so every client that can write to the cluster can run code in the
@@ -60,31 +62,25 @@ class UnisonoCache(BaseCache):
     def __init__(self, location: str | Sequence[str], params: Mapping[str, Any]) -> None:
         super().__init__(params)
         self._options = options = _read_options(params.get("OPTIONS", {}))
-        self._create_client = partial(
-            blocking.connect, to_url(location), credentials=options["CREDENTIALS"]
-        )
+        self._url = to_url(location)
         self._limits = Limits(options["MAX_ENTRIES"], options["MAX_BYTES"], self._cull_frequency)
-        self._connection_key = repr((location, options["CREDENTIALS"]))
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
         """Return the value of `key`, or `default` if it is absent."""
         name = self.make_and_validate_key(key, version)
-        with self._store() as store:
-            stored = store.entries.get(name)
+        stored = self._store.get(name)
         return default if stored is None else decode(stored)
 
     def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
         """Return the keys that are present and their values. Up to 256 KiB are read atomically."""
         names = {self.make_and_validate_key(key, version): key for key in keys}
-        with self._store() as store:
-            found = store.entries.get_many(names)
+        found = self._store.get_many(names)
         return {names[name]: decode(stored) for name, stored in found.items()}
 
     def has_key(self, key: str, version: int | None = None) -> bool:
         """Return whether `key` is present."""
         name = self.make_and_validate_key(key, version)
-        with self._store() as store:
-            return store.entries.contains(name)
+        return self._store.entries.contains(name)
 
     def set(
         self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
@@ -95,25 +91,22 @@ class UnisonoCache(BaseCache):
     def set_many(
         self, data: Mapping[str, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[str]:
-        """Store all values atomically, and return the keys that failed, which are none."""
-        values = {self.make_and_validate_key(key, version): encode(data[key]) for key in data}
-        with self._store() as store:
-            store.write(values, self._ttl(timeout))
-        return []
+        """Store all values, and return the keys of those that are too large for `MAX_BYTES`."""
+        names = {self.make_and_validate_key(key, version): key for key in data}
+        values = {name: encode(data[key]) for name, key in names.items()}
+        return [names[name] for name in self._store.write(values, self._ttl(timeout))]
 
     def add(
         self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> bool:
         """Atomically store `value` if `key` is absent, and return whether it was."""
         name, stored = self.make_and_validate_key(key, version), encode(value)
-        with self._store() as store:
-            return store.add(name, stored, self._ttl(timeout))
+        return self._store.add(name, stored, self._ttl(timeout))
 
     def touch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """Make `key` expire in `timeout` seconds, and return whether it was present."""
         name = self.make_and_validate_key(key, version)
-        with self._store() as store:
-            return store.touch(name, self._ttl(timeout))
+        return self._store.touch(name, self._ttl(timeout))
 
     def incr(self, key: str, delta: Any = 1, version: int | None = None) -> Any:
         """Atomically add `delta` to the value of `key` and return the sum. The expiry is kept.
@@ -123,26 +116,50 @@ class UnisonoCache(BaseCache):
             TypeError: If `delta` cannot be added to the value.
         """
         name = self.make_and_validate_key(key, version)
-        with self._store() as store:
-            try:
-                return store.increment(name, delta)
-            except KeyError:
-                raise ValueError(f"cannot increment cache key {key!r}: it is absent") from None
+        try:
+            return self._store.increment(name, delta)
+        except KeyError:
+            raise ValueError(f"cannot increment cache key {key!r}: it is absent") from None
 
     def delete(self, key: str, version: int | None = None) -> bool:
-        """Delete `key`, and return whether it was present."""
-        return self.touch(key, 0, version)
+        """Delete the entry or else the lock `key`, and return whether there was one."""
+        name = self.make_and_validate_key(key, version)
+        return self._store.delete(name) or self._store.locks.delete(name)
 
     def delete_many(self, keys: Iterable[str], version: int | None = None) -> None:
-        """Delete all keys atomically."""
-        names = {self.make_and_validate_key(key, version) for key in keys}
-        with self._store() as store:
-            store.delete(names)
+        """Delete the entries of all keys."""
+        self._store.delete_many(self.make_and_validate_key(key, version) for key in keys)
+
+    def delete_pattern(
+        self,
+        pattern: str,
+        version: int | None = None,
+        prefix: str | None = None,
+        itersize: int | None = None,
+    ) -> int:
+        """Delete the entries and locks that match, and return their number. This is not atomic.
+
+        Args:
+            pattern: A Redis pattern, with `*`, `?`, `[a-z]`, `[^a]` and backslash escapes.
+            version: The version of the keys, in place of `VERSION`.
+            prefix: Their prefix, in place of `KEY_PREFIX`.
+            itersize: Ignored, since the members choose the size of a page.
+        """
+        prefix = escape(self.key_prefix if prefix is None else prefix)
+        number = escape(str(self.version if version is None else version))
+        return self._store.delete_pattern(self.key_func(pattern, prefix, number))
 
     def clear(self) -> None:
-        """Delete all keys, including those of other aliases with the same `OPTIONS["NAME"]`."""
-        with self._store() as store:
-            store.entries.clear()
+        """Delete all entries and locks, also of other aliases with the same `OPTIONS["NAME"]`."""
+        self._store.entries.clear()
+        self._store.locks.entries.clear()
+
+    def lock(
+        self, key: str, version: int | None = None, *arguments: Any, **options: Any
+    ) -> CacheLock:
+        """Return the lock `key` without acquiring it. `CacheLock` describes the other arguments."""
+        name = self.make_key(key, version)
+        return CacheLock(lambda: self._store.locks.entries, name, *arguments, **options)
 
     # BaseCache builds the following from single reads and writes, which would not be atomic.
 
@@ -164,11 +181,13 @@ class UnisonoCache(BaseCache):
         """Run `delete_many` in a thread."""
         await sync_to_async(self.delete_many)(keys, version)
 
-    @contextmanager
-    def _store(self) -> Iterator[Store]:
-        name = self._options["NAME"]
-        with blocking.timeout(self._options["REQUEST_TIMEOUT"]):
-            yield find_store(self._connection_key, self._create_client, name, self._limits)
+    @property
+    def _store(self) -> Store:
+        options = self._options
+        cluster = find_connection(
+            self._url, credentials=options["CREDENTIALS"], timeout=options["REQUEST_TIMEOUT"]
+        )
+        return _find_store(cluster, options["NAME"], self._limits)
 
     def _ttl(self, timeout: Any) -> float:
         seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout

@@ -2,6 +2,8 @@
 
 import asyncio
 import multiprocessing
+import os
+import signal
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from unittest.mock import patch
@@ -9,7 +11,7 @@ from unittest.mock import patch
 import pytest
 from django.core.exceptions import ImproperlyConfigured
 
-from tests.contrib.cluster import Cluster, members
+from tests.contrib.cluster import Cluster, members, wait_until
 from unisono import blocking
 from unisono.contrib.django import UnisonoCache, close_connections
 
@@ -90,6 +92,34 @@ def test_readers_never_see_half_of_set_many(cluster: Cluster) -> None:
         while not writer.done():
             assert len(set(cache.get_many(keys).values())) == 1
         writer.result()
+
+
+def test_readers_never_see_a_torn_value(cluster: Cluster) -> None:
+    cache = cache_on(cluster.sockets, NAME="torn")
+    pages = [bytes([number]) * size for number, size in enumerate([1, 1_200_000, 1_200_000])]
+    cache.set("page", pages[1])
+    with ThreadPoolExecutor(2) as pool:
+        writes = [pool.submit(cache.set, "page", page) for page in pages * 15]
+        while not writes[-1].done():
+            assert cache.get("page") in pages
+    assert not any(each.exception() for each in writes)
+    cache.delete("page")
+    assert cache._store.entries.count() == 0
+
+
+def test_chunks_of_a_killed_writer_are_removed(cluster: Cluster) -> None:
+    cache = cache_on(cluster.sockets, NAME="killed")
+    cache.set("page", "old", None)
+
+    def die_before_the_commit() -> None:
+        cache._store._replace = lambda *_: os.kill(os.getpid(), signal.SIGKILL)
+        cache.set("page", bytes(2_000_000), None)
+
+    (writer := FORK.Process(target=die_before_the_commit)).start()
+    writer.join()
+    assert writer.exitcode == -signal.SIGKILL
+    wait_until(lambda: cache._store.entries.count() == 1)
+    assert cache.get("page") == "old"
 
 
 def test_byte_limit_evicts(cluster: Cluster) -> None:

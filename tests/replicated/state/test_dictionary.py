@@ -43,6 +43,10 @@ class Model:
         if ttl_ms == TTL_MS:
             self.timers[key] = None
 
+    def promote(self, key: Any) -> None:
+        if self.evicts and key in self.items:
+            self.items[key][2] = self.revision
+
     def write(self, puts: dict[Any, Any], expiries: dict[Any, Any], deletes: list[Any]) -> Any:
         if any(lease and lease not in self.leases for _, lease in expiries.values()):
             return "LeaseLost"
@@ -59,6 +63,7 @@ class Model:
         for key, value in puts.items():
             self.items.setdefault(key, [0, 0, self.revision, None])[:2] = value, self.revision
             self.events.append(("put", key, value, self.revision))
+            self.promote(key)
             if key in expiries:
                 self.set_expiry(key, *expiries[key])
         return self.revision
@@ -114,9 +119,19 @@ class Comparison:
 
     def expire(self) -> None:
         key, ttl_ms = self.random.choice(KEYS), self.random.choice([TTL_MS, -1])
-        assert self.call(("expire", key, ttl_ms)) == (key in self.model.items)
+        if self.random.random() < 0.5:
+            assert self.call(("expire", key, ttl_ms)) == (key in self.model.items)
+        else:
+            self.call(("transaction", {}, {}, {key: [ttl_ms, None]}, {}))
+        self.model.promote(key)
         if key in self.model.items:
             self.model.set_expiry(key, ttl_ms, None)
+
+    def use(self) -> None:
+        self.call(("use", keys := dict.fromkeys(self.sample(3))))
+        self.model.revision += self.model.evicts
+        for key in keys:
+            self.model.promote(key)
 
     def use_lease(self) -> None:
         lease = self.random.choice(self.leases[-2:])
@@ -177,7 +192,7 @@ class Comparison:
 
     def run(self) -> None:
         steps = [self.set_many, self.expire, self.delete_prefix, self.set_limits, self.transfer]
-        steps += [self.use_lease, self.tick, self.transact] * 3
+        steps += [self.use_lease, self.tick, self.transact] * 3 + [self.use]
         for _ in range(STEPS):
             self.random.choice(steps)()
             first, second = self.log.catalogs

@@ -23,7 +23,7 @@ class Entry(NamedTuple, Generic[K, V]):
     revision: int
     """The revision that last wrote the key."""
     created: int
-    """The revision that created it."""
+    """The revision that created it. If the `Dict` evicts, every use of the key resets this."""
     lease: int | None
     """The ID of the lease with which it expires, if any."""
     ttl: float | None

@@ -4,6 +4,10 @@ Keys and values are encoded. A command has the same effect whether or not it is 
 
 The counters of revisions and timers have no undo records, to save time. Every change is
 therefore validated completely, including against hostile arguments, before any of it is applied.
+
+Eviction approximates LRU. A read changes nothing, so a reader that wants to keep a key sends `use`.
+As in the multi-generational LRU of Linux, most hits need no promotion: a *generation* ends when a
+quarter of the byte limit has been used, and keys of the current one are far from being evicted.
 """
 
 from array import array
@@ -49,7 +53,8 @@ Expiry: TypeAlias = Sequence[int | None]
 LEASE_BYTES: Final = 400
 """The approximate memory that a lease occupies in each `Dict` in which it has keys."""
 _CREATED: Final = TIMER_COLUMNS
-"""The column with the revision that created a key, by which keys are evicted."""
+"""The column with the revision that created a key or, if the `Dict` evicts, that last used it."""
+_GENERATIONS: Final = 4
 _LEASE: Final = TIMER_COLUMNS - 1
 """The column with the lease of a key that has no timer. No key has both."""
 _REVISION: Final = Struct("<Q")
@@ -74,6 +79,9 @@ class DictState(ObjectState):
         self._keys_max: int | None = None
         self._bytes_max: int | None = None
         self._evicts = False
+        self._generation = 0
+        """The revision at which the current generation began."""
+        self._generation_bytes = 0
 
     def _create_tables(self) -> None:
         self._items = KeyTable(self._journal, _CREATED + 1, ranked=(DUE, _CREATED))
@@ -105,6 +113,12 @@ class DictState(ObjectState):
                 break
         return values
 
+    @query()
+    def get_aging(self, keys: list[StoredKey]) -> list[list[Any]]:
+        """Return each value of `get_many`, and whether its key is of an earlier generation."""
+        pairs, read_cells = zip(self.get_many(keys), keys, strict=False), self._items.read_cells
+        return [[value, read_cells(key)[_CREATED] < self._generation] for value, key in pairs]
+
     @query(reads_clock=True)
     def entry(self, clock_ms: float, key: StoredKey) -> list[Any] | None:
         """Return a key's row as `scan` does, or None if it is missing."""
@@ -134,6 +148,12 @@ class DictState(ObjectState):
         keys, following = self._items.read_page(check_prefix(prefix), start)
         return [[self._read_row(key, clock_ms) for key in keys], following, self.history.revision]
 
+    @query()
+    def scan_keys(self, prefix: str, start: StoredKey) -> list[Any]:
+        """Return the keys of a page of `scan`, and the start of the next page or None."""
+        check_stored_key(start)
+        return [*self._items.read_page(check_prefix(prefix), start)]
+
     def _read_row(self, key: Any, clock_ms: float) -> list[Any]:
         """Return a key with its record, and with the seconds that remain of its TTL or None."""
         stored, cells = self._items[key], self._items.read_cells(key)
@@ -153,6 +173,8 @@ class DictState(ObjectState):
             if not items.overwrite(key, _REVISION.pack(revision) + value):
                 validate_key(key)
                 self._create(key, value, revision)
+            if self._evicts:
+                self._promote([key], revision)
         if self._context.is_full or max(self._find_excess(0, 0)) > 0:
             raise UsageError("each command has to be checked against the limits")
         self.history.record(("delete", [], keys, values), token_base, span=len(keys))
@@ -212,7 +234,7 @@ class DictState(ObjectState):
             self._require_room(self._measure_expiries(renewed))
         revision = self._commit(puts, expiries, [key for key in deletes if key in self._items])
         for key in filter(self._items.__contains__, renewed):
-            self._change_expiry(key, *renewed[key])
+            self._renew(key, renewed[key][0])
         return revision
 
     @command(level=3)
@@ -303,7 +325,17 @@ class DictState(ObjectState):
         self._commit({}, {}, victims)
         return max(self._find_excess(0, 0)) <= 0
 
-    # -- the command that changes a TTL ------------------------------------------------------------
+    # -- commands that keep keys -------------------------------------------------------------------
+
+    @command(level=3)
+    def use(self, keys: dict[Any, None]) -> None:
+        """Make keys the last to be evicted. That takes a revision, which has no events."""
+        self._charge_keys(len(keys))
+        for key in _check_dict(keys):
+            validate_key(key)
+        if self._evicts:
+            self.history.record(("delete", [], [], []), self._context.token_base)
+            self._promote(filter(self._items.__contains__, keys), self.history.revision)
 
     @command(level=3)
     def expire(self, key: Any, ttl_ms: int) -> bool:
@@ -314,8 +346,21 @@ class DictState(ObjectState):
             return False
         if self._context.is_full:
             self._require_room(self._measure_expiries({key: (ttl_ms, None)}))
-        self._change_expiry(key, ttl_ms, None)
+        self._renew(key, ttl_ms)
         return True
+
+    def _renew(self, key: Any, ttl_ms: int | None) -> None:
+        self._change_expiry(key, ttl_ms, None)
+        if self._evicts:
+            self._promote([key], self.history.revision)
+
+    def _promote(self, keys: Iterable[Any], revision: int) -> None:
+        for key in keys:
+            self._items.write_cells(key, array("Q", (revision,)), _CREATED)
+            self._generation_bytes += self._items.measure_stored(key)
+        if _GENERATIONS * self._generation_bytes >= (self._bytes_max or 0):
+            self._generation = revision if self._bytes_max else 0
+            self._generation_bytes = 0
 
     # -- changing keys -----------------------------------------------------------------------------
 
@@ -368,6 +413,8 @@ class DictState(ObjectState):
             self._discard(deletes)
         for key, value in puts.items():
             self._store(key, value, revision, expiries.get(key))
+        if self._evicts:
+            self._promote(puts, revision)
         self.history.record((removal, deletes, [*puts], [*puts.values()]), context.token_base)
         return revision
 
@@ -534,7 +581,7 @@ class DictState(ObjectState):
     def _choose_victims(
         self, keys: int, size: int, spared: set[Any], count_max: int | None = None
     ) -> list[Any]:
-        """Return the oldest keys, as many as it takes to free `keys` keys and `size` bytes."""
+        """Return enough of the least recently used keys to free `keys` keys and `size` bytes."""
         victims: list[Any] = []
         candidates = (key for key in self._items.list_ranked(_CREATED) if key not in spared)
         while (len(victims) < keys or size > 0) and len(victims) != count_max:

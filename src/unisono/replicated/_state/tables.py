@@ -298,19 +298,19 @@ class Table(Collection, Mapping[Any, bytes]):
         start = index * self.width
         return self._pages[number].cells[start : start + self.width] if entry else self._unset[:]
 
-    def write_cells(self, key: Any, cells: Cells) -> None:
-        """Set the first columns of a key. Column 0 is the only ranked one that may change."""
+    def write_cells(self, key: Any, cells: Cells, column: int = 0) -> None:
+        """Set columns of a key, starting at a ranked one. No other ranked column may change."""
         _, number, index, entry = self._locate(key)
         if entry is None:
             raise KeyError(key)
-        stored, start = self._open_page(number).cells, index * self.width
+        stored, start = self._open_page(number).cells, index * self.width + column
         old = stored[start : start + len(cells)]
-        self._journal.undo.append((Table.write_cells, self, key, old))
+        self._journal.undo.append((Table.write_cells, self, key, old, column))
         stored[start : start + len(cells)] = cells
         if old[0] != cells[0]:
             bound = self._bounds[number]
-            if min(old[0], cells[0]) <= self._rankings[0].minima.get(bound, UNSET):
-                self._mark_stale(0, bound)
+            if min(old[0], cells[0]) <= self._rankings[column].minima.get(bound, UNSET):
+                self._mark_stale(column, bound)
 
     def _note_cells(self, number: int, cells: Cells) -> None:
         """Keep the rankings right after a page has gained or lost entries with these cells."""

@@ -359,8 +359,9 @@ class Dict(Generic[K, V]):
             keys_max: The maximum number of keys, or None for no limit.
             bytes_max: The maximum total size of the keys and their encoded values, plus 104 bytes
                 for each, or None for no limit.
-            evict: Whether to make room by deleting the keys that were created first, starting now.
-                Otherwise, a write that would exceed a limit raises `QuotaExceeded`.
+            evict: Whether to make room by deleting keys, starting now with those that were least
+                recently written or given a TTL. Otherwise, a write that would exceed a limit raises
+                `QuotaExceeded`.
         """
         first: Call[bool] = self._write("set_limits", keys_max, bytes_max, evict)
         return defer(self._finish_eviction, first)
@@ -375,6 +376,29 @@ class Dict(Generic[K, V]):
             return await self._write(command, *arguments, alone=True)
         except Unavailable as error:
             raise CommitUnknown(f"only some of the keys have been removed: {error}") from error
+
+    # -- for caches --------------------------------------------------------------------------------
+
+    async def _get_aging(self, keys: list[K]) -> list[tuple[K, V, bool]]:
+        """Return the items of `get_many`, each with True if it needs `_use` to avoid eviction."""
+        stored, rows = [*map(self._keys.encode_key, keys)], list[Any]()
+        while len(rows) < len(stored):
+            rows += await self._read("get_aging", _take_page(stored, len(rows)), convert=list)
+        pairs = zip(keys, rows, strict=True)
+        return [(key, self._values.decode(data), ages) for key, (data, ages) in pairs if data]
+
+    async def _use(self, keys: Iterable[K]) -> None:
+        """Make `keys` the last to be evicted."""
+        await self._write("use", dict.fromkeys(map(self._keys.encode_key, keys)))
+
+    async def _list_strings(self, prefix: str) -> list[str]:
+        """Return the keys that are strings and start with `prefix`, without reading any value."""
+        keys, start = list[str](), ""
+        while type(start) is str:
+            page: list[Any] = await self._read("scan_keys", prefix, start, convert=list)
+            keys += [key for key in page[0] if type(key) is str]
+            start = page[1]
+        return keys
 
     # -- arguments and results ---------------------------------------------------------------------
 

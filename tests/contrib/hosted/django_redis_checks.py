@@ -1,0 +1,102 @@
+"""Run the same checks on our backend and on django-redis with a real `redis-server`."""
+
+import multiprocessing
+import os
+import subprocess
+import time
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import pytest
+from django.conf import settings
+from django_redis.cache import RedisCache
+from redis import exceptions
+
+from tests.contrib import redis_behaviour
+from tests.contrib.cluster import members, wait_until
+from unisono.contrib.django import UnisonoCache, close_connections
+
+settings.configure()
+SETTINGS = {"KEY_PREFIX": "s[h]op*"}
+
+
+@pytest.fixture(scope="module", params=["unisono", "redis"])
+def cache(request: pytest.FixtureRequest) -> Iterator[Any]:
+    if request.param == "unisono":
+        with members(1) as cluster:
+            yield UnisonoCache(cluster.sockets, {**SETTINGS, "OPTIONS": {"REQUEST_TIMEOUT": 60}})
+            close_connections()
+        return
+    with TemporaryDirectory() as directory:
+        path = Path(directory, "socket")
+        command = ["redis-server", "--port", "0", "--save", "", "--unixsocket", path]
+        with subprocess.Popen(command, cwd=directory) as server:
+            try:
+                wait_until(path.exists)
+                yield RedisCache(f"unix://{path}", SETTINGS)
+            finally:
+                server.kill()
+
+
+@pytest.fixture(autouse=True)
+def _clear(cache: Any) -> None:
+    cache.clear()
+
+
+@pytest.mark.parametrize("check", redis_behaviour.LOCK_CHECKS)
+def test_lock(cache: Any, check: Any) -> None:
+    def ttl() -> float | None:
+        if isinstance(cache, RedisCache):
+            return cache.ttl("job")
+        return cache._store.locks.entries.entry(cache.make_key("job")).ttl
+
+    check(partial(cache.lock, "job"), ttl, exceptions)
+
+
+def test_lock_outlives_its_process_until_it_expires(cache: Any) -> None:
+    def acquire_and_exit() -> None:
+        assert cache.lock("job", timeout=2).acquire()
+        close_connections()
+
+    start = time.monotonic()
+    child = multiprocessing.get_context("fork").Process(target=acquire_and_exit)
+    child.start()
+    child.join()
+    with cache.lock("job", blocking_timeout=60):
+        assert time.monotonic() - start >= 2
+
+
+def test_expired_lock_breaks_no_write(cache: Any) -> None:
+    lock = cache.lock("job", timeout=0.05)
+    assert lock.acquire()
+    wait_until(lambda: not lock.locked())
+    cache.set("step", 1)
+    assert cache.incr("step") == 2
+
+
+def test_deletion_breaks_a_lock(cache: Any) -> None:
+    for delete in cache.clear, partial(cache.delete, "job"), partial(cache.delete_pattern, "j*"):
+        assert cache.lock("job").acquire(blocking=False)
+        delete()
+    assert not cache.lock("job").locked()
+
+
+def test_delete_pattern(cache: Any) -> None:
+    cache.set("a", 0, version=2)
+    for pattern, matches in redis_behaviour.PATTERNS.items():
+        cache.set_many(dict.fromkeys(redis_behaviour.KEYS, 0))
+        assert cache.delete_pattern(pattern) == len(matches), pattern
+        assert not cache.get_many(matches)
+    assert cache.delete_pattern("*", prefix="other") == 0
+    assert cache.delete_pattern("*", version=2, itersize=10) == 1
+
+
+def test_large_value_and_batch(cache: Any) -> None:
+    batch = {"export": os.urandom(20_000_000)} | {f"price/{n}": n for n in range(25_000)}
+    cache.set_many(batch)
+    assert cache.get_many(batch) == batch
+    assert cache.touch("export") and not cache.add("export", 1)
+    assert cache.delete_pattern("price/*") == 25_000
