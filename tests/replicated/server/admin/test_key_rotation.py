@@ -24,6 +24,7 @@ from unisono._cli import credentials, keyring
 from unisono._cli.peers import count_key_faults
 from unisono._linux.key_file import write_key_file
 from unisono.replicated._client.aio.driver import Dialer
+from unisono.replicated._client.aio.session import Session
 from unisono.replicated._client.remote import channel, dial
 from unisono.replicated._server import keyring as member_keyring
 from unisono.replicated._server.admin import key_rotation
@@ -190,14 +191,21 @@ async def test_rotation_is_refused_beside_another_cluster(
 async def test_clients_share_the_checks_of_a_file_but_not_its_previous_contents(
     tmp_path: Path,
 ) -> None:
+    async def dial(dialer: Dialer) -> None:
+        session = Session([site.address], dialer)
+        try:
+            await session.start()
+        finally:
+            await session.close()
+
     site, pem = Site(tmp_path), tmp_path / "shared.pem"
     first, second = Dialer(pem, None), Dialer(pem, None)
     async with site.serve():
         for _ in range(2):
             issue(pem, KEY)
-            (await first(site.address)).close()
+            await dial(first)
         assert second.poll_credentials() > 0
         put(pem, b"garbage" * 20)
-        (await first(site.address)).close()
+        await dial(first)
         with pytest.raises(unisono.ConfigError, match="not a credentials file"):
-            await second(site.address)
+            await dial(second)
