@@ -6,7 +6,8 @@
 
 Every ten seconds, one of the schedulers runs the command. If its host fails before the job is
 recorded as complete, another scheduler runs the job again (at-least-once execution). A
-scheduler that is partitioned kills its job before another one can start it.
+scheduler that is partitioned kills its job before another one can start it. The schedule goes
+on if the command fails, if --every changes, or after a host's clock has been wrong.
 """
 
 import argparse
@@ -20,34 +21,47 @@ PEERS = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"]
 KILL_SECONDS = 1
 
 
-async def run(command: list[str]) -> int:
-    """Run the command and return its exit status. Kill it if this task is cancelled."""
-    process = await asyncio.create_subprocess_exec(*command)
+async def run(command: list[str]) -> str:
+    """Run the command and describe its outcome. Kill it if this task is cancelled."""
     try:
-        return await process.wait()
+        process = await asyncio.create_subprocess_exec(*command)
+    except OSError as error:
+        return f"cannot start the command: {error}"
+    try:
+        return f"exit status {await process.wait()}"
     except asyncio.CancelledError:
         process.kill()
         await process.wait()
         raise
 
 
-async def schedule(cluster: unisono.Cluster, command: list[str], period: float) -> None:
-    """Run the command once per interval, unless another scheduler has already run it."""
+async def lead(cluster: unisono.Cluster, command: list[str], period: float) -> None:
+    """Become the job's only scheduler, so that one clock decides, and run it once per interval."""
     job = " ".join(command)
-    done = await cluster.open("done", unisono.Dict[str, int])  # last completed interval of each job
+    done = await cluster.open("done", unisono.Dict[str, float])  # when its last interval began
+    async with cluster.lock(job, grace=KILL_SECONDS):
+        while True:
+            last = await done.get(job, 0)
+            if last > time.time() + period:
+                print("the last run lies in the future: check the clocks", flush=True)
+                last = 0
+            interval = int(time.time() // period)
+            if interval * period > last:
+                outcome = await run(command)
+                await done.set(job, interval * period)
+                print(f"interval {interval}: {outcome}", flush=True)
+            await asyncio.sleep(min(period, (interval + 1) * period - time.time()))
+
+
+async def schedule(cluster: unisono.Cluster, command: list[str], period: float) -> None:
+    """Lead whenever no other scheduler does."""
     await cluster.ready()
     print("ready", flush=True)
     while True:
-        interval = int(time.time() / period)
         try:
-            async with cluster.lock(job, grace=KILL_SECONDS):
-                if await done.get(job, 0) < interval:
-                    status = await run(command)
-                    await done.set(job, interval)
-                    print(f"interval {interval}: exit status {status}", flush=True)
+            await lead(cluster, command, period)
         except (unisono.LeaseLost, unisono.Unavailable, unisono.CommitUnknown) as error:
             print(error, flush=True)  # the command has finished, or cancellation has killed it
-        await asyncio.sleep(max(0, (interval + 1) * period - time.time()))
 
 
 async def main(arguments: argparse.Namespace) -> None:

@@ -1,6 +1,10 @@
 """Queues through the blocking client, against a real member."""
 
 import asyncio
+import signal
+import subprocess
+import sys
+import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -50,3 +54,44 @@ def test_consumer_survives_errors_but_not_interrupts(jobs: blocking.Queue[int]) 
         jobs.consume(handle)
     errors = [str(job.error).partition(":")[0] for job in jobs.failed()]
     assert errors == ["ZeroDivisionError", "UsageError", "KeyboardInterrupt"]
+
+
+def test_other_threads_acknowledge_and_stop(jobs: blocking.Queue[int]) -> None:
+    stop = threading.Event()
+    jobs.put(1)
+    (job,) = jobs.take(2)
+    with ThreadPoolExecutor(2) as threads:
+        waiting = threads.submit(jobs.take, stop=stop)
+        threads.submit(jobs.acknowledge, job, wait=False).result()
+        count = jobs.count()
+        stop.set()
+        assert (waiting.result(), count) == ([], 0)
+
+
+WORKER = """
+import os, signal, sys
+from unisono import blocking
+
+def handle(job):
+    if not (child := os.fork()):
+        signal.raise_signal(signal.SIGTERM)
+        os._exit(0)
+    assert os.waitpid(child, 0)[1] == signal.SIGTERM
+    for _ in range(job.value):
+        signal.raise_signal(signal.SIGTERM)
+
+blocking.connect(sys.argv[1]).open("jobs", blocking.Queue[int]).consume(handle)
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("signals", "jobs_left"), [(1, 1), (2, 2)])
+def test_first_sigterm_waits_for_the_job(signals: int, jobs_left: int, tmp_path: Path) -> None:
+    (program := tmp_path / "worker.py").write_text(WORKER)
+    url = f"unix:{tmp_path}/s"
+    with blocking.embedded("queue", data_dir=tmp_path / "data", serve=[url]) as cluster:
+        jobs = cluster.open("jobs", blocking.Queue[int])
+        for value in 0, signals, 0:
+            jobs.put(value)
+        worker = subprocess.run([sys.executable, program, url], timeout=60)
+        assert (worker.returncode, jobs.count()) == (-signal.SIGTERM, jobs_left)

@@ -163,7 +163,7 @@ class Users:
             await asyncio.sleep(0.1)
         assert self._submitted <= self.runs.keys(), "a job was lost"
         assert self._refused.isdisjoint(self.runs), "a job ran although `submit` was refused"
-        assert 1 <= self.runs.pop(POISON, 0) <= 5, "the failing job was not limited to 5 attempts"
+        assert 1 <= self.runs.pop(POISON, 0) <= 15, "the failing job has not backed off"
         assert len(self._ticks) > ticks, "the scheduler has stopped"
         assert max(self._ticks.values()) == 1, "a tick ran twice"
         assert await self.call("is_allowed", "brief", 1, 1), "a rate limit outlasted its window"

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -15,6 +16,7 @@ import unisono
 from unisono import CommitUnknown, Job, LeaseLost, Queue, QuotaExceeded, Unavailable, UsageError
 from unisono.replicated import _limits as store_limits
 from unisono.replicated._client.aio.reservation import Consumer
+from unisono.replicated._server.idle_consumers import OFFER_SECONDS
 from unisono.replicated._state.catalog import Catalog
 from unisono.testing import Cluster, Process
 
@@ -132,7 +134,6 @@ async def test_overlapping_blocks_have_their_own_deadlines(lab: Lab, jobs: Queue
 @simulated
 async def test_concurrent_jobs_share_writes_at_any_size(lab: Lab, jobs: Queue[Any]) -> None:
     values = [bytes(size if size % 10 else 5_000) for size in range(200)]
-    await asyncio.gather(jobs.put("makes the handle expect more"), take(jobs))
     await asyncio.gather(*map(jobs.put, values))
     writer = lab.cluster._session.core.writer
     before = writer._number
@@ -152,7 +153,7 @@ def test_large_job_that_is_lost_before_it_is_read_is_skipped() -> None:
 
 
 @simulated
-async def test_late_acknowledgement_raises(lab: Lab, jobs: Queue[Any]) -> None:
+async def test_acknowledgement_after_a_takeover_raises(lab: Lab, jobs: Queue[Any]) -> None:
     async def ignore_deadline() -> None:
         async with jobs.reserve(deadline=1):
             with suppress(asyncio.CancelledError):
@@ -181,7 +182,7 @@ async def test_cancelled_call_costs_no_attempt(lab: Lab, jobs: Queue[Any]) -> No
 
 
 @simulated
-async def test_cancelled_block_costs_an_attempt(lab: Lab, jobs: Queue[Any]) -> None:
+async def test_cancelled_block_is_an_interruption(lab: Lab, jobs: Queue[Any]) -> None:
     """Otherwise a job that always exceeds the application's own timeout would block the queue."""
     await jobs.put("slow")
     await run_for(0.1, take(jobs, 1000))
@@ -248,13 +249,16 @@ async def test_killed_consumers_job_moves_within_ten_seconds(lab: Lab, jobs: Que
 async def test_invalid_arguments_are_refused(lab: Lab, jobs: Queue[Any]) -> None:
     values: list[Any] = [-1, float("nan"), "1", 10**400]
     for value in values:
-        for name in ("delay", "attempts", "backoff"):
+        for name in ("delay", "priority", "attempts", "backoff"):
             with pytest.raises(UsageError, match=name):
                 await jobs.put(1, **{name: value})
         for name in ("deadline", "timeout"):
             with pytest.raises(UsageError, match=name):
                 await take(jobs, **{name: value})
-        for method in (jobs.retry, jobs.discard, jobs.consume):
+        for name in ("count", "also", "deadline", "timeout", "stop"):
+            with pytest.raises(UsageError, match=name):
+                await jobs.take(**{name: value})
+        for method in (jobs.retry, jobs.discard, jobs.consume, jobs.acknowledge, jobs.release):
             with pytest.raises(UsageError):
                 await method(value)
 
@@ -441,3 +445,101 @@ def test_reservation_through_a_member_with_a_full_disk_is_not_stranded(tmp_path:
         assert (await take(jobs))[0] == "resize"
 
     (lab := Lab(3, tmp_path)).run(scenario)
+
+
+@simulated
+async def test_taken_jobs_are_acknowledged_or_released(lab: Lab, jobs: Queue[Any]) -> None:
+    other, large = await lab.cluster.open("other", Queue), bytes(5_000)
+    await asyncio.gather(jobs.put("low", attempts=1), jobs.put(large, priority=1), other.put(0))
+    high, low = await jobs.take(5, also=[other])
+    (last,) = await jobs.take(5, also=[other])
+    assert (high.value, low.value, last.queue) == (large, "low", "other")
+    await asyncio.sleep(15)
+    await jobs.release(low, delay=1, wait=False)
+    for job in high, high, low, last:
+        await jobs.acknowledge(job, wait=job is high)
+    assert await jobs.take(also=[other], timeout=0) == []
+    assert (await take(jobs), await jobs.count(), await other.count()) == (("low", 1), 0, 0)
+    assert not any(lease.holds for lease in lab.cluster._session.core.keeper.leases)
+
+
+@simulated
+async def test_idle_take_writes_nothing_and_reports_an_outage(lab: Lab, jobs: Queue[Any]) -> None:
+    other, stop = await lab.cluster.open("other", Queue), asyncio.Event()
+    waiting = asyncio.create_task(jobs.take(also=[other], stop=stop))
+    await jobs.count()
+    index = lab.cluster._session.index
+    for timeout in 0, 1, 1:
+        assert await jobs.take(also=[other], timeout=timeout) == []
+    assert lab.cluster._session.index == index
+    lab.members[1].kill()
+    for timeout in 0, 1:
+        with pytest.raises(Unavailable):
+            await jobs.take(timeout=timeout)
+    stop.set()
+    assert await asyncio.wait_for(waiting, 0.2) == []
+
+
+@simulated
+async def test_each_job_of_several_queues_wakes_one_consumer(lab: Lab, jobs: Queue[Any]) -> None:
+    """The same consumer is the first in line for all of the jobs."""
+    others = [await lab.cluster.open(name, Queue) for name in "abc"]
+    consumers = [asyncio.create_task(jobs.take(also=others)) for _ in range(10)]
+    await asyncio.sleep(1)
+    with patch.object(Consumer, "request", autospec=True, side_effect=Consumer.request) as request:
+        await asyncio.gather(*(each.put(0) for each in others), asyncio.sleep(OFFER_SECONDS / 2))
+        assert [each.done() for each in consumers] == [True] * 3 + [False] * 7
+        await run_for(1, *consumers)
+    assert request.call_count == 3
+
+
+@simulated
+async def test_late_acknowledgement_counts(lab: Lab, jobs: Queue[Any]) -> None:
+    await asyncio.gather(*(jobs.put(each, attempts=1) for each in range(3)))
+    overdue, *orphans = await jobs.take(deadline=1) + await jobs.take(2)
+    await asyncio.sleep(2)
+    await jobs.acknowledge(overdue)
+    await lab.cluster._session.command("leases", "", "close")
+    assert len(await collect(jobs.failed())) == 2
+    await jobs.acknowledge(orphans[0], wait=False)
+    await jobs.acknowledge(orphans[1])
+    assert (await jobs.count(), await collect(jobs.failed())) == (0, [])
+
+
+@simulated
+async def test_purge_spares_reserved_and_later_jobs(lab: Lab, jobs: Queue[Any]) -> None:
+    await asyncio.gather(*(jobs.put(n, delay=n % 2 * 60, priority=n % 3) for n in range(600)))
+    (held,) = await jobs.take()
+    purging = asyncio.create_task(jobs.purge())
+    await asyncio.sleep(0)
+    await jobs.put("later", priority=9)
+    assert (await purging, await take(jobs)) == (599, ("later", 1))
+    await jobs.acknowledge(held)
+
+
+@simulated
+async def test_consumers_outlast_an_outage_and_stop_between_jobs(
+    lab: Lab, jobs: Queue[Any]
+) -> None:
+    async def handle(_: Job[Any]) -> None:
+        if lab.sim.now < 25:
+            raise ConnectionRefusedError
+        stop.set()
+        await asyncio.gather(jobs.put("next"), asyncio.sleep(1))
+
+    stop = asyncio.Event()
+    await jobs.put("mail")
+    await asyncio.gather(*(jobs.consume(handle, stop=stop) for _ in range(2)))
+    assert (await take(jobs), await jobs.count()) == (("next", 1), 0)
+
+
+def test_ids_are_unique_across_queues_deletions_and_restarts(tmp_path: Path) -> None:
+    async def scenario(lab: Lab, jobs: Queue[Any]) -> None:
+        other = await lab.cluster.open("other", Queue)
+        ids = [await each.put(0) for each in (jobs, other, jobs, other)]
+        await lab.cluster._session.command("objects", "other", "delete")
+        await lab.sim.stop_member(1)
+        lab.sim.start_members(1)
+        assert len({*ids, await jobs.put(0), await other.put(0)}) == 6
+
+    Lab(1, tmp_path).run(scenario)

@@ -1,6 +1,7 @@
 """Tests that run each replicated object example as a cluster of three processes."""
 
 import re
+import select
 import signal
 import time
 import urllib.error
@@ -11,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.examples.program import Program
+from tests.system.examples.program import SECONDS_MAX, Program
 from unisono._cli.local_cluster import free_network
 
 
@@ -69,13 +70,18 @@ def test_session_service_expires_idle_sessions(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_job_scheduler_runs_each_interval_once(tmp_path: Path) -> None:
-    with start("job_scheduler.py", tmp_path, "--every", "0.2", "true") as programs:
+    with start("job_scheduler.py", tmp_path, "--every", "0.2", "./missing") as programs:
         for program in programs:
             program.expect("ready")
-        for program in programs:
-            program.expect("interval ")
-        for program in programs:
-            program.process.send_signal(signal.SIGINT)
+        running = {
+            program.process.stdout: program for program in programs if program.process.stdout
+        }
+        for _ in range(2):
+            leader = running.pop(select.select(running, [], [], SECONDS_MAX)[0][0])
+            leader.expect("cannot start")
+            leader.expect("cannot start")
+            leader.process.send_signal(signal.SIGINT)
+        running.popitem()[1].process.send_signal(signal.SIGINT)
         lines_read = [
             "\n".join([*program.lines_read, program.process.communicate()[0].decode()])
             for program in programs

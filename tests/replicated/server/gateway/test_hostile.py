@@ -270,6 +270,14 @@ async def test_long_polls_are_bounded_per_identity(scene: Scene) -> None:
     assert sum(len(each.answers) for each in rogues) == scene.gateway.counters["refused_polls"] == 5
 
 
+@beside_a_good_client
+async def test_wait_is_charged_for_each_queue(scene: Scene) -> None:
+    scene.patch.setattr(limits, "IDENTITY_POLL_BYTES_MAX", 11 * limits.POLL_OVERHEAD_BYTES)
+    (await Rogue.connect()).read("Queue", b"jobs", "wait", *(b"%d" % each for each in range(11)))
+    await asyncio.sleep(0.1)
+    assert scene.gateway.counters["refused_polls"] == 1
+
+
 @pytest.mark.parametrize(("method", "share"), [("burn", "CONNECTION"), ("poll", "FAN_OUT")])
 def test_costly_reads_get_a_share_of_the_loop(
     method: str, share: str, monkeypatch: pytest.MonkeyPatch

@@ -101,6 +101,9 @@ async def test_calls_that_wait_are_refused_at_once(site: Site) -> None:
     for block in client.lock("public/a"), client.lock("public/a", shared=True), jobs.reserve():
         async with denied(), block:
             pass
+    for timeout in 0, None:
+        async with denied():
+            await (await client.open("own/jobs", Queue)).take(also=[jobs], timeout=timeout)
     async with denied():
         await client.barrier("public/b", 2).wait()
     async with denied():

@@ -97,6 +97,7 @@ class Queue(Generic[V]):
             to_ms("backoff", backoff),
             priority,
         )
+        self._consumer.has_backlog |= not delay
         return self._session.write(self._to, "put", arguments)
 
     def reserve(

@@ -65,7 +65,7 @@ class Consumer(Generic[V]):
         self.session, self.name, self.decode = session, name, decode
         self.destination = Destination(KIND, encode_name(name))
         self.has_backlog = False
-        """Whether the last request got all of its jobs, so that the next need not read first."""
+        """Whether a job is likely to be ready, so that the next request need not read first."""
         self._shared: SharedHold | None = None
 
     async def find_ready(
