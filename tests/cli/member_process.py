@@ -26,10 +26,10 @@ class Member:
         self.info = json.loads(line)
         self.address = self.info["addresses"][0]
 
-    def probe(self, path: str) -> tuple[int, str]:
+    def probe(self, path: str, **headers: str) -> tuple[int, str]:
         connection = HTTPConnection(urlsplit(self.info["probe"]).netloc, timeout=SECONDS_MAX)
         with closing(connection):
-            connection.request("GET", path)
+            connection.request("GET", path, headers=headers)
             response = connection.getresponse()
             return response.status, response.read().decode()
 

@@ -77,12 +77,34 @@ def test_remote_tools_show_only_readable_names(tmp_path: Path) -> None:
     assert "public/job  0        billing on 127." in text.stdout
     assert "1 not listed" in text.stdout
     assert "secret" not in text.stdout + json.dumps(status)
-    assert not [name for name in ("secret", "public", "billing") if name in page]
+    assert not [
+        name for name in ("secret-data", "secret-job", "public/job", "billing") if name in page
+    ]
     assert (values["unisono_store_objects",], values["unisono_store_locks",]) == (3, 2)
     assert [*status["store"]["queues"]] == ["public/mail"]
     assert read_values(page)["unisono_store_ready_jobs",] == 2
     assert values["unisono_store_queue_ready_jobs", "secret-mail"] == 1
     assert values["unisono_store_disk_write_seconds_count",] > 0
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("options", "hosts"),
+    [
+        ("--probe=127.0.0.1:0", ["localhost"]),
+        ("--probe=127.0.0.1:0 --probe-queue-names=false", []),
+        ("--probe=0.0.0.0:0", []),
+    ],
+)
+def test_probe_names_queues_only_locally(options: str, hosts: list[str]) -> None:
+    with (
+        member(*options.split()) as running,
+        blocking.connect("unix:", timeout=SECONDS_MAX) as client,
+    ):
+        client.open("invoices", blocking.Queue).put("job")
+        pages = {x: running.probe("/metrics", Host=x)[1] for x in ("localhost", "example.com")}
+    assert all("unisono_store_ready_jobs 1" in page for page in pages.values())
+    assert [host for host, page in pages.items() if "invoices" in page] == hosts
 
 
 @pytest.mark.long

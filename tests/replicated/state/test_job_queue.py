@@ -9,7 +9,7 @@ from tests.mutants.mutant import Mutant
 from tests.replicated.state.queue_model import QueueModel
 from unisono.replicated import _limits as limits
 from unisono.replicated._levels import LEVELS
-from unisono.replicated._state import sorted_list
+from unisono.replicated._state import job_queue, sorted_list
 from unisono.replicated._state.commands import CommandContext
 from unisono.replicated._state.job_queue import JobIndexes, QueueState
 from unisono.replicated._state.leases import LeaseTable
@@ -133,6 +133,7 @@ BUGS = {
 @pytest.mark.mutant
 @pytest.mark.parametrize("bug", BUGS)
 def test_model_finds_bug(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(job_queue, "_finish_all", None, raising=False)  # a decorator names it
     with Mutant(bug, bug, *BUGS[bug]).applied(), pytest.raises(AssertionError):
         list(map(check_seed, range(3), [monkeypatch] * 3))
 

@@ -161,10 +161,19 @@ def _add_clients(group: argparse._ArgumentGroup) -> None:
     )
     group.add_argument(
         "--probe-queue-names",
-        action="store_true",
-        default=None,
-        help="add each queue's figures to /metrics, which reveals its name without authentication",
+        nargs="?",
+        const=True,
+        type=_parse_boolean,
+        metavar="BOOLEAN",
+        help="add each queue's figures to /metrics, which reveals its name without authentication "
+        "(default: only if --probe is a loopback address)",
     )
+
+
+def _parse_boolean(text: str) -> bool:
+    if text.lower() not in _BOOLEANS:
+        raise argparse.ArgumentTypeError(f"expected true or false, got {text!r}")
+    return _BOOLEANS[text.lower()]
 
 
 def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> argparse.Namespace:

@@ -8,10 +8,11 @@ does not depend on the other members.
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final, Generic, TypeVar
 
 from unisono._base.errors import UnisonoError
-from unisono._cli.http_server import PLAIN_TEXT, HttpError, Request, Response
+from unisono._cli.http_server import PLAIN_TEXT, HttpError, Request, Response, is_loopback
 from unisono._cli.metrics.scrape import MISSING_DEPENDENCY, PATH
 from unisono._client.metrics.metric_table import measure_status
 from unisono._client.metrics.store_table import measure_store
@@ -65,13 +66,15 @@ class Health:
     """Answers probes and scrapes. The ring's metrics are included unless a daemon exports them."""
 
     def __init__(
-        self, member: Member, *, has_own_ring: bool = True, names_queues: bool = False
+        self, member: Member, *, has_own_ring: bool = True, names_queues: bool | None = False
     ) -> None:
+        """With None for `names_queues`, only requests for a loopback host get the names."""
         self._member = member
         self._has_own_ring = has_own_ring
-        self._prefixes = (b"",) if names_queues else ()
+        self._names_queues = names_queues
         self._commit = _SharedJob(lambda: member.driver.commit(b""), COMMIT_INTERVAL_SECONDS_MIN)
-        self._scrape = _SharedJob(self._export, SCRAPE_INTERVAL_SECONDS_MIN)
+        self._scrape = _SharedJob(partial(self._export, ()), SCRAPE_INTERVAL_SECONDS_MIN)
+        self._named_scrape = _SharedJob(partial(self._export, (b"",)), SCRAPE_INTERVAL_SECONDS_MIN)
 
     def explain(self) -> str:
         """Return why the member is not ready, as far as it knows without trying to commit."""
@@ -79,7 +82,7 @@ class Health:
 
     async def run(self) -> None:
         """Do what requests are waiting for, until cancelled."""
-        await asyncio.gather(self._commit.run(), self._scrape.run())
+        await asyncio.gather(self._commit.run(), self._scrape.run(), self._named_scrape.run())
 
     async def find_problem(self) -> str:
         """Return why the member is not ready, or "" after a commit that began after this call."""
@@ -90,11 +93,11 @@ class Health:
         is_done = commit.done() and not isinstance(commit.result(), Exception)
         return self.explain() or ("" if is_done else f"no commit within {COMMIT_SECONDS_MAX} s")
 
-    async def _export(self) -> Response:
+    async def _export(self, prefixes: tuple[bytes, ...]) -> Response:
         from unisono._client.metrics.exposition import expose
 
         member, ring = self._member, {}
-        store = summarize_member(member, await measure_replica(member.driver), self._prefixes)
+        store = summarize_member(member, await measure_replica(member.driver), prefixes)
         if self._has_own_ring:
             with suppress(UnisonoError, TimeoutError):
                 async with asyncio.timeout(RING_SECONDS_MAX):
@@ -106,7 +109,10 @@ class Health:
         if request.path == "/livez":
             return Response(b"live\n", PLAIN_TEXT)
         if request.path == PATH:
-            page = await asyncio.shield(self._scrape.request())
+            # A remote web page could otherwise read the names through DNS rebinding.
+            is_local = self._names_queues is None and is_loopback(request.host)
+            scrape = self._named_scrape if self._names_queues or is_local else self._scrape
+            page = await asyncio.shield(scrape.request())
             if isinstance(page, Exception):
                 is_missing = isinstance(page, ModuleNotFoundError)
                 raise HttpError(503, MISSING_DEPENDENCY if is_missing else f"no metrics: {page!r}")

@@ -6,6 +6,7 @@ import os
 from collections.abc import AsyncGenerator
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from functools import partial
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 from urllib.parse import quote
@@ -168,9 +169,10 @@ class _Service:
 
     async def _work(self, member: Member, probe: Listener | None) -> None:
         options = self._options
-        health = Health(
-            member, has_own_ring=not options.daemon, names_queues=bool(options.probe_queue_names)
-        )
+        names_queues = options.probe_queue_names
+        if probe is not None and not ip_address(probe.socket.getsockname()[0]).is_loopback:
+            names_queues = bool(names_queues)
+        health = Health(member, has_own_ring=not options.daemon, names_queues=names_queues)
         async with asyncio.TaskGroup() as tasks, AsyncExitStack() as stack:
             stack.callback(tasks.create_task(health.run()).cancel)
             if probe is not None:

@@ -4,7 +4,6 @@ All paths start with a secret token, and requests without it are rejected. So ar
 Host header is not a loopback name, which prevents DNS rebinding attacks.
 """
 
-import ipaddress
 import json
 import time
 from collections.abc import Callable
@@ -13,7 +12,7 @@ from importlib.resources import files
 from typing import Any, Final
 
 from unisono._cli.events import Event
-from unisono._cli.http_server import Handler, HttpError, Request, Response
+from unisono._cli.http_server import Handler, HttpError, Request, Response, is_loopback
 from unisono._cli.watch.snapshot import Snapshot
 
 _FILES: Final = {
@@ -65,19 +64,6 @@ def serve_page(token: str, get_snapshot: Callable[[], Snapshot]) -> Handler:
         return contents[request.path]
 
     return handle_request
-
-
-def is_loopback(host: str) -> bool:
-    """Return True if a Host header is `localhost` or a loopback address."""
-    name, colon, port = host.rpartition(":")
-    if not colon or not port.isdecimal():
-        name = host
-    if name.lower() == "localhost":
-        return True
-    try:
-        return ipaddress.ip_address(name.removeprefix("[").removesuffix("]")).is_loopback
-    except ValueError:
-        return False
 
 
 def _as_json(value: Any) -> dict[str, object]:
