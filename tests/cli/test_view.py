@@ -20,10 +20,10 @@ from tests.cli.view_status import history_of, incident, serve, troubled
 from tests.support import forked
 from tests.support.cases import in_one_test
 from unisono import blocking
-from unisono._cli.http_server import HttpError, Request
+from unisono._cli.http_server import HttpError, Request, is_loopback
 from unisono._cli.local_cluster import await_members, make_daemons, member_status
 from unisono._cli.watch.history import History, Timestamp
-from unisono._cli.watch.page_server import is_loopback, serve_page
+from unisono._cli.watch.page_server import serve_page
 
 SECONDS_MAX = 60
 PAUSE_SECONDS = 3.5

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
+from random import Random
 from typing import Any
 from unittest.mock import patch
 
@@ -543,3 +544,42 @@ def test_ids_are_unique_across_queues_deletions_and_restarts(tmp_path: Path) -> 
         assert len({*ids, await jobs.put(0), await other.put(0)}) == 6
 
     Lab(1, tmp_path).run(scenario)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(2))
+def test_prefetching_consumers_finish_every_job_under_faults(seed: int, tmp_path: Path) -> None:
+    random, done = Random(seed), set[int]()
+
+    async def work(process: Process) -> None:
+        async with unisono.connect(lab.sim.url) as cluster:
+            queues = [await cluster.open(name, Queue) for name in "abc"]
+            while True:
+                first, *others = random.sample(queues, 3)
+                for job in await first.take(4, also=others):
+                    await asyncio.sleep(random.random())
+                    end = random.choice((first.acknowledge, first.acknowledge, first.release))
+                    done.update([job.id] if end == first.acknowledge else [])
+                    with suppress(LeaseLost, CommitUnknown):
+                        await end(job, wait=process.node == 1)
+
+    async def scenario(lab: Lab, _: Queue[Any]) -> None:
+        queues, ids = [await lab.cluster.open(name, Queue) for name in "abc"], set[int]()
+        workers = {node: lab.sim.spawn(node, work) for node in lab.sim.nodes}
+        for node in random.choices(lab.sim.nodes, k=6):
+            for queue in random.choices(queues, k=8):
+                ids.add(await queue.put(bytes(random.choice((1, 5_000))), attempts=2))
+            await asyncio.sleep(random.choice((0, 0.001, 1)))
+            lab.sim.break_client_connections()
+            workers[node].kill()
+            workers[node] = lab.sim.spawn(node, work)
+            if random.random() < 0.3:
+                lab.members[node].kill()
+                lab.members |= lab.sim.start_members(node)
+        while any([await queue.count() for queue in queues]):  # noqa: ASYNC110  # nothing to await
+            await asyncio.sleep(1)
+        for worker in workers.values():
+            worker.kill()
+        assert (done, len(ids)) == (ids, 48)
+
+    (lab := Lab(3, tmp_path)).run(scenario)

@@ -43,7 +43,7 @@ class Queue(Generic[V]):
     Any method can raise `Unavailable`, and one that writes can also raise `CommitUnknown`, or
     `LeaseLost` inside a lock that has moved.
 
-    This class is not thread-safe.
+    This class is thread-safe.
 
     Example:
         >>> jobs = await cluster.open("jobs", unisono.Queue[str])
@@ -208,16 +208,19 @@ class Queue(Generic[V]):
             []
         """
         validate_number("count", count, 1, JOBS_PER_STEP_MAX)
-        if not isinstance(also, Sequence) or not all(map(self._shares_connection, also)):
-            raise UsageError(f"also must be a list of queues of the same connection, got {also!r}")
-        validate_number("the number of queues", 1 + len(also), 1, QUEUES_PER_WAIT_MAX)
-        others = [each._consumer for each in also]
+        others = self._list_consumers(also)
         taken = await self._consumer.take(
             count, _to_deadline_ms(deadline), _check_timeout(timeout), others, _check_stop(stop)
         )
         for job, reservation in taken:
             job._reservation = reservation
         return [job for job, _ in taken]
+
+    def _list_consumers(self, also: object) -> list[Consumer[V]]:
+        if not isinstance(also, Sequence) or not all(map(self._shares_connection, also)):
+            raise UsageError(f"also must be a list of queues of the same connection, got {also!r}")
+        validate_number("the number of queues", 1 + len(also), 1, QUEUES_PER_WAIT_MAX)
+        return [each._consumer for each in also]
 
     def _shares_connection(self, other: object) -> bool:
         return isinstance(other, Queue) and other._session.core is self._session.core
@@ -267,7 +270,7 @@ class Queue(Generic[V]):
         total, last = 0, None
         while True:
             count, last = await self._session.write(self._to, "purge", (bool(failed), last))
-            total += count
+            total += int(count)
             if last is None:
                 return total
 

@@ -132,7 +132,9 @@ class Consumer(Generic[V]):
             self.has_backlog = False
             for each in reservations:
                 each.end("release")
-            has_lapsed = isinstance(error, LeaseLost) and reservations and shared.hold.loss
+            has_lapsed = isinstance(error, LeaseLost) and any(
+                each.shared.hold.loss for each in reservations
+            )
             if not (has_lapsed or isinstance(error, Unavailable | CommitUnknown)):
                 raise
             if has_lapsed or self.session.now() < end:
