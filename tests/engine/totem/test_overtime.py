@@ -138,6 +138,16 @@ def test_node_that_keeps_disturbing_a_ring_steps_down() -> None:
     assert (lab.members(1), lab.members(2), lab.losers) == ((1, 2, 3), (2, 3), {1})
 
 
+def test_mute_node_steps_down_once_the_others_have_failed_it() -> None:
+    """Node 1 is waiting for its commit token when they do, so it forms no ring of its own."""
+    lab = Lab(4, "udpu")
+    lab.play("cut 1 out")
+    cluster = lab.cluster
+    assert cluster.scheduler.run_until(cluster.now + 5 * SECOND, lambda: 1 not in lab.members(2))
+    lab.play(1.05)
+    assert lab.losers == {1}
+
+
 def lose_commit_tokens(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Ring, "on_commit_token", lambda *_: None)
 
@@ -155,6 +165,17 @@ def test_overtime_lasts_while_a_majority_hears_each_other(
     assert lab[1].totem.members == (1, 2, 3)
     lab.play("crash 2", TIMERS_SECONDS + 0.05 if "udpu" in transport or " " in transport else 0.5)
     assert lab.losers == {1}
+
+
+@pytest.mark.parametrize("seconds", [4, 5])
+def test_failed_list_ends_overtime(seconds: float, monkeypatch: pytest.MonkeyPatch) -> None:
+    lab = Lab(3, "udpu")
+    monkeypatch.setattr(Ring, "_try_commit", lambda *_: False)
+    lab.play("crash 3", seconds, "crash 1")
+    assert not lab.losers
+    lab.hear(2, failed=[NodeId(2)])
+    lab.play(1.05)
+    assert lab.losers == {2}
 
 
 def test_early_exclusion_outwaits_the_joins_that_stand_in_for_grants(

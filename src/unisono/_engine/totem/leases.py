@@ -160,6 +160,11 @@ class Leases:
         return settings.token_timeout_ns + settings.consensus_ns
 
     @property
+    def _notice_ns(self) -> int:
+        """How long a node's joins still count once it has declared this node failed."""
+        return self._context.settings.token_timeout_ns
+
+    @property
     def _term_ns(self) -> int:
         return TERM_TICKS * self._token_tick_ns or self._timers_ns
 
@@ -241,6 +246,9 @@ class Leases:
             self._opponents.add(join.system_from)
         elif self._context.me in join.proc and join.system_from not in self._opponents:
             self._joins[join.system_from] = now + self._timers_ns
+        if self._context.me in join.failed and (until := self._joins.get(join.system_from)):
+            # Otherwise a node that receives but cannot send would keep quorum for another term.
+            self._joins[join.system_from] = min(until, now + self._notice_ns)
 
     def on_installed(self, ring_seq: int, now: Nanos) -> None:
         """Adopt the terms of the ring that has completed recovery."""
@@ -371,7 +379,8 @@ class Leases:
         term_ns = TERM_TICKS * self._request_tick_ns + self._round_trip_ns
         self._send(NO_NODE, Lease(Kind.REQUEST, self._installed[0], now, term_ns))
         if self._trusts_joins:
-            self._ring_due = max(self._ring_due, self._vouched_until(self._joins))
+            until = min(self._vouched_until(self._joins), now + self._notice_ns)
+            self._ring_due = max(self._ring_due, until)
         ticks = min(stretch(1, len(self._installed[1])), RETRY_TICKS_MAX)
         ends = [end for end in (self.expires_at, self._doubt_until) if now < end]
         self._renew_at = min([now + ticks * self._request_tick_ns, *ends])
