@@ -27,18 +27,22 @@ class DaemonVote:
         self._is_due.set()
 
     async def run(self) -> None:
-        """Send each change until cancelled."""
+        """Send each change until cancelled. A restarted daemon may be given the grant only later."""
+        is_refused = False
         while await self._is_due.wait():
             self._is_due.clear()
             try:
                 await self._node._query(self._request)
+                is_refused = False
             except ClusterError as error:
-                if error.code is CsError.ACCESS:
+                if error.code is CsError.ACCESS and not is_refused:
+                    is_refused = True
                     LOG.warning(
-                        "The daemon ignores this member when it chooses the nodes of its ring: run "
-                        "`unisono member --daemon --admit USER` as root before starting the member"
+                        "The daemon ignores this member when it chooses the nodes of its ring: if "
+                        "totem.failover_timeout is set, run `unisono member --daemon --admit USER` "
+                        "as root"
                     )
-                elif error.code is not CsError.NOT_SUPPORTED:
+                if error.code is not CsError.NOT_SUPPORTED:
                     await asyncio.sleep(RETRY_SECONDS)
                     self._is_due.set()
 

@@ -23,6 +23,7 @@ def select(
     corosync: Collection[int] = (),
     votes: dict[int, int] | None = None,
     store_voters: Collection[int] = (),
+    failover_ms: int = 400,
 ) -> Selection:
     """Evaluate the reports of nodes 1 to `count`, given as entries by author, on node `me`."""
     weights = {NodeId(node): (votes or {}).get(node, 1) for node in range(1, count + 1)}
@@ -30,6 +31,7 @@ def select(
         author: Report(
             {NodeId(n): entry for n, entry in entries.get(author, {}).items()},
             ring,
+            failover_ms,
             store_quorum=2 * (author in store_voters),
             is_store_guest=True,
         )
@@ -85,6 +87,18 @@ def test_store_that_cannot_serve_does_not_change_the_ring() -> None:
     entries = {2: {1: OUTSIDE}, 3: {1: SILENT}}
     assert select(3, entries, me=2, store_voters=(1,)).best == {2, 3}
     assert select(3, {1: {3: REMOVED}, 2: {3: REMOVED}}, store_voters=(1,)).best == {1, 2}
+
+
+def test_store_displaces_no_daemon_under_corosyncs_timers() -> None:
+    entries = {2: {1: OUTSIDE}, 3: {1: SILENT}}
+    assert select(3, entries, me=2, store_voters=(1, 2)).best == {1, 2}
+    assert select(3, entries, me=2, store_voters=(1, 2), failover_ms=0).best == {2, 3}
+    assert select(4, entries, me=2, store_voters=(1, 2), corosync=[4]).best == {2, 3, 4}
+
+
+def test_votes_of_outsiders_alone_displace_no_daemon() -> None:
+    entries = {3: {1: OUTSIDE, 2: OUTSIDE}, 5: {1: SILENT, 2: SILENT}}
+    assert select(5, entries, me=3, store_voters=(1, 2)).best == {3, 4, 5}
 
 
 def test_store_does_not_cost_the_ring_its_majority() -> None:

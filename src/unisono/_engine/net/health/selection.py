@@ -76,7 +76,7 @@ class Selection:
         self.sick = self.degraded.keys() - self._exempt
         clique = self._choose()
         is_guest = any(self._reports[node].is_store_guest for node in self._store_voters)
-        if is_guest and not self._can_serve(clique):
+        if is_guest and not (self._heeds_guest() and self._can_serve(clique)):
             # The ring's other users must not lose their majority, or lose a node for nothing.
             self._store_voters, self._store_quorum = set(), 0
             clique = self._choose()
@@ -196,6 +196,15 @@ class Selection:
             return set()
         ringless = {node for node, report in self._reports.items() if not report.quorate_ring}
         return ringless.union(*(report.excluded for report in self.authorities.values()))
+
+    def _heeds_guest(self) -> bool:
+        """Return True if the store may influence a daemon's ring.
+
+        With Corosync's timers, stopping a member of the store would get a healthy node fenced.
+        A main ring that reports no voter may include a release that ignores votes.
+        """
+        is_fast = not self.corosync and all(each.failover_ms for each in self._reports.values())
+        return is_fast and bool(self._store_voters - self._outsiders())
 
     def _can_serve(self, nodes: Collection[NodeId]) -> bool:
         """Return True if `nodes` have a majority of the ring, and a quorum of its store, if any.
