@@ -62,7 +62,7 @@ class Leases:
         "_resigned_at", "_resigned_seq", "_round_trip_ns", "_started_at", "_tick_ns",
         "_token_tick_ns", "_valid_until", "_visited_at", "expires_at", "gate", "offer_ms",
         "_was_quorate", "_ring_due", "_grace_ns", "_joins", "_is_mixed", "_doubt_until",
-        "_opponents",
+        "_opponents", "_joins_due",
     )  # fmt: skip
 
     def __init__(self, context: Context, ring_seq: int, *, is_dynamic: bool) -> None:
@@ -100,6 +100,8 @@ class Leases:
         self._is_mixed = False
         self._joins: dict[NodeId, int] = {}
         """Until when each node's last join or token stands in for a grant."""
+        self._joins_due = 0
+        """Until when they last made a lease. It equals `_ring_due` while that rests on them."""
         self._opponents: set[NodeId] = set()
         self._doubt_until = 0
 
@@ -158,11 +160,6 @@ class Leases:
     def _timers_ns(self) -> int:
         settings = self._context.settings
         return settings.token_timeout_ns + settings.consensus_ns
-
-    @property
-    def _notice_ns(self) -> int:
-        """How long a node's joins still count once it has declared this node failed."""
-        return self._context.settings.token_timeout_ns
 
     @property
     def _term_ns(self) -> int:
@@ -244,11 +241,26 @@ class Leases:
         """Let a join vouch for us, unless its sender may have had a ring without us meanwhile."""
         if self._context.me in join.failed or join.leave:
             self._opponents.add(join.system_from)
+            if not join.leave:
+                self._heed_proposal(join, now)
         elif self._context.me in join.proc and join.system_from not in self._opponents:
             self._joins[join.system_from] = now + self._timers_ns
-        if self._context.me in join.failed and (until := self._joins.get(join.system_from)):
-            # Otherwise a node that receives but cannot send would keep quorum for another term.
-            self._joins[join.system_from] = min(until, now + self._notice_ns)
+
+    def _heed_proposal(self, join: Join, now: Nanos) -> None:
+        """Cut short the earlier joins of a quorum that may be moving on without us.
+
+        Otherwise a node that receives but cannot send would keep quorum for another term. A half
+        does not count, because the quorum device may yet choose ours.
+        """
+        rivals = {*join.proc} - {*join.failed}
+        if self._electorate is None or not self._votes(rivals).is_quorate(rivals):
+            return
+        until = now + self._context.settings.token_timeout_ns
+        for node in rivals & self._joins.keys():
+            self._joins[node] = min(self._joins[node], until)
+        if self._ring_due == self._joins_due > until:
+            self._ring_due = until
+            self._schedule()
 
     def on_installed(self, ring_seq: int, now: Nanos) -> None:
         """Adopt the terms of the ring that has completed recovery."""
@@ -379,8 +391,8 @@ class Leases:
         term_ns = TERM_TICKS * self._request_tick_ns + self._round_trip_ns
         self._send(NO_NODE, Lease(Kind.REQUEST, self._installed[0], now, term_ns))
         if self._trusts_joins:
-            until = min(self._vouched_until(self._joins), now + self._notice_ns)
-            self._ring_due = max(self._ring_due, until)
+            self._joins_due = self._vouched_until(self._joins)
+            self._ring_due = max(self._ring_due, self._joins_due)
         ticks = min(stretch(1, len(self._installed[1])), RETRY_TICKS_MAX)
         ends = [end for end in (self.expires_at, self._doubt_until) if now < end]
         self._renew_at = min([now + ticks * self._request_tick_ns, *ends])
