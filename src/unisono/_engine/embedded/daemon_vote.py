@@ -27,7 +27,7 @@ class DaemonVote:
         self._is_due.set()
 
     async def run(self) -> None:
-        """Send each change until cancelled. A restarted daemon may be given the grant only later."""
+        """Send each change until cancelled. Repeat a refused one, since root may yet allow it."""
         is_refused = False
         while await self._is_due.wait():
             self._is_due.clear()
