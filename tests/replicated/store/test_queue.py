@@ -502,7 +502,7 @@ async def test_late_acknowledgement_counts(lab: Lab, jobs: Queue[Any]) -> None:
     await jobs.acknowledge(overdue)
     await lab.cluster._session.command("leases", "", "close")
     assert len(await collect(jobs.failed())) == 2
-    await jobs.acknowledge(orphans[0], wait=False)
+    _ = jobs.acknowledge(orphans[0], wait=False)  # as from a plain thread
     await jobs.acknowledge(orphans[1])
     assert (await jobs.count(), await collect(jobs.failed())) == (0, [])
 
@@ -547,7 +547,9 @@ def test_ids_are_unique_across_queues_deletions_and_restarts(tmp_path: Path) -> 
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in range(1, 10))]
+)
 def test_prefetching_consumers_finish_every_job_under_faults(seed: int, tmp_path: Path) -> None:
     random, done = Random(seed), set[int]()
 
@@ -576,7 +578,7 @@ def test_prefetching_consumers_finish_every_job_under_faults(seed: int, tmp_path
             if random.random() < 0.3:
                 lab.members[node].kill()
                 lab.members |= lab.sim.start_members(node)
-        while any([await queue.count() for queue in queues]):  # noqa: ASYNC110  # nothing to await
+        while any([await queue.count() for queue in queues]):
             await asyncio.sleep(1)
         for worker in workers.values():
             worker.kill()

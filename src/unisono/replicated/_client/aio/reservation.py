@@ -19,7 +19,7 @@ from unisono._base.errors import (
     UsageError,
 )
 from unisono._base.holds import Hold
-from unisono.replicated._client.aio.primitives import IS_BLOCKING, Call, LossGuard
+from unisono.replicated._client.aio.primitives import IS_BLOCKING, Call, LossGuard, defer
 from unisono.replicated._client.aio.session import Session
 from unisono.replicated._client.deadlines import seconds_left
 from unisono.replicated._client.job import Job
@@ -56,6 +56,10 @@ def describe_error(error: BaseException) -> str:
         if text := str(error):
             return f"{type(error).__name__}: {text}"
     return type(error).__name__
+
+
+async def _do_nothing() -> None:
+    """Stand for the result of a call that does not wait."""
 
 
 class Consumer(Generic[V]):
@@ -259,20 +263,32 @@ class Reservation:
             return None
         return job
 
-    async def acknowledge(self, *, wait: bool = True) -> None:
+    def acknowledge(self, *, wait: bool = True) -> Call[None]:
         """Delete the job. Raises LeaseLost or CommitUnknown."""
+        if wait:
+            return self._acknowledge()
+        self.end("finish", self.shared.hold.lease, self._job)
+        return defer(_do_nothing)
+
+    async def _acknowledge(self) -> None:
         try:
-            is_done = await self._send("finish", self.shared.hold.lease, self._job, wait=wait)
+            is_done = await self._send("finish", self.shared.hold.lease, self._job)
         except UsageError as error:
             raise LeaseLost(f"lost {self}, which may run again: {error}") from None
         if is_done is False:
             reason = "it was discarded, or taken over after its deadline or lease had ended"
             raise LeaseLost(f"lost {self}, which may run again: {reason}")
 
-    async def release(self, delay_ms: int, *, wait: bool) -> None:
+    def release(self, delay_ms: int, *, wait: bool) -> Call[None]:
         """Return the job to its queue. Raises CommitUnknown."""
+        if wait:
+            return self._release(delay_ms)
+        self.end("release", delay_ms)
+        return defer(_do_nothing)
+
+    async def _release(self, delay_ms: int) -> None:
         with suppress(UsageError):  # closing the connection has returned it
-            await self._send("release", delay_ms, wait=wait)
+            await self._send("release", delay_ms)
 
     def fail(self, error: BaseException, *, is_interrupted: bool) -> None:
         """End the attempt in the background."""
@@ -282,11 +298,11 @@ class Reservation:
         else:
             self.end("fail", reason, is_interrupted)
 
-    async def _send(self, command: str, *arguments: object, wait: bool) -> Any:
+    async def _send(self, command: str, *arguments: object) -> Any:
         """End the reservation with an idempotent command. If it fails, retry in the background."""
         session, to, result = self._consumer.session, self._consumer.destination, None
         try:
-            if wait and self._is_open:
+            if self._is_open:
                 result = await session.write(
                     to, command, (self.ticket, *arguments), is_fenced=False
                 )

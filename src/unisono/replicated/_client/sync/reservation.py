@@ -23,7 +23,7 @@ from unisono._base.holds import Hold
 from unisono.replicated._client.deadlines import seconds_left
 from unisono.replicated._client.job import Job
 from unisono.replicated._client.remote.requests import Destination, encode_name
-from unisono.replicated._client.sync.primitives import IS_BLOCKING, LossGuard
+from unisono.replicated._client.sync.primitives import IS_BLOCKING, LossGuard, defer
 from unisono.replicated._client.sync.session import Session
 from unisono.replicated._limits import JOB_ERROR_BYTES_MAX, TTL_SECONDS_MAX
 from unisono.replicated._wire.values import V
@@ -57,6 +57,10 @@ def describe_error(error: BaseException) -> str:
         if text := str(error):
             return f"{type(error).__name__}: {text}"
     return type(error).__name__
+
+
+def _do_nothing() -> None:
+    """Stand for the result of a call that does not wait."""
 
 
 class Consumer(Generic[V]):
@@ -262,8 +266,14 @@ class Reservation:
 
     def acknowledge(self, *, wait: bool = True) -> None:
         """Delete the job. Raises LeaseLost or CommitUnknown."""
+        if wait:
+            return self._acknowledge()
+        self.end("finish", self.shared.hold.lease, self._job)
+        return defer(_do_nothing)
+
+    def _acknowledge(self) -> None:
         try:
-            is_done = self._send("finish", self.shared.hold.lease, self._job, wait=wait)
+            is_done = self._send("finish", self.shared.hold.lease, self._job)
         except UsageError as error:
             raise LeaseLost(f"lost {self}, which may run again: {error}") from None
         if is_done is False:
@@ -272,8 +282,14 @@ class Reservation:
 
     def release(self, delay_ms: int, *, wait: bool) -> None:
         """Return the job to its queue. Raises CommitUnknown."""
+        if wait:
+            return self._release(delay_ms)
+        self.end("release", delay_ms)
+        return defer(_do_nothing)
+
+    def _release(self, delay_ms: int) -> None:
         with suppress(UsageError):  # closing the connection has returned it
-            self._send("release", delay_ms, wait=wait)
+            self._send("release", delay_ms)
 
     def fail(self, error: BaseException, *, is_interrupted: bool) -> None:
         """End the attempt in the background."""
@@ -283,11 +299,11 @@ class Reservation:
         else:
             self.end("fail", reason, is_interrupted)
 
-    def _send(self, command: str, *arguments: object, wait: bool) -> Any:
+    def _send(self, command: str, *arguments: object) -> Any:
         """End the reservation with an idempotent command. If it fails, retry in the background."""
         session, to, result = self._consumer.session, self._consumer.destination, None
         try:
-            if wait and self._is_open:
+            if self._is_open:
                 result = session.write(to, command, (self.ticket, *arguments), is_fenced=False)
                 self._has_ended = True
         except UsageError:
