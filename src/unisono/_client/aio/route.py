@@ -7,7 +7,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from typing import TYPE_CHECKING, Any
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
-from unisono.replicated._client.aio.driver import Dialer
+from unisono.replicated._client.aio.driver import LoopDialer
 from unisono.replicated._client.aio.session import Session
 
 if TYPE_CHECKING:
@@ -32,10 +32,10 @@ class Route:
         to = self.destination
         return Session(to.addresses, self._create_dial(), **to.session_options)
 
-    def _create_dial(self) -> Dial | Dialer:
+    def _create_dial(self) -> Dial | LoopDialer:
         to = self.destination
         assert to.url is not None
-        dialer = Dialer(to.credentials, to.url.member_uid)
+        dialer = LoopDialer(to.credentials, to.url.member_uid)
         for address in to.addresses:
             dialer.check(address)
         return dialer

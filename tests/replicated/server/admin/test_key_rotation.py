@@ -23,7 +23,7 @@ from unisono._base.permissions import UNRESTRICTED
 from unisono._cli import credentials, keyring
 from unisono._cli.peers import count_key_faults
 from unisono._linux.key_file import write_key_file
-from unisono.replicated._client.aio.driver import Dialer
+from unisono.replicated._client.aio.driver import LoopDialer
 from unisono.replicated._client.aio.session import Session
 from unisono.replicated._client.remote import channel, dial
 from unisono.replicated._server import keyring as member_keyring
@@ -191,7 +191,7 @@ async def test_rotation_is_refused_beside_another_cluster(
 async def test_clients_share_the_checks_of_a_file_but_not_its_previous_contents(
     tmp_path: Path,
 ) -> None:
-    async def dial(dialer: Dialer) -> None:
+    async def dial(dialer: LoopDialer) -> None:
         session = Session([site.address], dialer)
         try:
             await session.start()
@@ -199,7 +199,7 @@ async def test_clients_share_the_checks_of_a_file_but_not_its_previous_contents(
             await session.close()
 
     site, pem = Site(tmp_path), tmp_path / "shared.pem"
-    first, second = Dialer(pem, None), Dialer(pem, None)
+    first, second = LoopDialer(pem, None), LoopDialer(pem, None)
     async with site.serve():
         for _ in range(2):
             issue(pem, KEY)

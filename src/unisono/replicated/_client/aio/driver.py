@@ -48,7 +48,7 @@ _STOPPED: Final = "the event loop of the member in this process is not running"
 _FORKED: Final = "the event loop belongs to the parent process: start a new one after fork()"
 
 
-class Dialer(BaseDialer):
+class LoopDialer(BaseDialer):
     """Dials real sockets."""
 
     _may_read_files = False
@@ -213,7 +213,9 @@ class Driver(BaseDriver):
                 if self._local_dial:
                     self._core.repair()
                 self._core.channel.refresh()
-                self._local_dial = dialer.get() if isinstance(self._dial, Dialer) else self._dial
+                self._local_dial = (
+                    dialer.get() if isinstance(self._dial, LoopDialer) else self._dial
+                )
                 self._has_real_sockets = self._local_dial is None
             elif self._local_dial or loop in self._pollers:
                 if not any(each.loop.is_running() for each in self._pollers.values()):

@@ -379,7 +379,8 @@ class Lock:
         traceback: TracebackType | None,
     ) -> None:
         # A block that has left its context cannot tell which of the acquisitions is its own.
-        own, *_ = [each for each in [self._own, *self._twins] if each._block]
+        users: list[Any] = [self._own, *self._twins]
+        own, *_ = [each for each in users if each._block]
         guard, block = own._guard, own._block
         assert guard is not None
         assert block is not None
