@@ -13,8 +13,11 @@ from unisono import Counter
 
 @asynccontextmanager
 async def lifespan(_app: FastAPI) -> AsyncIterator[dict[str, Counter]]:
-    async with unisono.connect() as cluster:
+    cluster = unisono.connect()  # the first call connects, so the service can start in an outage
+    try:
         yield {"visits": await cluster.open("visits", Counter)}
+    finally:
+        await cluster.close()
 
 
 app = FastAPI(lifespan=lifespan)

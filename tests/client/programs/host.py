@@ -29,10 +29,12 @@ class Host:
         self.environment = {**os.environ, "UNISONO_URL": f"unix:{directory}/member.sock"}
         self._processes: list[subprocess.Popen[str]] = []
 
-    def start(self, *arguments: str, **options: Any) -> "subprocess.Popen[str]":
-        """Run Python in a process group of its own."""
+    def start(
+        self, *arguments: str, program: str = sys.executable, **options: Any
+    ) -> "subprocess.Popen[str]":
+        """Run Python, or another program, in a process group of its own."""
         process = subprocess.Popen(
-            [sys.executable, *arguments],
+            [program, *arguments],
             cwd=self.directory,
             env=self.environment,
             text=True,

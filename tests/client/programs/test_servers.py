@@ -1,7 +1,9 @@
-"""The application in examples/web_service under real servers."""
+"""The example in examples/web_service, and the conformance application, under real servers."""
 
 import json
 import os
+import re
+import shlex
 import shutil
 import signal
 import socket
@@ -13,15 +15,34 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from tests.client.forks.test_uwsgi import UWSGI
 from tests.client.programs.host import SECONDS_MAX, Host, open_host, wait_for
+from tests.client.programs.shoppers import VIEWS, Shoppers
+from tests.contrib.cluster import Cluster, members
 from tests.support.loopback import LOOP
+from unisono import blocking
 
 EXAMPLE = Path(__file__).parents[3] / "examples" / "web_service"
 FRAMEWORKS = ("celery==5.7.0", "django==5.2.20", "fastapi==0.168.5", "flask==3.1.3")
 SERVERS = ("uvicorn==0.58.0",)
+SHOP = Path(__file__).with_name("shop")
+LOCK_GUIDE = Path(__file__).parents[3] / "docs" / "how-to" / "use-locks.md"
+GUNICORN = "python -m gunicorn -b {0.address} -w2 --timeout=0 shop:wsgi"
+COMMANDS = {
+    "gunicorn-sync": GUNICORN,
+    "gunicorn-threads": f"{GUNICORN} --threads=4",
+    "gunicorn-gevent": f"{GUNICORN} -k gevent",
+    "gunicorn-preload": f"{GUNICORN} --preload",
+    "gunicorn-gevent-preload": f"{GUNICORN} -k gevent --preload",
+    "uwsgi": UWSGI + " --http-socket {0.address} --master -p2 --enable-threads -L -w shop:wsgi"
+    " --need-app --hook-master-start 'unix_signal:15 gracefully_kill_them_all'",
+    "uvicorn": "python -m uvicorn --host {0.ip} --port {0.port} --workers 2 --no-access-log"
+    " --timeout-worker-healthcheck 60 shop:asgi",
+}
 
 
 class Site:
@@ -35,18 +56,24 @@ class Site:
             self.ip, self.port = probe.getsockname()
         self.address = f"{self.ip}:{self.port}"
 
-    def start(self, *arguments: str) -> None:
-        self.server = self.host.start(*arguments)
+    def start(self, *arguments: str, program: str = sys.executable) -> None:
+        self.server = self.host.start(*arguments, program=program)
         wait_for(self._is_listening)
 
     def start_gunicorn(self, *options: str) -> None:
         self.start("-m", "gunicorn", "-b", self.address, "-w2", *options, "wsgi_app:app")
 
-    def visit(self, path: str = "/") -> int:
-        """Make a request, and return the ID of the process that has answered."""
+    def start_uvicorn(self, *options: str) -> None:
+        self.start("-m", "uvicorn", "--host", self.ip, "--port", str(self.port), *options)
+
+    def get(self, path: str) -> Any:
         with closing(HTTPConnection(self.address, timeout=SECONDS_MAX)) as connection:
             connection.request("GET", path)
-            answer = json.loads(connection.getresponse().read())
+            return json.loads(connection.getresponse().read())
+
+    def visit(self, path: str = "/") -> int:
+        """Make a request, and return the ID of the process that has answered."""
+        answer = self.get(path)
         self.numbers.append(answer["visit"])
         return answer["worker"]
 
@@ -98,18 +125,102 @@ def framework_site(site: Site, frameworks: str) -> Site:
     return site
 
 
-@pytest.mark.parametrize(
-    "options",
-    [
-        pytest.param("", marks=pytest.mark.long, id="sync"),
-        pytest.param("--preload", marks=pytest.mark.slow),
-        pytest.param("--threads 4", marks=pytest.mark.slow),
-        pytest.param("-k gevent", marks=pytest.mark.slow),
-        pytest.param("-k gevent --preload", marks=pytest.mark.slow),
-    ],
-)
-def test_gunicorn_keeps_the_count_across_a_reload_during_a_request(site: Site, options: str):
-    site.start_gunicorn(*options.split())
+@pytest.fixture
+def shop(tmp_path: Path, frameworks: str) -> Iterator[tuple[Site, Cluster]]:
+    with members(3) as cluster, open_host(tmp_path) as host:
+        host.environment |= {
+            "PYTHONPATH": os.pathsep.join([frameworks, str(SHOP), *sys.path]),
+            "UNISONO_URL": f"tls://{','.join(cluster.tls)}",
+            "UNISONO_CREDENTIALS": str(cluster.credentials),
+        }
+        yield Site(host), cluster
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("server", COMMANDS)
+def test_conformance(shop: tuple[Site, Cluster], server: str) -> None:
+    """Users shop through a reload, the death of each member in turn, and SIGTERM."""
+    site, cluster = shop
+    if "uwsgi" in server and not shutil.which(UWSGI):
+        pytest.skip(f"needs {UWSGI}: run `make setup` as root")
+    program, *arguments = shlex.split(COMMANDS[server].format(site))
+    site.start(*arguments, program=sys.executable if program == "python" else program)
+    consumer = site.host.start("-m", "shop")
+    # Greenlets share a thread, in which only one event loop can run.
+    views = tuple(each for each in VIEWS if not ("gevent" in server and "async" in each))
+    shoppers = Shoppers(site.address, views)
+    with shoppers.shopping():
+        wait_for(lambda: len({*shoppers.list_values("worker")}) >= 2)
+        shoppers.wait_for_rounds()
+        old = {*shoppers.list_values("worker")}
+        signal_lock_holder(site, shoppers, signal.SIGHUP)
+        consumer.kill()
+        site.host.start("-m", "shop")
+        wait_for(lambda: len({*shoppers.list_values("worker")} - old) >= 2)
+        wait_for(lambda: not any(Path(f"/proc/{pid}").exists() for pid in old))
+        shoppers.wait_for_rounds()
+        shoppers.may_disconnect = False
+        for number in range(3):
+            cluster.kill(number)
+            shoppers.wait_for_rounds()
+            cluster.start(number)
+            with blocking.connect(cluster.sockets[number]) as client:
+                client.ready(SECONDS_MAX)
+        signal_lock_holder(site, shoppers, signal.SIGTERM)
+        assert site.server.wait(SECONDS_MAX) == 0
+    with blocking.connect(cluster.sockets[0]) as client:
+        assert not client.lock("invoice").holders()
+        wait_for(lambda: not client.open("orders", blocking.Queue).count())
+        assert shoppers.check(client) == {}
+
+
+def signal_lock_holder(site: Site, shoppers: Shoppers, number: signal.Signals) -> None:
+    """Signal the server during a request that holds the lock, which must then succeed."""
+    marker = site.host.directory / "slow"
+    with ThreadPoolExecutor() as pool:
+        slow = pool.submit(shoppers.request, "ann", "invoice", "slow")
+        wait_for(lambda: marker.exists() or slow.done())
+        shoppers.may_disconnect = True
+        site.server.send_signal(number)
+        time.sleep(1.5)  # the test is only weaker if the signal takes longer to reach the worker
+        marker.unlink()
+        assert slow.result()
+
+
+@pytest.mark.slow
+def test_conformance_checker_detects_each_kind_of_bug(shop: tuple[Site, Cluster]) -> None:
+    site, cluster = shop
+    site.start("-m", "gunicorn", "-b", site.address, "--threads=4", "broken_shop:wsgi")
+    shoppers, marker = (
+        Shoppers(site.address, ("cart", "stale", "order")),
+        site.host.directory / "slow",
+    )
+    with shoppers.shopping(), ThreadPoolExecutor() as pool:
+        pool.submit(shoppers.request, "ann", "invoice", "slow")
+        wait_for(marker.exists)
+        shoppers.request("bob", "invoice", "overlapping")
+        marker.unlink()
+        shoppers.wait_for_rounds()
+    with blocking.connect(cluster.sockets[0]) as client:
+        assert len(shoppers.check(client)) == 6
+
+
+@pytest.mark.slow
+def test_lock_in_a_fastapi_dependency_is_refused_or_fences(framework_site: Site) -> None:
+    site = framework_site
+    section = LOCK_GUIDE.read_text().partition("### Locks in dependencies")[2]
+    code = section.partition("```python")[2].partition("```")[0]
+    (site.host.directory / "manual.py").write_text(f"from unisono import blocking{code}")
+    site.start_uvicorn("--app-dir", str(SHOP), "dependencies:app")
+    assert re.match(r"UsageError.*\.open", site.get("/block"))
+    assert site.get("/handle?lose=1").startswith("LeaseLost")
+    with ThreadPoolExecutor(8) as pool:
+        assert sorted(pool.map(site.get, ["/handle"] * 200)) == [*range(1, 201)]
+
+
+@pytest.mark.long
+def test_gunicorn_keeps_the_count_across_a_reload_during_a_request(site: Site) -> None:
+    site.start_gunicorn()
     old = site.visit_workers(2)
     with ThreadPoolExecutor() as pool:
         slow = site.begin_slow_visit(pool, 1)
@@ -123,12 +234,15 @@ def test_gunicorn_keeps_the_count_across_a_reload_during_a_request(site: Site, o
 
 
 @pytest.mark.slow
-def test_uvicorn_workers_share_one_member(framework_site: Site) -> None:
-    site = framework_site
-    options = f"--host {site.ip} --port {site.port} --workers 4 --timeout-worker-healthcheck 60"
-    site.start("-m", "uvicorn", *options.split(), "--no-access-log", "fastapi_app:app")
-    site.visit_workers(4, "/?seconds=0.01")
-    site.visit_workers(2, "/async")
+def test_fastapi_starts_before_any_member(tmp_path: Path, frameworks: str) -> None:
+    with open_host(tmp_path) as host:
+        host.environment["PYTHONPATH"] = frameworks
+        site = Site(host)
+        site.start_uvicorn("fastapi_app:app")
+        assert site.get("/openapi.json")
+        host.start_member()
+        site.visit_workers(1)
+        site.visit_workers(1, "/async")
     assert site.is_exact
 
 
